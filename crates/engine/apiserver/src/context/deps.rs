@@ -13,31 +13,32 @@ use super::observers::Observers;
 use crate::authorizer::Authorizer;
 use crate::outbound::{Outbound, ProxyCertificate};
 use crate::storage::MemberName;
-use crate::storage::seal::SealPolicy;
+use crate::storage::encryption::EncryptionPolicy;
 use crate::tokens::TokenAuthenticator;
 
 /// Settings of the API server.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Range of cluster IPs of Services, e.g. `10.96.0.0/16`.
+    /// CIDR of Service cluster IPs, such as `10.96.0.0/16`.
     pub service_cidr: String,
-    /// Port at which members serve the API, for the Service `kubernetes`.
+    /// API port of the members, used as the target port of the `kubernetes` Service.
     pub advertised_port: u16,
     /// Addresses that `/api` advertises.
     pub addresses: Vec<ServerAddress>,
-    /// Requests at once, watches aside: the seats that priority levels share. Further ones wait or get 429.
+    /// Total APF seats, shared by the priority levels. Further requests are queued or get a 429. Open watches hold no
+    /// seat.
     pub requests_max: usize,
-    /// Watches at once; further ones get 429.
+    /// Maximum number of open watches. Further watches get a 429.
     pub watches_max: usize,
-    /// Deadline of a read index, milliseconds. A lost quorum is reported within it.
+    /// Timeout of a read index request in milliseconds. Loss of quorum is reported within this time.
     pub consensus_timeout_ms: u64,
     /// Limit on the size of the store.
     pub store_quota: crate::storage::quota::StoreQuota,
-    /// Leaves `metrics.k8s.io` to metrics-server.
+    /// Disables the built-in `metrics.k8s.io`, leaving it to metrics-server.
     pub without_metrics_api: bool,
     /// Cluster-wide defaults and exemptions of Pod Security admission; `None` for none.
     pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_podsecurity::Config>>>,
-    /// Set to the reason once the member cannot go on. All health endpoints fail then.
+    /// Set to the reason when the member halts. All health endpoints then fail.
     pub halted: Option<tokio::sync::watch::Receiver<Option<String>>>,
 }
 
@@ -58,36 +59,36 @@ impl Default for Options {
     }
 }
 
-/// What an API server needs from outside.
+/// Dependencies of an API server.
 #[derive(Clone)]
 pub struct Deps {
-    /// The store and the way to write to it.
+    /// Client of the replicated store.
     pub store: StoreClient,
     /// Wall-clock time.
     pub clock: Arc<dyn Clock>,
     /// Random bytes, for uids and generated names.
     pub entropy: Arc<dyn Entropy>,
-    /// Who may do what.
+    /// Authorizer of all requests.
     pub authorizer: Arc<dyn Authorizer>,
-    /// Node heartbeats from membership.
+    /// Node heartbeats from cluster membership.
     pub heartbeats: Arc<dyn Heartbeats>,
-    /// What is sealed before it is proposed.
-    pub seal: SealPolicy,
-    /// Who stands behind static bearer tokens: asked first.
+    /// Encryption at rest, applied before a write is proposed.
+    pub encryption: EncryptionPolicy,
+    /// Authenticator of static bearer tokens, which is tried first.
     pub tokens: Option<Arc<dyn TokenAuthenticator>>,
-    /// Issues and verifies tokens of service accounts; `None` knows none.
+    /// Issues and verifies service account tokens; `None` disables them.
     pub issuer: Option<Arc<Issuer>>,
-    /// Who else may know a bearer token: asked last, in this order.
+    /// External token authenticators (OIDC, webhook), which are tried last and in this order.
     pub further_tokens: Vec<Arc<dyn TokenAuthenticator>>,
-    /// The way to webhooks and aggregated servers; `None` calls nobody.
+    /// Egress transport to webhooks, aggregated API servers and kubelets; `None` disables outgoing requests.
     pub outbound: Option<Arc<dyn Outbound>>,
-    /// What is shown to aggregated servers; without it they do not know who passes requests on.
+    /// Client certificates for aggregated API servers and kubelets, which need them to authenticate this server.
     pub proxy_certificate: Option<Arc<dyn ProxyCertificate>>,
-    /// Display name of a member, for error texts.
+    /// Returns a member's display name, for error messages.
     pub member_name: MemberName,
-    /// What `/version` says.
+    /// Response of `/version`.
     pub version: VersionInfo,
-    /// Figures and the audit log, which outlive this server.
+    /// Metrics and the audit log, which outlive this server.
     pub observers: Observers,
     /// Settings.
     pub options: Options,

@@ -1,29 +1,29 @@
-//! Node heartbeats that come from membership instead of the log.
+//! Node heartbeats, which come from cluster membership instead of Lease writes to the Raft log.
 
-/// The heartbeat of one node: what its Lease in `kube-node-lease` says.
+/// One node's heartbeat, served as its Lease in `kube-node-lease`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     /// Node name, also the Lease's name.
     pub node: String,
-    /// Who holds the lease; the node's own name by convention.
+    /// `holderIdentity`; by convention the node name.
     pub holder: String,
-    /// When the holder first appeared, milliseconds since the Unix epoch.
+    /// Time of the first heartbeat, in Unix milliseconds.
     pub acquire_unix_ms: u64,
-    /// When it was heard last, milliseconds since the Unix epoch.
+    /// Time of the last heartbeat, in Unix milliseconds.
     pub renew_unix_ms: u64,
-    /// For how long a heartbeat counts, seconds.
+    /// `leaseDurationSeconds`.
     pub duration_s: u32,
-    /// Whether it has a replica, and so an API server with a Lease of its own in `kube-system`.
+    /// True if the member has a replica, and therefore an API server with an identity Lease in `kube-system`.
     pub serves: bool,
 }
 
-/// Where heartbeats come from.
+/// Source of node heartbeats.
 pub trait Heartbeats: Send + Sync + 'static {
-    /// The heartbeats of all live members that are nodes.
+    /// Returns the heartbeats of all live members that are nodes.
     fn heartbeats(&self) -> Vec<Heartbeat>;
 }
 
-/// No heartbeats: every Lease comes from the store.
+/// A source without heartbeats, so that every Lease comes from the store.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoHeartbeats;
 

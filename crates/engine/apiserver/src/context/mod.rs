@@ -20,93 +20,93 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 pub(crate) use self::state::ServerState;
-use crate::audit::Audited;
+use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::base::times;
-use crate::discovery::custom::{Custom, Served};
+use crate::discovery::custom::{CrdVersion, ServedApis};
 use crate::protocol::body::{self, Body, ReadBodyError};
 use crate::protocol::identity::Peer;
 use crate::protocol::negotiate::Output;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::{BODY_BYTES_MAX, GroupResource, Status};
-use crate::protocol::{behind, respond};
+use crate::protocol::{respond, stale_read};
 use crate::storage::{Freshness, Storage};
 
-/// For how long the body of a request may take to arrive.
+/// Timeout for reading a request body.
 const BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
-/// One resource request.
+/// Context of one resource request, passed to handlers, admission and the registry.
 pub(crate) struct Context {
-    /// The server.
+    /// Shared server state.
     pub server: Arc<ServerState>,
-    /// The catalog at the time of the request.
+    /// Snapshot of the catalog at the start of the request.
     pub catalog: Arc<Catalog>,
-    /// What is served at the time of the request.
-    pub served: Arc<Served>,
-    /// What it is about.
+    /// Snapshot of the served APIs at the start of the request.
+    pub served: Arc<ServedApis>,
+    /// Verb, resource, namespace and name.
     pub info: RequestInfo,
-    /// Who sends it.
+    /// The user, after impersonation.
     pub identity: Identity,
-    /// The store as only this request uses it, if it does so otherwise than others.
-    pub bound: Option<Arc<Storage>>,
-    /// The resource.
+    /// Replaces the server's storage for a request that is fenced, retried or over the store quota.
+    pub storage_override: Option<Arc<Storage>>,
+    /// The requested resource.
     pub resource: Arc<Resource>,
-    /// Its method: verbs are fewer.
+    /// HTTP method. Several methods can map to one verb.
     pub method: Method,
-    /// Its headers.
+    /// Request headers.
     pub headers: HeaderMap,
-    /// Its address.
+    /// Request URI.
     pub uri: Uri,
-    /// Who sent it, as the door saw it.
+    /// Client address, as the listener saw it.
     pub peer: Option<Peer>,
-    /// What the answer looks like.
+    /// Negotiated media type and shape of the response.
     pub output: Output,
-    /// The body, until it is read.
+    /// The request body, until it is read.
     pub body: Mutex<Option<Body>>,
-    /// The client's connection, until it becomes something else.
+    /// Handle to upgrade the client's connection, until it is taken.
     pub upgrade: Mutex<Option<OnUpgrade>>,
-    /// When the client is told that it took too long.
+    /// Time at which the request times out.
     pub deadline: tokio::time::Instant,
-    /// Warnings for the answer.
+    /// Texts of the response's `Warning` headers.
     pub warnings: Mutex<Vec<String>>,
-    /// What admission says of it, for the audit log.
+    /// Audit annotations.
     pub annotations: Mutex<BTreeMap<String, String>>,
-    /// The audit of it, if it is audited.
-    pub audited: Option<Arc<Audited>>,
-    /// Set when the answer is from a replica that may be behind.
+    /// Audit state, if the request is audited.
+    pub audited: Option<Arc<AuditContext>>,
+    /// Warning text, set if the response is a stale read.
     pub stale: Mutex<Option<String>>,
-    /// Set when another replica has to be asked.
+    /// Set if the read has to be retried on another replica.
     pub behind: AtomicBool,
 }
 
 impl Context {
-    /// The definition and its version, if the resource is a custom one.
-    pub fn custom_version(&self) -> Option<(&Custom, &Version)> {
+    /// Returns the CRD and the requested version, if the resource is a custom resource.
+    pub fn custom_version(&self) -> Option<(&CrdVersion, &Version)> {
         let custom = self.served.custom(&self.resource)?;
         Some((custom, custom.version()?))
     }
 
-    /// The strategy of the request's resource, or of one of its subresources.
+    /// Returns the strategy of the requested resource, or of one of its subresources.
     pub fn strategy(&self, subresource: &str) -> Strategy<'_> {
         Strategy::of(&self.resource, subresource)
     }
 
-    /// The current time as an RFC 3339 timestamp in whole seconds.
+    /// Returns the current time as an RFC 3339 timestamp in whole seconds.
     pub fn now(&self) -> String {
         times::seconds(self.server.deps.clock.unix_ms())
     }
 
-    /// How long the request may still take.
+    /// Returns the time until the request's deadline.
     pub fn time_left(&self) -> std::time::Duration {
         self.deadline.saturating_duration_since(tokio::time::Instant::now())
     }
 
-    /// The store.
+    /// Returns the storage for this request.
     pub fn storage(&self) -> &Storage {
-        self.bound.as_deref().unwrap_or(&self.server.storage)
+        self.storage_override.as_deref().unwrap_or(&self.server.storage)
     }
 
-    /// Kind of lists of the resource.
+    /// Returns the resource's list kind.
     pub fn list_kind(&self) -> String {
         match self.served.custom(&self.resource) {
             Some(custom) => custom.definition.accepted.list_kind.clone(),
@@ -114,7 +114,7 @@ impl Context {
         }
     }
 
-    /// Group and plural of the resource, for error texts.
+    /// Returns the GroupResource, for error messages.
     pub fn gr(&self) -> GroupResource<'_> {
         GroupResource {
             group: &self.resource.group,
@@ -122,14 +122,14 @@ impl Context {
         }
     }
 
-    /// 404 of an object of this request's resource.
+    /// Returns a 404 NotFound for an object of the requested resource.
     pub fn not_found(&self, name: &str) -> Status {
         Status::not_found(self.gr(), name)
     }
 
-    /// 422 of an object of this request's kind.
+    /// Returns a 422 Invalid for an object of the requested kind.
     pub fn invalid(&self, name: &str, errors: &[crate::protocol::status::FieldError]) -> Status {
-        // Events are of the core group, whichever API they come through.
+        // Errors about Events name the core group, also when they come through `events.k8s.io`.
         let group = match &*self.resource.group {
             "events.k8s.io" => "",
             group => group,
@@ -137,7 +137,7 @@ impl Context {
         Status::invalid(group, &self.resource.kind, name, errors)
     }
 
-    /// 422 of an object: an instance of a custom resource may be of another kind than it has to be.
+    /// Like `invalid`, but names the object's own `kind` for a custom resource, where that may be the error.
     pub fn invalid_object(&self, name: &str, object: &Value, errors: &[crate::protocol::status::FieldError]) -> Status {
         match object["kind"].as_str().filter(|_| self.resource.is_custom()) {
             Some(kind) => Status::invalid(&self.resource.group, kind, name, errors),
@@ -145,17 +145,17 @@ impl Context {
         }
     }
 
-    /// Key of an object in the request's namespace.
+    /// Returns the storage key of an object in the request's namespace.
     pub fn key(&self, name: &str) -> String {
         self.resource.storage_key(&self.info.namespace, name)
     }
 
-    /// Adds a warning to the answer.
+    /// Adds a warning to the response.
     pub fn warn(&self, text: impl Into<String>) {
         self.warn_all([text.into()]);
     }
 
-    /// Adds warnings to the answer, as long as they have room in it.
+    /// Adds warnings to the response, up to the size limit.
     pub fn warn_all(&self, texts: impl IntoIterator<Item = String>) {
         let mut warnings = self.warnings.lock();
         let mut bytes: usize = warnings.iter().map(String::len).sum();
@@ -163,7 +163,7 @@ impl Context {
             if bytes > respond::WARNING_BYTES_MAX {
                 return;
             }
-            // What is looked at again is warned of once.
+            // A retry produces the same warnings again.
             if !warnings.contains(&text) {
                 bytes += text.len().max(1);
                 warnings.push(text);
@@ -171,7 +171,7 @@ impl Context {
         }
     }
 
-    /// Notes something for the audit log. What is said first stays.
+    /// Adds an audit annotation. The first value of a key wins.
     pub fn annotate(&self, key: String, value: String) {
         if let Some(audited) = &self.audited {
             audited.annotate(&key, &value);
@@ -179,21 +179,21 @@ impl Context {
         self.annotations.lock().entry(key).or_insert(value);
     }
 
-    /// Notes the object in the request for the audit log.
+    /// Records the request object in the audit event.
     pub fn audit_object(&self, object: &Value) {
         if let Some(audited) = &self.audited {
             audited.object(object);
         }
     }
 
-    /// Notes the patch in the request for the audit log.
+    /// Records the request's patch in the audit event.
     pub fn audit_patch(&self, patch: impl FnOnce() -> Option<Value>) {
         if let Some(audited) = &self.audited {
             audited.patch(patch);
         }
     }
 
-    /// Takes and reads the body.
+    /// Reads the request body. Later calls return an empty body.
     pub async fn read_body(&self) -> Result<Bytes, Status> {
         let taken = self.body.lock().take();
         let Some(taken) = taken else { return Ok(Bytes::new()) };
@@ -209,11 +209,11 @@ impl Context {
             Ok(Err(ReadBodyError::Broken(error))) => {
                 Err(Status::bad_request(format!("unable to read the body: {error}")))
             }
-            Err(_) => Err(Status::timeout("the body did not arrive in time")),
+            Err(_) => Err(Status::timeout("the request body was not received in time")),
         }
     }
 
-    /// The request as it came, to be answered by another server. Its body and connection are there once.
+    /// Rebuilds the original request for proxying. Only the first call gets the body and the upgrade handle.
     pub fn take_request(&self) -> Request<Body> {
         let mut request = Request::new(self.body.lock().take().unwrap_or_default());
         *request.method_mut() = self.method.clone();
@@ -225,29 +225,30 @@ impl Context {
         request
     }
 
-    /// Waits until everything committed before is visible here.
+    /// Waits until the local replica has applied all writes that were committed before the call.
     pub async fn linearize(&self) -> Result<(), Status> {
         let linearized = self.storage().linearize().await;
         linearized.map_err(|error| self.storage().read_status(&error))
     }
 
-    /// Waits for the freshness that a read at `revision` needs, and remembers to warn if it cannot be had.
+    /// Waits until the local replica is fresh enough for a read at `revision`. Otherwise marks the response as stale,
+    /// or fails so that another replica serves the read.
     pub async fn prepare_read(&self, revision: Option<u64>) -> Result<(), Status> {
         match self.storage().prepare_read(revision).await? {
             Freshness::Fresh => {}
             Freshness::Stale(text) => *self.stale.lock() = Some(text),
-            Freshness::Unconfirmed(text) if behind::takes_stale(&self.headers) => *self.stale.lock() = Some(text),
+            Freshness::Unconfirmed(text) if stale_read::allows_stale(&self.headers) => *self.stale.lock() = Some(text),
             Freshness::Unconfirmed(_) => {
                 self.behind.store(true, Ordering::Relaxed);
                 return Err(Status::unavailable(
-                    "this replica could not catch up with the others in time",
+                    "timed out waiting for this replica to catch up with the leader",
                 ));
             }
         }
         Ok(())
     }
 
-    /// The parts of it that a stream keeps after the request was answered.
+    /// Clones the parts of the context that a stream needs after its handler has returned.
     pub fn for_stream(&self) -> Self {
         Self {
             server: self.server.clone(),
@@ -255,7 +256,7 @@ impl Context {
             served: self.served.clone(),
             info: self.info.clone(),
             identity: self.identity.clone(),
-            bound: self.bound.clone(),
+            storage_override: self.storage_override.clone(),
             resource: self.resource.clone(),
             method: self.method.clone(),
             headers: HeaderMap::new(),
@@ -273,7 +274,7 @@ impl Context {
         }
     }
 
-    /// The same request as if it were about another resource.
+    /// Clones the context for another resource.
     pub fn for_resource(&self, group: &str, version: &str, plural: &str) -> Option<Self> {
         let resource = self.catalog.resource(group, version, plural)?.clone();
         Some(Self {
@@ -282,14 +283,14 @@ impl Context {
         })
     }
 
-    /// Warnings and the stale mark as headers.
+    /// Adds the warnings and the stale-read markers to the response headers.
     pub fn finish(&self, response: &mut Response<Body>) {
         respond::add_warnings(response.headers_mut(), &self.warnings.lock());
         if let Some(text) = &*self.stale.lock() {
             respond::add_warning(response.headers_mut(), "engenho", text);
         }
         if self.behind.load(Ordering::Relaxed) {
-            behind::mark(response.headers_mut());
+            stale_read::mark(response.headers_mut());
         }
     }
 }

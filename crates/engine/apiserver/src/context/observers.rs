@@ -1,15 +1,15 @@
-//! What looks on: figures and the audit log, which outlive a replica's server and are the door's as well.
+//! Metrics and the audit log. They are shared with the listener and outlive an API server.
 
 use std::sync::Arc;
 
 use crate::audit::AuditLog;
-use crate::metrics::DoorMetrics;
+use crate::metrics::ListenerMetrics;
 
-/// What looks on at one member. Cheap to clone.
+/// A member's metrics and audit log. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Observers {
-    /// What the door counts.
-    pub door: Arc<DoorMetrics>,
+    /// Metrics of TLS handshakes and authentication.
+    pub listener: Arc<ListenerMetrics>,
     /// The audit log, if requests are audited.
     pub audit: Option<Arc<AuditLog>>,
     /// Metrics of the whole process, which `/metrics` includes.

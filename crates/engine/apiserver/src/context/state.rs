@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::deps::Deps;
-use super::usage::Usages;
+use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
-use crate::discovery::aggregated::Aggregates;
-use crate::discovery::custom::{CustomResources, Served};
-use crate::fairness::Fairness;
+use crate::discovery::aggregated::Aggregator;
+use crate::discovery::custom::{CustomResources, ServedApis};
+use crate::flowcontrol::FlowController;
 use crate::metrics::Metrics;
 use crate::outbound::Egress;
 use crate::protocol::body::Body;
@@ -26,27 +26,27 @@ use crate::storage::Storage;
 /// The entry point of the filter chain.
 type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a, Response<Body>>;
 
-/// The shared parts of a server.
+/// State shared by all requests.
 pub(crate) struct ServerState {
     pub deps: Deps,
     pub storage: Storage,
     pub metrics: Metrics,
-    pub fairness: Arc<Fairness>,
-    /// Bearer tokens that are looked at, at once.
-    pub judging: Semaphore,
+    pub flowcontrol: Arc<FlowController>,
+    /// Limits the number of concurrent bearer token authentications.
+    pub authn_permits: Semaphore,
     pub watches: Arc<Semaphore>,
     pub drain: CancellationToken,
     /// Serialises creations in a namespace that has quotas, by namespace, and conflicting updates, by storage key. The
     /// locks only save retries: the transaction checks whatever must hold.
     pub write_locks: KeyedMutex<String>,
-    /// The admission policies in force.
+    /// The active ValidatingAdmissionPolicies.
     pub policies: Policies,
-    /// The admission webhooks in force.
+    /// The active admission webhooks.
     pub webhooks: Webhooks,
-    /// The APIs that others serve.
-    pub aggregates: Aggregates,
-    /// What nodes and pods use.
-    pub usages: Usages,
+    /// The aggregation layer's APIServices.
+    pub aggregator: Aggregator,
+    /// Cache of node and pod usage, for `metrics.k8s.io`.
+    pub usages: UsageCache,
     /// One bit for each startup health check that has passed.
     pub started: AtomicU64,
     /// Sends a request through this server's own filter chain, like upstream's loopback client.
@@ -58,12 +58,17 @@ impl ServerState {
     /// Creates the state with empty caches.
     pub fn new(deps: Deps, loopback: Loopback) -> Self {
         let timeout = Duration::from_millis(deps.options.consensus_timeout_ms);
-        let storage = Storage::new(deps.store.clone(), deps.seal.clone(), timeout, deps.member_name.clone());
+        let storage = Storage::new(
+            deps.store.clone(),
+            deps.encryption.clone(),
+            timeout,
+            deps.member_name.clone(),
+        );
         let metrics = Metrics::default();
         let customs = Arc::new(CustomResources::new(
             deps.outbound.is_some() && !deps.options.without_metrics_api,
         ));
-        let fairness = Fairness::new(
+        let flowcontrol = FlowController::new(
             deps.options.requests_max,
             metrics.flow.clone(),
             deps.store.store.clone(),
@@ -72,16 +77,16 @@ impl ServerState {
         );
         Self {
             storage,
-            judging: Semaphore::new(deps.options.requests_max),
-            fairness: Arc::new(fairness),
+            authn_permits: Semaphore::new(deps.options.requests_max),
+            flowcontrol: Arc::new(flowcontrol),
             metrics,
             watches: Arc::new(Semaphore::new(deps.options.watches_max)),
             drain: CancellationToken::new(),
             write_locks: KeyedMutex::default(),
             policies: Policies::default(),
             webhooks: Webhooks::default(),
-            aggregates: Aggregates::default(),
-            usages: Usages::default(),
+            aggregator: Aggregator::default(),
+            usages: UsageCache::default(),
             started: AtomicU64::new(0),
             loopback,
             customs,
@@ -89,7 +94,7 @@ impl ServerState {
         }
     }
 
-    /// Returns what outgoing requests need.
+    /// Returns the state needed for outgoing requests.
     pub fn egress(&self) -> Egress<'_> {
         Egress {
             outbound: self.deps.outbound.as_deref(),
@@ -99,12 +104,12 @@ impl ServerState {
         }
     }
 
-    /// The resources that are served at this moment, with the definitions of the custom ones.
-    pub fn served(&self) -> Arc<Served> {
+    /// Returns the currently served resources, with the CRDs of the custom ones.
+    pub fn served(&self) -> Arc<ServedApis> {
         self.customs.served(&self.deps.store.store)
     }
 
-    /// Watches that are open.
+    /// Returns the number of open watches.
     pub fn open_watches(&self) -> usize {
         self.deps
             .options
@@ -112,7 +117,7 @@ impl ServerState {
             .saturating_sub(self.watches.available_permits())
     }
 
-    /// The resources that are served at this moment.
+    /// Returns the currently served resources.
     pub fn catalog(&self) -> Arc<Catalog> {
         self.served().catalog.clone()
     }

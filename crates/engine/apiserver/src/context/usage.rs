@@ -11,68 +11,68 @@ use parking_lot::Mutex;
 use tokio::sync::{OnceCell, Semaphore};
 use tokio::time::{Instant, timeout_at};
 
-/// For so long an answer serves others too.
+/// Time for which a node's response is cached.
 const AGE_MAX: Duration = Duration::from_secs(15);
-/// How long all nodes of a request may take together. Those that are late are left out.
+/// Timeout for fetching all nodes of a request. Slower nodes are omitted.
 const ALL_TIMEOUT: Duration = Duration::from_secs(20);
-/// Nodes that are asked at once.
-const ASKED_MAX: usize = 64;
+/// Maximum number of concurrent fetches.
+const FETCHES_MAX: usize = 64;
 
 /// Fetches the usage of the named node.
 type Fetch = dyn Fn(String) -> BoxFuture<'static, Option<Usage>> + Sync;
 
-/// What nodes told of late.
-pub(crate) struct Usages {
-    told: Mutex<BTreeMap<String, Arc<Told>>>,
-    turns: Semaphore,
+/// Recent CPU and memory usage, by node name.
+pub(crate) struct UsageCache {
+    entries: Mutex<BTreeMap<String, Arc<Entry>>>,
+    fetch_permits: Semaphore,
 }
 
-struct Told {
-    asked: Instant,
-    /// Nothing if there was no answer: that too is not asked for again at once.
+struct Entry {
+    created: Instant,
+    /// `None` if the fetch failed. Failures are cached too.
     usage: OnceCell<Option<Arc<Usage>>>,
 }
 
-impl Default for Usages {
+impl Default for UsageCache {
     fn default() -> Self {
         Self {
-            told: Mutex::default(),
-            turns: Semaphore::new(ASKED_MAX),
+            entries: Mutex::default(),
+            fetch_permits: Semaphore::new(FETCHES_MAX),
         }
     }
 }
 
-impl Usages {
-    /// What nodes and their pods use, by the node's name. Nodes that don't answer in time are missing.
+impl UsageCache {
+    /// Returns the usage of the nodes and their pods, by node name. Nodes that do not respond in time are omitted.
     pub async fn of(&self, nodes: BTreeSet<String>, fetch: &Fetch) -> BTreeMap<String, Arc<Usage>> {
         let deadline = Instant::now() + ALL_TIMEOUT;
-        self.told.lock().retain(|_, told| told.asked.elapsed() < AGE_MAX);
-        let asked = nodes.into_iter().map(|node| async move {
-            let told = self.told(&node);
-            let usage = told.usage.get_or_init(|| self.ask(fetch, &node)).await;
+        self.entries.lock().retain(|_, entry| entry.created.elapsed() < AGE_MAX);
+        let fetches = nodes.into_iter().map(|node| async move {
+            let entry = self.entry(&node);
+            let usage = entry.usage.get_or_init(|| self.fetch_one(fetch, &node)).await;
             Some((node, usage.clone()?))
         });
-        let mut answers = Box::pin(stream::iter(asked).buffer_unordered(ASKED_MAX));
+        let mut results = Box::pin(stream::iter(fetches).buffer_unordered(FETCHES_MAX));
         let mut all = BTreeMap::new();
-        while let Ok(Some(answer)) = timeout_at(deadline, answers.next()).await {
-            all.extend(answer);
+        while let Ok(Some(result)) = timeout_at(deadline, results.next()).await {
+            all.extend(result);
         }
         all
     }
 
-    fn told(&self, node: &str) -> Arc<Told> {
-        let mut told = self.told.lock();
-        let entry = told.entry(node.to_owned()).or_insert_with(|| {
-            Arc::new(Told {
-                asked: Instant::now(),
+    fn entry(&self, node: &str) -> Arc<Entry> {
+        let mut entries = self.entries.lock();
+        let entry = entries.entry(node.to_owned()).or_insert_with(|| {
+            Arc::new(Entry {
+                created: Instant::now(),
                 usage: OnceCell::new(),
             })
         });
         entry.clone()
     }
 
-    async fn ask(&self, fetch: &Fetch, node: &str) -> Option<Arc<Usage>> {
-        let _turn = self.turns.acquire().await.ok()?;
+    async fn fetch_one(&self, fetch: &Fetch, node: &str) -> Option<Arc<Usage>> {
+        let _permit = self.fetch_permits.acquire().await.ok()?;
         fetch(node.to_owned()).await.map(Arc::new)
     }
 }

@@ -1,4 +1,4 @@
-//! Aggregated APIs: groups and versions that servers elsewhere serve, as APIServices say.
+//! The aggregation layer's registry: APIServices that delegate a group version to an aggregated API server.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -14,28 +14,28 @@ use crate::base::base64;
 use crate::outbound::Roots;
 use crate::outbound::services::ServiceRef;
 use crate::protocol::status::Status;
-use crate::storage::watched::Watched;
+use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
 
 const PREFIX: &str = "/registry/apiregistration.k8s.io/apiservices/";
 
-/// A group and version that is served elsewhere.
+/// An APIService that is backed by an aggregated API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Remote {
+pub(crate) struct RemoteApiService {
     pub group: String,
     pub version: String,
     pub namespace: String,
     pub service: String,
     pub port: u16,
     pub roots: Roots,
-    /// Whether it was found to answer.
+    /// True if the `Available` condition is true.
     pub available: bool,
     pub group_priority: i64,
     pub version_priority: i64,
 }
 
-impl Remote {
-    /// Reads an APIService; `None` if it is a local one.
+impl RemoteApiService {
+    /// Parses an APIService; `None` for a local one.
     pub fn read(object: &Value) -> Option<Self> {
         let spec = &object["spec"];
         let service = Some(&spec["service"]).filter(|service| service.is_object())?;
@@ -62,7 +62,7 @@ impl Remote {
         })
     }
 
-    /// The Service behind it.
+    /// Returns the Service of the aggregated API server.
     pub fn service(&self) -> ServiceRef<'_> {
         ServiceRef {
             namespace: &self.namespace,
@@ -71,33 +71,33 @@ impl Remote {
         }
     }
 
-    /// `group/version`
+    /// Returns `group/version`.
     pub fn api_version(&self) -> String {
         format!("{}/{}", self.group, self.version)
     }
 }
 
-/// The aggregated APIs, read from this replica's store when an APIService has changed, before the next request.
+/// Cache of the remote APIServices. After a change, the next request reloads it from the local replica.
 #[derive(Default)]
-pub(crate) struct Aggregates {
+pub(crate) struct Aggregator {
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
-    remotes: Arc<Remotes>,
-    watched: Watched,
+    remotes: Arc<RemoteApiServices>,
+    change_detector: ChangeDetector,
 }
 
-impl fmt::Debug for Aggregates {
+impl fmt::Debug for Aggregator {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Aggregates").finish_non_exhaustive()
     }
 }
 
-impl Aggregates {
-    /// The aggregated API server that serves a path, if there is one.
-    pub fn remote(&self, storage: &Storage, path: &str) -> Result<Option<Arc<Remote>>, Status> {
+impl Aggregator {
+    /// Returns the APIService that serves a path, if it is a remote one.
+    pub fn remote(&self, storage: &Storage, path: &str) -> Result<Option<Arc<RemoteApiService>>, Status> {
         if !path.starts_with("/apis/") && !path.starts_with("/openapi/v3/apis/") {
             return Ok(None);
         }
@@ -105,26 +105,28 @@ impl Aggregates {
         Ok(remotes.of_path(path).or_else(|| remotes.of_schema(path)))
     }
 
-    /// What is served elsewhere as of this replica's newest revision. Built-in groups never are.
-    pub fn current(&self, storage: &Storage) -> Result<Arc<Remotes>, Status> {
+    /// Returns the remote APIServices as of the local replica's latest revision. Those of built-in groups are ignored.
+    pub fn current(&self, storage: &Storage) -> Result<Arc<RemoteApiServices>, Status> {
         let mut state = self.state.lock();
-        let unchanged = state.watched.is_unchanged(&storage.client().store);
+        let unchanged = state.change_detector.is_unchanged(&storage.client().store);
         if !unchanged {
             let found = storage.list(PREFIX)?;
             let mut all = BTreeMap::new();
             for kv in &found.kvs {
                 let object = parse_stored(&storage.open(kv)?.bytes)?;
-                let remote = Remote::read(&object);
-                let own = |of: &Remote| of.group.is_empty() || Catalog::builtin().group(&of.group).is_some();
+                let remote = RemoteApiService::read(&object);
+                let own = |of: &RemoteApiService| of.group.is_empty() || Catalog::builtin().group(&of.group).is_some();
                 if let Some(remote) = remote.filter(|remote| !own(remote)) {
                     all.insert((remote.group.clone(), remote.version.clone()), Arc::new(remote));
                 }
             }
-            // Only what differs makes documents anew.
+            // Keep the cached discovery documents unless an APIService has really changed.
             if state.remotes.all != all {
-                state.remotes = Arc::new(Remotes::new(all));
+                state.remotes = Arc::new(RemoteApiServices::new(all));
             }
-            state.watched.follow(&storage.client().store, PREFIX, found.revision);
+            state
+                .change_detector
+                .follow(&storage.client().store, PREFIX, found.revision);
         }
         Ok(state.remotes.clone())
     }
@@ -133,30 +135,30 @@ impl Aggregates {
 /// Group and version.
 pub(crate) type Key = (String, String);
 
-/// What is served elsewhere, and what it says of itself.
+/// The remote APIServices and their cached discovery documents.
 #[derive(Debug, Default)]
-pub(crate) struct Remotes {
+pub(crate) struct RemoteApiServices {
     /// By group and version.
-    pub all: BTreeMap<Key, Arc<Remote>>,
-    /// Aggregated discovery of each, with the time of reading.
+    pub all: BTreeMap<Key, Arc<RemoteApiService>>,
+    /// Aggregated discovery document of each group version, with its fetch time in Unix milliseconds.
     pub discovered: Mutex<BTreeMap<Key, (u64, Value)>>,
-    /// Paths of OpenAPI v3 of each, with the time of reading.
+    /// OpenAPI v3 paths of each group version, with their fetch time in Unix milliseconds.
     pub schemas: Mutex<BTreeMap<Key, (u64, Value)>>,
 }
 
-impl Remotes {
+impl RemoteApiServices {
     /// Creates the set with empty document caches.
-    pub fn new(all: BTreeMap<Key, Arc<Remote>>) -> Self {
+    pub fn new(all: BTreeMap<Key, Arc<RemoteApiService>>) -> Self {
         Self { all, ..Self::default() }
     }
 
-    /// Whether nothing is served elsewhere.
+    /// Returns whether there are no remote APIServices.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// The server of a path, if it is another: `/apis/GROUP/VERSION/…`.
-    pub fn of_path(&self, path: &str) -> Option<Arc<Remote>> {
+    /// Returns the remote APIService for a path `/apis/GROUP/VERSION/…`.
+    pub fn of_path(&self, path: &str) -> Option<Arc<RemoteApiService>> {
         if self.all.is_empty() {
             return None;
         }
@@ -167,13 +169,13 @@ impl Remotes {
         self.all.get(&(group.to_owned(), version.to_owned())).cloned()
     }
 
-    /// The server of a path below `/openapi/v3/`.
-    pub fn of_schema(&self, path: &str) -> Option<Arc<Remote>> {
+    /// Returns the remote APIService for a path below `/openapi/v3/`.
+    pub fn of_schema(&self, path: &str) -> Option<Arc<RemoteApiService>> {
         self.of_path(path.strip_prefix("/openapi/v3")?)
     }
 
-    /// Versions of a group, the preferred one first.
-    pub fn versions(&self, group: &str) -> Vec<&Arc<Remote>> {
+    /// Returns the versions of a group, preferred version first.
+    pub fn versions(&self, group: &str) -> Vec<&Arc<RemoteApiService>> {
         let mut versions: Vec<_> = self.all.values().filter(|remote| remote.group == group).collect();
         versions.sort_by(|a, b| {
             let by_priority = b.version_priority.cmp(&a.version_priority);
@@ -182,7 +184,7 @@ impl Remotes {
         versions
     }
 
-    /// Names of the groups, the most important first.
+    /// Returns the groups and their priorities, highest priority first.
     pub fn groups(&self) -> Vec<(i64, &str)> {
         let mut groups: BTreeMap<&str, i64> = BTreeMap::new();
         for remote in self.all.values() {

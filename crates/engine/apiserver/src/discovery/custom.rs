@@ -1,4 +1,4 @@
-//! Custom resources: the catalog as the stored CustomResourceDefinitions extend it.
+//! Serving of CRDs: the built-in catalog extended by the stored CustomResourceDefinitions, and conversion webhooks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,36 +16,36 @@ use serde_json::Value;
 use super::documents::Documents;
 use crate::base::{object, random};
 use crate::outbound::Egress;
-use crate::outbound::hooks::Hook;
-use crate::storage::watched::Watched;
+use crate::outbound::webhook_client::WebhookClient;
+use crate::storage::change_detector::ChangeDetector;
 
 /// Key prefix of CustomResourceDefinitions.
 pub(crate) const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
-/// Objects that a webhook converts at once.
+/// Maximum number of objects in one ConversionReview.
 const BATCH: usize = 500;
-/// How long it may take for them.
+/// Timeout of one call to a conversion webhook.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest answer of it.
-const ANSWER_BYTES_MAX: usize = 128 << 20;
+/// Maximum size of a conversion webhook's response.
+const RESPONSE_BYTES_MAX: usize = 128 << 20;
 
-/// One served version of a definition.
+/// One served version of a CRD.
 #[derive(Debug, Clone)]
-pub(crate) struct Custom {
-    /// The definition.
+pub(crate) struct CrdVersion {
+    /// The compiled CRD.
     pub definition: Arc<Definition>,
     version: usize,
-    /// The revision that was compiled, and whether it was being deleted then.
+    /// Revision of the CRD that was compiled, and whether the CRD was terminating then.
     pub revision: u64,
     pub deleted: bool,
     form: blake3::Hash,
-    /// Who converts between its versions, if they differ by more than their name.
+    /// The conversion webhook; `None` if the versions differ only in `apiVersion`.
     pub converter: Option<Arc<Converter>>,
 }
 
-/// The webhook that converts between the versions of a definition.
+/// Client of a CRD's conversion webhook.
 #[derive(Debug)]
 pub(crate) struct Converter {
-    hook: Hook,
+    hook: WebhookClient,
     versions: Vec<String>,
 }
 
@@ -53,31 +53,31 @@ impl Converter {
     fn of(definition: &Definition) -> Option<Arc<Self>> {
         let webhook = definition.conversion_webhook.as_ref()?;
         Some(Arc::new(Self {
-            hook: Hook::new(&webhook["clientConfig"]),
+            hook: WebhookClient::new(&webhook["clientConfig"]),
             versions: conversion::review_versions(webhook).map(str::to_owned).collect(),
         }))
     }
 
-    /// Objects in the version `desired`, in their order. Those that are so already are not shown to the webhook.
+    /// Converts objects to the version `desired`, keeping their order. Objects that already have it are not sent.
     pub async fn convert(&self, egress: &Egress<'_>, desired: &str, objects: Vec<Value>) -> Result<Vec<Value>, String> {
         let versions = self.versions.iter().map(String::as_str);
         let version = ReviewVersion::choose(versions)?;
         let mut converted = Vec::with_capacity(objects.len());
         for batch in objects.chunks(BATCH) {
             let other = |object: &&Value| object["apiVersion"] != desired;
-            let asked: Vec<&Value> = batch.iter().filter(other).collect();
-            let Some(first) = asked.first() else {
+            let outgoing: Vec<&Value> = batch.iter().filter(other).collect();
+            let Some(first) = outgoing.first() else {
                 converted.extend_from_slice(batch);
                 continue;
             };
             let uid = random::uuid(egress.entropy);
-            let review = conversion::review(version, &uid, desired, &asked);
-            let answer = self.hook.post(egress, &review, TIMEOUT, ANSWER_BYTES_MAX).await;
-            let answer = answer.map_err(|why| {
+            let review = conversion::review(version, &uid, desired, &outgoing);
+            let response = self.hook.post(egress, &review, TIMEOUT, RESPONSE_BYTES_MAX).await;
+            let response = response.map_err(|why| {
                 let (version, kind) = (text(&first["apiVersion"]), text(&first["kind"]));
                 format!("conversion webhook for {version}, Kind={kind} failed: {why}")
             })?;
-            let mut given = conversion::converted(version, &uid, desired, &asked, answer)?.into_iter();
+            let mut given = conversion::converted(version, &uid, desired, &outgoing, response)?.into_iter();
             for object in batch {
                 if other(&object) {
                     converted.extend(given.next());
@@ -90,32 +90,35 @@ impl Converter {
     }
 }
 
-impl Custom {
-    /// The version.
+impl CrdVersion {
+    /// Returns this version's entry in the CRD.
     pub fn version(&self) -> Option<&Version> {
         self.definition.versions.get(self.version)
     }
 }
 
-/// What is served: the catalog, and the definitions behind its custom resources.
+/// Snapshot of the served APIs: the catalog and the CRDs of its custom resources.
 #[derive(Debug, Default)]
-pub(crate) struct Served {
+pub(crate) struct ServedApis {
     /// Built-in and custom resources.
     pub catalog: Arc<Catalog>,
-    /// Documents about them.
+    /// Cached OpenAPI documents.
     pub documents: Documents,
-    customs: BTreeMap<String, Custom>,
+    customs: BTreeMap<String, CrdVersion>,
 }
 
 fn key(group: &str, version: &str, plural: &str) -> String {
     format!("{group}/{version}/{plural}")
 }
 
-impl Served {
-    /// The built-in resources and those of definitions. A definition never takes the place of a built-in resource, but of
-    /// what nodes and pods use, which is served if it `has_usage`.
-    /// What `before` has rendered is kept where nothing has changed.
-    fn of<'a>(definitions: impl IntoIterator<Item = &'a Compiled>, has_usage: bool, before: Option<&Served>) -> Served {
+impl ServedApis {
+    /// Combines the built-in resources with those of the CRDs. A CRD never replaces a built-in resource, but it does
+    /// replace `metrics.k8s.io`, which is served if `has_usage`. Unchanged OpenAPI documents are reused from `before`.
+    fn of<'a>(
+        definitions: impl IntoIterator<Item = &'a Compiled>,
+        has_usage: bool,
+        before: Option<&ServedApis>,
+    ) -> ServedApis {
         let builtin = Catalog::builtin();
         let mut catalog = builtin.clone();
         let mut customs = BTreeMap::new();
@@ -130,7 +133,7 @@ impl Served {
                     continue;
                 }
                 if let Some(at) = definition.versions.iter().position(|have| have.name == version) {
-                    let custom = Custom {
+                    let custom = CrdVersion {
                         definition: definition.clone(),
                         version: at,
                         revision: compiled.revision,
@@ -153,16 +156,16 @@ impl Served {
             let changed = before.changed(&customs);
             before.documents.without(|path| changed.contains(path))
         });
-        Served {
+        ServedApis {
             catalog: Arc::new(catalog),
             documents: documents.unwrap_or_default(),
             customs,
         }
     }
 
-    /// The documents about resources that are others now.
-    fn changed(&self, now: &BTreeMap<String, Custom>) -> BTreeSet<String> {
-        let same = |a: Option<&Custom>, b: Option<&Custom>| {
+    /// Returns the OpenAPI paths whose CRDs differ in `now`.
+    fn changed(&self, now: &BTreeMap<String, CrdVersion>) -> BTreeSet<String> {
+        let same = |a: Option<&CrdVersion>, b: Option<&CrdVersion>| {
             a.zip(b).is_some_and(|(a, b)| Arc::ptr_eq(&a.definition, &b.definition))
         };
         let keys = self.customs.keys().chain(now.keys());
@@ -171,14 +174,15 @@ impl Served {
             .collect()
     }
 
-    /// Whether a custom resource is served here in the same form as there: streams of it may go on.
-    pub fn same_form(&self, other: &Served, resource: &Resource) -> bool {
-        let form = |served: &Served| Some(served.custom(resource)?.form);
+    /// Returns whether a custom resource has the same CRD spec and names in both snapshots, so that its watches can
+    /// continue.
+    pub fn same_form(&self, other: &ServedApis, resource: &Resource) -> bool {
+        let form = |served: &ServedApis| Some(served.custom(resource)?.form);
         form(self) == form(other)
     }
 
-    /// The definition behind a custom resource.
-    pub fn custom(&self, resource: &Resource) -> Option<&Custom> {
+    /// Returns the CRD version of a custom resource.
+    pub fn custom(&self, resource: &Resource) -> Option<&CrdVersion> {
         if !resource.is_custom() {
             return None;
         }
@@ -187,8 +191,7 @@ impl Served {
     }
 }
 
-/// The served resources, as the store's definitions say. They are compiled when they are first needed and again when
-/// one has changed, before the next request.
+/// Cache of the served APIs. CRDs are compiled on first use, and again before the next request after one changes.
 pub(crate) struct CustomResources {
     has_usage: bool,
     state: Mutex<State>,
@@ -196,20 +199,20 @@ pub(crate) struct CustomResources {
 
 #[derive(Default)]
 struct State {
-    served: Option<Arc<Served>>,
-    /// The definitions by key.
+    served: Option<Arc<ServedApis>>,
+    /// Compiled CRDs by storage key.
     compiled: BTreeMap<Bytes, Compiled>,
-    watched: Watched,
+    change_detector: ChangeDetector,
 }
 
-/// A definition as of a revision.
+/// A CRD, compiled at one revision.
 struct Compiled {
     revision: u64,
-    /// Whether it is being deleted.
+    /// True if the CRD is terminating.
     deleted: bool,
-    /// None if it cannot be served yet.
+    /// `None` if the CRD cannot be served yet.
     definition: Option<Arc<Definition>>,
-    /// Hash of all that says what instances are like.
+    /// Hash of the CRD's spec and accepted names.
     form: blake3::Hash,
 }
 
@@ -220,7 +223,7 @@ impl Compiled {
         Self {
             revision: kv.mod_revision,
             deleted: object::is_terminating(&crd),
-            // One whose names are not accepted yet is not served.
+            // A CRD is not served until its names are accepted.
             definition: Definition::compile(&crd).ok().map(Arc::new),
             form: blake3::hash(form.as_bytes()),
         }
@@ -228,7 +231,7 @@ impl Compiled {
 }
 
 impl CustomResources {
-    /// `has_usage` says whether nodes can be asked what they and their pods use.
+    /// Creates an empty cache. `has_usage` enables the built-in `metrics.k8s.io`.
     pub fn new(has_usage: bool) -> Self {
         Self {
             has_usage,
@@ -236,10 +239,10 @@ impl CustomResources {
         }
     }
 
-    /// What is served as of this replica's newest revision.
-    pub fn served(&self, store: &Arc<Store>) -> Arc<Served> {
+    /// Returns the served APIs as of the local replica's latest revision.
+    pub fn served(&self, store: &Arc<Store>) -> Arc<ServedApis> {
         let mut state = self.state.lock();
-        let unchanged = state.watched.is_unchanged(store);
+        let unchanged = state.change_detector.is_unchanged(store);
         match state.served.as_ref().filter(|_| unchanged) {
             Some(served) => served.clone(),
             None => compile(&mut state, self.has_usage, store),
@@ -247,14 +250,14 @@ impl CustomResources {
     }
 }
 
-fn compile(state: &mut State, has_usage: bool, store: &Arc<Store>) -> Arc<Served> {
+fn compile(state: &mut State, has_usage: bool, store: &Arc<Store>) -> Arc<ServedApis> {
     let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
         Ok(read) => read,
         Err(error) => {
-            tracing::error!(%error, "definitions of custom resources cannot be read: what is served stays as it was");
+            tracing::error!(%error, "failed to list CRDs; keeping the previously served resources");
             return state
                 .served
-                .get_or_insert_with(|| Arc::new(Served::of([], has_usage, None)))
+                .get_or_insert_with(|| Arc::new(ServedApis::of([], has_usage, None)))
                 .clone();
         }
     };
@@ -264,8 +267,12 @@ fn compile(state: &mut State, has_usage: bool, store: &Arc<Store>) -> Arc<Served
         let compiled = known.unwrap_or_else(|| Compiled::of(kv));
         state.compiled.insert(kv.key.clone(), compiled);
     }
-    let served = Arc::new(Served::of(state.compiled.values(), has_usage, state.served.as_deref()));
+    let served = Arc::new(ServedApis::of(
+        state.compiled.values(),
+        has_usage,
+        state.served.as_deref(),
+    ));
     state.served = Some(served.clone());
-    state.watched.follow(store, PREFIX, read.revision);
+    state.change_detector.follow(store, PREFIX, read.revision);
     served
 }

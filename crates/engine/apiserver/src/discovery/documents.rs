@@ -1,4 +1,4 @@
-//! Documents about the API itself, rendered once per catalog: OpenAPI is large and asked for by every kubectl.
+//! Cache of rendered OpenAPI v2 and v3 documents. They are large, and kubectl requests them often.
 
 use std::cell::LazyCell;
 use std::collections::BTreeMap;
@@ -11,50 +11,50 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 const V2: &str = "/openapi/v2";
-/// What follows a path in the key of its document in protobuf; no path has a space.
+/// Suffix of the cache key of a protobuf document. No path contains a space.
 const PROTOBUF: &str = " protobuf";
 
 /// A rendered document and its hash.
 #[derive(Debug, Clone)]
 pub struct Document {
-    /// The bytes.
+    /// The encoded document.
     pub bytes: Bytes,
-    /// Hash, the entity tag.
+    /// Hash, used as the ETag.
     pub hash: String,
 }
 
 /// The rendered documents of one catalog.
 #[derive(Debug, Default)]
 pub struct Documents {
-    known: Mutex<Known>,
+    cache: Mutex<Cache>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Known {
+struct Cache {
     rendered: BTreeMap<String, Document>,
-    /// Hashes, also of documents that nobody has asked for.
+    /// Hashes by path, also of documents that are only listed in the index.
     hashes: BTreeMap<String, String>,
     index: Option<Document>,
 }
 
 impl Documents {
-    /// The documents for a catalog that differs at some paths from the one of these: what is of other paths is kept.
+    /// Returns a copy of the cache without the documents that depend on a changed path.
     pub fn without(&self, changed: impl Fn(&str) -> bool) -> Self {
-        let mut known = self.known.lock().clone();
-        known.rendered.retain(|key, _| {
+        let mut cache = self.cache.lock().clone();
+        cache.rendered.retain(|key, _| {
             let path = key.strip_suffix(PROTOBUF).unwrap_or(key);
             path != V2 && !changed(path)
         });
-        known.hashes.retain(|path, _| !changed(path));
-        known.index = None;
+        cache.hashes.retain(|path, _| !changed(path));
+        cache.index = None;
         Self {
-            known: Mutex::new(known),
+            cache: Mutex::new(cache),
         }
     }
 
-    /// The OpenAPI v3 index.
+    /// Returns the OpenAPI v3 index.
     pub fn index(&self, catalog: &Catalog) -> Document {
-        if let Some(index) = &self.known.lock().index {
+        if let Some(index) = &self.cache.lock().index {
             return index.clone();
         }
         let descriptions = LazyCell::new(engenho_descriptions::all);
@@ -66,40 +66,40 @@ impl Documents {
             })
             .collect();
         let index = document(openapi::index(listed.into_iter()));
-        self.known.lock().index = Some(index.clone());
+        self.cache.lock().index = Some(index.clone());
         index
     }
 
     fn hash(&self, catalog: &Catalog, path: &str, descriptions: &impl Deref<Target = Descriptions>) -> Option<String> {
-        if let Some(hash) = self.known.lock().hashes.get(path) {
+        if let Some(hash) = self.cache.lock().hashes.get(path) {
             return Some(hash.clone());
         }
         let hash = openapi::hash(&openapi::document(catalog, path, descriptions)?);
-        self.known.lock().hashes.insert(path.to_owned(), hash.clone());
+        self.cache.lock().hashes.insert(path.to_owned(), hash.clone());
         Some(hash)
     }
 
-    /// The OpenAPI v3 document of a path.
+    /// Returns the OpenAPI v3 document of a path.
     pub fn v3(&self, catalog: &Catalog, path: &str) -> Option<Document> {
         self.cached(path, || openapi::document(catalog, path, &engenho_descriptions::all()))
     }
 
-    /// The OpenAPI v2 document.
+    /// Returns the OpenAPI v2 document.
     pub fn v2(&self, catalog: &Catalog) -> Option<Document> {
         self.cached(V2, || Some(openapi::swagger(catalog, &engenho_descriptions::all())))
     }
 
-    /// The OpenAPI v2 document in protobuf.
+    /// Returns the OpenAPI v2 document in protobuf.
     pub fn v2_protobuf(&self, catalog: &Catalog) -> Option<Document> {
         self.encoded(V2, || self.v2(catalog), engenho_protobuf::openapi_v2)
     }
 
-    /// The OpenAPI v3 document of a path in protobuf.
+    /// Returns the OpenAPI v3 document of a path in protobuf.
     pub fn v3_protobuf(&self, catalog: &Catalog, path: &str) -> Option<Document> {
         self.encoded(path, || self.v3(catalog, path), engenho_protobuf::openapi_v3)
     }
 
-    /// The document of a path in protobuf. It has the hash of the other form.
+    /// Returns the protobuf encoding of a document. It has the same hash as the JSON encoding.
     fn encoded(
         &self,
         path: &str,
@@ -107,7 +107,7 @@ impl Documents {
         encode: fn(&Value) -> Vec<u8>,
     ) -> Option<Document> {
         let key = format!("{path}{PROTOBUF}");
-        if let Some(have) = self.known.lock().rendered.get(&key) {
+        if let Some(have) = self.cache.lock().rendered.get(&key) {
             return Some(have.clone());
         }
         let json = json()?;
@@ -115,18 +115,18 @@ impl Documents {
             bytes: encode(&serde_json::from_slice(&json.bytes).ok()?).into(),
             hash: json.hash,
         };
-        self.known.lock().rendered.insert(key, rendered.clone());
+        self.cache.lock().rendered.insert(key, rendered.clone());
         Some(rendered)
     }
 
     fn cached(&self, key: &str, render: impl FnOnce() -> Option<Bytes>) -> Option<Document> {
-        if let Some(have) = self.known.lock().rendered.get(key) {
+        if let Some(have) = self.cache.lock().rendered.get(key) {
             return Some(have.clone());
         }
         let rendered = document(render()?);
-        let mut known = self.known.lock();
-        known.hashes.insert(key.to_owned(), rendered.hash.clone());
-        known.rendered.insert(key.to_owned(), rendered.clone());
+        let mut cache = self.cache.lock();
+        cache.hashes.insert(key.to_owned(), rendered.hash.clone());
+        cache.rendered.insert(key.to_owned(), rendered.clone());
         Some(rendered)
     }
 }
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_has_not_changed_is_kept() {
+    fn unchanged_documents_stay_cached() {
         let catalog = Catalog::builtin();
         let documents = Documents::default();
         let first = documents.v3(catalog, "apis/apps/v1").expect("a document");
@@ -154,14 +154,14 @@ mod tests {
         let packed = documents.v3_protobuf(catalog, "apis/batch/v1").expect("a document");
         assert_eq!(packed.bytes[..7], *b"\x0a\x053.0.0");
         let next = documents.without(|path| path == "apis/batch/v1");
-        let known = next.known.lock();
-        assert!(known.index.is_none() && known.rendered.contains_key("apis/apps/v1"));
+        let cache = next.cache.lock();
+        assert!(cache.index.is_none() && cache.rendered.contains_key("apis/apps/v1"));
         assert!(
-            !known
+            !cache
                 .rendered
                 .keys()
                 .any(|key| key.starts_with(V2) || key.starts_with("apis/batch"))
         );
-        assert!(!known.hashes.contains_key("apis/batch/v1") && known.hashes.contains_key("version"));
+        assert!(!cache.hashes.contains_key("apis/batch/v1") && cache.hashes.contains_key("version"));
     }
 }

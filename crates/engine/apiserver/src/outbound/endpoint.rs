@@ -1,4 +1,4 @@
-//! Where a webhook of this server is that a kubeconfig describes, and how it is called.
+//! Endpoints of authentication and authorization webhooks, which are configured with a kubeconfig file.
 
 use std::sync::Arc;
 
@@ -7,34 +7,34 @@ use http::{HeaderValue, Request, header};
 
 use crate::outbound::{ClientCertificate, Destination, Roots, Tls};
 
-/// What a kubeconfig says of a webhook.
+/// A webhook's connection settings from a kubeconfig.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Endpoint {
-    /// Its URL.
+    /// HTTPS URL of the webhook.
     pub url: String,
-    /// Certificates that vouch for it, PEM; otherwise those that the machine trusts.
+    /// PEM bundle of trusted CAs; `None` for the host's trust store.
     pub certificate_authority: Option<Bytes>,
-    /// Whether any certificate will do.
+    /// `insecure-skip-tls-verify`.
     pub unverified: bool,
-    /// The name that its certificate has to be for, if not the one in the URL.
+    /// `tls-server-name`; `None` for the host of the URL.
     pub server_name: Option<String>,
-    /// What is shown to it.
+    /// Client certificate to present.
     pub client: Option<ClientCertificate>,
-    /// A bearer token that is shown to it.
+    /// Bearer token to send.
     pub token: Option<String>,
 }
 
-/// An endpoint that can be called.
+/// A validated [`Endpoint`], ready for requests.
 #[derive(Debug)]
-pub(crate) struct Place {
+pub(crate) struct ResolvedEndpoint {
     pub to: Destination,
     path: String,
     token: Option<HeaderValue>,
 }
 
 impl Endpoint {
-    /// Where it is; the error says what is wrong with it.
-    pub(crate) fn place(&self) -> Result<Place, String> {
+    /// Validates the URL and the token.
+    pub(crate) fn resolve(&self) -> Result<ResolvedEndpoint, String> {
         let roots = match &self.certificate_authority {
             _ if self.unverified => Roots::Unverified,
             Some(pem) => Roots::Bundle(pem.clone()),
@@ -49,18 +49,18 @@ impl Endpoint {
         let token = match &self.token {
             Some(token) => {
                 let mut value = HeaderValue::from_str(&format!("Bearer {token}"))
-                    .map_err(|_| "the token has signs that no header carries".to_owned())?;
+                    .map_err(|_| "the token contains characters that are invalid in an HTTP header".to_owned())?;
                 value.set_sensitive(true);
                 Some(value)
             }
             None => None,
         };
-        Ok(Place { to, path, token })
+        Ok(ResolvedEndpoint { to, path, token })
     }
 }
 
-impl Place {
-    /// A review to post. `query` follows the path, with its question mark.
+impl ResolvedEndpoint {
+    /// Builds the POST of a review. `query` is appended to the path and includes its question mark.
     pub fn request(&self, query: &str, review: &serde_json::Value) -> Result<Request<Bytes>, http::Error> {
         let mut request = Request::post(format!("{}{query}", self.path))
             .header(header::ACCEPT, "application/json, */*")
@@ -72,11 +72,11 @@ impl Place {
     }
 }
 
-/// Where a URL of HTTPS leads, and its path.
+/// Splits an HTTPS URL into destination and path.
 pub(crate) fn destination(url: &str, roots: Roots) -> Result<(Destination, String), String> {
-    let uri: http::Uri = url.parse().map_err(|error| format!("{url:?} is no URL: {error}"))?;
+    let uri: http::Uri = url.parse().map_err(|error| format!("invalid URL {url:?}: {error}"))?;
     let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
-    let host = host.ok_or_else(|| format!("{url:?} is no URL of HTTPS"))?;
+    let host = host.ok_or_else(|| format!("{url:?} is not an HTTPS URL"))?;
     let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     let to = Destination {
         host: host.to_owned(),

@@ -1,64 +1,64 @@
-//! Why a call out failed, in the words that clients of the Kubernetes API know.
+//! Errors of outgoing requests, with the messages of Go's `net/http` that Kubernetes users know.
 
 use std::io;
 
 use rustls::CertificateError;
 use rustls::pki_types::ServerName;
 
-/// Why a request was not answered.
+/// Failure of an outgoing request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OutboundError {
-    /// This server calls nobody.
-    #[error("this server makes no connections")]
+    /// The server has no egress dialer.
+    #[error("outgoing connections are disabled on this API server")]
     Disabled,
-    /// The host has no address.
+    /// The DNS lookup failed.
     #[error("dial tcp: lookup {host}: no such host")]
     Lookup {
-        /// Its name.
+        /// The host name.
         host: String,
     },
-    /// Nobody accepts a connection.
+    /// The TCP connection could not be established.
     #[error("dial tcp {address}: {reason}")]
     Dial {
         /// Address and port.
         address: String,
-        /// What the system says.
+        /// The operating system's error.
         reason: String,
     },
-    /// The peer could not be trusted, or does not speak TLS.
+    /// The TLS handshake or certificate verification failed.
     #[error("{reason}")]
     Tls {
-        /// What is wrong.
+        /// Error message.
         reason: String,
     },
-    /// The roots or the client certificate are no such.
+    /// The CA bundle or the client certificate is invalid.
     #[error("{reason}")]
     Credentials {
-        /// What is wrong.
+        /// Error message.
         reason: String,
     },
-    /// It took too long.
+    /// The request timed out.
     #[error("context deadline exceeded")]
     Deadline,
-    /// The peer hung up before it answered.
+    /// The server closed the connection before responding.
     #[error("EOF")]
     Closed,
-    /// The answer is longer than allowed.
+    /// The response exceeds the size limit.
     #[error("http: response body too large (more than {bytes_max} bytes)")]
     TooLarge {
-        /// The bound.
+        /// The limit.
         bytes_max: usize,
     },
-    /// The connection broke, or what came is no HTTP.
+    /// The connection failed, or the response is not valid HTTP.
     #[error("{reason}")]
     Broken {
-        /// How.
+        /// Error message.
         reason: String,
     },
 }
 
 impl OutboundError {
-    /// Of a failed `connect`.
+    /// Converts the error of a TCP `connect`.
     pub(super) fn dial(address: String, error: &io::Error) -> Self {
         let reason = match error.kind() {
             io::ErrorKind::ConnectionRefused => "connect: connection refused".to_owned(),
@@ -70,7 +70,7 @@ impl OutboundError {
         Self::Dial { address, reason }
     }
 
-    /// Of a failed handshake.
+    /// Converts the error of a TLS handshake.
     pub(super) fn handshake(error: &io::Error) -> Self {
         let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>());
         let reason = match tls {
@@ -89,7 +89,7 @@ impl OutboundError {
         Self::Tls { reason }
     }
 
-    /// Of a connection that broke after it was made.
+    /// Converts an error on an established connection.
     pub(super) fn exchange(error: &(dyn std::error::Error + 'static)) -> Self {
         let mut next = Some(error);
         let mut last = String::new();
@@ -116,7 +116,7 @@ impl OutboundError {
 
 fn certificate(error: &CertificateError) -> String {
     match error {
-        // A root of the same name and another key is not the one that signed it.
+        // `BadSignature` means that a CA has the issuer's name but another key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
             "certificate signed by unknown authority".to_owned()
         }
@@ -132,7 +132,8 @@ fn certificate(error: &CertificateError) -> String {
     }
 }
 
-/// `presented` are names as rustls shows them: `DnsName("a.example")`, `IpAddress(127.0.0.1)`.
+/// Builds Go's host name mismatch message. `presented` has rustls's format: `DnsName("a.example")`,
+/// `IpAddress(127.0.0.1)`.
 fn name_mismatch(expected: &ServerName<'_>, presented: &[String]) -> String {
     let names = |kind: &str| {
         let inner = presented

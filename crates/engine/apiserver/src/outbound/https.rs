@@ -1,4 +1,4 @@
-//! [`Outbound`] over sockets: HTTP/1.1 with or without TLS, over connections that are kept.
+//! The TCP implementation of [`Outbound`]: HTTP/1.1, with or without TLS, over pooled connections.
 
 use std::collections::HashMap;
 use std::future::Future;
@@ -25,20 +25,20 @@ use tokio_rustls::TlsConnector;
 use super::{Destination, Outbound, OutboundError, Tls, tls};
 use crate::protocol::body::{self, Body};
 
-/// How long one address may take to accept a connection.
+/// Connect timeout for each address.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a TLS handshake may take.
+/// Timeout of the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an unused connection is kept.
+/// Idle timeout of a pooled connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Unused connections to one address.
+/// Maximum number of idle connections per host.
 const IDLE_PER_HOST_MAX: usize = 25;
-/// Ways of securing connections that are kept ready.
+/// Maximum number of cached HTTP clients, one per TLS configuration.
 const CLIENTS_MAX: usize = 256;
-/// Addresses of a name that are tried.
+/// Maximum number of addresses tried for one host name.
 const ADDRESSES_MAX: usize = 8;
 
-/// Calls over real connections.
+/// Egress dialer that connects directly over TCP.
 #[derive(Default)]
 pub struct Https {
     clients: Mutex<Clients>,
@@ -46,13 +46,13 @@ pub struct Https {
 
 #[derive(Default)]
 struct Clients {
-    /// Each with the time of its last use, counted in uses.
+    /// Clients by TLS configuration, each with the value of `uses` at its last use.
     by_tls: HashMap<Option<Arc<Tls>>, (Client<Connector, Body>, u64)>,
     uses: u64,
 }
 
 impl Https {
-    /// No connections yet.
+    /// Creates a dialer with an empty connection pool.
     pub fn new() -> Self {
         Self::default()
     }
@@ -66,9 +66,9 @@ impl Https {
             Some(wanted) => {
                 let wanted = wanted.clone();
                 let name = ServerName::try_from(wanted.server_name.clone()).map_err(|_| OutboundError::Tls {
-                    reason: format!("tls: {:?} is no name that a certificate can be for", wanted.server_name),
+                    reason: format!("tls: invalid server name {:?}", wanted.server_name),
                 })?;
-                // The machine's roots are files.
+                // Loading the host's trust store reads files.
                 let config = tokio::task::spawn_blocking(move || tls::config(&wanted)).await;
                 let config = config.map_err(|error| OutboundError::Broken {
                     reason: error.to_string(),
@@ -124,13 +124,13 @@ impl Outbound for Https {
         parts.scheme = Some(if to.tls.is_some() { Scheme::HTTPS } else { Scheme::HTTP });
         parts.authority = Some(authority);
         *request.uri_mut() = Uri::from_parts(parts).map_err(|error| wrong(error.into()))?;
-        let answered = client.request(request).await;
-        let answered = answered.map_err(|error| OutboundError::exchange(&error))?;
-        Ok(answered.map(body::boxed))
+        let result = client.request(request).await;
+        let result = result.map_err(|error| OutboundError::exchange(&error))?;
+        Ok(result.map(body::boxed))
     }
 }
 
-/// Makes connections.
+/// Establishes TCP and TLS connections for hyper's client.
 #[derive(Clone)]
 struct Connector {
     secured: Option<(Arc<ClientConfig>, ServerName<'static>)>,
@@ -173,7 +173,7 @@ async fn dial(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
     for address in addresses.by_ref().take(ADDRESSES_MAX) {
         match tokio::time::timeout(DIAL_TIMEOUT, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => {
-                // Requests are written at once.
+                // Disable Nagle's algorithm.
                 let _ = stream.set_nodelay(true);
                 return Ok(stream);
             }
@@ -192,7 +192,7 @@ async fn dial(host: &str, port: u16) -> Result<TcpStream, OutboundError> {
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// A connection as hyper takes it.
+/// A connection adapted to hyper's I/O traits.
 struct Stream(TokioIo<Box<dyn Io>>);
 
 impl Connection for Stream {

@@ -1,15 +1,15 @@
-//! Requests that the server sends: to webhooks, aggregated API servers, whatever stands behind a Service or a URL.
+//! Egress: the API server's requests to webhooks, aggregated API servers, kubelets and proxy backends.
 //!
-//! [`Outbound`] is all that touches sockets; where there is none (the simulation), nothing is called. [`Https`] is the
-//! real one. [`services`] finds out from stored objects where a Service is reached.
+//! [`Outbound`] is the egress dialer, through which all of them go. [`Https`] implements it over TCP. A server without
+//! one, as in the simulation, makes no requests. [`services`] resolves a Service to an endpoint from stored objects.
 
 pub(crate) mod endpoint;
 mod error;
-pub(crate) mod hooks;
 mod https;
-pub mod pass;
+pub mod reverse_proxy;
 pub mod services;
 mod tls;
+pub(crate) mod webhook_client;
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,29 +21,31 @@ use http::{Request, Response};
 use revoada_core::env::Entropy;
 use tokio_util::sync::CancellationToken;
 
+#[allow(deprecated)]
+pub use crate::compat::pass;
 pub use error::OutboundError;
 pub use https::Https;
 
 use crate::protocol::body::{self, Body, ReadBodyError};
 use crate::storage::Storage;
 
-/// Where the trust in a server comes from.
+/// Trust anchors for verifying a server's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Roots {
-    /// Certificates, PEM.
+    /// A PEM bundle of CA certificates.
     Bundle(Bytes),
-    /// What the machine trusts.
+    /// The host's trust store.
     System,
-    /// Any certificate will do.
+    /// No verification.
     Unverified,
 }
 
-/// A client certificate and its key, PEM.
+/// A client certificate and its private key, in PEM.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub struct ClientCertificate {
-    /// The chain, leaf first.
+    /// The certificate chain, leaf first.
     pub chain_pem: Bytes,
-    /// The key.
+    /// The private key.
     pub key_pem: Bytes,
 }
 
@@ -53,45 +55,45 @@ impl fmt::Debug for ClientCertificate {
     }
 }
 
-/// How a connection is secured.
+/// TLS settings of a connection.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Tls {
-    /// Who vouches for the server.
+    /// Trusted CAs.
     pub roots: Roots,
-    /// The name or address that its certificate has to be for.
+    /// DNS name or IP address that the server's certificate must be valid for.
     pub server_name: String,
-    /// What we show.
+    /// Client certificate to present.
     pub client: Option<ClientCertificate>,
 }
 
-/// The other end of a connection.
+/// Address and TLS settings of a server.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Destination {
-    /// A DNS name or an address, without brackets.
+    /// DNS name or IP address, without brackets.
     pub host: String,
-    /// The port.
+    /// TCP port.
     pub port: u16,
-    /// `None` speaks plain text.
+    /// `None` for plain HTTP.
     pub tls: Option<Arc<Tls>>,
-    /// The node whose kubelet this is, if it is one: there may be a better way to it than its address.
+    /// Name of the node if the server is its kubelet. The dialer may then use the mesh instead of `host`.
     pub node: Option<String>,
 }
 
-/// A way out of this process.
+/// The egress dialer: an HTTP client for the API server's outgoing requests.
 #[async_trait]
 pub trait Outbound: Send + Sync {
-    /// Sends a request and gives the answer as soon as its head is there. The URI is a path with its query; a `Host` header
-    /// is set unless there is one. Connections are kept and used again. An answer of 101 can be upgraded by
-    /// `hyper::upgrade`. Apart from establishing the connection there is no deadline: the caller has one.
+    /// Sends a request and returns as soon as the response headers arrive. The URI is a path and query; a missing
+    /// `Host` header is added. Connections are pooled, and a 101 response can be upgraded with `hyper::upgrade`. Only
+    /// connecting has a timeout; the caller must bound the rest.
     async fn send(&self, to: &Destination, request: Request<Body>) -> Result<Response<Body>, OutboundError>;
 }
 
-/// What the server shows to those that it passes requests on to.
+/// Source of the client certificates that the API server presents to backends.
 pub trait ProxyCertificate: Send + Sync + 'static {
-    /// The certificate for `front-proxy-client`, valid now; none if there is no authority for it.
+    /// Returns a valid `front-proxy-client` certificate for aggregated API servers; `None` without its CA.
     fn current(&self) -> Option<ClientCertificate>;
 
-    /// The certificate by which kubelets know the API server, valid now; none if there is no authority for it.
+    /// Returns a valid client certificate for kubelets; `None` without its CA.
     fn for_kubelets(&self) -> Option<ClientCertificate>;
 }
 
@@ -107,30 +109,30 @@ pub(crate) struct Egress<'a> {
     pub drain: &'a CancellationToken,
 }
 
-/// A request with an answer that is read whole.
+/// A request whose response is buffered in memory.
 #[derive(Debug)]
 pub struct Call<'a> {
-    /// To whom.
+    /// The server.
     pub to: &'a Destination,
-    /// What.
+    /// The request.
     pub request: Request<Bytes>,
-    /// How long all of it may take.
+    /// Timeout of the whole exchange.
     pub timeout: Duration,
-    /// How long the body of the answer may be.
-    pub answer_bytes_max: usize,
+    /// Maximum size of the response body.
+    pub response_bytes_max: usize,
 }
 
-/// Sends a request and reads the answer.
+/// Sends a request and reads the whole response.
 pub async fn call(outbound: &dyn Outbound, call: Call<'_>) -> Result<Response<Bytes>, OutboundError> {
     let whole = async {
         let request = || call.request.clone().map(body::full);
-        let answered = match outbound.send(call.to, request()).await {
-            // A connection that was kept may end just when it is used again.
+        let result = match outbound.send(call.to, request()).await {
+            // Retry once: the server may close a pooled connection just as it is reused.
             Err(OutboundError::Closed) => outbound.send(call.to, request()).await,
-            answered => answered,
+            result => result,
         };
-        let (head, answer) = answered?.into_parts();
-        match body::read(answer, call.answer_bytes_max).await {
+        let (head, response) = result?.into_parts();
+        match body::read(response, call.response_bytes_max).await {
             Ok(bytes) => Ok(Response::from_parts(head, bytes)),
             Err(ReadBodyError::TooLarge { bytes_max }) => Err(OutboundError::TooLarge { bytes_max }),
             Err(ReadBodyError::Broken(error)) => Err(OutboundError::Broken {

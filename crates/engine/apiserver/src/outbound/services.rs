@@ -1,4 +1,4 @@
-//! Where a Service is reached: at a ready endpoint, an external name, or its cluster IP.
+//! Service resolver for webhooks and aggregated API servers: a ready endpoint, the external name or the cluster IP.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_catalog::{Catalog, Resource};
@@ -12,25 +12,25 @@ use crate::storage::{Storage, parse_stored};
 /// The label of an EndpointSlice that names its Service.
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
 
-/// A Service, as objects refer to it.
+/// Reference to a Service port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ServiceRef<'a> {
-    /// Its namespace.
+    /// Namespace of the Service.
     pub namespace: &'a str,
-    /// Its name.
+    /// Name of the Service.
     pub name: &'a str,
-    /// A port of it.
+    /// Service port.
     pub port: u16,
 }
 
 impl ServiceRef<'_> {
-    /// The name that certificates of its servers are for.
+    /// Returns the DNS name that the backends' certificates must be valid for.
     pub fn server_name(&self) -> String {
         format!("{}.{}.svc", self.name, self.namespace)
     }
 }
 
-/// Host and port to dial for a Service.
+/// Returns the host and port to dial for a Service.
 pub(crate) fn resolve(
     storage: &Storage,
     catalog: &Catalog,
@@ -76,7 +76,7 @@ fn unavailable(text: &str) -> Status {
     Status::service_unavailable(text)
 }
 
-/// Decides by the Service and what is known of its endpoints. `choose` gives a number below its argument.
+/// Picks the address from a Service and its endpoints. `choose` returns a number below its argument.
 fn pick(
     service: &Value,
     slices: &[Value],
@@ -105,7 +105,7 @@ fn pick(
     if !ready.is_empty() {
         return Ok(ready.swap_remove(choose(ready.len())));
     }
-    // Nobody keeps endpoints of a Service without a selector: what its address leads to is not known here.
+    // No controller manages the endpoints of a Service without a selector, so its cluster IP may work without any.
     let kept = spec["selector"].as_object().is_some_and(|s| !s.is_empty()) || !slices.is_empty() || endpoints.is_some();
     match text(&spec["clusterIP"]) {
         "" | "None" => Err(unavailable(&format!("no endpoints available for service {name:?}"))),
@@ -118,7 +118,7 @@ fn port_of(port: &Value) -> Option<u16> {
     port["port"].as_u64().and_then(|port| u16::try_from(port).ok())
 }
 
-/// Ready endpoints, of the preferred family if there are any of it.
+/// Returns the ready endpoints, only those of the preferred IP family if it has any.
 fn from_slices(slices: &[Value], wanted: &str, family: &str) -> Vec<(String, u16)> {
     let of = |preferred: bool| {
         let mut found = Vec::new();
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_endpoints_come_first() {
+    fn ready_endpoints_are_preferred_to_the_cluster_ip() {
         let plain = service(
             json!({"type": "ClusterIP", "clusterIP": "10.0.0.1", "ipFamilies": ["IPv6"],
                                    "ports": [{"name": "web", "port": 443}, {"port": 80, "name": "odd"}]}),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_headless_services() {
+    fn external_name_and_headless_services_are_resolved() {
         let external = service(json!({"type": "ExternalName", "externalName": "a.example"}));
         assert_eq!(first(&external, &[], None, 8443), Ok(("a.example".into(), 8443)));
         let headless = service(json!({"type": "ClusterIP", "clusterIP": "None", "ports": [{"port": 443}]}));

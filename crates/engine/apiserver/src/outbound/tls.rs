@@ -1,4 +1,4 @@
-//! Settings of outgoing TLS connections.
+//! rustls configuration of outgoing connections.
 
 use std::sync::{Arc, OnceLock};
 
@@ -12,7 +12,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{OutboundError, Roots, Tls};
 
-/// Most certificates in one bundle.
+/// Maximum number of certificates read from a CA bundle.
 const BUNDLE_CERTIFICATES_MAX: usize = 1_000;
 
 fn unusable(reason: impl ToString) -> OutboundError {
@@ -21,7 +21,7 @@ fn unusable(reason: impl ToString) -> OutboundError {
     }
 }
 
-/// Settings for one kind of connection. Blocks for a moment when the machine's own roots are read.
+/// Builds a client configuration. Blocks briefly the first time that the host's trust store is loaded.
 pub(super) fn config(tls: &Tls) -> Result<ClientConfig, OutboundError> {
     let provider = Arc::new(ring::default_provider());
     let verifier: Arc<dyn ServerCertVerifier> = match &tls.roots {
@@ -44,7 +44,7 @@ pub(super) fn config(tls: &Tls) -> Result<ClientConfig, OutboundError> {
                 .map_err(unusable)?
         }
     };
-    // Several connections of HTTP/1.1 spread over the endpoints of a Service; upgrades need it.
+    // HTTP/1.1 only: upgrades need it, and its many connections spread the load over a Service's endpoints.
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(config)
 }
@@ -67,7 +67,7 @@ fn bundle(pem: &[u8], provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCe
     for certificate in CertificateDer::pem_slice_iter(pem).take(BUNDLE_CERTIFICATES_MAX) {
         let certificate = certificate
             .map_err(|_| unusable("unable to load root certificates: unable to parse bytes as PEM block"))?;
-        // Others of the bundle still count.
+        // Skip an invalid certificate and keep the rest of the bundle.
         let _ = store.add(certificate.clone());
         certificates.push(certificate);
     }
@@ -82,14 +82,14 @@ fn bundle(pem: &[u8], provider: &Arc<CryptoProvider>) -> Result<Arc<dyn ServerCe
     )))
 }
 
-/// What the machine trusts, read once.
+/// Returns the host's trust store, which is loaded once.
 fn system() -> Arc<RootCertStore> {
     static SYSTEM: OnceLock<Arc<RootCertStore>> = OnceLock::new();
     let read = || {
         let mut store = RootCertStore::empty();
         let loaded = rustls_native_certs::load_native_certs();
         for error in &loaded.errors {
-            tracing::warn!(%error, "some of the machine's root certificates cannot be read");
+            tracing::warn!(%error, "failed to load some of the host's CA certificates");
         }
         store.add_parsable_certificates(loaded.certs);
         Arc::new(store)

@@ -1,5 +1,5 @@
-//! Webhooks of the cluster's own kinds: a `clientConfig`, and a review that is posted to it. Failures are told in the
-//! words of the Go client, which users of Kubernetes search for.
+//! Client of admission and conversion webhooks, configured by a `clientConfig`. Errors have client-go's messages, which
+//! Kubernetes users search for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use super::services::{self, ServiceRef};
 use super::{Call, Destination, Egress, OutboundError, Roots, Tls, call};
 use crate::base::base64;
 
-/// Who asks.
+/// Upstream's `User-Agent` for webhook calls.
 const USER_AGENT: &str = "kube-apiserver-admission";
-/// Port of a Service that names none.
+/// Default port of a webhook.
 const PORT: u16 = 443;
 
-/// Where a webhook is.
+/// The `url` or `service` of a `clientConfig`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-enum Place {
-    /// Scheme, host and port as they were written, the host to dial, its port.
+enum Address {
+    /// `origin` is the scheme, host and port as configured; `host` and `port` are dialled.
     Url {
         origin: String,
         host: String,
@@ -33,21 +33,21 @@ enum Place {
         name: String,
         port: u16,
     },
-    /// Why it cannot be called.
+    /// An invalid configuration, with its error message.
     Unusable(String),
 }
 
-/// A webhook that can be called.
+/// Client of one webhook.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Hook {
-    place: Place,
-    /// Its path, cleaned.
+pub(crate) struct WebhookClient {
+    address: Address,
+    /// The normalised URL path.
     path: String,
     roots: Roots,
 }
 
-impl Hook {
-    /// Reads a `clientConfig`. One that is wrong fails when it is called.
+impl WebhookClient {
+    /// Parses a `clientConfig`. An invalid one is reported when the webhook is called.
     pub fn new(config: &Value) -> Self {
         let roots = match text(&config["caBundle"]) {
             "" => Roots::System,
@@ -57,7 +57,7 @@ impl Hook {
         if service.is_object() {
             let port = service["port"].as_u64().and_then(|port| u16::try_from(port).ok());
             return Self {
-                place: Place::Service {
+                address: Address::Service {
                     namespace: text(&service["namespace"]).to_owned(),
                     name: text(&service["name"]).to_owned(),
                     port: port.filter(|port| *port != 0).unwrap_or(PORT),
@@ -66,40 +66,40 @@ impl Hook {
                 roots,
             };
         }
-        let (place, path) = match text(&config["url"]) {
+        let (address, path) = match text(&config["url"]) {
             "" => {
                 let reason = "webhook configuration must have either service or URL";
-                (Place::Unusable(reason.to_owned()), String::new())
+                (Address::Unusable(reason.to_owned()), String::new())
             }
             url => match url.parse::<http::Uri>() {
                 Ok(uri) if uri.host().is_some() => {
                     let host = uri.host().unwrap_or_default();
                     let host = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
                     let authority = uri.authority().map_or("", |authority| authority.as_str());
-                    let place = Place::Url {
+                    let address = Address::Url {
                         origin: format!("{}://{authority}", uri.scheme_str().unwrap_or("https")),
                         host: host.to_owned(),
                         port: uri.port_u16().unwrap_or(PORT),
                     };
-                    (place, uri.path().to_owned())
+                    (address, uri.path().to_owned())
                 }
-                Ok(_) => (Place::Unusable("Unparsable URL: no host".to_owned()), String::new()),
-                Err(error) => (Place::Unusable(format!("Unparsable URL: {error}")), String::new()),
+                Ok(_) => (Address::Unusable("Unparsable URL: no host".to_owned()), String::new()),
+                Err(error) => (Address::Unusable(format!("Unparsable URL: {error}")), String::new()),
             },
         };
         Self {
-            place,
+            address,
             path: clean(&path),
             roots,
         }
     }
 
-    /// Scheme, host and port, as they are shown.
+    /// Returns the scheme, host and port, for the `Host` header and error messages.
     fn origin(&self) -> String {
-        match &self.place {
-            Place::Url { origin, .. } => origin.clone(),
-            Place::Service { namespace, name, port } => format!("https://{name}.{namespace}.svc:{port}"),
-            Place::Unusable(_) => String::new(),
+        match &self.address {
+            Address::Url { origin, .. } => origin.clone(),
+            Address::Service { namespace, name, port } => format!("https://{name}.{namespace}.svc:{port}"),
+            Address::Unusable(_) => String::new(),
         }
     }
 
@@ -111,14 +111,14 @@ impl Hook {
                 client: None,
             }))
         };
-        match &self.place {
-            Place::Url { host, port, .. } => Ok(Destination {
+        match &self.address {
+            Address::Url { host, port, .. } => Ok(Destination {
                 host: host.clone(),
                 port: *port,
                 tls: tls(host.clone()),
                 node: None,
             }),
-            Place::Service { namespace, name, port } => {
+            Address::Service { namespace, name, port } => {
                 let of = ServiceRef {
                     namespace,
                     name,
@@ -133,22 +133,22 @@ impl Hook {
                     node: None,
                 })
             }
-            Place::Unusable(reason) => Err(reason.clone()),
+            Address::Unusable(reason) => Err(reason.clone()),
         }
     }
 
-    /// Posts a review and gives the JSON that answers it.
+    /// Posts a review and returns the JSON response.
     ///
     /// # Errors
-    /// Why there is no answer, as the Go client says it.
+    /// client-go's message for the failure.
     pub async fn post(
         &self,
         egress: &Egress<'_>,
         review: &Value,
         timeout: Duration,
-        answer_bytes_max: usize,
+        response_bytes_max: usize,
     ) -> Result<Value, String> {
-        if let Place::Unusable(reason) = &self.place {
+        if let Address::Unusable(reason) = &self.address {
             return Err(reason.clone());
         }
         let seconds = timeout.as_millis().div_ceil(1000);
@@ -170,20 +170,20 @@ impl Hook {
             .header(header::USER_AGENT, USER_AGENT)
             .body(Bytes::from(review.to_string()))
             .map_err(|error| failed(&error))?;
-        let asked = Call {
+        let outgoing = Call {
             to: &to,
             request,
             timeout,
-            answer_bytes_max,
+            response_bytes_max,
         };
-        let answer = call(outbound, asked).await.map_err(|error| failed(&error))?;
-        let kind = answer.headers().get(header::CONTENT_TYPE);
+        let response = call(outbound, outgoing).await.map_err(|error| failed(&error))?;
+        let kind = response.headers().get(header::CONTENT_TYPE);
         let kind = kind.and_then(|value| value.to_str().ok()).unwrap_or_default();
-        read(answer.status(), kind, answer.body())
+        read(response.status(), kind, response.body())
     }
 }
 
-/// Go's `path.Join("/", path)`.
+/// Normalises a path like Go's `path.Join("/", path)`.
 pub(crate) fn clean(path: &str) -> String {
     let mut parts: Vec<&str> = Vec::new();
     for part in path.split('/') {
@@ -196,7 +196,7 @@ pub(crate) fn clean(path: &str) -> String {
     format!("/{}", parts.join("/"))
 }
 
-/// Decodes a webhook's response. As upstream, the body is read as JSON whatever its `Content-Type` says.
+/// Decodes a webhook's response. As upstream, the body is read as JSON regardless of its `Content-Type`.
 pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result<Value, String> {
     let media = content_type
         .split(';')
@@ -205,13 +205,13 @@ pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result
         .trim()
         .to_ascii_lowercase();
     if !code.is_success() || code.as_u16() > 206 {
-        let told = serde_json::from_slice::<Value>(body).ok();
-        if let Some(status) = told.filter(|told| told["kind"] == "Status" && told["status"] == "Failure") {
+        let found = serde_json::from_slice::<Value>(body).ok();
+        if let Some(status) = found.filter(|found| found["kind"] == "Status" && found["status"] == "Failure") {
             return Err(text(&status["message"]).to_owned());
         }
         let is_text = media.is_empty() || media.starts_with("text/");
-        let said = String::from_utf8_lossy(body);
-        return Err(refusal(code.as_u16(), if is_text { said.trim() } else { "unknown" }));
+        let message = String::from_utf8_lossy(body);
+        return Err(refusal(code.as_u16(), if is_text { message.trim() } else { "unknown" }));
     }
     if body.is_empty() {
         let shown = if content_type.is_empty() {
@@ -224,7 +224,7 @@ pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result
             code.as_u16()
         ));
     }
-    let answer: Value = serde_json::from_slice(body).map_err(|error| {
+    let response: Value = serde_json::from_slice(body).map_err(|error| {
         let why = match body.iter().find(|byte| !byte.is_ascii_whitespace()) {
             Some(byte) if !b"{[\"-0123456789tfn".contains(byte) => {
                 format!(
@@ -236,24 +236,24 @@ pub(crate) fn read(code: StatusCode, content_type: &str, body: &Bytes) -> Result
         };
         format!("couldn't get version/kind; json parse error: {why}")
     })?;
-    if answer["kind"] == "Status" && answer["apiVersion"] == "v1" {
-        return Err(text(&answer["message"]).to_owned());
+    if response["kind"] == "Status" && response["apiVersion"] == "v1" {
+        return Err(text(&response["message"]).to_owned());
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// What a code means that no Status explains.
-fn refusal(code: u16, said: &str) -> String {
+/// Returns client-go's message for an error response that is not a Status.
+fn refusal(code: u16, message: &str) -> String {
     match code {
         400 => "the server rejected our request for an unknown reason".to_owned(),
         401 => "the server has asked for the client to provide credentials".to_owned(),
-        403 | 415 => said.to_owned(),
+        403 | 415 => message.to_owned(),
         404 => "the server could not find the requested resource".to_owned(),
         405 => "the server does not allow this method on the requested resource".to_owned(),
-        406 if matches!(said, "" | "unknown") => {
+        406 if matches!(message, "" | "unknown") => {
             "the server was unable to respond with a content type that the client supports".to_owned()
         }
-        406 => said.to_owned(),
+        406 => message.to_owned(),
         409 => "the server reported a conflict".to_owned(),
         422 => "the server rejected our request due to an error in our request".to_owned(),
         429 => "the server has received too many requests and has asked us to try again later".to_owned(),
@@ -262,7 +262,7 @@ fn refusal(code: u16, said: &str) -> String {
             "the server was unable to return a response in the time allotted, but may still be processing the request"
                 .to_owned()
         }
-        500.. => format!("an error on the server ({said:?}) has prevented the request from succeeding"),
+        500.. => format!("an error on the server ({message:?}) has prevented the request from succeeding"),
         _ => format!("the server responded with the status code {code} but did not return more information"),
     }
 }
@@ -274,28 +274,28 @@ mod tests {
     use super::*;
 
     #[test]
-    fn places_are_shown_as_they_are_called() {
-        let url = Hook::new(&json!({"url": "https://127.0.0.1:8443/a/../b//c/", "caBundle": "YQ=="}));
+    fn client_config_is_parsed_to_origin_and_path() {
+        let url = WebhookClient::new(&json!({"url": "https://127.0.0.1:8443/a/../b//c/", "caBundle": "YQ=="}));
         assert_eq!(
             (url.origin().as_str(), url.path.as_str()),
             ("https://127.0.0.1:8443", "/b/c")
         );
         assert_eq!(url.roots, Roots::Bundle(Bytes::from_static(b"a")));
-        let bare = Hook::new(&json!({"url": "https://hook.example"}));
+        let bare = WebhookClient::new(&json!({"url": "https://hook.example"}));
         assert_eq!(
             (bare.origin().as_str(), bare.path.as_str()),
             ("https://hook.example", "/")
         );
-        let service = Hook::new(&json!({"service": {"namespace": "n", "name": "s", "path": "x"}}));
+        let service = WebhookClient::new(&json!({"service": {"namespace": "n", "name": "s", "path": "x"}}));
         assert_eq!(
             (service.origin().as_str(), service.path.as_str()),
             ("https://s.n.svc:443", "/x")
         );
-        assert!(matches!(Hook::new(&json!({})).place, Place::Unusable(_)));
+        assert!(matches!(WebhookClient::new(&json!({})).address, Address::Unusable(_)));
     }
 
     #[test]
-    fn answers_that_are_none_are_explained() {
+    fn invalid_responses_have_client_go_messages() {
         let read = |code: u16, kind: &str, body: &'static str| {
             super::read(
                 StatusCode::from_u16(code).expect("a code"),

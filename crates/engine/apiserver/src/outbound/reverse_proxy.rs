@@ -1,4 +1,4 @@
-//! Requests of clients that another server answers: body and answer stream through, upgraded connections are joined.
+//! Reverse proxy: streams a client's request and the backend's response, and relays upgraded connections.
 
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
@@ -10,7 +10,7 @@ use super::{Destination, Egress, OutboundError};
 use crate::protocol::body::{self, Body};
 use crate::protocol::identity;
 
-/// Headers of one connection only.
+/// Hop-by-hop headers, which a proxy must not forward.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "proxy-connection",
@@ -23,37 +23,37 @@ const HOP_BY_HOP: [&str; 9] = [
     "upgrade",
 ];
 
-/// In the extensions of an answer that another server gave: it is none of this server's objects.
+/// Response extension that marks a proxied response, whose body the audit filter does not decode.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Foreign;
+pub(crate) struct ProxiedResponse;
 
-/// Why a request that was passed on has no answer.
+/// Failure of a proxied request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum PassError {
-    /// The other server was not reached, or said nothing.
+pub(crate) enum ProxyError {
+    /// The backend is unreachable or did not respond.
     #[error(transparent)]
     Outbound(#[from] OutboundError),
-    /// The other server speaks another protocol now, and the client's connection cannot.
+    /// The backend switched protocols, but the client's connection cannot be upgraded.
     #[error("the connection cannot be upgraded")]
     NotUpgradable,
 }
 
-/// What a client wants its connection to become.
+/// A client's request to upgrade its connection.
 struct Upgrade {
     protocol: Option<HeaderValue>,
     client: Option<OnUpgrade>,
 }
 
-/// A request without what concerns the client's connection alone. What is sent, and with which headers, is up to the
-/// caller; an upgrade that the client asks for is asked for again.
-pub(crate) struct Passed {
-    /// The request. Its URI becomes a path with its query before it is sent.
+/// A client's request without its hop-by-hop headers. The caller sets the URI and other headers. An upgrade that the
+/// client requested is requested from the backend too.
+pub(crate) struct ProxyRequest {
+    /// The request. The caller must reduce its URI to a path and query.
     pub request: Request<Body>,
     upgrade: Option<Upgrade>,
 }
 
-impl Passed {
-    /// Takes the headers of the connection away, among them those that the client names as such.
+impl ProxyRequest {
+    /// Removes the hop-by-hop headers, including those listed in `Connection`.
     pub fn new(request: Request<Body>) -> Self {
         let (mut parts, incoming) = request.into_parts();
         let upgrade = is_upgrade(&parts.headers).then(|| Upgrade {
@@ -62,7 +62,7 @@ impl Passed {
         });
         strip_hops(&mut parts.headers);
         identity::strip_headers(&mut parts.headers);
-        // A new one: the version of HTTP and whatever else is known of the old one are the client's.
+        // Build a new request: the HTTP version and the extensions belong to the client's connection.
         let mut request = Request::new(incoming);
         *request.method_mut() = parts.method;
         *request.uri_mut() = parts.uri;
@@ -70,23 +70,24 @@ impl Passed {
         Self { request, upgrade }
     }
 
-    /// Whether the client wants another protocol.
+    /// Returns whether the client requested a protocol upgrade.
     pub fn is_upgrade(&self) -> bool {
         self.upgrade.is_some()
     }
 
-    /// Sends it, and gives the answer when its head is there. After an answer of 101 both connections are joined, for as
-    /// long as they last and this server runs; `kept` is held until then. Of any other answer the caller gets it back.
+    /// Sends the request and returns as soon as the response headers arrive. After a 101, the two connections are
+    /// relayed until they close or the server drains, and `guard` is held until then. For any other response, `guard`
+    /// is returned.
     ///
     /// # Errors
-    /// There is no answer before `until`, or none that the client's connection can take.
+    /// No response arrives before `until`, or the client's connection cannot be upgraded.
     pub async fn send<T: Send + 'static>(
         self,
         egress: &Egress<'_>,
         to: &Destination,
         until: Option<Instant>,
-        kept: T,
-    ) -> Result<(Response<Body>, Option<T>), PassError> {
+        guard: T,
+    ) -> Result<(Response<Body>, Option<T>), ProxyError> {
         let outbound = egress.outbound.ok_or(OutboundError::Disabled)?;
         let Self { mut request, upgrade } = self;
         if let Some(upgrade) = &upgrade {
@@ -95,32 +96,32 @@ impl Passed {
         let again = repeatable(&request);
         let sending = async {
             match outbound.send(to, request).await {
-                // A connection that was kept may end just when it is used again.
+                // Retry once: the backend may close a pooled connection just as it is reused.
                 Err(OutboundError::Closed) if again.is_some() => outbound.send(to, again.unwrap_or_default()).await,
-                answered => answered,
+                result => result,
             }
         };
-        let answered = match until {
+        let result = match until {
             Some(until) => tokio::time::timeout_at(until, sending)
                 .await
                 .unwrap_or(Err(OutboundError::Deadline)),
             None => sending.await,
         };
-        let mut response = answered?;
-        // Members tell each other things in headers of their own, which nobody else may.
+        let mut response = result?;
+        // A backend must not forge the `x-engenho-*` headers that members use between themselves.
         identity::strip_headers(response.headers_mut());
-        response.extensions_mut().insert(Foreign);
+        response.extensions_mut().insert(ProxiedResponse);
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             strip_hops(response.headers_mut());
-            return Ok((response, Some(kept)));
+            return Ok((response, Some(guard)));
         }
         let client = upgrade.and_then(|upgrade| upgrade.client);
-        let client = client.ok_or(PassError::NotUpgradable)?;
+        let client = client.ok_or(ProxyError::NotUpgradable)?;
         let protocol = response.headers().get(header::UPGRADE).cloned();
         let backend = hyper::upgrade::on(&mut response);
         let drain = egress.drain.clone();
         tokio::spawn(async move {
-            let _kept = kept;
+            let _guard = guard;
             tokio::select! {
                 () = join(client, backend) => {}
                 () = drain.cancelled() => {}
@@ -132,17 +133,17 @@ impl Passed {
     }
 }
 
-/// Carries bytes between two upgraded connections until both have ended, or one breaks.
+/// Copies bytes between two upgraded connections until both have closed or one fails.
 pub async fn join(client: OnUpgrade, backend: OnUpgrade) {
     let Ok((client, backend)) = futures_util::future::try_join(client, backend).await else {
         return;
     };
     let (mut client, mut backend) = (TokioIo::new(client), TokioIo::new(backend));
-    // How it ended concerns nobody any more.
+    // There is no caller left to report an error to.
     let _ = tokio::io::copy_bidirectional(&mut client, &mut backend).await;
 }
 
-/// The same request once more, if it may be sent twice and has no body.
+/// Returns a copy of the request for a retry, if its method is safe and it has no body.
 fn repeatable(request: &Request<Body>) -> Option<Request<Body>> {
     let harmless = matches!(*request.method(), Method::GET | Method::HEAD | Method::OPTIONS);
     if !harmless || !request.body().is_end_stream() {
@@ -175,7 +176,7 @@ fn strip_hops(headers: &mut HeaderMap) {
     }
 }
 
-/// Whether the sender of these headers wants its connection to speak another protocol.
+/// Returns whether the headers request a protocol upgrade.
 pub fn is_upgrade(headers: &HeaderMap) -> bool {
     let mut wanted = headers.get_all(header::CONNECTION).iter();
     headers.contains_key(header::UPGRADE)
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_of_the_connection_stay_behind() {
+    fn hop_by_hop_headers_are_removed() {
         let mut headers = HeaderMap::new();
         headers.insert("connection", HeaderValue::from_static("keep-alive, X-Own"));
         headers.insert("x-own", HeaderValue::from_static("1"));
@@ -202,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn only_reads_without_a_body_are_sent_twice() {
+    fn only_safe_requests_without_a_body_are_retried() {
         let request = |method: &str, body: Body| {
             let built = Request::builder()
                 .method(method)
@@ -211,7 +212,7 @@ mod tests {
                 .body(body);
             built.expect("a request")
         };
-        let again = repeatable(&request("GET", body::empty())).expect("once more");
+        let again = repeatable(&request("GET", body::empty())).expect("a retry");
         assert_eq!((again.uri().to_string().as_str(), again.headers().len()), ("/a?b", 1));
         assert!(repeatable(&request("POST", body::empty())).is_none());
         assert!(repeatable(&request("GET", body::full("x"))).is_none());
