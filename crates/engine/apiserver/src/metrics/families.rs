@@ -1,8 +1,8 @@
-//! Families of metrics that are made when they are asked for.
+//! Builder of Prometheus metric families that are computed at scrape time.
 
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
 
-/// What kind of figure it is.
+/// Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Gauge,
@@ -10,11 +10,11 @@ pub(crate) enum Kind {
     Histogram,
 }
 
-/// A family in the making.
+/// Builder of one metric family.
 pub(crate) struct Family(MetricFamily);
 
 impl Family {
-    /// One without figures.
+    /// Creates a family without samples.
     pub fn new(kind: Kind, name: &str, help: &str) -> Self {
         let mut family = MetricFamily::default();
         family.set_name(name.to_owned());
@@ -42,7 +42,7 @@ impl Family {
         &mut metrics[last]
     }
 
-    /// Adds a figure.
+    /// Adds a gauge or counter sample.
     pub fn value(&mut self, labels: &[(&str, &str)], value: f64) -> &mut Self {
         let is_counter = self.0.get_field_type() == MetricType::COUNTER;
         let metric = self.labelled(labels);
@@ -58,7 +58,7 @@ impl Family {
         self
     }
 
-    /// Adds a histogram that was counted elsewhere.
+    /// Adds an APF utilisation histogram.
     pub fn ratio(&mut self, labels: &[(&str, &str)], ratio: &engenho_flowcontrol::Ratio) -> &mut Self {
         let buckets = ratio.bounds.iter().zip(&ratio.cumulative).map(|(bound, count)| {
             let mut bucket = Bucket::default();
@@ -74,7 +74,7 @@ impl Family {
         self
     }
 
-    /// The family; the writer refuses those without figures.
+    /// Returns the family; `None` if it has no samples, which the text encoder would reject.
     pub fn done(self) -> Option<MetricFamily> {
         (!self.0.get_metric().is_empty()).then_some(self.0)
     }

@@ -1,4 +1,4 @@
-//! What priority and fairness counts.
+//! API Priority and Fairness metrics (`apiserver_flowcontrol_*`).
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use engenho_flowcontrol::{Classified, Levels, Rejection};
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounterVec};
 
-use super::{Family, Kind, Making};
+use super::{Family, Kind, RegistryBuilder};
 
 const DURATIONS: &[f64] = &[0.0, 0.005, 0.02, 0.05, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 15.0, 30.0];
 
-/// Counters and histograms of requests. Gauges are made of the levels when they are asked for.
+/// APF counters and histograms. The gauges are computed from the priority levels at scrape time.
 #[derive(Clone)]
 pub(crate) struct FlowMetrics {
     rejected: IntCounterVec,
@@ -23,44 +23,47 @@ pub(crate) struct FlowMetrics {
 }
 
 impl FlowMetrics {
-    pub fn new(making: &Making) -> Self {
+    pub fn new(builder: &RegistryBuilder) -> Self {
         let labels = ["priority_level", "flow_schema"];
         let with = |label| [labels[0], labels[1], label];
-        let name = |name: &str| format!("apiserver_flowcontrol_{name}");
         Self {
-            rejected: making.counters(
-                &name("rejected_requests_total"),
-                "Requests that were refused",
+            rejected: builder.counters(
+                "apiserver_flowcontrol_rejected_requests_total",
+                "Number of requests rejected by APF",
                 &with("reason"),
             ),
-            dispatched: making.counters(&name("dispatched_requests_total"), "Requests that went on", &labels),
-            waits: making.histograms(
-                &name("request_wait_duration_seconds"),
-                "Time that requests waited in their queues",
+            dispatched: builder.counters(
+                "apiserver_flowcontrol_dispatched_requests_total",
+                "Number of requests dispatched by APF",
+                &labels,
+            ),
+            waits: builder.histograms(
+                "apiserver_flowcontrol_request_wait_duration_seconds",
+                "Time that requests waited in an APF queue in seconds",
                 &with("execute"),
                 DURATIONS,
             ),
-            executions: making.histograms(
-                &name("request_execution_seconds"),
-                "Time that requests were executed, watches while they began",
+            executions: builder.histograms(
+                "apiserver_flowcontrol_request_execution_seconds",
+                "Execution time of requests in seconds (initial stage only for watches)",
                 &with("type"),
                 DURATIONS,
             ),
-            lengths: making.histograms(
-                &name("request_queue_length_after_enqueue"),
-                "Length of the queue that a request found, with itself",
+            lengths: builder.histograms(
+                "apiserver_flowcontrol_request_queue_length_after_enqueue",
+                "Length of an APF queue after a request was added to it",
                 &labels,
                 &[0.0, 10.0, 25.0, 50.0, 100.0, 250.0, 500.0, 1000.0],
             ),
-            seats: making.histograms(
-                &name("work_estimated_seats"),
-                "Seats that requests were thought to need",
+            seats: builder.histograms(
+                "apiserver_flowcontrol_work_estimated_seats",
+                "Estimated number of APF seats per request",
                 &labels,
                 &[1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 100.0],
             ),
-            watch_counts: making.histograms(
-                &name("watch_count_samples"),
-                "Watches that a change would reach",
+            watch_counts: builder.histograms(
+                "apiserver_flowcontrol_watch_count_samples",
+                "Number of watches that a mutating request affects",
                 &labels,
                 &[0.0, 1.0, 10.0, 100.0, 1000.0, 10_000.0],
             ),
@@ -106,74 +109,106 @@ impl FlowMetrics {
     }
 }
 
-/// The gauges, as of `now_ns`.
+/// Returns the APF gauges and utilisation histograms as of `now_ns`.
 pub(crate) fn families(levels: &Levels, now_ns: u64) -> Vec<MetricFamily> {
-    let gauge = |name: &str, help: &str| Family::new(Kind::Gauge, &format!("apiserver_flowcontrol_{name}"), help);
-    let histogram =
-        |name: &str, help: &str| Family::new(Kind::Histogram, &format!("apiserver_flowcontrol_{name}"), help);
+    let gauge = |name: &str, help: &str| Family::new(Kind::Gauge, name, help);
+    let histogram = |name: &str, help: &str| Family::new(Kind::Histogram, name, help);
     let mut of_schema = [
-        gauge("current_inqueue_requests", "Requests that wait"),
-        gauge("current_inqueue_seats", "Seats that waiting requests need"),
         gauge(
-            "current_executing_requests",
-            "Requests that are executed, watches while they begin",
+            "apiserver_flowcontrol_current_inqueue_requests",
+            "Number of requests in APF queues",
         ),
-        gauge("current_executing_seats", "Seats in use"),
+        gauge(
+            "apiserver_flowcontrol_current_inqueue_seats",
+            "Number of seats needed by the requests in APF queues",
+        ),
+        gauge(
+            "apiserver_flowcontrol_current_executing_requests",
+            "Number of executing requests (initial stage only for watches)",
+        ),
+        gauge(
+            "apiserver_flowcontrol_current_executing_seats",
+            "Number of APF seats in use",
+        ),
     ];
     let mut of_level = [
-        gauge("nominal_limit_seats", "A level's part of the seats"),
-        gauge("lower_limit_seats", "Seats that nobody else gets"),
-        gauge("upper_limit_seats", "Seats that a level gets at most"),
-        gauge("current_limit_seats", "Seats that a level has now"),
         gauge(
-            "demand_seats_high_watermark",
-            "Most seats that a level could have used in the last period",
+            "apiserver_flowcontrol_nominal_limit_seats",
+            "Nominal number of seats of the priority level",
         ),
         gauge(
-            "demand_seats_average",
-            "Seats that a level could have used on average in the last period",
+            "apiserver_flowcontrol_lower_limit_seats",
+            "Minimum number of seats of the priority level, after lending",
         ),
         gauge(
-            "demand_seats_stdev",
-            "Standard deviation of the seats that a level could have used",
+            "apiserver_flowcontrol_upper_limit_seats",
+            "Maximum number of seats of the priority level, after borrowing",
         ),
-        gauge("demand_seats_smoothed", "Demand smoothed over several periods"),
-        gauge("target_seats", "Seats that a level was to get"),
-        gauge("current_r", "Progress of the virtual world"),
-        gauge("dispatch_r", "Progress of the virtual world at the last dispatch"),
         gauge(
-            "latest_s",
-            "Beginning of the last dispatched request in the virtual world",
+            "apiserver_flowcontrol_current_limit_seats",
+            "Current number of seats of the priority level",
+        ),
+        gauge(
+            "apiserver_flowcontrol_demand_seats_high_watermark",
+            "Peak seat demand of the priority level in the last adjustment period",
+        ),
+        gauge(
+            "apiserver_flowcontrol_demand_seats_average",
+            "Average seat demand of the priority level in the last adjustment period",
+        ),
+        gauge(
+            "apiserver_flowcontrol_demand_seats_stdev",
+            "Standard deviation of the priority level's seat demand in the last adjustment period",
+        ),
+        gauge(
+            "apiserver_flowcontrol_demand_seats_smoothed",
+            "Seat demand of the priority level, smoothed over several adjustment periods",
+        ),
+        gauge(
+            "apiserver_flowcontrol_target_seats",
+            "Target number of seats of the priority level at the last adjustment",
+        ),
+        gauge(
+            "apiserver_flowcontrol_current_r",
+            "Current virtual time R of fair queuing",
+        ),
+        gauge(
+            "apiserver_flowcontrol_dispatch_r",
+            "Virtual time R of fair queuing at the last dispatch",
+        ),
+        gauge(
+            "apiserver_flowcontrol_latest_s",
+            "Virtual start time S of the last dispatched request",
         ),
     ];
     let mut bounds = gauge(
-        "next_s_bounds",
-        "Earliest and latest beginning of the next requests of queues",
+        "apiserver_flowcontrol_next_s_bounds",
+        "Minimum and maximum over the queues of the next request's virtual start time S",
     );
     let mut discounted = gauge(
-        "next_discounted_s_bounds",
-        "Earliest and latest beginning of the next requests of queues, less what is being executed",
+        "apiserver_flowcontrol_next_discounted_s_bounds",
+        "Minimum and maximum over the queues of the next request's virtual start time S, minus work in progress",
     );
     let mut narrow = Family::new(
         Kind::Counter,
         "apiserver_flowcontrol_request_dispatch_no_accommodation_total",
-        "Times that the next request found too few seats",
+        "Number of times that the next request could not be dispatched for lack of seats",
     );
     let mut demand = histogram(
-        "demand_seats",
-        "Seats a level could use, in parts of its limit, by nanoseconds",
+        "apiserver_flowcontrol_demand_seats",
+        "Seat demand as a fraction of the priority level's limit, sampled every nanosecond",
     );
     let mut seats = histogram(
-        "priority_level_seat_utilization",
-        "Seats in use, in parts of the limit, by nanoseconds",
+        "apiserver_flowcontrol_priority_level_seat_utilization",
+        "Seats in use as a fraction of the priority level's limit, sampled every nanosecond",
     );
     let mut requests = histogram(
-        "priority_level_request_utilization",
-        "Requests in parts of their limit, by nanoseconds",
+        "apiserver_flowcontrol_priority_level_request_utilization",
+        "Waiting or executing requests as a fraction of the priority level's limit, sampled every nanosecond",
     );
     let mut kinds = histogram(
-        "read_vs_write_current_requests",
-        "Reading and mutating requests in parts of the limit, by nanoseconds",
+        "apiserver_flowcontrol_read_vs_write_current_requests",
+        "Read-only or mutating requests as a fraction of the limit, sampled every nanosecond",
     );
     for (name, level) in levels.iter() {
         let label = ("priority_level", name);
@@ -232,12 +267,21 @@ pub(crate) fn families(levels: &Levels, now_ns: u64) -> Vec<MetricFamily> {
     for ((phase, kind), timed) in phases.into_iter().zip(levels.read_write()) {
         kinds.ratio(&[("phase", phase), ("request_kind", kind)], &timed.at(now_ns));
     }
-    let mut fair = gauge("seat_fair_frac", "Multiple of their targets that levels get");
+    let mut fair = gauge(
+        "apiserver_flowcontrol_seat_fair_frac",
+        "Fair fraction of their target seats that the priority levels get",
+    );
     fair.value(&[], levels.fair_fraction());
-    let mut current = ["inflight", "inqueue"].map(|what| {
-        let help = "Requests that are executed or wait, now";
-        Family::new(Kind::Gauge, &format!("apiserver_current_{what}_requests"), help)
-    });
+    let mut current = [
+        gauge(
+            "apiserver_current_inflight_requests",
+            "Number of executing requests, by request kind",
+        ),
+        gauge(
+            "apiserver_current_inqueue_requests",
+            "Number of queued requests, by request kind",
+        ),
+    ];
     for (family, (reading, mutating)) in current.iter_mut().zip([levels.executing(), levels.waiting()]) {
         family.value(&[("request_kind", "mutating")], mutating as f64);
         family.value(&[("request_kind", "readOnly")], reading as f64);

@@ -1,10 +1,10 @@
-//! Metrics under upstream's names, in Prometheus' text format.
+//! Prometheus metrics of the API server, with upstream's names.
 //!
-//! Labels that clients choose are bounded: a request that names nothing that is served counts without saying what.
+//! Client-controlled labels have bounded cardinality: a request for an unknown resource is counted with empty labels.
 
-mod door;
 mod families;
 mod flow;
+mod listener;
 
 use std::time::Duration;
 
@@ -16,10 +16,10 @@ use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-pub(crate) use door::Attempted;
-pub use door::DoorMetrics;
 pub(crate) use families::{Family, Kind};
 pub(crate) use flow::{FlowMetrics, families as flow_families};
+pub(crate) use listener::AuthnResult;
+pub use listener::ListenerMetrics;
 
 use crate::protocol::negotiate;
 use crate::protocol::query::Query;
@@ -27,7 +27,7 @@ use crate::protocol::request::RequestInfo;
 
 const COMPONENT: &str = "apiserver";
 
-/// Seconds, as upstream's buckets.
+/// Upstream's latency buckets, in seconds.
 const DURATIONS: &[f64] = &[
     0.005, 0.025, 0.05, 0.1, 0.2, 0.4, 0.6, 0.8, 1.0, 1.25, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0, 15.0, 20.0, 30.0,
     45.0, 60.0,
@@ -42,60 +42,60 @@ const ADMISSION_DURATIONS: &[f64] = &[0.005, 0.025, 0.1, 0.5, 1.0, 2.5];
 const RESPONSE_BYTES: &[f64] = &[1e3, 1e4, 1e5, 1e6, 1e7, 1e8, 1e9];
 const EVENT_BYTES: &[f64] = &[1024.0, 2048.0, 4096.0, 8192.0, 16384.0, 32768.0, 65536.0, 131_072.0];
 
-/// Seconds, each twice the one before.
+/// Returns `count` exponential buckets with factor 2.
 pub(crate) fn doubling(first: f64, count: i32) -> Vec<f64> {
     (0..count).map(|i| first * 2.0_f64.powi(i)).collect()
 }
 
-/// A registry in the making. Names and labels are constants: what cannot be registered is a mistake in this folder,
-/// found by the test below.
-pub(crate) struct Making(pub Registry);
+/// Creates and registers metrics. Names and labels are constants, so a registration error is a bug, which the test
+/// below catches.
+pub(crate) struct RegistryBuilder(pub Registry);
 
-impl Making {
+impl RegistryBuilder {
     pub fn counters(&self, name: &str, help: &str, labels: &[&str]) -> IntCounterVec {
-        let made = IntCounterVec::new(Opts::new(name, help), labels).expect("constant names");
+        let made = IntCounterVec::new(Opts::new(name, help), labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
     pub fn counter(&self, name: &str, help: &str) -> IntCounter {
-        let made = IntCounter::new(name, help).expect("constant names");
+        let made = IntCounter::new(name, help).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
     pub fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
-        let made = IntGaugeVec::new(Opts::new(name, help), labels).expect("constant names");
+        let made = IntGaugeVec::new(Opts::new(name, help), labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
     pub fn histograms(&self, name: &str, help: &str, labels: &[&str], buckets: &[f64]) -> HistogramVec {
         let options = HistogramOpts::new(name, help).buckets(buckets.to_vec());
-        let made = HistogramVec::new(options, labels).expect("constant names");
+        let made = HistogramVec::new(options, labels).expect("metric names and labels are valid");
         self.add(Box::new(made.clone()));
         made
     }
 
     fn add(&self, collector: Box<dyn prometheus::core::Collector>) {
-        self.0.register(collector).expect("distinct constant names");
+        self.0.register(collector).expect("metric names are unique");
     }
 }
 
-/// What counts the events of a watch.
+/// Event metrics of one watch.
 pub(crate) struct WatchCounters {
     events: IntCounter,
-    /// This watch's own share. The lock is never taken: it only lets the watch be looked at from any thread.
+    /// Unflushed samples of this watch. The mutex is never locked; it only makes the type `Sync`.
     bytes: parking_lot::Mutex<prometheus::local::LocalHistogram>,
 }
 
 impl WatchCounters {
-    /// Counts an event of this size.
+    /// Counts an event of `bytes` bytes.
     pub fn sent(&mut self, bytes: usize) {
         self.bytes.get_mut().observe(bytes as f64);
     }
 
-    /// Adds what was counted to the figures that all watches share.
+    /// Flushes the samples to the metrics that all watches share.
     pub fn flush(&mut self) {
         let bytes = self.bytes.get_mut();
         self.events.inc_by(bytes.get_sample_count());
@@ -103,7 +103,7 @@ impl WatchCounters {
     }
 }
 
-/// The server's counters.
+/// Metrics of one API server.
 pub struct Metrics {
     registry: Registry,
     requests: IntCounterVec,
@@ -125,17 +125,17 @@ pub struct Metrics {
     plugins: HistogramVec,
     authorizations: IntCounterVec,
     authorization_durations: HistogramVec,
-    /// By APIService: when it last became unavailable, and how often it did.
+    /// Start of the last outage and number of outages, by APIService name.
     pub(crate) outages: parking_lot::Mutex<std::collections::BTreeMap<String, (String, u64)>>,
-    /// Priority and fairness.
+    /// API Priority and Fairness metrics.
     pub(crate) flow: FlowMetrics,
-    /// Audit events that were made, and requests by the level they are audited at.
+    /// Requests by audit level.
     pub(crate) audit_levels: IntCounterVec,
 }
 
 impl Default for Metrics {
     fn default() -> Self {
-        let making = Making(Registry::new());
+        let builder = RegistryBuilder(Registry::new());
         let of_request = [
             "verb",
             "group",
@@ -146,122 +146,139 @@ impl Default for Metrics {
             "component",
         ];
         let with = |more: &[&'static str]| [&of_request[..], more].concat();
-        let list = |what: &str, help: &str| {
-            let name = format!("apiserver_storage_list_{what}");
-            making.counters(&name, help, &["group", "resource"])
-        };
+        let list_counter = |name: &str, help: &str| builder.counters(name, help, &["group", "resource"]);
         Self {
-            requests: making.counters(
+            requests: builder.counters(
                 "apiserver_request_total",
-                "Requests by verb, dry run, resource, scope and code",
+                "Number of API requests, by verb, dry run, resource, scope and response code",
                 &with(&["dry_run", "code"]),
             ),
-            durations: making.histograms(
+            durations: builder.histograms(
                 "apiserver_request_duration_seconds",
-                "Time from the arrival of a request to its answer",
+                "Latency of API requests in seconds",
                 &with(&["dry_run"]),
                 DURATIONS,
             ),
-            sli_durations: making.histograms(
+            sli_durations: builder.histograms(
                 "apiserver_request_sli_duration_seconds",
-                "The same without the time in queues of priority and fairness, dry runs left out",
+                "Latency of API requests in seconds, excluding APF queue time and dry runs",
                 &of_request,
                 SLI_DURATIONS,
             ),
-            response_bytes: making.histograms(
+            response_bytes: builder.histograms(
                 "apiserver_response_sizes",
-                "Bytes of answers to reads",
+                "Size of GET and LIST responses in bytes",
                 &of_request,
                 RESPONSE_BYTES,
             ),
-            body_bytes: making.histograms(
+            body_bytes: builder.histograms(
                 "apiserver_request_body_size_bytes",
-                "Bytes of bodies by resource and verb",
+                "Size of request bodies in bytes, by resource and verb",
                 &["group", "resource", "verb"],
                 &(0..31).map(|i| 50_000.0 + 100_000.0 * f64::from(i)).collect::<Vec<_>>(),
             ),
-            field_validation: making.histograms(
+            field_validation: builder.histograms(
                 "field_validation_request_duration_seconds",
-                "Time to the answer by field validation",
+                "Latency of write requests in seconds, by fieldValidation value",
                 &["field_validation"],
                 SLI_DURATIONS,
             ),
-            long_running: making.gauges("apiserver_longrunning_requests", "Requests that last, now", &of_request),
-            terminations: making.counters(
+            long_running: builder.gauges(
+                "apiserver_longrunning_requests",
+                "Number of open long-running requests (watch, exec, logs, proxy)",
+                &of_request,
+            ),
+            terminations: builder.counters(
                 "apiserver_request_terminations_total",
-                "Requests that the server ended to protect itself",
+                "Number of requests terminated by a timeout or rejected by APF",
                 &with(&["code"]),
             ),
-            deprecated: making.gauges(
+            deprecated: builder.gauges(
                 "apiserver_requested_deprecated_apis",
-                "Deprecated APIs that were asked for",
+                "1 for each deprecated API that has been requested",
                 &["group", "version", "resource", "subresource", "removed_release"],
             ),
-            own_requests: making.counters(
+            own_requests: builder.counters(
                 "apiserver_selfrequest_total",
-                "Requests of the server's own controllers",
+                "Number of API requests made by built-in controllers",
                 &["verb", "group", "resource", "subresource"],
             ),
-            filters: making.histograms(
+            filters: builder.histograms(
                 "apiserver_request_filter_duration_seconds",
-                "Time in a step before the request is executed",
+                "Latency of request filters in seconds, by filter",
                 &["filter"],
                 FILTER_DURATIONS,
             ),
-            post_timeouts: making.counters(
+            post_timeouts: builder.counters(
                 "apiserver_request_post_timeout_total",
-                "What became of requests whose time was up",
+                "Number of request handlers that ended after their timeout",
                 &["source", "status"],
             ),
-            watch_events: making.counters(
+            watch_events: builder.counters(
                 "apiserver_watch_events_total",
-                "Events sent to watches",
+                "Number of watch events sent to clients",
                 &["group", "version", "resource"],
             ),
-            watch_event_bytes: making.histograms(
+            watch_event_bytes: builder.histograms(
                 "apiserver_watch_events_sizes",
-                "Bytes of events sent to watches",
+                "Size of watch events in bytes",
                 &["group", "version", "resource"],
                 EVENT_BYTES,
             ),
             lists: [
-                list("total", "Lists"),
-                list("fetched_objects_total", "Objects that lists read"),
-                list("evaluated_objects_total", "Objects that lists tested against selectors"),
-                list("returned_objects_total", "Objects that lists answered with"),
+                list_counter(
+                    "apiserver_storage_list_total",
+                    "Number of LIST requests served from storage",
+                ),
+                list_counter(
+                    "apiserver_storage_list_fetched_objects_total",
+                    "Number of objects read from storage for LIST requests",
+                ),
+                list_counter(
+                    "apiserver_storage_list_evaluated_objects_total",
+                    "Number of objects tested against selectors for LIST requests",
+                ),
+                list_counter(
+                    "apiserver_storage_list_returned_objects_total",
+                    "Number of objects returned by LIST requests",
+                ),
             ],
-            admission: making.histograms(
+            admission: builder.histograms(
                 "apiserver_admission_step_admission_duration_seconds",
-                "Time in a step of admission",
+                "Latency of the mutating and validating admission steps in seconds",
                 &["type", "operation", "rejected"],
                 ADMISSION_DURATIONS,
             ),
-            plugins: making.histograms(
+            plugins: builder.histograms(
                 "apiserver_admission_controller_admission_duration_seconds",
-                "Time in an admission plugin",
+                "Latency of admission plugins in seconds",
                 &["name", "type", "operation", "rejected"],
                 ADMISSION_DURATIONS,
             ),
-            authorizations: making.counters("authorization_attempts_total", "Decisions by result", &["result"]),
-            authorization_durations: making.histograms(
+            authorizations: builder.counters(
+                "authorization_attempts_total",
+                "Number of authorization attempts, by result",
+                &["result"],
+            ),
+            authorization_durations: builder.histograms(
                 "authorization_duration_seconds",
-                "Time to a decision by result",
+                "Authorization latency in seconds, by result",
                 &["result"],
                 &doubling(0.001, 15),
             ),
             outages: parking_lot::Mutex::default(),
-            flow: FlowMetrics::new(&making),
-            audit_levels: making.counters(
+            flow: FlowMetrics::new(&builder),
+            audit_levels: builder.counters(
                 "apiserver_audit_level_total",
-                "Requests by the level they are audited at",
+                "Number of requests, by audit level",
                 &["level"],
             ),
-            registry: making.0,
+            registry: builder.0,
         }
     }
 }
 
-/// Counts a request for as long as it lives.
+/// Counts a long-running request until dropped.
 pub struct InFlight(IntGauge);
 
 impl Drop for InFlight {
@@ -270,7 +287,7 @@ impl Drop for InFlight {
     }
 }
 
-/// What a request is called in metrics.
+/// Metric labels of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Labels {
     verb: &'static str,
@@ -283,7 +300,7 @@ pub(crate) struct Labels {
     field_validation: &'static str,
 }
 
-/// Paths that are told apart; others count as one.
+/// Non-resource paths that get their own `subresource` label. All others share the empty one.
 const PATHS: [&str; 9] = [
     "/api",
     "/apis",
@@ -297,7 +314,7 @@ const PATHS: [&str; 9] = [
 ];
 
 impl Labels {
-    /// The labels of a request. What nobody serves has no name.
+    /// Returns the labels of a request. They are empty for a resource that is not served.
     pub fn of(catalog: &Catalog, info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> Self {
         let resource = catalog.resource(&info.group, &info.version, &info.resource);
         let subresource = |name: &str| name.is_empty() || resource.is_some_and(|r| r.subresource(name).is_some());
@@ -356,7 +373,7 @@ impl Labels {
     }
 }
 
-/// Upstream's verbs of metrics: the method, but for lists, watches, applies and connections.
+/// Returns upstream's `verb` label: the HTTP method, or LIST, WATCH, APPLY or CONNECT.
 fn verb(info: &RequestInfo, method: &Method, headers: &http::HeaderMap) -> &'static str {
     let connects = ["log", "exec", "portforward", "attach", "proxy"];
     if info.resource_request && connects.contains(&info.subresource.as_str()) {
@@ -389,14 +406,14 @@ fn dry_run(query: &Query) -> &'static str {
 }
 
 impl Metrics {
-    /// Counts a watch, or another request that lasts, that begins.
+    /// Counts a long-running request until the result is dropped.
     pub(crate) fn start_long(&self, labels: &Labels) -> InFlight {
         let gauge = self.long_running.with_label_values(&labels.values());
         gauge.inc();
         InFlight(gauge)
     }
 
-    /// Counts a request that ended; `queued` is how long it waited for its turn.
+    /// Records a finished request. `queued` is its time in an APF queue.
     pub(crate) fn finish(
         &self,
         labels: &Labels,
@@ -427,16 +444,16 @@ impl Metrics {
         }
     }
 
-    /// Counts a request that the server did not let finish.
+    /// Counts a request that the server terminated, by timeout or APF rejection.
     pub(crate) fn terminated(&self, labels: &Labels, code: StatusCode) {
         self.terminations.with_label_values(&labels.and(&[code.as_str()])).inc();
         if code == StatusCode::GATEWAY_TIMEOUT {
-            // What it was doing was dropped with it.
+            // The handler's future is dropped at the timeout, so no work continues after it.
             self.post_timeouts.with_label_values(&["timeout-handler", "ok"]).inc();
         }
     }
 
-    /// Notes the body of a write.
+    /// Records the size of a request body.
     pub(crate) fn body(&self, group: &str, resource: &str, verb: &str, bytes: usize) {
         let verb = match verb {
             "deletecollection" => "delete_collection",
@@ -447,25 +464,25 @@ impl Metrics {
             .observe(bytes as f64);
     }
 
-    /// Notes that a deprecated API was asked for.
+    /// Records a request to a deprecated API.
     pub(crate) fn deprecated(&self, group: &str, version: &str, resource: &str, subresource: &str) {
         self.deprecated
             .with_label_values(&[group, version, resource, subresource, ""])
             .set(1);
     }
 
-    /// Counts a request of one of the server's own controllers.
+    /// Counts a request of a built-in controller.
     pub(crate) fn own_request(&self, labels: &Labels) {
         let values = [labels.verb, &labels.group, &labels.resource, &labels.subresource];
         self.own_requests.with_label_values(&values).inc();
     }
 
-    /// Notes the time that a step took.
+    /// Records the latency of a filter.
     pub(crate) fn filter(&self, name: &str, took: Duration) {
         self.filters.with_label_values(&[name]).observe(took.as_secs_f64());
     }
 
-    /// What counts the events of a watch.
+    /// Returns the event metrics for a new watch.
     pub(crate) fn watch(&self, resource: &Resource) -> WatchCounters {
         let labels = [&*resource.group, &*resource.version, &*resource.plural];
         WatchCounters {
@@ -474,14 +491,14 @@ impl Metrics {
         }
     }
 
-    /// Counts a list, and the objects it read, tested and gave.
+    /// Counts a LIST and the objects that it fetched, evaluated and returned.
     pub(crate) fn list(&self, group: &str, resource: &str, fetched: u64, evaluated: u64, returned: u64) {
         for (counter, by) in self.lists.iter().zip([1, fetched, evaluated, returned]) {
             counter.with_label_values(&[group, resource]).inc_by(by);
         }
     }
 
-    /// Notes a step of admission: `admit` or `validate`.
+    /// Records the latency of an admission step, `admit` or `validate`.
     pub(crate) fn admission_step(&self, step: &str, operation: &str, rejected: bool, took: Duration) {
         let rejected = if rejected { "true" } else { "false" };
         self.admission
@@ -489,14 +506,14 @@ impl Metrics {
             .observe(took.as_secs_f64());
     }
 
-    /// Notes what one plugin took.
+    /// Records the latency of one admission plugin.
     pub(crate) fn admission_plugin(&self, name: &str, step: &str, operation: &str, rejected: bool, took: Duration) {
         let rejected = if rejected { "true" } else { "false" };
         let plugin = self.plugins.with_label_values(&[name, step, operation, rejected]);
         plugin.observe(took.as_secs_f64());
     }
 
-    /// Notes a decision about a request.
+    /// Records an authorization decision and its latency.
     pub(crate) fn authorization(&self, result: &str, took: Duration) {
         self.authorizations.with_label_values(&[result]).inc();
         self.authorization_durations
@@ -504,13 +521,13 @@ impl Metrics {
             .observe(took.as_secs_f64());
     }
 
-    /// All of them as text, together with `families`.
+    /// Encodes these metrics and `families` in the Prometheus text format.
     pub(crate) fn encode(&self, mut families: Vec<MetricFamily>) -> Bytes {
         families.extend(self.registry.gather());
         families.sort_by(|a, b| a.name().cmp(b.name()));
         let mut out = Vec::with_capacity(64 * 1024);
         if let Err(error) = TextEncoder::new().encode(&families, &mut out) {
-            tracing::error!(%error, "metrics cannot be written");
+            tracing::error!(%error, "failed to encode metrics");
         }
         out.into()
     }
@@ -521,7 +538,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_distinct_and_written() {
+    fn metrics_register_and_are_gathered() {
         let metrics = Metrics::default();
         metrics.list("", "pods", 5, 5, 3);
         metrics.filter("authorization", Duration::from_millis(2));
@@ -534,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn verbs_are_those_of_upstream() {
+    fn verb_and_dry_run_labels_match_upstream() {
         let of = |method: Method, url: &str, kind: &'static str| {
             let info = RequestInfo::decode(&method, &url.parse().expect("a URL"));
             let mut headers = http::HeaderMap::new();

@@ -1,19 +1,19 @@
-//! What the door counts: handshakes and who comes in. Members without a replica have it as well.
+//! Metrics of the listener: TLS handshakes and authentication. Members without a replica have them too.
 
 use std::time::Duration;
 
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, Registry};
 
-use super::{Making, doubling};
+use super::{RegistryBuilder, doubling};
 
-/// Upstream's buckets.
+/// Upstream's buckets of certificate lifetime.
 const EXPIRATION_HOURS: [f64; 14] = [
     0.0, 0.5, 1.0, 2.0, 6.0, 12.0, 24.0, 48.0, 96.0, 168.0, 720.0, 2160.0, 4320.0, 8640.0,
 ];
 
-/// The door's counters.
-pub struct DoorMetrics {
+/// Metrics of TLS handshakes and authentication.
+pub struct ListenerMetrics {
     registry: Registry,
     handshake_errors: IntCounter,
     attempts: IntCounterVec,
@@ -22,56 +22,56 @@ pub struct DoorMetrics {
     expirations: prometheus::Histogram,
 }
 
-impl Default for DoorMetrics {
+impl Default for ListenerMetrics {
     fn default() -> Self {
-        let making = Making(Registry::new());
+        let builder = RegistryBuilder(Registry::new());
         Self {
-            handshake_errors: making.counter(
+            handshake_errors: builder.counter(
                 "apiserver_tls_handshake_errors_total",
-                "Connections whose TLS handshake failed",
+                "Number of failed TLS handshakes",
             ),
-            attempts: making.counters(
+            attempts: builder.counters(
                 "authentication_attempts",
-                "Attempts to authenticate by result",
+                "Number of authentication attempts, by result",
                 &["result"],
             ),
-            durations: making.histograms(
+            durations: builder.histograms(
                 "authentication_duration_seconds",
-                "Time to authenticate by result",
+                "Authentication latency in seconds, by result",
                 &["result"],
                 &doubling(0.001, 15),
             ),
-            users: making.counters(
+            users: builder.counters(
                 "authenticated_user_requests",
-                "Requests of authenticated users, with the names of the system's own only",
+                "Number of authenticated requests, by user name (well-known users only)",
                 &["username"],
             ),
-            expirations: making
+            expirations: builder
                 .histograms(
                     "apiserver_client_certificate_expiration_seconds",
-                    "Remaining lifetime of the client certificates of requests",
+                    "Remaining lifetime of the client certificates of requests in seconds",
                     &[],
                     &EXPIRATION_HOURS.map(|hours| hours * 3600.0),
                 )
                 .with_label_values::<&str>(&[]),
-            registry: making.0,
+            registry: builder.0,
         }
     }
 }
 
-/// How an attempt to authenticate ended.
+/// Result of an authentication attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Attempted<'a> {
-    /// As this user.
+pub(crate) enum AuthnResult<'a> {
+    /// Authenticated as this user.
     Success(&'a str),
-    /// There were no credentials.
+    /// The request had no credentials.
     Failure,
-    /// They were wrong.
+    /// The credentials were invalid.
     Error,
 }
 
-impl DoorMetrics {
-    /// Counts a handshake that failed.
+impl ListenerMetrics {
+    /// Counts a failed TLS handshake.
     pub(crate) fn handshake_failed(&self) {
         self.handshake_errors.inc();
     }
@@ -81,15 +81,15 @@ impl DoorMetrics {
         self.expirations.observe(remaining_ms as f64 / 1e3);
     }
 
-    /// Counts an attempt to authenticate.
-    pub(crate) fn attempted(&self, attempted: Attempted<'_>, took: Duration) {
+    /// Records an authentication attempt and its latency.
+    pub(crate) fn attempted(&self, attempted: AuthnResult<'_>, took: Duration) {
         let result = match attempted {
-            Attempted::Success(user) => {
+            AuthnResult::Success(user) => {
                 self.users.with_label_values(&[user_label(user)]).inc();
                 "success"
             }
-            Attempted::Failure => "failure",
-            Attempted::Error => "error",
+            AuthnResult::Failure => "failure",
+            AuthnResult::Error => "error",
         };
         self.attempts.with_label_values(&[result]).inc();
         self.durations.with_label_values(&[result]).observe(took.as_secs_f64());
@@ -100,7 +100,7 @@ impl DoorMetrics {
     }
 }
 
-/// There are as many names as there are users: only those of the system are told apart.
+/// Returns the `username` label. Only a few well-known users keep their name, which bounds the cardinality.
 fn user_label(user: &str) -> &str {
     match user {
         "admin" | "client" | "kube_proxy" | "kubelet" | "system:serviceaccount:kube-system:default" => user,
