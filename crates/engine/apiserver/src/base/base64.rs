@@ -1,47 +1,31 @@
-//! Base64 (RFC 4648): for URLs without padding, as Go's `base64.RawURLEncoding`.
+//! Base64 over the `base64` crate, with Go's tolerance of trailing bits and Go's error offsets.
 
-use std::fmt::Write as _;
+use base64::Engine as _;
+use base64::alphabet;
+use base64::engine::GeneralPurpose;
+use base64::engine::general_purpose::{NO_PAD, STANDARD};
 
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+/// Go's `base64.RawURLEncoding`.
+const RAW_URL: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
+/// Go's `base64.RawStdEncoding`.
+const RAW_STD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, NO_PAD.with_decode_allow_trailing_bits(true));
 
-/// Encodes without padding.
+/// Encodes with the URL-safe alphabet and no padding.
 pub fn encode_url(bytes: &[u8]) -> String {
-    let mut out = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let word = u32::from(chunk[0]) << 16
-            | chunk.get(1).map_or(0, |b| u32::from(*b) << 8)
-            | chunk.get(2).map_or(0, |b| u32::from(*b));
-        for i in 0..=chunk.len() {
-            let index = (word >> (18 - 6 * i)) & 63;
-            let _ = write!(out, "{}", char::from(ALPHABET[index as usize]));
-        }
-    }
-    out
+    RAW_URL.encode(bytes)
 }
 
-/// Decodes with or without padding; the error is the offset of the first wrong byte.
+/// Encodes with the standard alphabet and padding.
+pub fn encode_standard(bytes: &[u8]) -> String {
+    STANDARD.encode(bytes)
+}
+
+/// Decodes the URL-safe alphabet, with or without padding. The error is the offset of the first invalid byte.
 pub fn decode_url(text: &str) -> Result<Vec<u8>, usize> {
-    let bytes = text.trim_end_matches('=').as_bytes();
-    let mut out = Vec::with_capacity(bytes.len() * 3 / 4);
-    let (mut word, mut bits) = (0_u32, 0);
-    for (at, byte) in bytes.iter().enumerate() {
-        let digit = ALPHABET.iter().position(|a| a == byte).ok_or(at)?;
-        word = (word << 6) | digit as u32;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            out.push((word >> bits) as u8);
-            word &= (1 << bits) - 1;
-        }
-    }
-    if bytes.len() % 4 == 1 {
-        Err(bytes.len())
-    } else {
-        Ok(out)
-    }
+    decode(&RAW_URL, b"-_", text)
 }
 
-/// Decodes the standard alphabet with its padding; the error is the offset of the first wrong byte.
+/// Decodes the standard alphabet, with padding. The error is the offset of the first invalid byte.
 pub fn decode_standard(text: &str) -> Result<Vec<u8>, usize> {
     if let Some(at) = text.find(['-', '_']) {
         return Err(at);
@@ -49,7 +33,17 @@ pub fn decode_standard(text: &str) -> Result<Vec<u8>, usize> {
     if !text.len().is_multiple_of(4) {
         return Err(text.len());
     }
-    decode_url(&text.replace('+', "-").replace('/', "_"))
+    decode(&RAW_STD, b"+/", text)
+}
+
+/// Decodes `text`, ignoring its padding. `symbols` are the two characters of the alphabet that are not alphanumeric.
+fn decode(engine: &GeneralPurpose, symbols: &[u8; 2], text: &str) -> Result<Vec<u8>, usize> {
+    let bytes = text.trim_end_matches('=').as_bytes();
+    engine.decode(bytes).map_err(|_| {
+        // The crate's error may point at the last byte instead of the first invalid one.
+        let is_invalid = |byte: &u8| !byte.is_ascii_alphanumeric() && !symbols.contains(byte);
+        bytes.iter().position(is_invalid).unwrap_or(bytes.len())
+    })
 }
 
 #[cfg(test)]
@@ -60,14 +54,16 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_encoded_decodes(bytes in proptest::collection::vec(any::<u8>(), 0..50)) {
+        fn url_encoding_round_trips(bytes in proptest::collection::vec(any::<u8>(), 0..50)) {
             prop_assert_eq!(decode_url(&encode_url(&bytes)), Ok(bytes));
         }
     }
 
     #[test]
-    fn garbage_is_told_where() {
+    fn error_is_the_offset_of_the_first_invalid_byte() {
         assert_eq!(decode_url("!!"), Err(0));
+        assert_eq!(decode_url("a!aa!"), Err(1));
+        assert_eq!(decode_url("aaaaa"), Err(5));
         assert_eq!(decode_url("abc").map(|b| b[0]), Ok(b'i'));
         assert_eq!(decode_standard("+/+/").as_deref(), Ok(&[251, 255, 191][..]));
         assert_eq!(decode_standard("YQ=="), Ok(vec![b'a']));

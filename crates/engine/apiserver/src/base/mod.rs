@@ -1,8 +1,8 @@
-//! Utilities that know nothing of HTTP or the store.
+//! Utilities that depend on neither HTTP nor the store.
 
 pub(crate) mod base64;
-pub(crate) mod expiring;
 pub mod object;
 pub(crate) mod random;
 pub(crate) mod selector;
 pub(crate) mod times;
+pub(crate) mod ttl_cache;

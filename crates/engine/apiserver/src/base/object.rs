@@ -1,4 +1,4 @@
-//! Objects as JSON values: access to metadata, and the byte form in which they are stored and sent.
+//! Objects as JSON values: metadata accessors, and the encoding in which objects are stored and served.
 
 use std::borrow::Cow;
 
@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 
-/// Fields of `metadata` in the order they are written, those before the revision first.
+/// Fields of `metadata` that are encoded before `resourceVersion`, in order.
 const BEFORE_REVISION: [&str; 4] = ["name", "generateName", "namespace", "uid"];
 const AFTER_REVISION: [&str; 9] = [
     "generation",
@@ -26,12 +26,12 @@ pub use engenho_patch::meta::{
     name, namespace, owner_references, resource_version, uid,
 };
 
-/// A text field of `metadata`, empty if absent.
+/// Returns a string field of `metadata`, or an empty string.
 pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     object["metadata"][field].as_str().unwrap_or_default()
 }
 
-/// Whether `metadata.deletionTimestamp` is set.
+/// Returns whether `metadata.deletionTimestamp` is set.
 pub fn is_terminating(object: &Value) -> bool {
     !meta(object, "deletionTimestamp").is_empty()
 }
@@ -48,17 +48,17 @@ pub fn remove_meta(object: &mut Value, field: &str) -> Option<Value> {
     object.get_mut("metadata")?.as_object_mut()?.remove(field)
 }
 
-/// An object as bytes, ready to be stored: the revision's digits belong at `splice`.
+/// An object encoded for storage. The store inserts the resourceVersion at `splice` when the write commits.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Encoded {
     /// JSON with an empty `metadata.resourceVersion`.
     pub bytes: Bytes,
-    /// Where the digits are inserted.
+    /// Byte offset of the resourceVersion's value.
     pub splice: u32,
 }
 
 impl Encoded {
-    /// The bytes with the revision in place.
+    /// Returns the JSON with `revision` as its resourceVersion.
     pub fn at(&self, revision: u64) -> Bytes {
         splice(&self.bytes, self.splice, revision)
     }
@@ -75,7 +75,8 @@ pub fn splice(bytes: &[u8], offset: u32, revision: u64) -> Bytes {
     out.into()
 }
 
-/// The JSON of an object with `null` for its managed fields: they are half of its bytes, and more of the work of reading it.
+/// Replaces `metadata.managedFields` with `null`. Managed fields are about half of an object's bytes and more than half
+/// of its decoding time.
 pub fn without_managed_fields(json: &[u8]) -> Cow<'_, [u8]> {
     #[derive(Deserialize)]
     struct Object<'a> {
@@ -97,13 +98,13 @@ pub fn without_managed_fields(json: &[u8]) -> Cow<'_, [u8]> {
         .into()
 }
 
-/// Length of `{"kind":K,"apiVersion":V,` at the start of a stored object: lists leave it out of their items.
+/// Returns the length of `{"kind":K,"apiVersion":V,` at the start of a stored object. List items omit this prefix.
 pub fn type_prefix_len(kind: &str, api_version: &str) -> usize {
     r#"{"kind":"","apiVersion":"","#.len() + kind.len() + api_version.len()
 }
 
-/// Writes an object with `kind` and `apiVersion` first, then `metadata` with room for the revision, then the rest.
-/// Kind and version contain nothing that JSON escapes.
+/// Encodes an object for storage: `kind` and `apiVersion`, then `metadata` with an empty resourceVersion, then the
+/// other fields. `kind` and `api_version` must not need JSON escaping.
 pub fn encode(object: &Value, kind: &str, api_version: &str) -> Encoded {
     let mut out = Vec::with_capacity(512);
     out.extend_from_slice(format!(r#"{{"kind":"{kind}","apiVersion":"{api_version}","metadata":{{"#).as_bytes());
@@ -155,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_objects_own_managed_fields_go() {
+    fn only_top_level_managed_fields_are_removed() {
         let own = br#"{"metadata":{"managedFields": [{"a":"]"}],"name":"n"}}"#;
         assert_eq!(
             &*without_managed_fields(own),
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_revision_lands_in_metadata() {
+    fn revision_is_spliced_into_resource_version() {
         let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "data": {"a": "\"\u{1F600}"},
             "metadata": {"name": "c", "resourceVersion": "7", "labels": {"x": "y"}, "selfLink": "z"}});
         let encoded = encode(&object, "ConfigMap", "v1");
@@ -184,7 +185,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn encoding_keeps_everything(name in "\\PC{0,9}", key in "\\PC{1,9}", text in "\\PC{0,20}", revision in any::<u64>()) {
+        fn encoding_round_trips(name in "\\PC{0,9}", key in "\\PC{1,9}", text in "\\PC{0,20}", revision in any::<u64>()) {
             let mut object = json!({"kind": "K", "apiVersion": "g/v1", "metadata": {"name": name, "annotations": {(key): text}}});
             let back: Value = serde_json::from_slice(&encode(&object, "K", "g/v1").at(revision)).expect("JSON");
             set_meta(&mut object, "resourceVersion", revision.to_string());

@@ -1,14 +1,14 @@
-//! Random names and ids.
+//! Random UUIDs and `generateName` suffixes.
 
 use revoada_core::env::Entropy;
 
-/// Letters of generated name suffixes: no vowels and nothing that looks alike, as upstream.
+/// Upstream's alphabet of generated suffixes: no vowels and no look-alike characters.
 const SUFFIX_LETTERS: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 const SUFFIX_LEN: usize = 5;
-/// Longest prefix of a generated name.
+/// Maximum length of the prefix of a generated name.
 const PREFIX_LEN_MAX: usize = 58;
 
-/// A random UUID (RFC 9562, version 4).
+/// Returns a random UUID (RFC 9562, version 4).
 pub fn uuid(entropy: &dyn Entropy) -> String {
     let mut b = [0_u8; 16];
     entropy.fill(&mut b);
@@ -24,14 +24,14 @@ pub fn uuid(entropy: &dyn Entropy) -> String {
     out
 }
 
-/// A random number below `bound`, which is not zero.
+/// Returns a random number below `bound`, which must not be zero.
 pub fn below(entropy: &dyn Entropy, bound: usize) -> usize {
     let mut bytes = [0_u8; 8];
     entropy.fill(&mut bytes);
     (u64::from_le_bytes(bytes) % bound.max(1) as u64) as usize
 }
 
-/// `prefix` with five random letters.
+/// Returns `prefix` followed by five random characters.
 pub fn name(entropy: &dyn Entropy, prefix: &str) -> String {
     let cut = prefix
         .char_indices()

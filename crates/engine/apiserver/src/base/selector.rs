@@ -6,26 +6,26 @@ use serde_json::Value;
 
 use crate::base::object;
 
-/// Fields that are selected by just what the object has in them, and by no default.
+/// Selectable fields that have no default, so a matching value always occurs literally in the JSON.
 const NAME_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "involvedObject.name"];
 
-/// Both selectors of a request.
+/// The label selector and field selector of a request.
 #[derive(Debug, Clone, Default)]
 pub struct Selector {
-    /// Over labels.
+    /// `labelSelector`.
     pub labels: LabelSelector,
-    /// Over fields.
+    /// `fieldSelector`.
     pub fields: FieldSelector,
 }
 
 impl Selector {
-    /// Whether everything matches.
+    /// Returns whether both selectors are empty.
     pub fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()
     }
 
-    /// Whether an object surely does not match, by a glance at the JSON that it is served as. Each node watches the pods that
-    /// name it: without this, each change of any pod would be read once for every node.
+    /// Returns true if a substring search of the JSON proves that the object does not match. Every kubelet watches pods
+    /// by `spec.nodeName`; without this check, each pod change would be parsed once per node.
     pub(crate) fn rules_out(&self, json: &[u8]) -> bool {
         let fields = NAME_FIELDS.iter().filter_map(|field| self.fields.exact(field));
         let is_unescaped = |text: &&str| {
@@ -36,7 +36,7 @@ impl Selector {
         required.any(|text| memchr::memmem::find(json, text.as_bytes()).is_none())
     }
 
-    /// Whether an object matches.
+    /// Returns whether an object matches both selectors.
     pub fn matches(&self, object: &Value) -> bool {
         self.labels.matches_with(|key| object::label(object, key))
             && self.fields.matches_with(|field| field_value(object, field))

@@ -1,22 +1,22 @@
-//! The one body type of requests and responses, and bounded reading of it.
+//! The HTTP body type of all requests and responses, and size-limited reading.
 
 use bytes::{Bytes, BytesMut};
 use http_body::Body as _;
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt, Empty, Full};
 
-/// Any error of a foreign body or service.
+/// Type-erased error of a body or service.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// A boxed body: whatever streams bytes, in or out.
+/// Type-erased streaming HTTP body.
 pub type Body = UnsyncBoxBody<Bytes, BoxError>;
 
-/// A body of known bytes.
+/// Returns a body with the given bytes.
 pub fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
 }
 
-/// A body without bytes.
+/// Returns an empty body.
 pub fn empty() -> Body {
     Empty::new().map_err(|never| match never {}).boxed_unsync()
 }
@@ -30,21 +30,21 @@ where
     body.map_err(Into::into).boxed_unsync()
 }
 
-/// Why a body was not read.
+/// Failure to read a body.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadBodyError {
-    /// More bytes than allowed are announced or were sent.
+    /// The declared or actual length exceeds the limit.
     #[error("the body exceeds {bytes_max} bytes")]
     TooLarge {
-        /// The bound.
+        /// The limit.
         bytes_max: usize,
     },
-    /// The peer broke off.
-    #[error("the body broke off: {0}")]
+    /// The stream failed before the end of the body.
+    #[error("failed to read the body: {0}")]
     Broken(#[source] BoxError),
 }
 
-/// Reads a whole body of at most `bytes_max` bytes. A body that announces more is refused before a byte is read.
+/// Reads a whole body of at most `bytes_max` bytes. A larger declared length fails before anything is read.
 pub async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, ReadBodyError> {
     if body.size_hint().lower() > bytes_max as u64 {
         return Err(ReadBodyError::TooLarge { bytes_max });
@@ -58,7 +58,7 @@ pub async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, ReadBodyErr
         if first.len() + all.len() + data.len() > bytes_max {
             return Err(ReadBodyError::TooLarge { bytes_max });
         }
-        // One frame is the common case: it is kept without a copy.
+        // A single frame, the common case, is returned without a copy.
         if first.is_empty() && all.is_empty() {
             first = data;
         } else {
@@ -71,17 +71,17 @@ pub async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, ReadBodyErr
     Ok(if all.is_empty() { first } else { all.freeze() })
 }
 
-/// A body that keeps something until it is read or dropped.
-pub fn until_dropped<T: Send + Unpin + 'static>(body: Body, kept: T) -> Body {
-    Keeping { body, _kept: kept }.boxed_unsync()
+/// Wraps a body so that it holds `guard` until the body is dropped.
+pub fn until_dropped<T: Send + Unpin + 'static>(body: Body, guard: T) -> Body {
+    Guarded { body, _guard: guard }.boxed_unsync()
 }
 
-struct Keeping<T> {
+struct Guarded<T> {
     body: Body,
-    _kept: T,
+    _guard: T,
 }
 
-impl<T: Unpin> http_body::Body for Keeping<T> {
+impl<T: Unpin> http_body::Body for Guarded<T> {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -1,4 +1,4 @@
-//! Bodies to objects: media types, strict decoding against the schema, and upstream's texts for what is wrong.
+//! Decoding of JSON, YAML and protobuf request bodies, with field validation and upstream's error messages.
 
 use bytes::Bytes;
 use engenho_catalog::{Catalog, Resource};
@@ -12,7 +12,7 @@ use crate::protocol::negotiate;
 use crate::protocol::options::FieldValidation;
 use crate::protocol::status::Status;
 
-/// Group, version and kind that a body must be of.
+/// The GroupVersionKind that a body must have.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Expected<'a> {
     /// API group, empty for the core group.
@@ -24,7 +24,7 @@ pub struct Expected<'a> {
 }
 
 impl<'a> Expected<'a> {
-    /// What a resource's own objects are.
+    /// Returns the GroupVersionKind of a resource's objects.
     pub fn of(resource: &'a Resource) -> Self {
         Self {
             group: &resource.group,
@@ -33,13 +33,13 @@ impl<'a> Expected<'a> {
         }
     }
 
-    /// `v1` or `apps/v1`.
+    /// Returns the `apiVersion`, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         engenho_catalog::resource::api_version(self.group, self.version)
     }
 }
 
-/// The text form of a body.
+/// Serialisation format of a body.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
     /// JSON
@@ -50,7 +50,7 @@ pub enum Format {
     Protobuf,
 }
 
-/// The format that the headers name.
+/// Determines the format from the `Content-Type` header.
 pub fn format(headers: &HeaderMap) -> Result<Format, Status> {
     match negotiate::content_type(headers).as_str() {
         "" | "application/json" => Ok(Format::Json),
@@ -60,24 +60,24 @@ pub fn format(headers: &HeaderMap) -> Result<Format, Status> {
     }
 }
 
-/// An object with what strict decoding objects to.
+/// A parsed body and its strict decoding errors.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Parsed {
     /// The value.
     pub value: Value,
-    /// Texts about duplicate fields; those of YAML are one text.
-    pub complaints: Vec<String>,
+    /// Messages about duplicate fields. YAML combines them into one.
+    pub strict_errors: Vec<String>,
 }
 
-/// The warnings that complaints of strict decoding become.
-pub fn warnings_of(complaints: &[String]) -> impl Iterator<Item = String> {
-    complaints
+/// Converts strict decoding errors to warnings.
+pub fn warnings_of(strict_errors: &[String]) -> impl Iterator<Item = String> {
+    strict_errors
         .iter()
         .flat_map(|text| engenho_yaml::warnings(text))
         .map(str::to_owned)
 }
 
-/// A body as JSON, with what strict decoding of YAML objects to.
+/// Converts a YAML body to JSON, and returns it with its strict decoding error. JSON passes through.
 fn to_json(bytes: &Bytes, format: Format) -> Result<(Bytes, Option<String>), String> {
     if format != Format::Yaml {
         return Ok((bytes.clone(), None));
@@ -87,12 +87,12 @@ fn to_json(bytes: &Bytes, format: Format) -> Result<(Bytes, Option<String>), Str
     Ok((json.into(), decoded.strict_error()))
 }
 
-/// The text about a body of no JSON.
+/// Returns upstream's message for malformed JSON.
 fn no_json(error: &decode::DecodeError) -> String {
     format!("couldn't get version/kind; json parse error: {error}")
 }
 
-/// Reads a body without looking at its kind.
+/// Parses a body without checking its kind.
 pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> Result<Parsed, String> {
     match format {
         Format::Protobuf => {
@@ -100,7 +100,7 @@ pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> Result<P
             let value = engenho_protobuf::decode(bytes, Some((&default, expected.kind))).map_err(|e| e.to_string())?;
             Ok(Parsed {
                 value,
-                complaints: Vec::new(),
+                strict_errors: Vec::new(),
             })
         }
         Format::Json | Format::Yaml => {
@@ -108,13 +108,14 @@ pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> Result<P
             let decoded = decode::json(&json).map_err(|error| no_json(&error))?;
             Ok(Parsed {
                 value: decoded.value,
-                complaints: duplicates.into_iter().chain(decoded.strict_errors).collect(),
+                strict_errors: duplicates.into_iter().chain(decoded.strict_errors).collect(),
             })
         }
     }
 }
 
-/// Reads an object of the expected kind. Unknown fields are dropped and, by `validation`, told as `warnings` or refused.
+/// Decodes an object of a built-in kind. Unknown fields are dropped; `validation` decides whether they are also added
+/// to `warnings` or fail the request.
 pub fn decode_object(
     bytes: &Bytes,
     format: Format,
@@ -132,24 +133,24 @@ pub fn decode_object(
     };
     let schema = catalog.schema(expected.group, expected.version, expected.kind);
     let parsed = match (&schema, format) {
-        // Unknown and duplicate fields are told in the order of the document.
+        // Reports unknown and duplicate fields in document order.
         (Some(schema), Format::Json | Format::Yaml) => {
             let (json, duplicates) = to_json(bytes, format).map_err(unreadable)?;
             let decoded = decode::json_typed(&json, schema).map_err(|error| unreadable(no_json(&error)))?;
             Parsed {
                 value: decoded.value,
-                complaints: duplicates.into_iter().chain(decoded.strict_errors).collect(),
+                strict_errors: duplicates.into_iter().chain(decoded.strict_errors).collect(),
             }
         }
         (_, Format::Protobuf) => Parsed {
             value: decode_protobuf(bytes, expected)?,
-            complaints: Vec::new(),
+            strict_errors: Vec::new(),
         },
         _ => parse(bytes, format, expected).map_err(unreadable)?,
     };
     let mut value = parsed.value;
     if value.is_null() {
-        // A null leaves a typed object as it is: empty. That is what an empty text of YAML means.
+        // As in Go, decoding null leaves a typed object empty. An empty YAML document is null.
         value = Value::Object(serde_json::Map::new());
     }
     check_kind(&mut value, expected, catalog)?;
@@ -159,20 +160,20 @@ pub fn decode_object(
             "{kind} in version {version:?} cannot be handled as a {kind}: {error}"
         ))
     };
-    let mut complaints = parsed.complaints;
+    let mut strict_errors = parsed.strict_errors;
     if let Some(schema) = &schema {
         typecheck::check(&value, schema).map_err(|e| refuse(&e.to_string()))?;
         let pruned = prune::prune(&mut value, schema);
-        // A field that is unknown in protobuf has no name to tell.
+        // Unknown protobuf fields have no name to report.
         if format != Format::Protobuf {
-            complaints.extend(pruned);
+            strict_errors.extend(pruned);
         }
     }
     match validation {
-        FieldValidation::Strict if !complaints.is_empty() => {
-            return Err(refuse(&format!("strict decoding error: {}", complaints.join(", "))));
+        FieldValidation::Strict if !strict_errors.is_empty() => {
+            return Err(refuse(&format!("strict decoding error: {}", strict_errors.join(", "))));
         }
-        FieldValidation::Warn => warnings.extend(warnings_of(&complaints)),
+        FieldValidation::Warn => warnings.extend(warnings_of(&strict_errors)),
         FieldValidation::Strict | FieldValidation::Ignore => {}
     }
     match &schema {
@@ -182,8 +183,8 @@ pub fn decode_object(
     Ok(value)
 }
 
-/// Reads an instance of a custom resource: what its definition doesn't know is dropped and told of alike. Nulls stay
-/// where they are values.
+/// Decodes a custom resource. Fields outside the CRD's schema are pruned and reported as in [`decode_object`]. Nulls
+/// are kept where the schema allows them.
 pub fn decode_custom(
     bytes: &Bytes,
     format: Format,
@@ -198,7 +199,7 @@ pub fn decode_custom(
             let decoded = decode::json_untyped(&json).map_err(|error| no_json(&error))?;
             Ok(Parsed {
                 value: decoded.value,
-                complaints: duplicates.into_iter().chain(decoded.strict_errors).collect(),
+                strict_errors: duplicates.into_iter().chain(decoded.strict_errors).collect(),
             })
         }),
         Format::Protobuf => parse(bytes, format, expected),
@@ -224,19 +225,19 @@ pub fn decode_custom(
     let unknown = version
         .decode(&mut value, definition.preserve_unknown)
         .map_err(|error| refuse(&error))?;
-    let mut complaints = parsed.complaints;
-    complaints.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
+    let mut strict_errors = parsed.strict_errors;
+    strict_errors.extend(unknown.iter().map(|path| format!("unknown field \"{path}\"")));
     match validation {
-        FieldValidation::Strict if !complaints.is_empty() => {
-            return Err(refuse(&format!("strict decoding error: {}", complaints.join(", "))));
+        FieldValidation::Strict if !strict_errors.is_empty() => {
+            return Err(refuse(&format!("strict decoding error: {}", strict_errors.join(", "))));
         }
-        FieldValidation::Warn => warnings.extend(warnings_of(&complaints)),
+        FieldValidation::Warn => warnings.extend(warnings_of(&strict_errors)),
         FieldValidation::Strict | FieldValidation::Ignore => {}
     }
     Ok(value)
 }
 
-/// An object from its protobuf form, with upstream's texts about what is wrong.
+/// Decodes a protobuf body, with upstream's error messages.
 fn decode_protobuf(bytes: &Bytes, expected: &Expected<'_>) -> Result<Value, Status> {
     let (api_version, kind) = (expected.api_version(), expected.kind);
     engenho_protobuf::decode(bytes, Some((&api_version, kind))).map_err(|error| {
@@ -257,10 +258,11 @@ fn decode_protobuf(bytes: &Bytes, expected: &Expected<'_>) -> Result<Value, Stat
     })
 }
 
-/// Bodies in a version that is not served any more but read still, of the same form: version, kind, version wanted.
+/// Removed versions that are still accepted in bodies because their fields are the same: old version, kind, current
+/// version.
 const OLDER: [(&str, &str, &str); 1] = [("policy/v1beta1", "Eviction", "policy/v1")];
 
-/// Fills in a missing `apiVersion` and `kind`, and refuses other ones.
+/// Defaults a missing `apiVersion` and `kind`, and rejects unexpected ones.
 pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog) -> Result<(), Status> {
     let want_kind = expected.kind;
     let Some(top) = value.as_object_mut() else {
@@ -315,7 +317,7 @@ pub fn check_kind(value: &mut Value, expected: &Expected<'_>, catalog: &Catalog)
     Ok(())
 }
 
-/// The beginning of a body, as errors show it: JSON as it is, anything else in hexadecimal.
+/// Formats the start of a body for error messages: JSON as text, anything else in hexadecimal.
 fn summary(bytes: &[u8]) -> String {
     const SHOWN_BYTES_MAX: usize = 30;
     let head = &bytes[..bytes.len().min(SHOWN_BYTES_MAX)];
@@ -330,7 +332,7 @@ fn summary(bytes: &[u8]) -> String {
     }
 }
 
-/// Refuses an instance of another version, or without a kind. One of another kind is refused when it is validated.
+/// Rejects a custom resource with the wrong `apiVersion` or no `kind`. A wrong `kind` fails later, in validation.
 fn check_custom_kind(value: &Value, expected: &Expected<'_>) -> Result<(), Status> {
     let text = |key: &str| value[key].as_str().unwrap_or_default();
     if text("kind").is_empty() {
@@ -346,7 +348,7 @@ fn check_custom_kind(value: &Value, expected: &Expected<'_>) -> Result<(), Statu
     Ok(())
 }
 
-/// Removes members that are null, at any depth: a typed decoder takes them for absent.
+/// Removes null fields at any depth. Typed decoding treats them as absent.
 pub fn drop_nulls(value: &mut Value) {
     match value {
         Value::Object(map) => {

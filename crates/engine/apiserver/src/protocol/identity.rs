@@ -1,4 +1,4 @@
-//! How an identity travels between members: as headers that no outside request may carry.
+//! Propagation of the authenticated user between members, in `x-engenho-*` headers that clients cannot set.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,7 +7,7 @@ use engenho_authz::Identity;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// Prefix of every header of this module.
+/// Prefix of all internal headers.
 pub const PREFIX: &str = "x-engenho-";
 const USER: HeaderName = HeaderName::from_static("x-engenho-user");
 const UID: HeaderName = HeaderName::from_static("x-engenho-uid");
@@ -17,32 +17,32 @@ const PEER: HeaderName = HeaderName::from_static("x-engenho-peer");
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'=').add(b',').add(b'"');
 
-/// Name of the built-in user of requests without credentials.
+/// User name of requests without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
 /// Group of requests without credentials.
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
-/// Group of requests with credentials.
+/// Group of authenticated users.
 pub const AUTHENTICATED: &str = "system:authenticated";
 
-/// The other end of the connection that a request came in by, for the audit log. An extension of the request.
+/// Request extension with the client's IP address, for the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Peer(pub IpAddr);
 
 impl Peer {
-    /// Writes it into the headers of a forwarded request, after the identity.
+    /// Writes the address into the headers of a forwarded request. Call it after [`identity_to_headers`].
     pub fn to_headers(self, headers: &mut HeaderMap) {
         if let Ok(value) = HeaderValue::from_str(&self.0.to_string()) {
             headers.insert(PEER, value);
         }
     }
 
-    /// Reads it in the headers of a forwarded request, before the identity takes them away.
+    /// Reads the address from a forwarded request. Call it before [`identity_from_headers`], which removes the header.
     pub fn from_headers(headers: &HeaderMap) -> Option<Self> {
         headers.get(PEER)?.to_str().ok()?.parse().ok().map(Self)
     }
 }
 
-/// The identity of a request without credentials.
+/// Returns the identity of a request without credentials.
 pub fn anonymous() -> Identity {
     Identity {
         user: ANONYMOUS.into(),
@@ -51,7 +51,7 @@ pub fn anonymous() -> Identity {
     }
 }
 
-/// Adds `system:authenticated` to an authenticated identity, as upstream does for everybody but the anonymous.
+/// Adds the group `system:authenticated`, as upstream does for every user but the anonymous one.
 pub fn authenticated(mut identity: Identity) -> Identity {
     if identity.user != ANONYMOUS && !identity.in_group(AUTHENTICATED) && !identity.in_group(UNAUTHENTICATED) {
         identity.groups.push(AUTHENTICATED.into());
@@ -71,7 +71,7 @@ fn text(value: &HeaderValue) -> Option<String> {
         .map(Into::into)
 }
 
-/// Removes every header of this module: an outside request must not choose its identity.
+/// Removes all internal headers, so that a client cannot choose its own identity.
 pub fn strip_headers(headers: &mut HeaderMap) {
     let names: Vec<HeaderName> = headers
         .keys()
@@ -107,8 +107,8 @@ pub fn identity_to_headers(identity: &Identity, headers: &mut HeaderMap) {
     }
 }
 
-/// Takes the identity out of the headers of a forwarded request; `None` if it carries none.
-/// Only for requests that arrived over the mesh.
+/// Removes the identity from the headers of a forwarded request and returns it. Use it only for requests that arrived
+/// over the mesh.
 pub fn identity_from_headers(headers: &mut HeaderMap) -> Option<Identity> {
     let user = headers.get(USER).and_then(text)?;
     let uid = headers.get(UID).and_then(text).unwrap_or_default();
@@ -140,7 +140,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn identity_survives_headers(
+        fn identity_round_trips_through_headers(
             user in "\\PC{1,20}", uid in "\\PC{0,8}",
             groups in proptest::collection::vec("\\PC{1,12}", 0..4),
             extra in proptest::collection::btree_map("[a-z=%/ .]{1,8}", proptest::collection::vec("\\PC{0,9}", 1..3), 0..3),

@@ -1,6 +1,5 @@
 //! The Kubernetes API's conventions over HTTP: request paths, options, content negotiation, bodies and errors.
 
-pub mod behind;
 pub mod body;
 pub(crate) mod codec;
 pub mod identity;
@@ -9,4 +8,5 @@ pub(crate) mod options;
 pub(crate) mod query;
 pub(crate) mod request;
 pub(crate) mod respond;
+pub mod stale_read;
 pub mod status;

@@ -1,10 +1,10 @@
-//! Content negotiation: what the `Accept` header asks for, and what `Content-Type` says a body is.
+//! Content negotiation: the `Accept` and `Content-Type` headers.
 
 use http::{HeaderMap, header};
 
 use crate::protocol::status::Status;
 
-/// How an object is written on the wire.
+/// Media type of a response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Media {
     /// `application/json`
@@ -16,7 +16,7 @@ pub enum Media {
 }
 
 impl Media {
-    /// Value of the `Content-Type` header.
+    /// Returns the value of the `Content-Type` header.
     pub fn content_type(self) -> &'static str {
         match self {
             Self::Json => "application/json",
@@ -26,10 +26,10 @@ impl Media {
     }
 }
 
-/// What an object is turned into before it is written.
+/// Representation of an object in a response, chosen by the `as` parameter of `Accept`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shape {
-    /// Itself.
+    /// The object itself.
     Object,
     /// A `meta.k8s.io` Table of this version.
     Table(&'static str),
@@ -42,11 +42,11 @@ pub enum Shape {
 /// The outcome of negotiation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Output {
-    /// Encoding.
+    /// Media type.
     pub media: Media,
-    /// Shape.
+    /// Representation.
     pub shape: Shape,
-    /// Whether JSON is indented.
+    /// True if JSON is indented.
     pub pretty: bool,
 }
 
@@ -59,12 +59,12 @@ impl Output {
     };
 }
 
-/// Media types of objects, as 406 texts list them.
+/// Media types of objects, as listed in 406 messages.
 pub const OBJECT_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf";
-/// The same for collections, which can also be watched.
+/// Media types of collections, which can also be watched.
 pub const LIST_TYPES: &str = "application/json, application/yaml, application/vnd.kubernetes.protobuf, application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
-/// Media types of watches. YAML has no form for streams.
+/// Media types of watches. YAML cannot be streamed.
 pub const STREAM_TYPES: &str = "application/json;stream=watch, application/vnd.kubernetes.protobuf;stream=watch";
 
 /// One clause of an `Accept` header.
@@ -78,13 +78,13 @@ pub struct Clause<'a> {
 }
 
 impl<'a> Clause<'a> {
-    /// The parameter of that name, empty if absent.
+    /// Returns a parameter's value, or an empty string.
     pub fn param(&self, name: &str) -> &'a str {
         self.params.iter().find(|(k, _)| *k == name).map_or("", |(_, v)| v)
     }
 }
 
-/// The clauses of an `Accept` header, best first; those with quality 0 are left out.
+/// Parses an `Accept` header into clauses, highest quality first. Those with quality 0 are dropped.
 pub fn clauses(accept: &str) -> Vec<Clause<'_>> {
     let mut out: Vec<Clause<'_>> = accept
         .split(',')
@@ -111,7 +111,7 @@ pub fn clauses(accept: &str) -> Vec<Clause<'_>> {
     out
 }
 
-/// The `Accept` header; several are read as one.
+/// Returns all `Accept` headers, joined with commas.
 pub fn accept(headers: &HeaderMap) -> String {
     let all: Vec<&str> = headers
         .get_all(header::ACCEPT)
@@ -126,9 +126,9 @@ pub fn accept(headers: &HeaderMap) -> String {
 pub struct Offer {
     /// True for a collection, which changes the text of the 406.
     pub list: bool,
-    /// True if its objects have a protobuf form. Tables never have one, metadata always has.
+    /// True if the objects have a protobuf encoding. Tables never have one, and PartialObjectMetadata always does.
     pub protobuf: bool,
-    /// True if it can be served as a Table.
+    /// True if the endpoint can serve a Table.
     pub table: bool,
 }
 
@@ -202,7 +202,7 @@ fn shape(clause: &Clause<'_>) -> Option<Shape> {
     }
 }
 
-/// Negotiates an answer that has no other shapes: JSON, YAML, or protobuf if it has that form.
+/// Negotiates the media type of a response that has no other representation: JSON, YAML, or protobuf if `protobuf`.
 pub fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status> {
     let accept = accept(headers);
     if accept.trim().is_empty() {
@@ -219,7 +219,7 @@ pub fn plain_output(headers: &HeaderMap, protobuf: bool) -> Result<Media, Status
     Err(Status::not_acceptable(OBJECT_TYPES))
 }
 
-/// The media type of a body, without parameters, lower case; empty if the header is absent.
+/// Returns the media type of `Content-Type` in lower case and without parameters, or an empty string.
 pub fn content_type(headers: &HeaderMap) -> String {
     let text = headers
         .get(header::CONTENT_TYPE)
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn accept_headers_of_clients_are_understood() {
+    fn accept_headers_of_common_clients_are_negotiated() {
         assert_eq!(negotiate("*/*"), Ok(Output::JSON));
         assert_eq!(
             negotiate("application/vnd.kubernetes.protobuf,application/json").map(|o| o.media),
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_without_a_protobuf_form_are_json_if_the_client_takes_it() {
+    fn kind_without_protobuf_falls_back_to_json_if_accepted() {
         let negotiate = |accept: &'static str| {
             let mut headers = HeaderMap::new();
             headers.insert(header::ACCEPT, HeaderValue::from_static(accept));

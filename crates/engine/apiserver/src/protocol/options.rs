@@ -1,5 +1,4 @@
-//! Options of a request, from its query: what upstream calls CreateOptions, UpdateOptions, PatchOptions,
-//! DeleteOptions and ListOptions, with their validation.
+//! Parsing and validation of CreateOptions, UpdateOptions, PatchOptions and ListOptions from the query string.
 
 use std::time::Duration;
 
@@ -10,41 +9,42 @@ use serde_json::Value;
 use crate::protocol::query::Query;
 use crate::protocol::status::{FieldError, Status};
 
-/// What happens to fields that the schema doesn't know, or that are given twice.
+/// The `fieldValidation` parameter: handling of unknown and duplicate fields.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FieldValidation {
-    /// They are dropped.
+    /// Drop the fields silently.
     Ignore,
-    /// They are dropped, and a warning says so.
+    /// Drop the fields and warn the client.
     Warn,
-    /// The request is refused.
+    /// Reject the request.
     Strict,
 }
 
 /// Options of a write.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// Nothing is stored.
+    /// True for a dry run, which stores nothing.
     pub dry_run: bool,
-    /// Who owns the fields that are written.
+    /// Field manager of the write.
     pub manager: String,
-    /// Whether the manager was named by the client.
+    /// True if the client set `fieldManager`.
     pub manager_given: bool,
-    /// What happens to unknown fields.
+    /// `fieldValidation`.
     pub validation: FieldValidation,
-    /// Take over fields of other managers (apply).
+    /// `force`: a server-side apply takes over conflicting fields.
     pub force: Option<bool>,
 }
 
 const MANAGER_BYTES_MAX: usize = 128;
 
-/// 422 of an options object.
+/// Returns the 422 for invalid options.
 pub fn invalid_options(kind: &str, errors: &[FieldError]) -> Status {
     Status::invalid("meta.k8s.io", kind, "", errors)
 }
 
 impl WriteOptions {
-    /// Reads the options; `kind` is `CreateOptions`, `UpdateOptions` or `PatchOptions`, `apply` whether it is an apply patch.
+    /// Parses and validates the options. `kind` is `CreateOptions`, `UpdateOptions` or `PatchOptions`; `apply` is true
+    /// for a server-side apply.
     pub fn read(query: &Query, headers: &HeaderMap, kind: &str, apply: bool) -> Result<Self, Status> {
         let mut errors = Vec::new();
         let force = query.bool("force");
@@ -84,7 +84,7 @@ impl WriteOptions {
         let manager = if manager_given {
             manager
         } else {
-            manager_of_agent(headers)
+            manager_from_user_agent(headers)
         };
         Ok(Self {
             dry_run,
@@ -96,7 +96,7 @@ impl WriteOptions {
     }
 }
 
-/// Checks the values of `dryRun`; only `All` is known.
+/// Validates the values of `dryRun`, which must be `All`, and returns whether there are any.
 pub fn dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<FieldError>) -> bool {
     let values: Vec<&str> = values.collect();
     if values.iter().any(|v| *v != "All") {
@@ -109,8 +109,8 @@ pub fn dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<Field
     !values.is_empty()
 }
 
-/// The field manager of a request that names none: the user agent up to its first slash.
-fn manager_of_agent(headers: &HeaderMap) -> String {
+/// Returns the default field manager: the `User-Agent` up to its first slash.
+fn manager_from_user_agent(headers: &HeaderMap) -> String {
     let agent = headers
         .get(header::USER_AGENT)
         .and_then(|v| v.to_str().ok())
@@ -123,7 +123,7 @@ fn manager_of_agent(headers: &HeaderMap) -> String {
     }
 }
 
-/// Reads an integer as upstream does, with its error text.
+/// Parses an integer parameter, with upstream's error message.
 pub fn integer(query: &Query, key: &str) -> Result<Option<i64>, Status> {
     match query.find(key) {
         None | Some("") => Ok(None),
@@ -134,38 +134,38 @@ pub fn integer(query: &Query, key: &str) -> Result<Option<i64>, Status> {
     }
 }
 
-/// How a list treats the revision it is given.
+/// The `resourceVersionMatch` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RevisionMatch {
-    /// Nothing said.
+    /// Not set.
     Unset,
-    /// At that revision.
+    /// Exactly the given resourceVersion.
     Exact,
-    /// At that revision or a newer one.
+    /// The given resourceVersion or a newer one.
     NotOlderThan,
 }
 
 /// Options of a list or watch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListOptions {
-    /// The revision asked for; `None` if absent.
+    /// `resourceVersion`.
     pub revision: Option<u64>,
-    /// How it is meant.
+    /// `resourceVersionMatch`.
     pub revision_match: RevisionMatch,
-    /// Items at most, 0 for all.
+    /// Maximum number of items; 0 for no limit.
     pub limit: usize,
-    /// Token of the page before.
+    /// `continue`: the token of the previous page.
     pub continue_token: String,
-    /// For how long a watch lasts.
+    /// `timeoutSeconds` of a watch.
     pub timeout: Option<Duration>,
-    /// Whether a watch wants bookmarks.
+    /// `allowWatchBookmarks`.
     pub bookmarks: bool,
-    /// Whether a watch begins with what is there.
+    /// `sendInitialEvents`.
     pub send_initial_events: Option<bool>,
 }
 
 impl ListOptions {
-    /// Reads and validates the options.
+    /// Parses and validates the options.
     pub fn read(query: &Query, watch: bool) -> Result<Self, Status> {
         let limit = integer(query, "limit")?.unwrap_or(0);
         let timeout = integer(query, "timeoutSeconds")?;
@@ -206,7 +206,7 @@ impl ListOptions {
     }
 }
 
-/// Reads a resourceVersion.
+/// Parses a resourceVersion.
 pub fn parse_revision(text: &str) -> Result<u64, Status> {
     text.parse().map_err(|_| {
         Status::bad_request(format!(
@@ -279,7 +279,7 @@ fn watch_errors(matching: &str, token: &str, initial: Option<bool>) -> Vec<Field
     errors
 }
 
-/// The `timeout` of a request, e.g. `30s`; absent, zero or negative means none.
+/// Parses the `timeout` parameter, such as `30s`. Returns `None` if it is absent, zero or negative.
 pub fn request_timeout(query: &Query) -> Result<Option<Duration>, Status> {
     let text = query.get("timeout");
     if text.is_empty() {
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn list_options_are_checked() {
+    fn invalid_list_options_are_rejected() {
         let code = |q: &str, watch| ListOptions::read(&Query::parse(q), watch).map_err(|s| s.code);
         assert_eq!(code("limit=1.5", false), Err(400));
         assert_eq!(code("resourceVersion=x", false), Err(400));

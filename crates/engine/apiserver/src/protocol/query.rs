@@ -1,4 +1,4 @@
-//! Query strings, read as Go's `url.ParseQuery` reads them: a broken pair is dropped, the rest counts.
+//! Query string parser that follows Go's `url.ParseQuery`: a malformed pair is dropped and the others are kept.
 
 use percent_encoding::percent_decode_str;
 
@@ -19,22 +19,23 @@ impl Query {
         Self(pairs.collect())
     }
 
-    /// First value of `key`; empty if there is none.
+    /// Returns the first value of `key`, or an empty string.
     pub fn get(&self, key: &str) -> &str {
         self.find(key).unwrap_or_default()
     }
 
-    /// First value of `key`.
+    /// Returns the first value of `key`.
     pub fn find(&self, key: &str) -> Option<&str> {
         self.0.iter().find(|(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// All values of `key`.
+    /// Returns all values of `key`.
     pub fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> + 'a {
         self.0.iter().filter(move |(k, _)| k == key).map(|(_, v)| v.as_str())
     }
 
-    /// A boolean as upstream converts one: absent, `0` and any spelling of `false` mean no, all else means yes.
+    /// Parses a boolean parameter: `0`, `false` in any case and an empty value (except for `watch`) are false, and
+    /// anything else is true. Returns `None` if it is absent.
     pub fn bool(&self, key: &str) -> Option<bool> {
         self.find(key)
             .map(|v| !(v.is_empty() && key != "watch" || v == "0" || v.eq_ignore_ascii_case("false")))
@@ -60,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn broken_pairs_are_dropped() {
+    fn malformed_pairs_are_dropped() {
         let q = Query::parse("a=1;b=2&labelSelector=%zz&limit=1&limit=2&x=a%20b+c&empty");
         assert_eq!(q.get("a"), "");
         assert_eq!(q.find("labelSelector"), None);

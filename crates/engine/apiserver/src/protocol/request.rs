@@ -1,4 +1,5 @@
-//! What a request is about: verb, group, version, resource, namespace, name, subresource (upstream `RequestInfo`).
+//! RequestInfo: the verb, group, version, resource, namespace, name and subresource of a request, parsed as upstream
+//! does.
 
 use engenho_authz::{Attributes, Identity};
 use http::Method;
@@ -9,11 +10,11 @@ use crate::protocol::query::Query;
 /// The decoded target of a request.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RequestInfo {
-    /// Whether it is about a resource; otherwise only `verb` and `path` matter.
+    /// True for a resource request. Otherwise only `verb` and `path` apply.
     pub resource_request: bool,
     /// Path of the URL, as sent.
     pub path: String,
-    /// API verb, or the lower-case HTTP method for a path. Empty for a method without a verb.
+    /// API verb, or the lower-case HTTP method of a non-resource request. Empty if the method maps to no verb.
     pub verb: String,
     /// API group, empty for the core group.
     pub group: String,
@@ -25,13 +26,13 @@ pub struct RequestInfo {
     pub resource: String,
     /// Object name, empty for the collection.
     pub name: String,
-    /// Name in the path only: a list narrowed to one name by its field selector has none.
+    /// Object name in the path. Unlike `name`, it is empty for a list that a field selector narrows to one name.
     pub path_name: String,
     /// Subresource, empty for none.
     pub subresource: String,
     /// Path segments after the subresource (of a proxy).
     pub rest: Vec<String>,
-    /// Whether the path has the deprecated `/watch/` element.
+    /// True if the path has the deprecated `/watch/` segment.
     pub watch_path: bool,
     /// Parsed query.
     pub query: Query,
@@ -41,7 +42,7 @@ pub struct RequestInfo {
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl RequestInfo {
-    /// Decodes a method and a URL.
+    /// Parses a request's method and URL.
     pub fn decode(method: &Method, uri: &http::Uri) -> Self {
         let path = uri.path();
         let mut info = Self {
@@ -107,7 +108,7 @@ impl RequestInfo {
         info
     }
 
-    /// What the authoriser is asked.
+    /// Returns the authorization attributes of the request.
     pub fn attributes(&self, identity: &Identity) -> Attributes {
         let selects = matches!(self.verb.as_str(), "list" | "watch" | "deletecollection");
         let selector = |key: &str| {
@@ -134,7 +135,7 @@ impl RequestInfo {
     }
 }
 
-/// A list or watch of exactly one name is authorised like that name.
+/// Returns the `metadata.name` that a field selector requires. A list or watch of one name is authorized for that name.
 fn name_in_field_selector(selector: &str) -> String {
     selector
         .split(',')

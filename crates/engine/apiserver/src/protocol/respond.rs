@@ -1,4 +1,4 @@
-//! Objects to responses: JSON or YAML, plain or as a table or as metadata only, with warnings.
+//! Encoding of responses as JSON, YAML, protobuf or plain text, and `Warning` headers.
 
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -8,10 +8,10 @@ use crate::protocol::body::{Body, full};
 use crate::protocol::negotiate::{Media, Output};
 use crate::protocol::status::Status;
 
-/// Warnings of one response, at most so many bytes (upstream's bound).
+/// Maximum total size of a response's warnings (upstream's limit).
 pub const WARNING_BYTES_MAX: usize = 4 * 1024;
 
-/// A response of encoded bytes.
+/// Builds a response from encoded bytes.
 pub fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> Response<Body> {
     let mut response = Response::new(full(body));
     *response.status_mut() = code;
@@ -21,12 +21,12 @@ pub fn bytes(code: StatusCode, content_type: &'static str, body: impl Into<Bytes
     response
 }
 
-/// Encodes a value as negotiated, as text where it has no protobuf form.
+/// Encodes a value as JSON or YAML. Protobuf falls back to JSON.
 fn encode(value: &Value, output: &Output) -> Bytes {
     match output.media {
         Media::Yaml => engenho_yaml::encode(value).into(),
         Media::Json if output.pretty => {
-            // Values in memory have text keys and finite numbers: writing them cannot fail.
+            // Serialising a `Value` cannot fail: its keys are strings and its numbers finite.
             let mut text = serde_json::to_vec_pretty(value).unwrap_or_default();
             text.push(b'\n');
             text.into()
@@ -39,15 +39,15 @@ fn encode(value: &Value, output: &Output) -> Bytes {
     }
 }
 
-/// A response of one value.
+/// Builds a response from a value, in the negotiated media type.
 pub fn value(code: StatusCode, value: &Value, output: &Output) -> Response<Body> {
     let mut media = output.media;
     if media == Media::Protobuf {
         match engenho_protobuf::encode(value) {
             Ok(encoded) => return bytes(code, media.content_type(), encoded),
-            // Clients go by the content type of what they get: the answer is not lost.
+            // Clients decode by the response's `Content-Type`, so they can still read it.
             Err(error) => {
-                tracing::warn!(%error, "answering in JSON what has no protobuf form");
+                tracing::warn!(%error, "failed to encode response as protobuf; falling back to JSON");
                 media = Media::Json;
             }
         }
@@ -87,12 +87,12 @@ pub fn add_warning(headers: &mut HeaderMap, agent: &str, text: &str) {
     }
 }
 
-/// A plain-text answer.
+/// Builds a plain-text response.
 pub(crate) fn text(code: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
     bytes(code, "text/plain; charset=utf-8", text)
 }
 
-/// A Status in the encoding the client reads.
+/// Builds an error response from a Status, in the given media type.
 pub(crate) fn error(status: &Status, media: Media) -> Response<Body> {
     match media {
         Media::Json => status.clone().into_response(),
@@ -107,7 +107,7 @@ pub(crate) fn error(status: &Status, media: Media) -> Response<Body> {
     }
 }
 
-/// A text that is no Status, as upstream's filters answer.
+/// Builds a plain-text error response, as upstream's filters send instead of a Status.
 pub(crate) fn text_error(code: StatusCode, message: &str) -> Response<Body> {
     let mut response = text(code, format!("{message}\n"));
     response

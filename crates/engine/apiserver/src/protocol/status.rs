@@ -1,4 +1,4 @@
-//! The one place where a Kubernetes `Status` is built: every error a client sees, with upstream's reasons and texts.
+//! Constructors of `meta/v1` Status, the error that clients see, with upstream's reasons and messages.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -9,10 +9,10 @@ use serde_json::{Map, Value, json};
 
 use crate::protocol::body::{Body, full};
 
-/// Bytes of a request body at most, as upstream.
+/// Maximum size of a request body (upstream's limit).
 pub const BODY_BYTES_MAX: usize = 3 << 20;
 
-/// Group and plural name of a resource, as error texts show it (`deployments.apps`, `pods`).
+/// Group and plural name of a resource, as error messages show it (`deployments.apps`, `pods`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct GroupResource<'a> {
     /// API group, empty for the core group.
@@ -37,9 +37,9 @@ impl fmt::Display for GroupResource<'_> {
 pub struct Cause {
     /// Machine-readable reason, may be empty.
     pub reason: String,
-    /// Text.
+    /// Human-readable message.
     pub message: String,
-    /// Path of the field it is about, may be empty.
+    /// Path of the field that caused the error, may be empty.
     pub field: String,
 }
 
@@ -56,7 +56,7 @@ pub struct Details {
     pub uid: String,
     /// Causes.
     pub causes: Vec<Cause>,
-    /// When to try again, 0 for no advice.
+    /// `retryAfterSeconds`; 0 omits it.
     pub retry_after_s: u32,
 }
 
@@ -67,11 +67,11 @@ pub struct Status {
     pub code: u16,
     /// Machine-readable reason, may be empty.
     pub reason: String,
-    /// Text.
+    /// Human-readable message.
     pub message: String,
     /// Details; `None` leaves the field out.
     pub details: Option<Box<Details>>,
-    /// `metadata.continue`, with which an expired list can go on.
+    /// `metadata.continue`: a token that continues an expired list.
     pub continue_token: String,
 }
 
@@ -85,12 +85,12 @@ impl std::error::Error for Status {}
 
 pub use engenho_validation::FieldError;
 
-/// Errors that a client is told at most, and their bytes: nobody reads more, and each is written several times.
+/// Maximum number and total size of the field errors in one Status. Each appears several times in the response.
 const ERRORS_MAX: usize = 1000;
 const ERRORS_BYTES_MAX: usize = 1 << 20;
 
-/// The errors that are told: the first ones if there are very many.
-fn told(errors: &[FieldError]) -> &[FieldError] {
+/// Truncates a list of field errors to these limits.
+fn truncated(errors: &[FieldError]) -> &[FieldError] {
     let mut bytes = 0;
     let count = errors.iter().take(ERRORS_MAX).take_while(|error| {
         let more = bytes < ERRORS_BYTES_MAX;
@@ -100,7 +100,7 @@ fn told(errors: &[FieldError]) -> &[FieldError] {
     &errors[..count.count()]
 }
 
-/// Refuses a body that announces more than the bound.
+/// Rejects a `Content-Length` above [`BODY_BYTES_MAX`].
 pub fn check_length(bytes: u64) -> Result<(), Status> {
     if bytes > BODY_BYTES_MAX as u64 {
         Err(Status::too_large())
@@ -138,29 +138,29 @@ impl Status {
         self
     }
 
-    /// Advises to try again after `seconds`.
+    /// Sets `retryAfterSeconds` and the `Retry-After` header.
     pub fn retry_after(mut self, seconds: u32) -> Self {
         self.details.get_or_insert_default().retry_after_s = seconds;
         self
     }
 
-    /// Adds causes.
+    /// Sets `details.causes`.
     pub fn with_causes(mut self, causes: Vec<Cause>) -> Self {
         self.details.get_or_insert_default().causes = causes;
         self
     }
 
-    /// 400.
+    /// 400 BadRequest.
     pub fn bad_request(message: impl Into<String>) -> Self {
         Self::plain(400, "BadRequest", message)
     }
 
-    /// 401.
+    /// 401 Unauthorized.
     pub fn unauthorized() -> Self {
         Self::plain(401, "Unauthorized", "Unauthorized")
     }
 
-    /// 403 about a resource; `message` is what follows `is forbidden: `.
+    /// 403 Forbidden for a resource. `message` follows `is forbidden: `.
     pub fn forbidden(gr: GroupResource<'_>, name: &str, message: &str) -> Self {
         let text = if name.is_empty() {
             format!("{gr} is forbidden: {message}")
@@ -170,7 +170,7 @@ impl Status {
         Self::about(403, "Forbidden", gr, name, text)
     }
 
-    /// 403 about a path.
+    /// 403 Forbidden for a non-resource URL.
     pub fn forbidden_path(user: &str, verb: &str, path: &str, reason: &str) -> Self {
         let mut message = format!("forbidden: User {user:?} cannot {verb} path {path:?}");
         if !reason.is_empty() {
@@ -179,17 +179,17 @@ impl Status {
         Self::plain(403, "Forbidden", message).with_empty_details()
     }
 
-    /// 404 of an object.
+    /// 404 NotFound for an object.
     pub fn not_found(gr: GroupResource<'_>, name: &str) -> Self {
         Self::about(404, "NotFound", gr, name, format!("{gr} {name:?} not found"))
     }
 
-    /// 404 of a path or resource that does not exist.
+    /// 404 NotFound for an unknown path or resource.
     pub fn no_such_resource() -> Self {
         Self::plain(404, "NotFound", "the server could not find the requested resource").with_empty_details()
     }
 
-    /// 405.
+    /// 405 MethodNotAllowed.
     pub fn method_not_allowed() -> Self {
         Self::plain(
             405,
@@ -199,36 +199,36 @@ impl Status {
         .with_empty_details()
     }
 
-    /// 405 of a verb that a custom resource doesn't have.
+    /// 405 MethodNotAllowed for a verb that a custom resource does not support.
     pub fn method_not_supported(gr: GroupResource<'_>, verb: &str) -> Self {
         let message = format!("{verb} is not supported on resources of kind \"{gr}\"");
         Self::about(405, "MethodNotAllowed", gr, "", message)
     }
 
-    /// 406 of content negotiation over `accepted` media types.
+    /// 406 NotAcceptable that lists the `accepted` media types.
     pub fn not_acceptable(accepted: &str) -> Self {
         let message = format!("406: Not Acceptable\n\nAvailable representations: {accepted}");
         Self::plain(406, "NotAcceptable", message).with_empty_details()
     }
 
-    /// 406 with a text of its own.
+    /// 406 NotAcceptable with a custom message.
     pub fn not_acceptable_text(message: impl Into<String>) -> Self {
         Self::plain(406, "NotAcceptable", message)
     }
 
-    /// 409 of a name that is taken.
+    /// 409 AlreadyExists.
     pub fn already_exists(gr: GroupResource<'_>, name: &str) -> Self {
         Self::about(409, "AlreadyExists", gr, name, format!("{gr} {name:?} already exists"))
     }
 
-    /// 409 of a generated name that is taken.
+    /// 409 AlreadyExists for a name from `generateName`.
     pub fn generated_name_exists(gr: GroupResource<'_>, name: &str) -> Self {
         let message =
             format!("{gr} {name:?} already exists, the server was not able to generate a unique name for the object");
         Self::about(409, "AlreadyExists", gr, name, message).retry_after(1)
     }
 
-    /// 409; `message` is what follows the object's name.
+    /// 409 Conflict. `message` follows the object's name.
     pub fn conflict(gr: GroupResource<'_>, name: &str, message: &str) -> Self {
         Self::about(
             409,
@@ -239,23 +239,23 @@ impl Status {
         )
     }
 
-    /// 409 of an object that somebody else changed.
+    /// 409 Conflict for an outdated resourceVersion.
     pub fn modified(gr: GroupResource<'_>, name: &str) -> Self {
         let message = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict(gr, name, message)
     }
 
-    /// 409 of an apply that meets other managers; pairs of manager text and field.
+    /// 409 Conflict of a server-side apply, with one cause per conflicting field.
     pub fn apply_conflict(message: String, causes: Vec<Cause>) -> Self {
         Self::plain(409, "Conflict", message).with_causes(causes)
     }
 
-    /// 410: the revision is compacted.
+    /// 410 Expired: the resourceVersion is compacted.
     pub fn expired(message: impl Into<String>) -> Self {
         Self::plain(410, "Expired", message)
     }
 
-    /// 410 of a continue token whose revision is compacted; `token` goes on at the newest revision.
+    /// 410 Expired for a continue token. `token` continues the list at the latest revision.
     pub fn expired_continue(token: &str) -> Self {
         let message = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the first chunk was returned and now may show up in the list.";
         Self {
@@ -264,12 +264,12 @@ impl Status {
         }
     }
 
-    /// 410 of a watch whose start is compacted.
+    /// 410 Expired for a watch that starts at a compacted resourceVersion.
     pub fn too_old(requested: u64, oldest: u64) -> Self {
         Self::expired(format!("too old resource version: {requested} ({oldest})"))
     }
 
-    /// 413.
+    /// 413 RequestEntityTooLarge for a request body.
     pub fn too_large() -> Self {
         Self::plain(
             413,
@@ -278,23 +278,23 @@ impl Status {
         )
     }
 
-    /// 413 of an object that exceeds what one write may carry.
+    /// 413 RequestEntityTooLarge for an object that exceeds the size limit of one write.
     pub fn entry_too_large(message: &str) -> Self {
         Self::plain(413, "RequestEntityTooLarge", message)
     }
 
-    /// 415.
+    /// 415 UnsupportedMediaType.
     pub fn unsupported_media_type(accepted: &str) -> Self {
         let message =
             format!("the body of the request was in an unknown format - accepted media types include: {accepted}");
         Self::plain(415, "UnsupportedMediaType", message)
     }
 
-    /// 422 of an object; `group` and `kind` name its kind.
+    /// 422 Invalid for an object of the given group and kind.
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let gk = GroupResource { group, resource: kind };
-        let errors = told(errors);
-        // The same finding of two checks is two causes, but told once.
+        let errors = truncated(errors);
+        // Duplicate errors stay separate causes, but appear once in the message.
         let mut seen = BTreeSet::new();
         let mut texts: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
         texts.retain(|text| seen.insert(text.clone()));
@@ -314,25 +314,25 @@ impl Status {
         Self::about(422, "Invalid", gk, name, format!("{gk} {name:?} is invalid: {list}")).with_causes(causes)
     }
 
-    /// 422 of a request whose content makes no sense (a JSON patch that doesn't apply).
+    /// 422 Invalid for a request that cannot be processed, such as a JSON patch that does not apply.
     pub fn unprocessable(message: &str) -> Self {
         let text = format!("the server rejected our request due to an error in our request: {message}");
         Self::plain(422, "Invalid", text).with_empty_details()
     }
 
-    /// 507: the store is over its quota of `quota` bytes.
+    /// 507 InsufficientStorage: the store is over its quota of `quota` bytes.
     pub fn store_full(quota: u64) -> Self {
         let mebibytes = quota >> 20;
         let text = format!("the store is over its quota of {mebibytes}Mi: delete objects, or raise --store-quota");
         Self::plain(507, "InsufficientStorage", text)
     }
 
-    /// 429: too many requests in flight.
+    /// 429 TooManyRequests: too many requests are in flight.
     pub fn too_many_requests() -> Self {
         Self::plain(429, "TooManyRequests", "Too many requests, please try again later.").retry_after(1)
     }
 
-    /// 429 of an eviction that a disruption budget forbids.
+    /// 429 TooManyRequests for an eviction that would violate a PodDisruptionBudget.
     pub fn eviction_refused(text: &str, retry_after_s: u32) -> Self {
         let cause = Cause {
             reason: "DisruptionBudget".into(),
@@ -348,7 +348,7 @@ impl Status {
         .retry_after(retry_after_s)
     }
 
-    /// 500 as upstream's `NewInternalError`.
+    /// 500 InternalError, like upstream's `NewInternalError`.
     pub fn internal(message: impl fmt::Display) -> Self {
         let message = message.to_string();
         let cause = Cause {
@@ -358,22 +358,22 @@ impl Status {
         Self::plain(500, "InternalError", format!("Internal error occurred: {message}")).with_causes(vec![cause])
     }
 
-    /// 500 of an error without a reason, as upstream answers untyped errors.
+    /// 500 without a reason, which upstream returns for untyped errors.
     pub fn untyped(message: impl Into<String>) -> Self {
         Self::plain(500, "", message)
     }
 
-    /// 503 that passes.
+    /// 503 ServiceUnavailable for a transient failure, with `Retry-After`.
     pub fn unavailable(message: &str) -> Self {
         Self::plain(503, "ServiceUnavailable", message).retry_after(1)
     }
 
-    /// 503 of a service that is not there to be asked.
+    /// 503 ServiceUnavailable for an unreachable backend, without `Retry-After`.
     pub fn service_unavailable(message: &str) -> Self {
         Self::plain(503, "ServiceUnavailable", message)
     }
 
-    /// 503 of a cluster without a majority, naming the voters that are missing.
+    /// 503 ServiceUnavailable for a cluster without quorum. It names the missing voters.
     pub fn no_quorum(reason: &str, missing: &[String]) -> Self {
         let names = if missing.is_empty() {
             "unknown".to_owned()
@@ -381,11 +381,11 @@ impl Status {
             missing.join(", ")
         };
         let message = format!(
-            "the cluster has no quorum: {reason}; missing voters: {names}. Reads may be answered from a stale replica, writes are refused until a majority is back"
+            "the cluster has no quorum: {reason}; missing voters: {names}. Reads may be served from a stale replica, and writes are rejected until a majority of the voters is available"
         );
         let cause = |name: &String| Cause {
             reason: "VoterMissing".into(),
-            message: format!("voter {name} does not answer"),
+            message: format!("voter {name} is unreachable"),
             field: name.clone(),
         };
         Self::plain(503, "ServiceUnavailable", message)
@@ -393,24 +393,25 @@ impl Status {
             .retry_after(1)
     }
 
-    /// 504: the write may or may not happen. No advice to retry: clients would repeat it blindly.
+    /// 504 Timeout for a write whose outcome is unknown. It has no `Retry-After`, because clients would repeat the
+    /// write blindly.
     pub fn outcome_unknown(message: &str) -> Self {
         let message = format!("the outcome of the request is unknown: {message}; read the object before trying again");
         Self::plain(504, "Timeout", message).with_empty_details()
     }
 
-    /// 504 as upstream's `NewTimeoutError`: the request was not executed in time.
+    /// 504 Timeout, like upstream's `NewTimeoutError`: the request was not executed in time.
     pub fn timeout(message: &str) -> Self {
         Self::plain(504, "Timeout", format!("Timeout: {message}")).retry_after(1)
     }
 
-    /// 504 of a request whose time is up, with no advice to try again: it may have been executed.
+    /// 504 Timeout of the timeout filter. It has no `Retry-After`, because the request may have been executed.
     pub fn allotted_timeout() -> Self {
         let message = "Timeout: request did not complete within the allotted timeout";
         Self::plain(504, "Timeout", message).with_empty_details()
     }
 
-    /// 504 of a read that asks for a revision that is not there yet.
+    /// 504 Timeout for a read at a resourceVersion that the replica has not reached.
     pub fn too_large_revision(requested: u64, current: u64) -> Self {
         let message = format!("Timeout: Too large resource version: {requested}, current: {current}");
         let cause = Cause {
@@ -423,12 +424,12 @@ impl Status {
             .retry_after(1)
     }
 
-    /// A failed proposal; `name` gives a voter's display name.
+    /// Converts the error of a Raft proposal. `name` returns a voter's display name.
     pub fn propose(error: &ProposeError, name: impl Fn(&revoada_core::MemberId) -> String) -> Self {
         match error {
             ProposeError::NoQuorum { missing, voters } => {
                 let names: Vec<String> = missing.iter().map(name).collect();
-                Self::no_quorum(&format!("{} of {voters} voters do not answer", names.len()), &names)
+                Self::no_quorum(&format!("{} of {voters} voters are unreachable", names.len()), &names)
             }
             ProposeError::Unknown { .. } => Self::outcome_unknown(&error.to_string()),
             ProposeError::TooLarge { .. } => Self::plain(413, "RequestEntityTooLarge", error.to_string()),
@@ -436,18 +437,18 @@ impl Status {
         }
     }
 
-    /// A failed linearizable read.
+    /// Converts the error of a linearizable read.
     pub fn read(error: &ReadError, name: impl Fn(&revoada_core::MemberId) -> String) -> Self {
         match error {
             ReadError::NoQuorum { missing, voters } => {
                 let names: Vec<String> = missing.iter().map(name).collect();
-                Self::no_quorum(&format!("{} of {voters} voters do not answer", names.len()), &names)
+                Self::no_quorum(&format!("{} of {voters} voters are unreachable", names.len()), &names)
             }
             ReadError::Timeout { .. } => Self::unavailable(&error.to_string()),
         }
     }
 
-    /// The Status object.
+    /// Returns the Status as JSON.
     pub fn to_value(&self) -> Value {
         let mut out = Map::new();
         out.insert("kind".into(), "Status".into());
@@ -473,10 +474,10 @@ impl Status {
         Value::Object(out)
     }
 
-    /// The response: JSON, with `Retry-After` where the details say so.
+    /// Builds the JSON response, with `Retry-After` if the details have a delay.
     pub fn into_response(self) -> Response<Body> {
         let value = self.to_value();
-        // Upstream's order, so that people who read raw answers find the kind first.
+        // Upstream's field order, which puts the kind first in raw responses.
         let order = [
             "kind",
             "apiVersion",
@@ -494,7 +495,7 @@ impl Status {
         self.response_with(text.into(), "application/json")
     }
 
-    /// The response with a body that was encoded elsewhere.
+    /// Builds the response from an already encoded body.
     pub fn response_with(&self, body: bytes::Bytes, content_type: &'static str) -> Response<Body> {
         let mut response = Response::new(full(body));
         *response.status_mut() = StatusCode::from_u16(self.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
@@ -509,7 +510,7 @@ impl Status {
 }
 
 impl Details {
-    /// The object inside a Status.
+    /// Returns the details as JSON.
     pub fn to_value(&self) -> Value {
         let mut out = Map::new();
         for (key, text) in [
@@ -541,7 +542,7 @@ impl Details {
     }
 }
 
-/// The `Success` status that a finished deletion answers with.
+/// Returns the `Success` Status of a completed deletion.
 pub fn success(details: &Details) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details.to_value()})
 }
