@@ -1,9 +1,9 @@
-//! The parts of a request, in one process: reading and writing bodies, and whole requests over a store of one replica.
+//! Microbenchmarks of the codecs, of CEL and of whole requests against a single-replica store.
 //!
-//! `cargo bench -p engenho-apiserver`. Each codec stands beside the plain library for its format in the same run: what
-//! Kubernetes' strictness costs is their ratio.
+//! Run with `cargo bench -p engenho-apiserver`. Strict JSON decoding is measured beside plain serde_json; their ratio
+//! is the cost of Kubernetes' strictness.
 
-// Tests use more of it.
+// The benchmarks use only part of the test harness.
 #[allow(dead_code)]
 #[path = "../tests/it/harness.rs"]
 mod harness;
@@ -42,8 +42,8 @@ fn pod(name: &str) -> Value {
     })
 }
 
-/// One request, whose answer is read to its end: its size.
-async fn ask(world: &World, request: Request<engenho_apiserver::Body>) -> usize {
+/// Sends one request, reads the whole response and returns its size in bytes.
+async fn send_request(world: &World, request: Request<engenho_apiserver::Body>) -> usize {
     let response = world.send(request).await;
     let status = response.status();
     let body = response.into_body().collect().await.expect("a body").to_bytes();
@@ -83,9 +83,6 @@ fn codecs(criterion: &mut Criterion) {
     group.bench_function("yaml read, as Kubernetes", |b| {
         b.iter(|| engenho_yaml::decode(black_box(yaml.as_bytes())).expect("YAML"));
     });
-    group.bench_function("yaml read, serde_yaml_ng", |b| {
-        b.iter(|| serde_yaml_ng::from_slice::<Value>(black_box(yaml.as_bytes())).expect("YAML"));
-    });
     group.throughput(Throughput::Bytes(wire.len() as u64));
     group.bench_function("protobuf read", |b| {
         b.iter(|| engenho_protobuf::decode(black_box(&wire), None).expect("a pod"));
@@ -110,7 +107,7 @@ fn requests(criterion: &mut Criterion) {
     let change = json!({"metadata": {"labels": {"more": "1"}}});
     let mut group = criterion.benchmark_group("requests");
     let mut case = |name: &str, make: &dyn Fn() -> Request<engenho_apiserver::Body>| {
-        group.bench_function(name, |b| b.iter(|| runtime.block_on(ask(&world, make()))));
+        group.bench_function(name, |b| b.iter(|| runtime.block_on(send_request(&world, make()))));
     };
     case("get, json", &|| accepting(&one, "application/json"));
     case("get, protobuf", &|| accepting(&one, PROTOBUF));
@@ -140,17 +137,17 @@ fn lists(criterion: &mut Criterion) {
     group.sample_size(10);
     let shapes = [("json", "application/json"), ("protobuf", PROTOBUF), ("table", TABLE)];
     for (name, accept) in shapes {
-        let size = runtime.block_on(ask(&world, accepting(PODS, accept)));
+        let size = runtime.block_on(send_request(&world, accepting(PODS, accept)));
         group.throughput(Throughput::Bytes(size as u64));
         group.bench_function(BenchmarkId::new(name, POD_COUNT), |b| {
-            b.iter(|| runtime.block_on(ask(&world, accepting(PODS, accept))));
+            b.iter(|| runtime.block_on(send_request(&world, accepting(PODS, accept))));
         });
     }
     let selected = format!("{PODS}?labelSelector=app%3Dweb,tier!%3Dback");
-    let size = runtime.block_on(ask(&world, accepting(&selected, "application/json")));
+    let size = runtime.block_on(send_request(&world, accepting(&selected, "application/json")));
     group.throughput(Throughput::Bytes(size as u64));
     group.bench_function(BenchmarkId::new("json, by labels", POD_COUNT), |b| {
-        b.iter(|| runtime.block_on(ask(&world, accepting(&selected, "application/json"))));
+        b.iter(|| runtime.block_on(send_request(&world, accepting(&selected, "application/json"))));
     });
     group.finish();
 }

@@ -1,4 +1,4 @@
-//! APIs that a server elsewhere serves, over real TLS.
+//! The aggregation layer, against a mock aggregated API server over TLS.
 
 use std::convert::Infallible;
 use std::task::{Context, Poll};
@@ -19,15 +19,15 @@ use crate::webhooks::base64;
 
 const SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 
-/// An API of pets: tells what it was asked, and echoes over an upgraded connection.
+/// Starts a mock aggregated API server that reflects requests and echoes on upgraded connections.
 async fn pets() -> TlsServer {
-    TlsServer::start(&["pets.default.svc"], |mut asked: Request<Body>| async move {
-        let path = asked.uri().to_string();
+    TlsServer::start(&["pets.default.svc"], |mut sent: Request<Body>| async move {
+        let path = sent.uri().to_string();
         let json = |value: Value| {
-            let mut answer = Response::new(full(value.to_string()));
+            let mut reply = Response::new(full(value.to_string()));
             let json = "application/json".parse().expect("a value");
-            answer.headers_mut().insert("content-type", json);
-            answer
+            reply.headers_mut().insert("content-type", json);
+            reply
         };
         match path.as_str() {
             "/apis/pets.example.org/v1" => json(json!({"kind": "APIResourceList", "apiVersion": "v1",
@@ -36,12 +36,12 @@ async fn pets() -> TlsServer {
             "/openapi/v3" => json(json!({"paths": {"apis/pets.example.org/v1":
                 {"serverRelativeURL": "/openapi/v3/apis/pets.example.org/v1?hash=A"}}})),
             path if path.contains("cats?") => {
-                // Says something, and then nothing more.
+                // Sends one frame and then stalls.
                 let first = stream::once(async { Ok::<_, Infallible>(Frame::data(Bytes::from_static(b"miau"))) });
                 Response::new(boxed(StreamBody::new(first.chain(stream::pending()))))
             }
             "/apis/pets.example.org/v1/namespaces/default/dogs/rex/bark" => {
-                let upgrade = hyper::upgrade::on(&mut asked);
+                let upgrade = hyper::upgrade::on(&mut sent);
                 tokio::spawn(async move {
                     let mut stream = hyper_util::rt::TokioIo::new(upgrade.await.expect("a stream"));
                     let mut bytes = [0; 4];
@@ -56,10 +56,10 @@ async fn pets() -> TlsServer {
                 response
             }
             path if path.starts_with("/apis/pets.example.org/v1/") || path.starts_with("/openapi/v3/apis/pets") => {
-                let (asked, incoming) = asked.into_parts();
-                let method = asked.method.to_string();
+                let (sent, incoming) = sent.into_parts();
+                let method = sent.method.to_string();
                 let header = |name: &str| {
-                    let values = asked.headers.get_all(name).iter();
+                    let values = sent.headers.get_all(name).iter();
                     values
                         .map(|value| value.to_str().expect("text").to_owned())
                         .collect::<Vec<_>>()
@@ -71,16 +71,16 @@ async fn pets() -> TlsServer {
                 json(json!({"method": method, "path": path, "seen": seen, "body": body}))
             }
             _ => {
-                let mut answer = Response::new(empty());
-                *answer.status_mut() = StatusCode::NOT_FOUND;
-                answer
+                let mut reply = Response::new(empty());
+                *reply.status_mut() = StatusCode::NOT_FOUND;
+                reply
             }
         }
     })
     .await
 }
 
-/// Serves everybody as an administrator.
+/// Serves every request as an administrator.
 #[derive(Clone)]
 pub struct AsAdmin(pub ApiServer);
 
@@ -106,19 +106,19 @@ fn api_service(server: &TlsServer) -> Value {
             "caBundle": base64(server.ca_pem.as_bytes())}})
 }
 
-/// A Service whose name leads here, as an external name does.
+/// Returns a server with an ExternalName Service that points to the mock.
 async fn world(server: &TlsServer) -> World {
     let world = World::new().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "pets"},
         "spec": {"type": "ExternalName", "externalName": "localhost", "ports": [{"port": 443}]}});
-    let (code, answer) = world
+    let (code, response) = world
         .call("POST", "/api/v1/namespaces/default/services", Some(service))
         .await;
-    assert_eq!(code, 201, "{answer}");
+    assert_eq!(code, 201, "{response}");
     let mut api = api_service(server);
     api["spec"]["service"]["port"] = server.port.into();
-    let (code, answer) = world.call("POST", SERVICES, Some(api)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", SERVICES, Some(api)).await;
+    assert_eq!(code, 201, "{response}");
     world
 }
 
@@ -126,12 +126,12 @@ async fn set_available(world: &World, status: &str) {
     let path = format!("{SERVICES}/v1.pets.example.org");
     let (_, mut api) = world.call("GET", &path, None).await;
     api["status"] = json!({"conditions": [{"type": "Available", "status": status}]});
-    let (code, answer) = world.call("PUT", &format!("{path}/status"), Some(api)).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = world.call("PUT", &format!("{path}/status"), Some(api)).await;
+    assert_eq!(code, 200, "{response}");
 }
 
 #[tokio::test]
-async fn requests_are_passed_on_with_their_sender() {
+async fn request_is_proxied_with_the_user_in_remote_headers() {
     let server = pets().await;
     let world = world(&server).await;
     let dogs = "/apis/pets.example.org/v1/namespaces/default/dogs?x=1";
@@ -140,21 +140,24 @@ async fn requests_are_passed_on_with_their_sender() {
     let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     assert_eq!(&bytes[..], b"service unavailable\n");
     set_available(&world, "True").await;
-    let mut asked = request("POST", dogs, "application/json", Some(json!({"a": 1})));
-    asked
+    let mut outgoing = request("POST", dogs, "application/json", Some(json!({"a": 1})));
+    outgoing
         .headers_mut()
         .insert("authorization", "Bearer x".parse().expect("a value"));
-    asked
+    outgoing
         .headers_mut()
         .insert("x-remote-user", "root".parse().expect("a value"));
-    let response = world.send(asked).await;
+    let response = world.send(outgoing).await;
     assert_eq!(response.status(), 200);
     let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-    let told: Value = serde_json::from_slice(&bytes).expect("JSON");
-    assert_eq!(told["path"], dogs);
-    assert_eq!((&told["method"], &told["body"]), (&json!("POST"), &json!("{\"a\":1}")));
+    let reply: Value = serde_json::from_slice(&bytes).expect("JSON");
+    assert_eq!(reply["path"], dogs);
     assert_eq!(
-        told["seen"],
+        (&reply["method"], &reply["body"]),
+        (&json!("POST"), &json!("{\"a\":1}"))
+    );
+    assert_eq!(
+        reply["seen"],
         json!({"user": ["admin"], "groups": ["system:masters"], "authorization": []})
     );
     drop(server);
@@ -163,7 +166,7 @@ async fn requests_are_passed_on_with_their_sender() {
 }
 
 #[tokio::test]
-async fn discovery_tells_of_it() {
+async fn discovery_includes_the_aggregated_api() {
     let server = pets().await;
     let world = world(&server).await;
     set_available(&world, "True").await;
@@ -175,11 +178,13 @@ async fn discovery_tells_of_it() {
     let (code, resources) = world.call("GET", "/apis/pets.example.org/v1", None).await;
     assert_eq!(code, 200, "{resources}");
     assert_eq!(resources["resources"][0]["name"], "dogs");
-    let mut asked = request("GET", "/apis", "application/json", None);
+    let mut outgoing = request("GET", "/apis", "application/json", None);
     let accept = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    asked.headers_mut().insert("accept", accept.parse().expect("a value"));
+    outgoing
+        .headers_mut()
+        .insert("accept", accept.parse().expect("a value"));
     let bytes = world
-        .send(asked)
+        .send(outgoing)
         .await
         .into_body()
         .collect()
@@ -205,7 +210,7 @@ async fn discovery_tells_of_it() {
     let (_, api) = world.call("GET", &path, None).await;
     assert_eq!(world.api.probe(&api).await, Ok(()));
     drop(server);
-    let failed = world.api.probe(&api).await.expect_err("nobody there");
+    let failed = world.api.probe(&api).await.expect_err("the probe fails");
     assert!(
         failed.starts_with("failing or missing response from https://localhost:"),
         "{failed}"
@@ -213,7 +218,7 @@ async fn discovery_tells_of_it() {
 }
 
 #[tokio::test]
-async fn connections_are_upgraded_through() {
+async fn connection_upgrade_is_proxied() {
     let server = pets().await;
     let world = world(&server).await;
     set_available(&world, "True").await;
@@ -225,12 +230,12 @@ async fn connections_are_upgraded_through() {
     let mut near = near;
     let head = "GET /apis/pets.example.org/v1/namespaces/default/dogs/rex/bark HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: bark\r\n\r\n";
     near.write_all(head.as_bytes()).await.expect("sent");
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(near.read_u8().await.expect("a byte"));
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(near.read_u8().await.expect("a byte"));
     }
-    let answer = String::from_utf8(answer).expect("text");
-    assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
+    let response = String::from_utf8(response).expect("text");
+    assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
     near.write_all(b"woof").await.expect("sent");
     let mut bytes = [0; 4];
     near.read_exact(&mut bytes).await.expect("an echo");
@@ -238,7 +243,7 @@ async fn connections_are_upgraded_through() {
 }
 
 #[tokio::test]
-async fn answers_that_are_passed_on_end_in_time_and_watches_with_the_server() {
+async fn proxied_response_ends_at_the_timeout_and_watch_at_drain() {
     let server = pets().await;
     let world = world(&server).await;
     set_available(&world, "True").await;
@@ -252,12 +257,12 @@ async fn answers_that_are_passed_on_end_in_time_and_watches_with_the_server() {
         body
     };
     let mut slow = begin("timeout=1s").await;
-    assert!(slow.frame().await.expect("it breaks off").is_err());
+    assert!(slow.frame().await.expect("the body fails").is_err());
     assert!(slow.frame().await.is_none());
     let mut watch = begin("watch=true&timeout=1s").await;
     let next = tokio::time::timeout(std::time::Duration::from_millis(1200), watch.frame());
-    assert!(next.await.is_err(), "it goes on");
+    assert!(next.await.is_err(), "the watch is still open");
     world.api.drain();
     let next = tokio::time::timeout(std::time::Duration::from_secs(5), watch.frame());
-    assert!(next.await.expect("in time").is_none(), "it ends");
+    assert!(next.await.expect("in time").is_none(), "the watch ends");
 }

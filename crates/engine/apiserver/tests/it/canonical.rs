@@ -1,7 +1,7 @@
-//! Objects are stored in canonical form by every kind of write, and those that earlier releases stored still work.
+//! Canonical encoding of stored objects, and compatibility with objects that earlier releases stored.
 
 use engenho_apiserver::object;
-use engenho_apiserver::storage::Along;
+use engenho_apiserver::storage::TxnExtras;
 use engenho_catalog::Catalog;
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -70,7 +70,7 @@ async fn an_immutable_secret_with_wrapped_base64_is_served_and_updated() {
     let storage = world.api.storage();
     assert!(
         storage
-            .write(resource, &key, &encoded, revision, Along::default())
+            .write(resource, &key, &encoded, revision, TxnExtras::default())
             .await
             .is_ok()
     );

@@ -1,4 +1,4 @@
-//! Custom resources whose versions a webhook converts, over real TLS.
+//! CRD conversion webhooks, over TLS.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,12 +16,12 @@ const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitio
 const V1: &str = "/apis/post.example.org/v1/namespaces/default/letters";
 const V2: &str = "/apis/post.example.org/v2/namespaces/default/letters";
 
-/// `spec.to` of v1 is `spec.receiver` in v2. Fails while `broken`.
+/// Starts a conversion webhook that maps `spec.to` of v1 to `spec.receiver` of v2. It fails while `broken` is set.
 async fn converter(broken: Arc<AtomicBool>) -> TlsServer {
-    TlsServer::start(&["127.0.0.1"], move |asked: Request<Body>| {
+    TlsServer::start(&["127.0.0.1"], move |incoming: Request<Body>| {
         let broken = broken.load(Ordering::SeqCst);
         async move {
-            let bytes = asked.into_body().collect().await.expect("a body").to_bytes();
+            let bytes = incoming.into_body().collect().await.expect("a body").to_bytes();
             let review: Value = serde_json::from_slice(&bytes).expect("JSON");
             let desired = &review["request"]["desiredAPIVersion"];
             let (from, to) = if desired == "post.example.org/v2" {
@@ -45,12 +45,12 @@ async fn converter(broken: Arc<AtomicBool>) -> TlsServer {
             } else {
                 json!({"status": "Success"})
             };
-            let answer = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": {
+            let response = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": {
                 "uid": review["request"]["uid"], "result": result, "convertedObjects": objects.collect::<Vec<_>>()}});
-            let mut answer = Response::new(full(answer.to_string()));
+            let mut response = Response::new(full(response.to_string()));
             let json = "application/json".parse().expect("a value");
-            answer.headers_mut().insert("content-type", json);
-            answer
+            response.headers_mut().insert("content-type", json);
+            response
         }
     })
     .await
@@ -70,13 +70,14 @@ async fn post(server: &TlsServer) -> World {
             "conversion": {"strategy": "Webhook", "webhook": {"conversionReviewVersions": ["v1"], "clientConfig": {
                 "url": format!("https://127.0.0.1:{}/convert", server.port),
                 "caBundle": base64(server.ca_pem.as_bytes())}}}}});
-    let (code, answer) = world.call("POST", DEFINITIONS, Some(definition)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", DEFINITIONS, Some(definition)).await;
+    assert_eq!(code, 201, "{response}");
     let path = format!("{DEFINITIONS}/letters.post.example.org");
-    let claimed = engenho_crd::conditions::Claimed::of("post.example.org", [&answer]);
-    let settled = engenho_crd::conditions::settle(&answer, &claimed, "2030-01-01T00:00:00Z").expect("something to do");
-    let (code, answer) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;
-    assert_eq!(code, 200, "{answer}");
+    let claimed = engenho_crd::conditions::Claimed::of("post.example.org", [&response]);
+    let settled =
+        engenho_crd::conditions::settle(&response, &claimed, "2030-01-01T00:00:00Z").expect("a status update");
+    let (code, response) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;
+    assert_eq!(code, 200, "{response}");
     world
 }
 
@@ -86,7 +87,7 @@ fn letter(version: &str, name: &str, field: &str, value: &str) -> Value {
 }
 
 #[tokio::test]
-async fn objects_are_read_and_written_in_each_version() {
+async fn webhook_converts_reads_writes_and_watches() {
     let broken = Arc::new(AtomicBool::new(false));
     let server = converter(broken.clone()).await;
     let world = post(&server).await;

@@ -1,4 +1,4 @@
-//! Custom resources: served as soon as their definition is established.
+//! CRDs and custom resources.
 
 use engenho_apiserver::body::full;
 use http::Response;
@@ -38,27 +38,27 @@ fn definition() -> Value {
     })
 }
 
-/// Does what the controllers do: accepts the names and establishes.
+/// Accepts the Lamp CRD's names and marks it Established, in place of the controllers.
 async fn settle(world: &World) {
     settle_definition(world, "light.example.org", "lamps").await;
 }
 
-/// The same for any definition.
+/// Accepts the names of any CRD and marks it Established.
 pub async fn settle_definition(world: &World, group: &str, plural: &str) {
     let path = format!("{DEFINITIONS}/{plural}.{group}");
     let (_, crd) = world.call("GET", &path, None).await;
     let claimed = engenho_crd::conditions::Claimed::of(group, [&crd]);
-    let settled = engenho_crd::conditions::settle(&crd, &claimed, "2030-01-01T00:00:00Z").expect("something to do");
-    let (code, answer) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;
-    assert_eq!(code, 200, "{answer}");
+    let settled = engenho_crd::conditions::settle(&crd, &claimed, "2030-01-01T00:00:00Z").expect("a status update");
+    let (code, response) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;
+    assert_eq!(code, 200, "{response}");
 }
 
 async fn with_lamps() -> World {
     let world = World::new().await;
-    let (code, answer) = world.call("POST", DEFINITIONS, Some(definition())).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", DEFINITIONS, Some(definition())).await;
+    assert_eq!(code, 201, "{response}");
     assert_eq!(
-        answer["status"],
+        response["status"],
         json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": ["v1"]})
     );
     assert_eq!(world.call("GET", LAMPS, None).await.0, 404);
@@ -71,7 +71,7 @@ fn lamp(name: &str, spec: Value) -> Value {
 }
 
 #[tokio::test]
-async fn instances_are_created_read_and_listed() {
+async fn custom_resources_are_created_read_and_listed() {
     let world = with_lamps().await;
     let (code, made) = world
         .call("POST", LAMPS, Some(lamp("a", json!({"room": "x", "other": 1}))))
@@ -129,7 +129,7 @@ async fn instances_are_created_read_and_listed() {
 }
 
 #[tokio::test]
-async fn status_and_scale_are_apart() {
+async fn status_and_scale_subresources_write_only_their_fields() {
     let world = with_lamps().await;
     let mut first = lamp("a", json!({}));
     first["status"] = json!({"lit": 1});
@@ -190,7 +190,7 @@ async fn status_and_scale_are_apart() {
 }
 
 #[tokio::test]
-async fn a_deleted_definition_waits_for_its_instances() {
+async fn terminating_crd_has_a_finalizer_and_rejects_creates() {
     let world = with_lamps().await;
     let path = format!("{DEFINITIONS}/lamps.light.example.org");
     let (code, marked) = world.call("DELETE", &path, None).await;
@@ -202,7 +202,7 @@ async fn a_deleted_definition_waits_for_its_instances() {
     assert_eq!(code, 403, "{refused}");
 }
 
-/// A definition with two versions and rules.
+/// Returns a server with a CRD that has two versions and CEL validation rules.
 async fn with_rules() -> World {
     let world = World::new().await;
     let mut crd = definition();
@@ -215,14 +215,14 @@ async fn with_rules() -> World {
     second["name"] = json!("v2");
     second["storage"] = json!(false);
     crd["spec"]["versions"] = json!([crd["spec"]["versions"][0], second]);
-    let (code, answer) = world.call("POST", DEFINITIONS, Some(crd)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", DEFINITIONS, Some(crd)).await;
+    assert_eq!(code, 201, "{response}");
     settle(&world).await;
     world
 }
 
 #[tokio::test]
-async fn rules_are_kept() {
+async fn cel_validation_rules_are_enforced() {
     let world = with_rules().await;
     let (code, wrong) = world.call("POST", LAMPS, Some(lamp("a", json!({"watts": 100})))).await;
     assert_eq!(
@@ -243,19 +243,19 @@ async fn rules_are_kept() {
         (code, &wrong["details"]["causes"][0]["message"]),
         (422, &json!("Forbidden: lamps stay"))
     );
-    // The definition becomes stricter: what is there may stay, and is warned of.
+    // After the CRD becomes stricter, unchanged invalid values are accepted with a warning (ratcheting).
     let crd = format!("{DEFINITIONS}/lamps.light.example.org");
     let (_, mut stricter) = world.call("GET", &crd, None).await;
     for version in stricter["spec"]["versions"].as_array_mut().expect("versions") {
         version["schema"]["openAPIV3Schema"]["properties"]["spec"]["x-kubernetes-validations"] =
             json!([{"rule": "self.room != 'x'", "message": "not there"}]);
     }
-    let (code, answer) = world.call("PUT", &crd, Some(stricter)).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = world.call("PUT", &crd, Some(stricter)).await;
+    assert_eq!(code, 200, "{response}");
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
-    let answer = world.send(request("PATCH", &path, merge, Some(labels))).await;
-    assert_eq!(answer.status(), 200);
-    let warning = answer
+    let response = world.send(request("PATCH", &path, merge, Some(labels))).await;
+    assert_eq!(response.status(), 200);
+    let warning = response
         .headers()
         .get("warning")
         .and_then(|warning| warning.to_str().ok());
@@ -283,7 +283,7 @@ async fn rules_are_kept() {
 }
 
 #[tokio::test]
-async fn owners_in_other_versions_are_kept() {
+async fn field_managers_of_other_versions_are_kept() {
     let world = with_rules().await;
     world.call("POST", LAMPS, Some(lamp("a", json!({"room": "x"})))).await;
     let second = format!("{}/a?fieldManager=other", LAMPS.replace("/v1/", "/v2/"));
@@ -312,7 +312,7 @@ async fn owners_in_other_versions_are_kept() {
 }
 
 #[tokio::test]
-async fn documents_know_custom_kinds() {
+async fn openapi_documents_include_crds() {
     let world = World::new().await;
     let path = "/openapi/v3/apis/light.example.org/v1";
     assert_eq!(world.call("GET", path, None).await.0, 404);
@@ -362,10 +362,10 @@ async fn documents_know_custom_kinds() {
 }
 
 #[tokio::test]
-async fn what_is_not_served_is_told_as_the_handler_tells_it() {
+async fn unsupported_requests_get_upstream_errors() {
     let world = with_lamps().await;
-    let (code, answer) = world.call("GET", "/apis/light.example.org/v1/lamps/a", None).await;
-    assert_eq!((code, &answer), (404, &json!("404 page not found\n")));
+    let (code, response) = world.call("GET", "/apis/light.example.org/v1/lamps/a", None).await;
+    assert_eq!((code, &response), (404, &json!("404 page not found\n")));
     assert_eq!(
         world
             .call("POST", "/apis/light.example.org/v1/lamps", Some(lamp("a", json!({}))))
@@ -380,25 +380,25 @@ async fn what_is_not_served_is_told_as_the_handler_tells_it() {
         world.call("GET", "/apis/nowhere.example.org/v1/things", None).await,
         (404, json!("404 page not found\n"))
     );
-    let (code, answer) = world.call("GET", "/apis/apps/v1/things", None).await;
-    assert_eq!((code, &answer["reason"]), (404, &json!("NotFound")));
-    let (code, answer) = world.call("GET", &format!("{LAMPS}/a/parts"), None).await;
+    let (code, response) = world.call("GET", "/apis/apps/v1/things", None).await;
+    assert_eq!((code, &response["reason"]), (404, &json!("NotFound")));
+    let (code, response) = world.call("GET", &format!("{LAMPS}/a/parts"), None).await;
     assert_eq!(
-        (code, &answer["message"]),
+        (code, &response["message"]),
         (404, &json!("lamps.light.example.org \"a\" not found"))
     );
-    let (code, answer) = world
+    let (code, response) = world
         .call("POST", &format!("{LAMPS}/a/status"), Some(lamp("a", json!({}))))
         .await;
     assert_eq!(
-        (code, &answer["message"]),
+        (code, &response["message"]),
         (
             405,
             &json!("create is not supported on resources of kind \"lamps.light.example.org\"")
         )
     );
-    let (code, answer) = world.call("PUT", LAMPS, Some(lamp("a", json!({})))).await;
-    assert_eq!((code, &answer["message"]), (400, &json!("name must be provided")));
+    let (code, response) = world.call("PUT", LAMPS, Some(lamp("a", json!({})))).await;
+    assert_eq!((code, &response["message"]), (400, &json!("name must be provided")));
     world.call("POST", LAMPS, Some(lamp("a", json!({})))).await;
     let (code, gone) = world.call("DELETE", LAMPS, None).await;
     assert_eq!(
@@ -408,17 +408,17 @@ async fn what_is_not_served_is_told_as_the_handler_tells_it() {
 }
 
 #[tokio::test]
-async fn watches_end_when_the_definition_changes() {
+async fn watch_ends_when_the_crd_spec_changes() {
     use http_body_util::BodyExt;
     let world = with_lamps().await;
-    let answer = world
+    let response = world
         .send(request("GET", &format!("{LAMPS}?watch=1"), "application/json", None))
         .await;
-    assert_eq!(answer.status(), 200);
+    assert_eq!(response.status(), 200);
     world.call("POST", LAMPS, Some(lamp("a", json!({})))).await;
     let crd = format!("{DEFINITIONS}/lamps.light.example.org");
     let merge = "application/merge-patch+json";
-    // Neither labels nor conditions say what instances are like.
+    // A change of the CRD's labels or conditions does not end the watch.
     world
         .call_typed("PATCH", &crd, merge, Some(json!({"metadata": {"labels": {"a": "b"}}})))
         .await;
@@ -428,11 +428,11 @@ async fn watches_end_when_the_definition_changes() {
     world
         .call_typed("PATCH", &crd, merge, Some(json!({"spec": {"versions": versions}})))
         .await;
-    let rest = tokio::time::timeout(std::time::Duration::from_secs(10), answer.into_body().collect()).await;
+    let rest = tokio::time::timeout(std::time::Duration::from_secs(10), response.into_body().collect()).await;
     let lines = rest.expect("an end").expect("a body").to_bytes();
     assert_eq!(String::from_utf8_lossy(&lines).lines().count(), 2);
-    let answer = world.send(request("GET", LAMPS, "application/json", None)).await;
-    let warning = answer
+    let response = world.send(request("GET", LAMPS, "application/json", None)).await;
+    let warning = response
         .headers()
         .get("warning")
         .and_then(|warning| warning.to_str().ok());
@@ -440,13 +440,13 @@ async fn watches_end_when_the_definition_changes() {
 }
 
 #[tokio::test]
-async fn bodies_say_what_they_are() {
+async fn custom_resource_needs_the_right_kind_and_api_version() {
     let world = with_lamps().await;
     let refused = |body: Value| {
         let world = &world;
         async move {
-            let (code, answer) = world.call("POST", LAMPS, Some(body)).await;
-            (code, answer["message"].as_str().unwrap_or_default().to_owned())
+            let (code, response) = world.call("POST", LAMPS, Some(body)).await;
+            (code, response["message"].as_str().unwrap_or_default().to_owned())
         }
     };
     assert_eq!(
@@ -473,36 +473,36 @@ async fn bodies_say_what_they_are() {
 }
 
 #[tokio::test]
-async fn no_instance_outlives_its_definition() {
+async fn create_fails_if_the_crd_is_deleted_concurrently() {
     let world = with_lamps().await;
-    // While the new lamp is judged, its definition is deleted.
+    // The webhook deletes the CRD while the new Lamp is in admission.
     let api = world.api.clone();
-    let judge = TlsServer::start(&["127.0.0.1"], move |asked| {
+    let webhook_server = TlsServer::start(&["127.0.0.1"], move |incoming| {
         let api = api.clone();
         async move {
             let path = format!("{DEFINITIONS}/lamps.light.example.org");
             let deleted = api.handle(request("DELETE", &path, "application/json", None)).await;
             assert_eq!(deleted.status(), 200);
-            let asked = asked.into_body().collect().await.expect("a body").to_bytes();
-            let mut review: Value = serde_json::from_slice(&asked).expect("JSON");
+            let incoming = incoming.into_body().collect().await.expect("a body").to_bytes();
+            let mut review: Value = serde_json::from_slice(&incoming).expect("JSON");
             review["response"] = json!({"uid": review["request"]["uid"], "allowed": true});
-            let mut answer = Response::new(full(review.to_string()));
+            let mut response = Response::new(full(review.to_string()));
             let kind = "application/json".parse().expect("a value");
-            answer.headers_mut().insert("content-type", kind);
-            answer
+            response.headers_mut().insert("content-type", kind);
+            response
         }
     })
     .await;
     let hook = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingWebhookConfiguration",
         "metadata": {"name": "judge"}, "webhooks": [{"name": "judge.example.com", "sideEffects": "None",
             "admissionReviewVersions": ["v1"],
-            "clientConfig": {"url": format!("https://127.0.0.1:{}/", judge.port),
-                "caBundle": base64(judge.ca_pem.as_bytes())},
+            "clientConfig": {"url": format!("https://127.0.0.1:{}/", webhook_server.port),
+                "caBundle": base64(webhook_server.ca_pem.as_bytes())},
             "rules": [{"operations": ["CREATE"], "apiGroups": ["light.example.org"], "apiVersions": ["*"],
                 "resources": ["lamps"]}]}]});
     let hooks = "/apis/admissionregistration.k8s.io/v1/validatingwebhookconfigurations";
-    let (code, answer) = world.call("POST", hooks, Some(hook)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", hooks, Some(hook)).await;
+    assert_eq!(code, 201, "{response}");
     let (code, refused) = world.call("POST", LAMPS, Some(lamp("late", json!({})))).await;
     let message = "lamps.light.example.org \"late\" is forbidden: create not allowed while custom resource definition is \
                    terminating";

@@ -1,4 +1,4 @@
-//! No quorum, unknown outcomes, too much.
+//! Error responses: loss of quorum, unknown outcomes, timeouts and invalid requests.
 
 use bytes::Bytes;
 use http_body_util::BodyExt;
@@ -11,7 +11,7 @@ use crate::harness::{World, config_map, request};
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn without_quorum_writes_name_the_missing_and_reads_are_stale() {
+async fn without_quorum_writes_name_missing_voters_and_reads_are_stale() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let missing = vec![MemberId([7; 32])];
@@ -26,7 +26,7 @@ async fn without_quorum_writes_name_the_missing_and_reads_are_stale() {
     let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     let status: Value = serde_json::from_slice(&bytes).expect("JSON");
     assert!(
-        status["message"].as_str().expect("a text").contains("web-2"),
+        status["message"].as_str().expect("a string").contains("web-2"),
         "{status}"
     );
     assert_eq!(status["details"]["causes"][0]["field"], "web-2");
@@ -48,7 +48,7 @@ async fn without_quorum_writes_name_the_missing_and_reads_are_stale() {
 }
 
 #[tokio::test]
-async fn an_unknown_outcome_is_no_invitation_to_repeat() {
+async fn unknown_outcome_has_no_retry_after() {
     let w = World::new().await;
     w.consensus.fail_with(Some(ProposeError::Unknown { waited_ms: 9 }));
     let response = w
@@ -59,7 +59,7 @@ async fn an_unknown_outcome_is_no_invitation_to_repeat() {
 }
 
 #[tokio::test]
-async fn large_bodies_are_refused() {
+async fn oversized_body_gets_413() {
     let w = World::new().await;
     let mut large = request("POST", CMS, "application/json", None);
     *large.body_mut() = engenho_apiserver::body::full(Bytes::from(vec![b' '; (3 << 20) + 1]));
@@ -67,10 +67,10 @@ async fn large_bodies_are_refused() {
 }
 
 #[tokio::test]
-async fn a_request_whose_time_is_up_gets_504() {
+async fn timed_out_request_gets_504() {
     let w = World::new().await;
     let mut slow = request("POST", &format!("{CMS}?timeout=200ms"), "application/json", None);
-    *slow.body_mut() = crate::fairness::endless();
+    *slow.body_mut() = crate::flowcontrol::endless();
     let response = w.send(slow).await;
     assert_eq!(response.status(), 504);
     assert!(!response.headers().contains_key("retry-after"));
@@ -85,7 +85,7 @@ async fn a_request_whose_time_is_up_gets_504() {
 }
 
 #[tokio::test]
-async fn garbage_gets_a_status() {
+async fn invalid_requests_get_client_errors() {
     let w = World::new().await;
     for (method, path, code) in [
         ("GET", "/api/v1/nothings", 404),
@@ -104,7 +104,7 @@ async fn garbage_gets_a_status() {
 }
 
 #[tokio::test]
-async fn a_replaced_leader_writes_nothing() {
+async fn write_fenced_by_an_old_term_is_rejected() {
     let w = World::new().await;
     w.consensus.set_term(5);
     for (term, code) in [(4, 503), (5, 201)] {

@@ -1,12 +1,12 @@
-//! A server over a store of one replica, and requests to it.
+//! Test harness: an API server over a single-replica store, and request helpers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engenho_apiserver::{
-    ApiServer, Body, Deps, Heartbeat, Heartbeats, Identity, Observers, Options, SealError, SealPolicy, Sealer,
-    StoreAuthorizer, VersionInfo, bootstrap,
+    ApiServer, Body, Deps, EncryptionError, EncryptionPolicy, Encryptor, Heartbeat, Heartbeats, Identity, Observers,
+    Options, StoreAuthorizer, VersionInfo, bootstrap,
 };
 use engenho_authn::{Issuer, TokenKeys};
 use engenho_store::testing::SingleNode;
@@ -17,7 +17,7 @@ use revoada_core::consensus::Consensus;
 use revoada_core::env::{Clock, Entropy};
 use serde_json::Value;
 
-/// Who issues tokens.
+/// Issuer of service account tokens.
 pub const ISSUER: &str = "https://issuer.test";
 
 pub struct Fixed;
@@ -40,11 +40,11 @@ impl Entropy for Counting {
     }
 }
 
-/// Flips bits and binds to the key; enough to tell sealed from plain.
+/// Fake encryption that inverts the bytes and records the key's length.
 pub struct Flip;
 
-impl Sealer for Flip {
-    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
+impl Encryptor for Flip {
+    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         Ok([
             key.len().to_le_bytes().as_slice(),
             &plaintext.iter().map(|b| !b).collect::<Vec<_>>(),
@@ -52,11 +52,11 @@ impl Sealer for Flip {
         .concat())
     }
 
-    fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
-        let damaged = || SealError::Damaged {
+    fn open(&self, key: &[u8], ciphertext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+        let damaged = || EncryptionError::Damaged {
             reason: "another key".into(),
         };
-        let rest = sealed
+        let rest = ciphertext
             .strip_prefix(key.len().to_le_bytes().as_slice())
             .ok_or_else(damaged)?;
         Ok(rest.iter().map(|b| !b).collect())
@@ -95,21 +95,21 @@ impl World {
     }
 
     pub async fn observed(options: Options, observers: Observers) -> Self {
-        let history = tempfile::tempdir().expect("a folder");
+        let history = tempfile::tempdir().expect("a directory");
         let store = Store::open(StoreOptions::with_history(history.path()));
         let consensus = SingleNode::new(store.clone());
         let api = ApiServer::new(Deps {
             observers,
             ..deps(StoreClient::new(store.clone(), consensus.clone()), options)
         });
-        assert!(bootstrap(&api, None).await.expect("boots") > 100);
+        assert!(bootstrap(&api, None).await.expect("bootstrap succeeds") > 100);
         let world = Self {
             api,
             store,
             consensus,
             _history: history,
         };
-        // What a controller makes in each namespace.
+        // Create the `default` ServiceAccount, in place of its controller.
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
         let account =
             serde_json::json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
@@ -120,7 +120,7 @@ impl World {
         world
     }
 
-    /// Another server over the same store, which proposes through `consensus`.
+    /// Returns another server over the same store, which proposes through `consensus`.
     pub fn server(&self, consensus: Arc<dyn Consensus>) -> ApiServer {
         ApiServer::new(deps(
             StoreClient::new(self.store.clone(), consensus),
@@ -132,7 +132,7 @@ impl World {
         self.api.handle(request).await
     }
 
-    /// As a member of `system:masters`.
+    /// Sends a JSON request as a user in `system:masters`.
     pub async fn call(&self, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
         self.call_typed(method, path, "application/json", body).await
     }
@@ -141,12 +141,12 @@ impl World {
         let response = self.send(request(method, path, kind, body)).await;
         let code = response.status().as_u16();
         let bytes = response.into_body().collect().await.expect("a body").to_bytes();
-        let told = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-        (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| told()))
+        let reply = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
+        (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| reply()))
     }
 }
 
-/// Of tokens of service accounts; the same for all servers of a test.
+/// Returns the service account token issuer, which has the same keys for all servers.
 pub fn issuer() -> Issuer {
     static KEYS: OnceLock<TokenKeys> = OnceLock::new();
     let keys = KEYS.get_or_init(|| TokenKeys::generate().expect("keys"));
@@ -160,7 +160,7 @@ pub fn deps(store: StoreClient, options: Options) -> Deps {
         authorizer: Arc::new(StoreAuthorizer::new(store.store.clone())),
         store,
         heartbeats: Arc::new(OneNode),
-        seal: SealPolicy::secrets(Arc::new(Flip)),
+        encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
         tokens: None,
         issuer: Some(Arc::new(issuer())),
         further_tokens: Vec::new(),

@@ -1,4 +1,4 @@
-//! Tokens of identity providers and of a webhook, over real TLS.
+//! OIDC and TokenReview webhook authentication, over TLS.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,16 +18,16 @@ use crate::tls_server::TlsServer;
 
 const NOW_S: u64 = 1_700_000_000;
 
-struct Moved(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Moved {
+impl Clock for ManualClock {
     fn unix_ms(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 }
 
-fn clock() -> Arc<Moved> {
-    Arc::new(Moved(AtomicU64::new(NOW_S * 1000)))
+fn clock() -> Arc<ManualClock> {
+    Arc::new(ManualClock(AtomicU64::new(NOW_S * 1000)))
 }
 
 fn reason(result: Result<engenho_authn::Accepted, TokenError>) -> String {
@@ -38,7 +38,7 @@ fn reason(result: Result<engenho_authn::Accepted, TokenError>) -> String {
 }
 
 #[tokio::test]
-async fn keys_of_a_provider_are_fetched_and_fetched_again_when_they_change() {
+async fn jwks_is_cached_and_refetched_after_key_rotation() {
     let keys = Arc::new(Mutex::new(TokenKeys::generate().expect("keys")));
     let fetched = Arc::new(AtomicUsize::new(0));
     let (served, counted) = (keys.clone(), fetched.clone());
@@ -46,14 +46,14 @@ async fn keys_of_a_provider_are_fetched_and_fetched_again_when_they_change() {
         counted.fetch_add(1, Ordering::SeqCst);
         let host = request.headers()["host"].to_str().expect("text").to_owned();
         let url = format!("https://{host}");
-        let answer = match request.uri().path() {
+        let response = match request.uri().path() {
             "/.well-known/openid-configuration" => {
                 json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string()
             }
             "/keys" => served.lock().jwks(),
             _ => String::new(),
         };
-        async move { Response::new(full(answer)) }
+        async move { Response::new(full(response)) }
     })
     .await;
     let url = format!("https://127.0.0.1:{}", server.port);
@@ -72,27 +72,31 @@ async fn keys_of_a_provider_are_fetched_and_fetched_again_when_they_change() {
         let claims = json!({"iss": url, "aud": "web", "sub": sub, "exp": NOW_S + 6000});
         keys.lock().sign(&claims).expect("a token")
     };
-    let ask = async |token: &str| tokens.authenticate(token, &[]).await;
+    let send_request = async |token: &str| tokens.authenticate(token, &[]).await;
 
-    let jane = ask(&token("jane")).await.expect("accepted");
+    let jane = send_request(&token("jane")).await.expect("accepted");
     assert_eq!(jane.identity.user, "idp:jane");
-    ask(&token("joe")).await.expect("accepted");
-    assert_eq!(fetched.load(Ordering::SeqCst), 2, "the keys are kept");
+    send_request(&token("joe")).await.expect("accepted");
+    assert_eq!(fetched.load(Ordering::SeqCst), 2, "the JWKS is cached");
 
     let new = TokenKeys::generate().expect("keys");
     *keys.lock() = new;
     let signature = "oidc: verify token: failed to verify signature: failed to verify id token signature";
-    assert_eq!(reason(ask(&token("jane")).await), signature, "it was just looked at");
+    assert_eq!(
+        reason(send_request(&token("jane")).await),
+        signature,
+        "JWKS fetches are rate-limited"
+    );
     clock.0.fetch_add(10_000, Ordering::SeqCst);
-    ask(&token("jane")).await.expect("accepted");
+    send_request(&token("jane")).await.expect("accepted");
     assert_eq!(fetched.load(Ordering::SeqCst), 4);
     let foreign = issue("https://elsewhere");
-    assert_eq!(ask(&foreign).await, Err(TokenError::Unknown));
+    assert_eq!(send_request(&foreign).await, Err(TokenError::Unknown));
 
     drop(server);
     *keys.lock() = TokenKeys::generate().expect("keys");
     clock.0.fetch_add(10_000, Ordering::SeqCst);
-    assert_eq!(reason(ask(&token("jane")).await), signature);
+    assert_eq!(reason(send_request(&token("jane")).await), signature);
 }
 
 fn issue(issuer: &str) -> String {
@@ -101,9 +105,9 @@ fn issue(issuer: &str) -> String {
 }
 
 #[tokio::test]
-async fn a_webhook_judges_tokens_and_its_answers_are_kept() {
-    let asked = Arc::new(AtomicUsize::new(0));
-    let counted = asked.clone();
+async fn token_review_responses_are_cached() {
+    let calls = Arc::new(AtomicUsize::new(0));
+    let counted = calls.clone();
     let server = TlsServer::start(&["127.0.0.1"], move |request| {
         counted.fetch_add(1, Ordering::SeqCst);
         async move {
@@ -128,7 +132,7 @@ async fn a_webhook_judges_tokens_and_its_answers_are_kept() {
             ..Endpoint::default()
         },
         version: "v1".to_owned(),
-        kept_ms: 1000,
+        cache_ttl_ms: 1000,
     };
     let (clock, api) = (clock(), vec!["api".to_owned()]);
     let tokens = WebhookTokens::new(settings, api.clone(), Arc::new(Https::new()), clock.clone()).expect("a URL");
@@ -136,7 +140,7 @@ async fn a_webhook_judges_tokens_and_its_answers_are_kept() {
         let jane = tokens.authenticate("good", &api).await.expect("accepted");
         assert_eq!((jane.identity.user.as_str(), &jane.audiences), ("jane", &api));
     }
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
+    assert_eq!(calls.load(Ordering::SeqCst), 1);
     assert_eq!(reason(tokens.authenticate("old", &api).await), "too old");
     assert_eq!(tokens.authenticate("none", &api).await, Err(TokenError::Unknown));
     clock.0.fetch_add(1000, Ordering::SeqCst);

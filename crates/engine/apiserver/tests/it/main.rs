@@ -1,17 +1,16 @@
-//! The API in process: requests through the service over a store of one replica.
+//! In-process integration tests of the API server, over a single-replica store.
 
 mod aggregation;
-mod auditing;
-mod authorizing;
-mod bounds;
+mod audit;
+mod authorization;
 mod canonical;
 mod conversion;
 mod custom;
-mod door;
 mod failures;
-mod fairness;
+mod flowcontrol;
 mod harness;
 mod identity_providers;
+mod listener;
 mod node_access;
 mod objects;
 mod outbound;
@@ -22,12 +21,13 @@ mod proxying;
 mod quota;
 mod reading;
 mod registry;
-mod repeating;
+mod resource_limits;
+mod resource_metrics;
+mod retry;
 mod services;
 mod tls_server;
 mod tokens;
-mod usage;
 mod watching;
 mod webhooks;
 mod yaml;
-mod zeros;
+mod zero_values;

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use crate::harness::{World, request};
 
-/// A follower that applies a pod only when it is asked to catch up.
+/// A follower that applies a pod only when a read index is requested.
 struct Lagging {
     inner: Arc<dyn Consensus>,
     leader: ApiServer,
@@ -55,7 +55,7 @@ impl Consensus for Lagging {
 }
 
 #[tokio::test]
-async fn lagging_replica_catches_up_before_it_refuses_a_kubelet() {
+async fn lagging_replica_catches_up_before_denying_a_kubelet() {
     let w = World::new().await;
     let spec = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]});
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "p"}, "spec": spec});

@@ -1,4 +1,4 @@
-//! Writing objects.
+//! Create, update, patch and delete.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::harness::{World, config_map};
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
 #[tokio::test]
-async fn an_object_lives_and_dies() {
+async fn object_is_created_updated_and_deleted() {
     let w = World::new().await;
     let (code, made) = w.call("POST", CMS, Some(config_map("c"))).await;
     assert_eq!((code, &made["metadata"]["namespace"]), (201, &json!("default")));
@@ -89,7 +89,7 @@ async fn every_patch_type_applies() {
 }
 
 #[tokio::test]
-async fn a_configuration_without_a_name_is_about_the_object_of_the_url_if_that_is_there() {
+async fn apply_without_a_name_updates_only_an_existing_object() {
     let w = World::new().await;
     let kind = "application/apply-patch+yaml";
     let path = format!("{CMS}/n?fieldManager=alice");
@@ -136,7 +136,7 @@ async fn strict_patches_with_unknown_fields_are_invalid() {
 }
 
 #[tokio::test]
-async fn finalizers_hold_an_object_until_the_last_is_gone() {
+async fn object_is_deleted_when_its_last_finalizer_is_removed() {
     let w = World::new().await;
     let mut object = config_map("f");
     object["metadata"]["finalizers"] = json!(["e.com/x"]);
@@ -162,7 +162,7 @@ async fn finalizers_hold_an_object_until_the_last_is_gone() {
 }
 
 #[tokio::test]
-async fn namespaces_gate_their_content() {
+async fn create_needs_an_active_namespace() {
     let w = World::new().await;
     let (code, refused) = w
         .call("POST", "/api/v1/namespaces/nope/configmaps", Some(config_map("c")))
@@ -192,7 +192,7 @@ async fn namespaces_gate_their_content() {
 }
 
 #[tokio::test]
-async fn status_and_scale_are_separate() {
+async fn status_and_scale_subresources_write_only_their_fields() {
     let w = World::new().await;
     let base = "/apis/apps/v1/namespaces/default/deployments";
     let pod = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -228,7 +228,7 @@ async fn status_and_scale_are_separate() {
 }
 
 #[tokio::test]
-async fn secrets_never_reach_the_store_in_the_clear() {
+async fn secrets_are_encrypted_at_rest() {
     let w = World::new().await;
     let base = "/api/v1/namespaces/default/secrets";
     let secret =
@@ -267,7 +267,7 @@ async fn dry_runs_change_nothing() {
 }
 
 #[tokio::test]
-async fn booting_again_writes_nothing() {
+async fn second_bootstrap_writes_nothing() {
     let w = World::new().await;
     let before = w.store.revision();
     assert_eq!(engenho_apiserver::bootstrap(&w.api, None).await, Ok(0));

@@ -1,4 +1,4 @@
-//! Requests out of the server, over real TLS.
+//! The egress dialer, over TLS.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,7 +15,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use crate::tls_server::{Shown, TlsServer, authority};
+use crate::tls_server::{PresentedCertificate, TlsServer, authority};
 
 fn to(server: &TlsServer, roots: Roots, server_name: &str) -> Destination {
     Destination {
@@ -30,7 +30,7 @@ fn to(server: &TlsServer, roots: Roots, server_name: &str) -> Destination {
     }
 }
 
-async fn ask(outbound: &Https, to: &Destination, path: &str) -> Result<Response<Bytes>, OutboundError> {
+async fn send_request(outbound: &Https, to: &Destination, path: &str) -> Result<Response<Bytes>, OutboundError> {
     let request = Request::post(path)
         .body(Bytes::from_static(b"question"))
         .expect("a request");
@@ -40,14 +40,14 @@ async fn ask(outbound: &Https, to: &Destination, path: &str) -> Result<Response<
             to,
             request,
             timeout: Duration::from_millis(2_000),
-            answer_bytes_max: 1000,
+            response_bytes_max: 1000,
         },
     )
     .await
 }
 
 #[tokio::test]
-async fn answers_come_over_kept_connections_and_are_bounded() {
+async fn responses_are_limited_in_size_and_time() {
     let connections = Arc::new(AtomicUsize::new(0));
     let counted = connections.clone();
     let server = TlsServer::start(&["hook.ns.svc"], move |request| {
@@ -55,31 +55,31 @@ async fn answers_come_over_kept_connections_and_are_bounded() {
         async move {
             let path = request.uri().to_string();
             let host = request.headers()["host"].to_str().expect("text").to_owned();
-            let asked = request.into_body().collect().await.expect("a body").to_bytes();
+            let incoming = request.into_body().collect().await.expect("a body").to_bytes();
             match path.as_str() {
                 "/long" => Response::new(full(vec![b'x'; 2000])),
                 "/slow" => std::future::pending().await,
-                _ => Response::new(full(format!("{host} {path} {}", asked.len()))),
+                _ => Response::new(full(format!("{host} {path} {}", incoming.len()))),
             }
         }
     })
     .await;
     let outbound = Https::new();
     let there = to(&server, Roots::Bundle(server.ca()), "hook.ns.svc");
-    let answer = ask(&outbound, &there, "/a?b=c").await.expect("an answer");
+    let response = send_request(&outbound, &there, "/a?b=c").await.expect("a response");
     let wanted = format!("127.0.0.1:{} /a?b=c 8", server.port);
     assert_eq!(
-        (answer.status(), answer.body().as_ref()),
+        (response.status(), response.body().as_ref()),
         (StatusCode::OK, wanted.as_bytes())
     );
-    let long = ask(&outbound, &there, "/long").await;
+    let long = send_request(&outbound, &there, "/long").await;
     assert_eq!(long.unwrap_err(), OutboundError::TooLarge { bytes_max: 1000 });
-    let slow = ask(&outbound, &there, "/slow").await;
+    let slow = send_request(&outbound, &there, "/slow").await;
     assert_eq!(slow.unwrap_err().to_string(), "context deadline exceeded");
 }
 
 #[tokio::test]
-async fn servers_that_cannot_be_trusted_are_told_apart() {
+async fn tls_and_dial_errors_have_go_messages() {
     let server = TlsServer::start(&["hook.ns.svc", "b.example"], |_| async {
         Response::new(body::empty())
     })
@@ -87,7 +87,7 @@ async fn servers_that_cannot_be_trusted_are_told_apart() {
     let outbound = Https::new();
     let error = |to: Destination| {
         let outbound = &outbound;
-        async move { ask(outbound, &to, "/").await.unwrap_err().to_string() }
+        async move { send_request(outbound, &to, "/").await.unwrap_err().to_string() }
     };
     let x509 = "tls: failed to verify certificate: x509: ";
     assert_eq!(
@@ -108,7 +108,7 @@ async fn servers_that_cannot_be_trusted_are_told_apart() {
         "unable to load root certificates: unable to parse bytes as PEM block"
     );
     assert!(
-        ask(&outbound, &to(&server, Roots::Unverified, "any"), "/")
+        send_request(&outbound, &to(&server, Roots::Unverified, "any"), "/")
             .await
             .is_ok()
     );
@@ -118,7 +118,7 @@ async fn servers_that_cannot_be_trusted_are_told_apart() {
 }
 
 #[tokio::test]
-async fn a_self_signed_authority_serves_itself_and_sees_the_client() {
+async fn self_signed_ca_is_trusted_and_gets_the_client_certificate() {
     let key = KeyPair::generate().expect("a key");
     let mut params = CertificateParams::new(vec!["self.example".into()]).expect("names");
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
@@ -126,7 +126,11 @@ async fn a_self_signed_authority_serves_itself_and_sees_the_client() {
     let private = PrivateKeyDer::Pkcs8(key.serialize_der().into());
     let chain = vec![own.der().clone()];
     let server = TlsServer::serve(own.pem(), chain, private, |request| async move {
-        let shown = request.extensions().get::<Shown>().cloned().and_then(|shown| shown.0);
+        let shown = request
+            .extensions()
+            .get::<PresentedCertificate>()
+            .cloned()
+            .and_then(|shown| shown.0);
         Response::new(full(shown.unwrap_or_default()))
     })
     .await;
@@ -142,8 +146,8 @@ async fn a_self_signed_authority_serves_itself_and_sees_the_client() {
             key_pem: key.serialize_pem().into(),
         });
     }
-    let answer = ask(&Https::new(), &there, "/").await.expect("an answer");
-    assert_eq!(answer.body().as_ref(), leaf.der().as_ref());
+    let response = send_request(&Https::new(), &there, "/").await.expect("a response");
+    assert_eq!(response.body().as_ref(), leaf.der().as_ref());
 }
 
 #[tokio::test]
@@ -170,7 +174,7 @@ async fn connections_are_upgraded() {
         .header("upgrade", "echo")
         .body(body::empty())
         .expect("a request");
-    let mut response = Https::new().send(&there, request).await.expect("an answer");
+    let mut response = Https::new().send(&there, request).await.expect("a response");
     assert_eq!(response.status(), StatusCode::SWITCHING_PROTOCOLS);
     let upgraded = hyper::upgrade::on(&mut response).await.expect("a stream");
     let mut stream = hyper_util::rt::TokioIo::new(upgraded);

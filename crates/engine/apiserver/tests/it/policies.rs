@@ -1,4 +1,4 @@
-//! Admission policies: which requests they see, what they say of them, and what becomes of it.
+//! ValidatingAdmissionPolicies: matching, CEL variables, parameters and validation actions.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissio
 const BINDINGS: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicybindings";
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
-/// A policy about writes of ConfigMaps, with `extra` in its spec.
+/// Returns a policy for ConfigMap writes, with `extra` merged into its spec.
 fn policy(name: &str, extra: Value) -> Value {
     let mut spec = json!({
         "matchConstraints": {"resourceRules": [
@@ -40,7 +40,7 @@ fn binding(name: &str, of: &str, extra: Value) -> Value {
     })
 }
 
-/// A server where the policy `p` with this in its spec is bound by `b` with that in its own.
+/// Returns a server with the policy `p` and its binding `b`. The arguments are merged into their specs.
 async fn bound(of_policy: Value, of_binding: Value) -> World {
     let w = World::new().await;
     let (code, made) = w.call("POST", POLICIES, Some(policy("p", of_policy))).await;
@@ -62,14 +62,15 @@ fn bad(name: &str) -> Value {
     map
 }
 
-/// Answers to the creation of a ConfigMap.
+/// Creates a ConfigMap and returns the status code and message.
 async fn create(w: &World, object: Value) -> (u16, String) {
-    let (code, answer) = w.call("POST", CMS, Some(object)).await;
-    (code, answer["message"].as_str().unwrap_or_default().to_owned())
+    let (code, response) = w.call("POST", CMS, Some(object)).await;
+    (code, response["message"].as_str().unwrap_or_default().to_owned())
 }
 
-/// What the policy `p` says of a good ConfigMap, shortened to the part that differs.
-async fn says(of_policy: Value, of_binding: Value) -> (u16, String) {
+/// Creates a valid ConfigMap under the policy `p`, and returns the status code and the message without its common
+/// prefix.
+async fn create_under(of_policy: Value, of_binding: Value) -> (u16, String) {
     let w = bound(of_policy, of_binding).await;
     let (code, message) = create(&w, config_map("c")).await;
     let start = "configmaps \"c\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: ";
@@ -77,7 +78,7 @@ async fn says(of_policy: Value, of_binding: Value) -> (u16, String) {
 }
 
 #[tokio::test]
-async fn a_policy_is_in_force_at_once_while_it_is_bound() {
+async fn policy_is_enforced_exactly_while_it_is_bound() {
     let w = bound(json!({}), json!({})).await;
     let (code, refused) = w.call("POST", CMS, Some(bad("c"))).await;
     let by = "ValidatingAdmissionPolicy 'p' with binding 'b' denied request: bad key";
@@ -104,7 +105,7 @@ async fn a_policy_is_in_force_at_once_while_it_is_bound() {
 }
 
 #[tokio::test]
-async fn reasons_and_messages() {
+async fn denial_has_the_reason_and_message_of_the_validation() {
     for (validation, code, message) in [
         (json!({"expression": "false"}), 422, "failed expression: false"),
         (
@@ -135,15 +136,15 @@ async fn reasons_and_messages() {
             "expression 'object.absent == 1' resulted in error: no such key: absent",
         ),
     ] {
-        let said = says(json!({"validations": [validation]}), json!({})).await;
-        assert_eq!(said, (code, message.to_owned()), "{validation}");
+        let result = create_under(json!({"validations": [validation]}), json!({})).await;
+        assert_eq!(result, (code, message.to_owned()), "{validation}");
     }
     let lenient = json!({"failurePolicy": "Ignore", "validations": [{"expression": "object.absent == 1"}]});
-    assert_eq!(says(lenient, json!({})).await.0, 201);
+    assert_eq!(create_under(lenient, json!({})).await.0, 201);
 }
 
 #[tokio::test]
-async fn expressions_see_the_request() {
+async fn request_attributes_are_available_in_cel() {
     for expression in [
         "request.operation == 'CREATE' && request.name == 'c' && request.namespace == 'default'",
         "request.kind.kind == 'ConfigMap' && request.requestResource.resource == 'configmaps'",
@@ -157,13 +158,13 @@ async fn expressions_see_the_request() {
         "!authorizer.serviceAccount('default', 'default').group('').resource('pods').check('get').allowed()",
         "authorizer.path('/healthz').check('get').allowed()",
     ] {
-        let said = says(json!({"validations": [{"expression": expression}]}), json!({})).await;
-        assert_eq!(said, (201, String::new()), "{expression}");
+        let result = create_under(json!({"validations": [{"expression": expression}]}), json!({})).await;
+        assert_eq!(result, (201, String::new()), "{expression}");
     }
 }
 
 #[tokio::test]
-async fn variables_and_conditions() {
+async fn variables_and_match_conditions_are_evaluated() {
     let no = json!([{"expression": "variables.name != 'c'", "messageExpression": "variables.name + '!'"}]);
     let variables = json!([
         {"name": "meta", "expression": "object.metadata"},
@@ -173,7 +174,7 @@ async fn variables_and_conditions() {
         let policy = json!({
             "variables": variables, "validations": no, "matchConditions": conditions, "failurePolicy": failure,
         });
-        says(policy, json!({}))
+        create_under(policy, json!({}))
     };
     let condition = |name: &str, expression: &str| json!({"name": name, "expression": expression});
     assert_eq!(of(json!([]), "Fail").await, (422, "c!".into()));
@@ -199,7 +200,7 @@ async fn variables_and_conditions() {
 }
 
 #[tokio::test]
-async fn rules_say_which_requests() {
+async fn match_constraints_select_requests() {
     let no = json!([{"expression": "false"}]);
     let rule = |extra: Value| {
         let mut rule =
@@ -242,15 +243,15 @@ async fn rules_say_which_requests() {
         ),
     ] {
         let policy = json!({"matchConstraints": constraints, "validations": no});
-        assert_eq!(says(policy, json!({})).await.0, code, "{constraints}");
-        // A binding narrows in the same way.
-        let said = says(json!({"validations": no}), json!({"matchResources": constraints})).await;
-        assert_eq!(said.0, code, "{constraints}");
+        assert_eq!(create_under(policy, json!({})).await.0, code, "{constraints}");
+        // A binding's `matchResources` match in the same way.
+        let result = create_under(json!({"validations": no}), json!({"matchResources": constraints})).await;
+        assert_eq!(result.0, code, "{constraints}");
     }
 }
 
 #[tokio::test]
-async fn other_versions_are_the_same_objects() {
+async fn equivalent_match_policy_converts_the_object() {
     const V1: &str = "/apis/autoscaling/v1/namespaces/default/horizontalpodautoscalers";
     let scaler = json!({
         "apiVersion": "autoscaling/v1", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "h"},
@@ -282,7 +283,7 @@ async fn other_versions_are_the_same_objects() {
 }
 
 #[tokio::test]
-async fn parameters() {
+async fn param_ref_selects_the_parameters() {
     let policy = json!({
         "paramKind": {"apiVersion": "v1", "kind": "ConfigMap"},
         "matchConstraints": about(&["CREATE"], "", &["secrets"]),
@@ -334,8 +335,8 @@ async fn parameters() {
             .await;
         assert_eq!(made.0, 201, "{}", made.1);
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
-        let (code, answer) = w.call("POST", secrets, Some(secret)).await;
-        let message = answer["message"].as_str().unwrap_or_default();
+        let (code, response) = w.call("POST", secrets, Some(secret)).await;
+        let message = response["message"].as_str().unwrap_or_default();
         assert_eq!(code == 201, refusal.is_empty(), "{reference} {message}");
         assert!(message.ends_with(refusal), "{reference} {message}");
         assert_eq!(w.call("DELETE", &format!("{BINDINGS}/b"), None).await.0, 200);
@@ -349,31 +350,31 @@ async fn parameters() {
 }
 
 #[tokio::test]
-async fn warnings_and_notes_let_it_pass() {
+async fn warn_and_audit_actions_admit_the_request() {
     let policy = json!({
         "validations": [{"expression": "!('bad' in object.data)"}],
         "auditAnnotations": [{"key": "k", "valueExpression": "'v'"}],
     });
     let w = bound(policy, json!({"validationActions": ["Warn", "Audit"]})).await;
-    let answer = w.send(request("POST", CMS, "application/json", Some(bad("c")))).await;
-    assert_eq!(answer.status().as_u16(), 201);
-    let warning = answer.headers().get("warning").and_then(|value| value.to_str().ok());
+    let response = w.send(request("POST", CMS, "application/json", Some(bad("c")))).await;
+    assert_eq!(response.status().as_u16(), 201);
+    let warning = response.headers().get("warning").and_then(|value| value.to_str().ok());
     let wanted = "299 - \"Validation failed for ValidatingAdmissionPolicy 'p' with binding 'b': failed expression: !('bad' in object.data)\"";
     assert_eq!(warning, Some(wanted));
-    let answer = w
+    let response = w
         .send(request("POST", CMS, "application/json", Some(config_map("d"))))
         .await;
-    assert!(answer.headers().get("warning").is_none());
+    assert!(response.headers().get("warning").is_none());
 
-    // An annotation that fails refuses, whatever is to be done about validations.
+    // A failed audit annotation denies the request, regardless of `validationActions`.
     let broken = json!({"auditAnnotations": [{"key": "k", "valueExpression": "string(object.absent)"}]});
-    let (code, message) = says(broken, json!({"validationActions": ["Audit"]})).await;
+    let (code, message) = create_under(broken, json!({"validationActions": ["Audit"]})).await;
     assert_eq!(code, 422);
     assert!(message.ends_with("no such key: absent"), "{message}");
 }
 
 #[tokio::test]
-async fn deletions_are_judged_by_what_goes() {
+async fn deletion_is_validated_against_the_old_object() {
     let policy = json!({
         "matchConstraints": about(&["DELETE"], "", &["configmaps"]),
         "validations": [{
@@ -400,7 +401,7 @@ async fn deletions_are_judged_by_what_goes() {
 }
 
 #[tokio::test]
-async fn parts_of_objects_are_judged_where_rules_name_them() {
+async fn subresources_are_validated_if_a_rule_names_them() {
     const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/default/deployments";
     let policy = json!({
         "matchConstraints": about(&["UPDATE"], "apps", &["deployments/scale", "deployments/status"]),
@@ -437,7 +438,7 @@ async fn parts_of_objects_are_judged_where_rules_name_them() {
 }
 
 #[tokio::test]
-async fn connections_are_judged() {
+async fn connect_requests_are_validated() {
     let policy = json!({
         "matchConstraints": about(&["CONNECT"], "", &["pods/exec"]),
         "validations": [{"expression": "object.container != 'secret'", "messageExpression": "string(object.kind)"}],
@@ -458,7 +459,7 @@ async fn connections_are_judged() {
 }
 
 #[tokio::test]
-async fn policies_never_lock_themselves_in() {
+async fn policies_and_bindings_are_exempt_from_policies() {
     let everything = json!({"resourceRules": [
         {"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]},
     ]});
@@ -471,7 +472,7 @@ async fn policies_never_lock_themselves_in() {
 }
 
 #[tokio::test]
-async fn what_does_not_compile_is_not_stored() {
+async fn policy_with_a_compile_error_is_rejected() {
     let w = World::new().await;
     let broken = policy("p", json!({"validations": [{"expression": "object.a ="}]}));
     let (code, refused) = w.call("POST", POLICIES, Some(broken)).await;

@@ -1,4 +1,4 @@
-//! Clients that speak protobuf, as typed Go clients do.
+//! Protobuf requests and responses, as client-go's typed clients use them.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const ACCEPT: &str = "application/vnd.kubernetes.protobuf,application/json";
 const DEADLINE: Duration = Duration::from_secs(5);
 
-struct Answer {
+struct Reply {
     code: u16,
     content_type: String,
     body: Vec<u8>,
 }
 
-impl Answer {
+impl Reply {
     fn object(&self) -> Value {
         assert_eq!(self.content_type, MEDIA_TYPE);
         decode(&self.body, None).expect("an object")
@@ -38,11 +38,11 @@ fn request(method: &str, path: &str, accept: &str, body: Vec<u8>) -> Request<eng
     request
 }
 
-async fn send(w: &World, method: &str, path: &str, accept: &str, body: Vec<u8>) -> Answer {
+async fn send(w: &World, method: &str, path: &str, accept: &str, body: Vec<u8>) -> Reply {
     let response = w.send(request(method, path, accept, body)).await;
     let kind = response.headers().get("content-type");
     let kind = kind.map_or("", |kind| kind.to_str().expect("text")).to_owned();
-    Answer {
+    Reply {
         code: response.status().as_u16(),
         content_type: kind,
         body: response
@@ -55,20 +55,20 @@ async fn send(w: &World, method: &str, path: &str, accept: &str, body: Vec<u8>) 
     }
 }
 
-async fn call(w: &World, method: &str, path: &str, body: Option<Value>) -> Answer {
+async fn call(w: &World, method: &str, path: &str, body: Option<Value>) -> Reply {
     let body = body.map(|value| encode(&value).expect("a message")).unwrap_or_default();
     send(w, method, path, ACCEPT, body).await
 }
 
 #[tokio::test]
-async fn an_object_lives_its_life_in_protobuf() {
+async fn object_is_created_read_updated_and_deleted_in_protobuf() {
     let w = World::new().await;
     let path = format!("{CMS}/a");
     let created = call(&w, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!(created.code, 201);
     let mut object = created.object();
     assert_eq!(object["data"], json!({"k": "v"}));
-    // The same object as a client of JSON sees it.
+    // A JSON client gets the same object.
     let (_, as_json) = w.call("GET", &path, None).await;
     assert_eq!(as_json, object);
     object["data"]["k"] = "w".into();
@@ -89,7 +89,7 @@ async fn an_object_lives_its_life_in_protobuf() {
 }
 
 #[tokio::test]
-async fn a_deployment_means_the_same_in_both_forms() {
+async fn deployment_is_the_same_in_protobuf_and_json() {
     let w = World::new().await;
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let deployment = |name: &str| {
@@ -113,7 +113,7 @@ async fn a_deployment_means_the_same_in_both_forms() {
 }
 
 #[tokio::test]
-async fn subresources_take_messages() {
+async fn subresources_accept_protobuf() {
     let w = World::new().await;
     let sets = "/apis/apps/v1/namespaces/default/replicasets";
     let template = json!({
@@ -152,16 +152,16 @@ async fn subresources_take_messages() {
 }
 
 #[tokio::test]
-async fn reviews_and_discovery_are_answered() {
+async fn reviews_discovery_and_openapi_are_served_in_protobuf() {
     let w = World::new().await;
     let review = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": {"verb": "create", "resource": "pods", "namespace": "default"}}
     });
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
-    let answer = call(&w, "POST", path, Some(review)).await;
+    let response = call(&w, "POST", path, Some(review)).await;
     assert_eq!(
-        (answer.code, &answer.object()["status"]["allowed"]),
+        (response.code, &response.object()["status"]["allowed"]),
         (201, &json!(true))
     );
     let discovery = call(&w, "GET", "/apis/apps/v1", None).await.object();
@@ -173,11 +173,11 @@ async fn reviews_and_discovery_are_answered() {
         "application/com.github.proto-openapi.spec.v2@v1.0+protobuf",
         "application/com.github.proto-openapi.spec.v2.v1.0+protobuf,application/json;q=0.5",
     ] {
-        let answer = swagger(accept).await;
+        let response = swagger(accept).await;
         let content_type = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
-        assert_eq!((answer.code, answer.content_type.as_str()), (200, content_type));
-        // The first field says that it is Swagger 2.0.
-        assert_eq!(answer.body[..5], *b"\x0a\x032.0");
+        assert_eq!((response.code, response.content_type.as_str()), (200, content_type));
+        // The first field is the Swagger version, 2.0.
+        assert_eq!(response.body[..5], *b"\x0a\x032.0");
     }
     assert_eq!(swagger("*/*").await.content_type, "application/json");
     assert_eq!(swagger("application/yaml").await.code, 406);
@@ -186,10 +186,10 @@ async fn reviews_and_discovery_are_answered() {
         "application/com.github.proto-openapi.spec.v3@v1.0+protobuf",
         "application/com.github.proto-openapi.spec.v3.v1.0+protobuf, */*",
     ] {
-        let answer = schema(accept).await;
+        let response = schema(accept).await;
         let content_type = "application/com.github.proto-openapi.spec.v3.v1.0+protobuf";
-        assert_eq!((answer.code, answer.content_type.as_str()), (200, content_type));
-        assert_eq!(answer.body[..7], *b"\x0a\x053.0.0");
+        assert_eq!((response.code, response.content_type.as_str()), (200, content_type));
+        assert_eq!(response.body[..7], *b"\x0a\x053.0.0");
     }
     assert_eq!(schema("application/json").await.content_type, "application/json");
     assert_eq!(schema("application/yaml").await.code, 406);
@@ -197,17 +197,17 @@ async fn reviews_and_discovery_are_answered() {
 }
 
 #[tokio::test]
-async fn shapes_and_kinds_without_the_form_fall_back_to_json() {
+async fn response_without_a_protobuf_encoding_falls_back_to_json() {
     let w = World::new().await;
     call(&w, "POST", CMS, Some(config_map("a"))).await;
     let table =
         "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1;g=meta.k8s.io";
-    let answer = send(&w, "GET", CMS, table, Vec::new()).await;
-    assert_eq!(answer.content_type, "application/json");
+    let response = send(&w, "GET", CMS, table, Vec::new()).await;
+    assert_eq!(response.content_type, "application/json");
     let metadata = "application/vnd.kubernetes.protobuf;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io";
-    let answer = send(&w, "GET", CMS, metadata, Vec::new()).await.object();
+    let response = send(&w, "GET", CMS, metadata, Vec::new()).await.object();
     assert_eq!(
-        (&answer["kind"], &answer["items"][0]["metadata"]["name"]),
+        (&response["kind"], &response["items"][0]["metadata"]["name"]),
         (&json!("PartialObjectMetadataList"), &json!("a"))
     );
     let only = "application/vnd.kubernetes.protobuf;as=Table;v=v1;g=meta.k8s.io";
@@ -215,7 +215,7 @@ async fn shapes_and_kinds_without_the_form_fall_back_to_json() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_no_protobuf_are_refused() {
+async fn invalid_protobuf_body_gets_400() {
     let w = World::new().await;
     for (body, text) in [
         (b"{}".to_vec(), "expected prefix [107 56 115 0] (7b7d)"),
@@ -225,15 +225,15 @@ async fn bodies_that_are_no_protobuf_are_refused() {
             "Secret in version",
         ),
     ] {
-        let answer = send(&w, "POST", CMS, ACCEPT, body).await;
-        let message = answer.object()["message"].as_str().unwrap_or_default().to_owned();
-        assert_eq!(answer.code, 400);
+        let response = send(&w, "POST", CMS, ACCEPT, body).await;
+        let message = response.object()["message"].as_str().unwrap_or_default().to_owned();
+        assert_eq!(response.code, 400);
         assert!(message.contains(text), "{message}");
     }
 }
 
 #[tokio::test]
-async fn a_watch_sends_frames() {
+async fn watch_sends_protobuf_frames() {
     let w = World::new().await;
     call(&w, "POST", CMS, Some(config_map("a"))).await;
     let response = w

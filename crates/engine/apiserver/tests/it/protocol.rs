@@ -38,7 +38,7 @@ async fn health_checks_have_upstream_names() {
 
 #[tokio::test]
 async fn startup_checks_fail_until_the_cluster_is_bootstrapped() {
-    let history = tempfile::tempdir().expect("a folder");
+    let history = tempfile::tempdir().expect("a directory");
     let store = Store::open(StoreOptions::with_history(history.path()));
     let client = StoreClient::new(store.clone(), SingleNode::new(store));
     let api = ApiServer::new(deps(client, Options::default()));
@@ -48,7 +48,7 @@ async fn startup_checks_fail_until_the_cluster_is_bootstrapped() {
         [code("/readyz").await, code(hook).await, code("/readyz/ping").await],
         [500, 500, 200]
     );
-    bootstrap(&api, None).await.expect("boots");
+    bootstrap(&api, None).await.expect("bootstrap succeeds");
     assert_eq!([code("/readyz").await, code(hook).await], [200, 200]);
 }
 

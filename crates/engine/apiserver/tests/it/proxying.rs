@@ -1,4 +1,4 @@
-//! Requests for pods, services and nodes themselves, answered by real servers.
+//! The `proxy` and `log` subresources, against mock backends.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -26,12 +26,13 @@ use tokio_util::sync::CancellationToken;
 
 use crate::aggregation::AsAdmin;
 use crate::harness::{World, deps, request};
-use crate::tls_server::{Shown, TlsServer, authority};
+use crate::tls_server::{PresentedCertificate, TlsServer, authority};
+use crate::webhooks::base64;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const SERVICES: &str = "/api/v1/namespaces/default/services";
 
-/// Leads addresses of a cluster to servers of this test: requests never lead to this machine by its own.
+/// Egress dialer that maps cluster addresses to this test's servers, because the API server never proxies to loopback.
 struct Network {
     https: Https,
     ports: BTreeMap<(&'static str, u16), u16>,
@@ -51,10 +52,10 @@ impl Outbound for Network {
     }
 }
 
-/// Shows kubelets a certificate.
-struct Known(ClientCertificate);
+/// Provides a fixed kubelet client certificate.
+struct KubeletCertificate(ClientCertificate);
 
-impl ProxyCertificate for Known {
+impl ProxyCertificate for KubeletCertificate {
     fn current(&self) -> Option<ClientCertificate> {
         None
     }
@@ -76,11 +77,11 @@ fn certificate() -> ClientCertificate {
     }
 }
 
-/// A function as a service.
+/// Adapts a function to a `tower::Service`.
 #[derive(Clone)]
-struct Answering<F>(F);
+struct FnService<F>(F);
 
-impl<F, A> tower::Service<Request<Body>> for Answering<F>
+impl<F, A> tower::Service<Request<Body>> for FnService<F>
 where
     F: Fn(Request<Body>) -> A,
     A: Future<Output = Response<Body>> + Send + 'static,
@@ -94,13 +95,13 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
-        let answered = (self.0)(request);
-        Box::pin(async move { Ok(answered.await) })
+        let result = (self.0)(request);
+        Box::pin(async move { Ok(result.await) })
     }
 }
 
-/// A server without TLS, for as long as the test runs. Gives its port.
-async fn plain<F, A>(answer: F) -> u16
+/// Starts a plain HTTP server that runs until the test ends, and returns its port.
+async fn plain<F, A>(response: F) -> u16
 where
     F: Fn(Request<Body>) -> A + Clone + Send + Sync + 'static,
     A: Future<Output = Response<Body>> + Send + 'static,
@@ -109,7 +110,7 @@ where
     let port = listener.local_addr().expect("an address").port();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let service = Answering(answer.clone());
+            let service = FnService(response.clone());
             tokio::spawn(async move {
                 serve_stream(stream, service, &ServeOptions::default(), CancellationToken::new()).await
             });
@@ -118,59 +119,58 @@ where
     port
 }
 
-/// Tells what it was asked; also moves, shows a page, and speaks another protocol.
-async fn web(mut asked: Request<Body>) -> Response<Body> {
-    let path = asked.uri().to_string();
-    let answer = Response::builder();
+/// Mock backend that reflects requests. Special paths redirect, serve HTML or upgrade the connection.
+async fn web(mut sent: Request<Body>) -> Response<Body> {
+    let path = sent.uri().to_string();
+    let response = Response::builder();
     match path.as_str() {
-        "/old" => answer.status(302).header("location", "/new?a=b").body(empty()),
-        "/page" => answer
+        "/old" => response.status(302).header("location", "/new?a=b").body(empty()),
+        "/page" => response
             .header("content-type", "text/html; charset=utf-8")
             .header("access-control-allow-origin", "*")
             .body(full("<a href='/x'>x</a>")),
         "/echo" => {
-            let upgrade = hyper::upgrade::on(&mut asked);
+            let upgrade = hyper::upgrade::on(&mut sent);
             tokio::spawn(async move {
                 let mut stream = hyper_util::rt::TokioIo::new(upgrade.await.expect("a stream"));
                 let mut bytes = [0; 4];
                 stream.read_exact(&mut bytes).await.expect("four bytes");
                 stream.write_all(&bytes).await.expect("an echo");
             });
-            let headers = answer.header("connection", "Upgrade").header("upgrade", "echo");
+            let headers = response.header("connection", "Upgrade").header("upgrade", "echo");
             headers.status(StatusCode::SWITCHING_PROTOCOLS).body(empty())
         }
         _ => {
-            let (asked, incoming) = asked.into_parts();
+            let (sent, incoming) = sent.into_parts();
             let header = |name: &str| {
-                asked
-                    .headers
+                sent.headers
                     .get(name)
                     .map(|value| value.to_str().expect("text").to_owned())
             };
-            let told = json!({"method": asked.method.as_str(), "path": path, "host": header("host"),
+            let reply = json!({"method": sent.method.as_str(), "path": path, "host": header("host"),
                 "uri": header("x-forwarded-uri"), "for": header("x-forwarded-for"), "user": header("x-remote-user"),
                 "bytes": incoming.collect().await.expect("a body").to_bytes().len()});
-            answer
+            response
                 .status(if path == "/teapot" { 418 } else { 200 })
-                .body(full(told.to_string()))
+                .body(full(reply.to_string()))
         }
     }
-    .expect("an answer")
+    .expect("a response")
 }
 
 async fn set_status(world: &World, path: &str, status: Value) {
     let (_, mut object) = world.call("GET", path, None).await;
     object["status"] = status;
-    let (code, answer) = world.call("PUT", &format!("{path}/status"), Some(object)).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = world.call("PUT", &format!("{path}/status"), Some(object)).await;
+    assert_eq!(code, 200, "{response}");
 }
 
 async fn create(world: &World, path: &str, object: Value) {
-    let (code, answer) = world.call("POST", path, Some(object)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", path, Some(object)).await;
+    assert_eq!(code, 201, "{response}");
 }
 
-/// The pod `p` at `ip`, which listens at 8080.
+/// Creates a running pod with this IP and container port 8080.
 async fn pod(world: &World, name: &str, ip: &str) {
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
         "spec": {"containers": [{"name": "c", "image": "i", "ports": [{"containerPort": 8080}]}]}});
@@ -179,7 +179,7 @@ async fn pod(world: &World, name: &str, ip: &str) {
     set_status(world, &format!("{PODS}/{name}"), status).await;
 }
 
-/// The service `s`, and in its slice the pods with their addresses.
+/// Creates the Service `s` and an EndpointSlice with these pods and IPs.
 async fn service(world: &World, pods: &[(&str, &str)]) {
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "s"},
         "spec": {"selector": {"a": "b"}, "ports": [{"name": "web", "port": 80, "targetPort": 8080}]}});
@@ -199,7 +199,7 @@ async fn service(world: &World, pods: &[(&str, &str)]) {
     .await;
 }
 
-/// A server over the objects of `world` that reaches `ports`.
+/// Returns a server over the store of `world` whose dialer maps `ports`.
 fn reaching(world: &World, ports: &[(&'static str, u16, u16)]) -> ApiServer {
     let network = Network {
         https: Https::new(),
@@ -208,12 +208,12 @@ fn reaching(world: &World, ports: &[(&'static str, u16, u16)]) -> ApiServer {
     let client = StoreClient::new(world.store.clone(), world.consensus.clone());
     ApiServer::new(Deps {
         outbound: Some(Arc::new(network)),
-        proxy_certificate: Some(Arc::new(Known(certificate()))),
+        proxy_certificate: Some(Arc::new(KubeletCertificate(certificate()))),
         ..deps(client, Options::default())
     })
 }
 
-async fn ask(api: &ApiServer, method: &str, path: &str, body: impl Into<Bytes>) -> (Response<()>, Value) {
+async fn send_request(api: &ApiServer, method: &str, path: &str, body: impl Into<Bytes>) -> (Response<()>, Value) {
     let mut request = request(method, path, "text/plain", None);
     *request.body_mut() = full(body);
     request
@@ -223,106 +223,106 @@ async fn ask(api: &ApiServer, method: &str, path: &str, body: impl Into<Bytes>) 
         .headers_mut()
         .insert("accept", "image/png, */*;q=0.1".parse().expect("a value"));
     request.extensions_mut().insert(Peer([192, 0, 2, 7].into()));
-    let (parts, answer) = api.handle(request).await.into_parts();
-    let bytes = answer.collect().await.expect("a body").to_bytes();
-    let told = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
-    let value = serde_json::from_slice(&bytes).unwrap_or_else(|_| told());
+    let (parts, response) = api.handle(request).await.into_parts();
+    let bytes = response.collect().await.expect("a body").to_bytes();
+    let reply = || Value::String(String::from_utf8_lossy(&bytes).into_owned());
+    let value = serde_json::from_slice(&bytes).unwrap_or_else(|_| reply());
     (Response::from_parts(parts, ()), value)
 }
 
-/// Code and target of a redirect.
+/// Returns the status code and location of a redirect.
 fn moved(head: &Response<()>) -> (u16, String) {
     let location = head.headers()["location"].to_str().expect("text");
     (head.status().as_u16(), location.to_owned())
 }
 
 #[tokio::test]
-async fn a_pod_answers_what_it_is_asked() {
+async fn pod_proxy_relays_requests_and_rewrites_links() {
     let world = World::new().await;
     pod(&world, "p", "10.1.0.5").await;
     let api = reaching(&world, &[("10.1.0.5", 8080, plain(web).await)]);
     let proxy = format!("{PODS}/p/proxy");
-    let (head, told) = ask(
+    let (head, reply) = send_request(
         &api,
         "PATCH",
         &format!("{proxy}/a%20b/?c=d&timeout=1s"),
         vec![0; 5 << 20],
     )
     .await;
-    assert_eq!(head.status(), 200, "{told}");
+    assert_eq!(head.status(), 200, "{reply}");
     let wanted = json!({"method": "PATCH", "path": "/a%20b/?c=d&timeout=1s", "host": "k8s.example",
         "uri": format!("{proxy}/a%20b/"), "for": "192.0.2.7", "user": null, "bytes": 5 << 20});
-    assert_eq!(told, wanted);
-    let (head, told) = ask(&api, "OPTIONS", &format!("{PODS}/http:p:8080/proxy/teapot"), "").await;
-    assert_eq!((head.status().as_u16(), &told["method"]), (418, &json!("OPTIONS")));
-    // Redirects and links lead through the proxy.
-    let (head, _) = ask(&api, "GET", &format!("{proxy}?a=b"), "").await;
+    assert_eq!(reply, wanted);
+    let (head, reply) = send_request(&api, "OPTIONS", &format!("{PODS}/http:p:8080/proxy/teapot"), "").await;
+    assert_eq!((head.status().as_u16(), &reply["method"]), (418, &json!("OPTIONS")));
+    // Redirects and links are rewritten to go through the proxy.
+    let (head, _) = send_request(&api, "GET", &format!("{proxy}?a=b"), "").await;
     assert_eq!(moved(&head), (301, format!("{proxy}/?a=b")));
-    let (head, _) = ask(&api, "GET", &format!("{proxy}/old"), "").await;
+    let (head, _) = send_request(&api, "GET", &format!("{proxy}/old"), "").await;
     assert_eq!(moved(&head), (302, format!("{proxy}/new?a=b")));
-    let (head, page) = ask(&api, "GET", &format!("{proxy}/page"), "").await;
+    let (head, page) = send_request(&api, "GET", &format!("{proxy}/page"), "").await;
     assert_eq!(page, json!(format!("<a href=\"{proxy}/x\">x</a>")));
     assert!(!head.headers().contains_key("access-control-allow-origin"));
-    let (head, page) = ask(&api, "HEAD", &format!("{proxy}/page"), "").await;
+    let (head, page) = send_request(&api, "HEAD", &format!("{proxy}/page"), "").await;
     assert_eq!((head.status().as_u16(), page), (200, json!("")));
 }
 
 #[tokio::test]
-async fn what_cannot_be_reached_is_told() {
+async fn unreachable_backend_gets_upstream_errors() {
     let world = World::new().await;
     pod(&world, "p", "10.1.0.5").await;
     pod(&world, "own", "127.0.0.1").await;
     let api = reaching(&world, &[]);
-    let told = async |path: &str| {
-        let (head, status) = ask(&api, "GET", path, "").await;
+    let reply = async |path: &str| {
+        let (head, status) = send_request(&api, "GET", path, "").await;
         let message = status["message"].as_str().unwrap_or_default().to_owned();
         (head.status().as_u16(), message)
     };
     let wanted = |code, message: &str| (code, message.to_owned());
     assert_eq!(
-        told(&format!("{PODS}/q/proxy/")).await,
+        reply(&format!("{PODS}/q/proxy/")).await,
         wanted(404, "pods \"q\" not found")
     );
     assert_eq!(
-        told(&format!("{PODS}/ftp:p:1/proxy/")).await,
+        reply(&format!("{PODS}/ftp:p:1/proxy/")).await,
         wanted(400, "invalid pod request \"ftp:p:1\"")
     );
     assert_eq!(
-        told(&format!("{PODS}/own/proxy/")).await,
+        reply(&format!("{PODS}/own/proxy/")).await,
         wanted(400, "address not allowed")
     );
     let refused = "error trying to reach service: dial tcp 127.0.0.1:1: connect: connection refused";
-    assert_eq!(told(&format!("{PODS}/p/proxy/")).await, wanted(503, refused));
+    assert_eq!(reply(&format!("{PODS}/p/proxy/")).await, wanted(503, refused));
     assert_eq!(
-        told(&format!("{PODS}/p/proxy/?dryRun=All")).await,
+        reply(&format!("{PODS}/p/proxy/?dryRun=All")).await,
         wanted(400, "dryRun is not supported")
     );
     assert_eq!(
-        told(&format!("{SERVICES}/s/proxy/")).await,
+        reply(&format!("{SERVICES}/s/proxy/")).await,
         wanted(404, "endpoints \"s\" not found")
     );
     assert_eq!(
-        told(&format!("{SERVICES}/s:80/proxy/")).await,
+        reply(&format!("{SERVICES}/s:80/proxy/")).await,
         wanted(404, "services \"s\" not found")
     );
-    // Of what the slice names, one pod is gone and one has another address.
+    // Of the EndpointSlice's pods, one no longer exists and the other has a different IP.
     service(&world, &[("gone", "10.1.0.9"), ("p", "10.1.0.8")]).await;
     assert_eq!(
-        told(&format!("{SERVICES}/s:web/proxy/")).await,
+        reply(&format!("{SERVICES}/s:web/proxy/")).await,
         wanted(503, "no endpoints available for service \"s:web\"")
     );
     assert_eq!(
-        told(&format!("{SERVICES}/s:81/proxy/")).await,
+        reply(&format!("{SERVICES}/s:81/proxy/")).await,
         wanted(503, "no service port 81 found for service \"s\"")
     );
     assert_eq!(
-        told("/api/v1/nodes/n/proxy/").await,
+        reply("/api/v1/nodes/n/proxy/").await,
         wanted(404, "nodes \"n\" not found")
     );
 }
 
 #[tokio::test]
-async fn a_service_is_answered_by_its_pods() {
+async fn service_proxy_spreads_requests_over_its_pods() {
     let world = World::new().await;
     pod(&world, "p", "10.1.0.5").await;
     pod(&world, "q", "10.1.0.6").await;
@@ -335,7 +335,7 @@ async fn a_service_is_answered_by_its_pods() {
     let api = reaching(&world, &ports);
     let mut seen = BTreeMap::new();
     for id in ["s:web", "s:80", "http:s:web"].iter().cycle().take(60) {
-        let (head, name) = ask(&api, "GET", &format!("{SERVICES}/{id}/proxy/"), "").await;
+        let (head, name) = send_request(&api, "GET", &format!("{SERVICES}/{id}/proxy/"), "").await;
         assert_eq!(head.status(), 200, "{name}");
         *seen.entry(name.to_string()).or_insert(0) += 1;
     }
@@ -343,7 +343,7 @@ async fn a_service_is_answered_by_its_pods() {
 }
 
 #[tokio::test]
-async fn a_kubelet_knows_who_asks() {
+async fn node_proxy_presents_the_kubelet_client_certificate() {
     let world = World::new().await;
     create(
         &world,
@@ -357,7 +357,7 @@ async fn a_kubelet_knows_who_asks() {
     let kubelet = TlsServer::start(&["n"], |request| async move {
         let shown = request
             .extensions()
-            .get::<Shown>()
+            .get::<PresentedCertificate>()
             .is_some_and(|shown| shown.0.is_some());
         Response::new(full(format!("{} {shown}", request.uri())))
     })
@@ -366,16 +366,16 @@ async fn a_kubelet_knows_who_asks() {
         &world,
         &[("10.9.0.1", 10251, kubelet.port), ("10.9.0.1", 9100, plain(web).await)],
     );
-    let (_, told) = ask(&api, "GET", "/api/v1/nodes/n/proxy/stats/summary", "").await;
-    assert_eq!(told, "/stats/summary true");
-    let (_, told) = ask(&api, "GET", "/api/v1/nodes/n:10251/proxy/pods", "").await;
-    assert_eq!(told, "/pods true");
-    let (_, told) = ask(&api, "GET", "/api/v1/nodes/n:9100/proxy/metrics", "").await;
-    assert_eq!(told["path"], "/metrics");
+    let (_, reply) = send_request(&api, "GET", "/api/v1/nodes/n/proxy/stats/summary", "").await;
+    assert_eq!(reply, "/stats/summary true");
+    let (_, reply) = send_request(&api, "GET", "/api/v1/nodes/n:10251/proxy/pods", "").await;
+    assert_eq!(reply, "/pods true");
+    let (_, reply) = send_request(&api, "GET", "/api/v1/nodes/n:9100/proxy/metrics", "").await;
+    assert_eq!(reply["path"], "/metrics");
 }
 
 #[tokio::test]
-async fn logs_come_from_the_pods_node() {
+async fn logs_are_fetched_from_the_kubelet() {
     let world = World::new().await;
     create(
         &world,
@@ -387,48 +387,48 @@ async fn logs_come_from_the_pods_node() {
     set_status(&world, "/api/v1/nodes/n", status).await;
     pod(&world, "p", "10.1.0.5").await;
     let kubelet = TlsServer::start(&["n"], |request| async move {
-        let asked = request.uri().to_string();
-        let is_known = !asked.contains("previous");
-        let mut answer = Response::new(full(format!("{asked}\n")));
-        *answer.status_mut() = if is_known {
+        let incoming = request.uri().to_string();
+        let is_known = !incoming.contains("previous");
+        let mut response = Response::new(full(format!("{incoming}\n")));
+        *response.status_mut() = if is_known {
             StatusCode::OK
         } else {
             StatusCode::BAD_REQUEST
         };
-        answer
+        response
     })
     .await;
     let api = reaching(&world, &[("10.9.0.1", 10250, kubelet.port)]);
     let log = format!("{PODS}/p/log");
-    let (head, told) = ask(&api, "GET", &log, "").await;
+    let (head, reply) = send_request(&api, "GET", &log, "").await;
     assert_eq!(
-        (head.status().as_u16(), told),
+        (head.status().as_u16(), reply),
         (204, json!("")),
-        "no node has the pod yet"
+        "the pod is not scheduled yet"
     );
-    let (head, told) = ask(&api, "POST", &format!("{PODS}/p/exec?command=a"), "").await;
-    assert_eq!(head.status(), 400, "{told}");
+    let (head, reply) = send_request(&api, "POST", &format!("{PODS}/p/exec?command=a"), "").await;
+    assert_eq!(head.status(), 400, "{reply}");
 
     let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"},
         "target": {"kind": "Node", "name": "n"}});
     create(&world, &format!("{PODS}/p/binding"), binding).await;
-    let (_, told) = ask(&api, "GET", &format!("{log}?tailLines=2&follow=true"), "").await;
-    assert_eq!(told, "/containerLogs/default/p/c?follow=true&tailLines=2\n");
-    let (head, told) = ask(&api, "GET", &format!("{log}?previous=true"), "").await;
+    let (_, reply) = send_request(&api, "GET", &format!("{log}?tailLines=2&follow=true"), "").await;
+    assert_eq!(reply, "/containerLogs/default/p/c?follow=true&tailLines=2\n");
+    let (head, reply) = send_request(&api, "GET", &format!("{log}?previous=true"), "").await;
     assert_eq!(head.status(), 400);
-    assert_eq!(told["message"], "/containerLogs/default/p/c?previous=true");
-    let (head, told) = ask(&api, "GET", &format!("{log}?container=x"), "").await;
+    assert_eq!(reply["message"], "/containerLogs/default/p/c?previous=true");
+    let (head, reply) = send_request(&api, "GET", &format!("{log}?container=x"), "").await;
     assert_eq!(
-        (head.status().as_u16(), &told["message"]),
+        (head.status().as_u16(), &reply["message"]),
         (400, &json!("container x is not valid for pod p"))
     );
-    let (head, told) = ask(&api, "POST", &format!("{PODS}/p/exec?command=a"), "").await;
+    let (head, reply) = send_request(&api, "POST", &format!("{PODS}/p/exec?command=a"), "").await;
     assert_eq!(
-        (head.status().as_u16(), &told["message"]),
+        (head.status().as_u16(), &reply["message"]),
         (400, &json!("Upgrade request required"))
     );
-    let (head, told) = ask(&api, "GET", &format!("{log}?tailLines=-1"), "").await;
-    assert_eq!(head.status(), 422, "{told}");
+    let (head, reply) = send_request(&api, "GET", &format!("{log}?tailLines=-1"), "").await;
+    assert_eq!(head.status(), 422, "{reply}");
 
     let line = "/containerLogs/default/p/c\n";
     let binary = [Message::binary(""), Message::binary(line)];
@@ -436,10 +436,7 @@ async fn logs_come_from_the_pods_node() {
     assert_eq!(read_websocket(&api, &log, None).await, binary);
     assert_eq!(
         read_websocket(&api, &log, Some("other,base64.binary.k8s.io")).await,
-        [
-            Message::text(""),
-            Message::text(data_encoding::BASE64.encode(line.as_bytes()))
-        ]
+        [Message::text(""), Message::text(base64(line.as_bytes()))]
     );
 }
 
@@ -467,7 +464,7 @@ async fn read_websocket(api: &ApiServer, path: &str, protocols: Option<&'static 
 }
 
 #[tokio::test]
-async fn connections_to_pods_become_what_both_want() {
+async fn pod_proxy_relays_connection_upgrades() {
     let world = World::new().await;
     pod(&world, "p", "10.1.0.5").await;
     let api = reaching(&world, &[("10.1.0.5", 8080, plain(web).await)]);
@@ -476,12 +473,12 @@ async fn connections_to_pods_become_what_both_want() {
     tokio::spawn(async move { serve_stream(far, AsAdmin(api), &ServeOptions::default(), stop).await });
     let head = format!("GET {PODS}/p/proxy/echo HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\nupgrade: echo\r\n\r\n");
     near.write_all(head.as_bytes()).await.expect("sent");
-    let mut answer = Vec::new();
-    while !answer.ends_with(b"\r\n\r\n") {
-        answer.push(near.read_u8().await.expect("a byte"));
+    let mut response = Vec::new();
+    while !response.ends_with(b"\r\n\r\n") {
+        response.push(near.read_u8().await.expect("a byte"));
     }
-    let answer = String::from_utf8(answer).expect("text");
-    assert!(answer.starts_with("HTTP/1.1 101 "), "{answer}");
+    let response = String::from_utf8(response).expect("text");
+    assert!(response.starts_with("HTTP/1.1 101 "), "{response}");
     near.write_all(b"ping").await.expect("sent");
     let mut bytes = [0; 4];
     near.read_exact(&mut bytes).await.expect("an echo");
@@ -489,7 +486,7 @@ async fn connections_to_pods_become_what_both_want() {
 }
 
 #[tokio::test]
-async fn each_method_needs_its_verb() {
+async fn proxy_method_is_authorized_as_its_verb() {
     let world = World::new().await;
     pod(&world, "p", "10.1.0.5").await;
     let rbac = "/apis/rbac.authorization.k8s.io/v1/namespaces/default";

@@ -1,4 +1,4 @@
-//! Reading: pages, selectors, shapes, virtual leases, who may.
+//! GET and LIST: pagination, selectors, Tables, virtual Leases and RBAC.
 
 use http_body_util::BodyExt;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn names(list: &Value) -> Vec<&str> {
 }
 
 #[tokio::test]
-async fn pages_are_of_one_revision() {
+async fn pages_share_one_resource_version() {
     let w = World::new().await;
     for name in ["a", "b", "c", "d", "e"] {
         w.call("POST", CMS, Some(config_map(name))).await;
@@ -40,7 +40,7 @@ async fn pages_are_of_one_revision() {
 }
 
 #[tokio::test]
-async fn selectors_choose() {
+async fn label_and_field_selectors_filter_lists() {
     let w = World::new().await;
     for (name, label) in [("a", "x"), ("b", "y")] {
         let mut object = config_map(name);
@@ -83,7 +83,7 @@ async fn accept(w: &World, path: &str, accept: &'static str) -> (u16, Value) {
 }
 
 #[tokio::test]
-async fn tables_and_metadata_are_made_on_demand() {
+async fn accept_header_selects_table_or_partial_object_metadata() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let (_, table) = accept(&w, CMS, "application/json;as=Table;v=v1;g=meta.k8s.io").await;
@@ -169,7 +169,7 @@ async fn both_versions_of_a_kind_show_the_same_object() {
 }
 
 #[tokio::test]
-async fn rbac_decides_and_says_why() {
+async fn rbac_denies_with_a_reason_until_access_is_granted() {
     let w = World::new().await;
     let as_user = |path: &str| {
         let mut r = request("GET", path, "application/json", None);

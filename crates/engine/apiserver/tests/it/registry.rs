@@ -16,7 +16,7 @@ async fn create(w: &World, path: &str, object: Value) -> Value {
     created
 }
 
-/// Creates the pod `p` with these further fields in its spec.
+/// Creates the pod `p` with these additional spec fields.
 async fn pod(w: &World, mut spec: Value) -> Value {
     spec["containers"] = json!([{"name": "c", "image": "i"}]);
     create(w, PODS, json!({"metadata": {"name": "p"}, "spec": spec})).await
@@ -36,7 +36,7 @@ fn assert_refused((code, status): (u16, Value), expected: u16, text: &str) {
 }
 
 #[tokio::test]
-async fn subresources_refuse_the_uid_of_another_object() {
+async fn subresources_reject_the_uid_of_another_object() {
     let w = World::new().await;
     let created = pod(&w, json!({})).await;
     let mut stale = created.clone();
@@ -133,7 +133,7 @@ async fn a_grace_period_only_shrinks_and_a_negative_one_is_one_second() {
 }
 
 #[tokio::test]
-async fn apply_refuses_a_stale_uid_unknown_fields_and_a_missing_api_version() {
+async fn apply_rejects_a_stale_uid_unknown_fields_and_a_missing_api_version() {
     let w = World::new().await;
     let path = format!("{MAPS}/m?fieldManager=t&fieldValidation=Ignore");
     let with = |key: &str, value: Value| {
@@ -296,11 +296,11 @@ async fn empty_structure_is_a_change_of_an_immutable_field() {
     pod(&w, json!({})).await;
     let affinity = patch(&w, &format!("{PODS}/p"), MERGE, json!({"spec": {"affinity": {}}})).await;
     assert_refused(affinity, 422, "pod updates may not change fields");
-    // These two are no pointers upstream: empty and absent are the same.
+    // Upstream's Go fields are not pointers here, so empty and absent are equal.
     let container = json!({"name": "c", "image": "i", "resources": null, "env": []});
     let unchanged = json!({"spec": {"nodeSelector": {}, "containers": [container]}});
-    let (code, answer) = patch(&w, &format!("{PODS}/p"), STRATEGIC, unchanged).await;
-    assert_eq!(code, 200, "{answer}");
+    let (code, response) = patch(&w, &format!("{PODS}/p"), STRATEGIC, unchanged).await;
+    assert_eq!(code, 200, "{response}");
 }
 
 #[tokio::test]
@@ -374,7 +374,7 @@ async fn scale_has_a_sorted_selector_and_validated_metadata() {
 }
 
 #[tokio::test]
-async fn node_port_beyond_16_bits_is_refused() {
+async fn node_port_beyond_16_bits_is_rejected() {
     let w = World::new().await;
     for port in [-1, 65_536] {
         let service =

@@ -1,4 +1,4 @@
-//! What Services and quotas take: never twice, and given back.
+//! Allocation of cluster IPs, node ports and ResourceQuota, and admission of pods.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ fn message(body: &Value) -> &str {
 }
 
 #[tokio::test]
-async fn services_at_once_share_no_address_and_no_port() {
+async fn concurrent_services_get_distinct_ips_and_node_ports() {
     let w = World::new().await;
     let spec = json!({"type": "NodePort", "ports": [{"port": 80}]});
     let requests = (0..40).map(|i| {
@@ -34,7 +34,7 @@ async fn services_at_once_share_no_address_and_no_port() {
 }
 
 #[tokio::test]
-async fn what_a_service_has_is_given_back() {
+async fn cluster_ip_and_node_port_are_released() {
     let w = World::new().await;
     let spec = json!({"type": "NodePort", "clusterIP": "10.96.0.77", "ports": [{"port": 80, "nodePort": 30077}]});
     assert_eq!(w.call("POST", SERVICES, Some(service("a", spec.clone()))).await.0, 201);
@@ -53,7 +53,7 @@ async fn what_a_service_has_is_given_back() {
         "{refused}"
     );
 
-    // A Service without an address gives it up, and its port.
+    // A change to ExternalName releases the cluster IP and the node port.
     let (_, mut a) = w.call("GET", &format!("{SERVICES}/a"), None).await;
     a["spec"] = json!({"type": "ExternalName", "externalName": "example.com"});
     let (code, changed) = w.call("PUT", &format!("{SERVICES}/a"), Some(a)).await;
@@ -65,7 +65,7 @@ async fn what_a_service_has_is_given_back() {
 }
 
 #[tokio::test]
-async fn the_address_of_the_api_is_taken() {
+async fn ip_of_the_kubernetes_service_is_allocated() {
     let w = World::new().await;
     let (code, refused) = w
         .call(
@@ -83,7 +83,7 @@ async fn the_address_of_the_api_is_taken() {
 }
 
 #[tokio::test]
-async fn further_ranges_give_addresses_once_they_are_ready() {
+async fn service_cidr_is_used_once_it_is_ready() {
     let w = World::new().await;
     let ranges = "/apis/networking.k8s.io/v1/servicecidrs";
     let range = json!({"apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "more"},
@@ -92,7 +92,7 @@ async fn further_ranges_give_addresses_once_they_are_ready() {
     assert_eq!(code, 201, "{range}");
     let named = service("a", json!({"clusterIP": "10.200.0.7", "ports": [{"port": 1}]}));
     assert_eq!(w.call("POST", SERVICES, Some(named.clone())).await.0, 422);
-    // As its controller says.
+    // Set the Ready condition, in place of the ServiceCIDR controller.
     range["status"] = json!({"conditions": [{"type": "Ready", "status": "True", "reason": "", "message": "",
         "lastTransitionTime": "2024-01-01T00:00:00Z"}]});
     let (code, written) = w.call("PUT", &format!("{ranges}/more/status"), Some(range)).await;
@@ -106,13 +106,13 @@ async fn further_ranges_give_addresses_once_they_are_ready() {
 }
 
 #[tokio::test]
-async fn a_quota_is_never_exceeded_by_requests_at_once() {
+async fn concurrent_creates_never_exceed_a_resource_quota() {
     let w = World::new().await;
     let quotas = "/api/v1/namespaces/default/resourcequotas";
     let quota = json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "q"},
         "spec": {"hard": {"configmaps": "25"}}});
     let (_, mut quota) = w.call("POST", quotas, Some(quota)).await;
-    // As its controller counts at first.
+    // Set the initial status, in place of the ResourceQuota controller.
     quota["status"] = json!({"hard": {"configmaps": "25"}, "used": {"configmaps": "0"}});
     assert_eq!(w.call("PUT", &format!("{quotas}/q/status"), Some(quota)).await.0, 200);
     let maps = "/api/v1/namespaces/default/configmaps";
@@ -135,7 +135,7 @@ async fn a_quota_is_never_exceeded_by_requests_at_once() {
 }
 
 #[tokio::test]
-async fn pods_get_their_account_and_obey_their_namespace() {
+async fn pods_pass_service_account_and_pod_security_admission() {
     let w = World::new().await;
     let pods = "/api/v1/namespaces/default/pods";
     let pod = |name: &str, privileged: bool| {
@@ -165,7 +165,7 @@ async fn pods_get_their_account_and_obey_their_namespace() {
 }
 
 #[tokio::test]
-async fn a_last_update_that_changes_all_deletes_all_the_same() {
+async fn update_that_removes_the_last_finalizer_releases_the_old_allocations() {
     let w = World::new().await;
     let mut held = service(
         "a",

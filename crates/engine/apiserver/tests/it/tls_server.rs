@@ -1,4 +1,4 @@
-//! A server over real TLS on this machine, with an authority of its own.
+//! Mock HTTPS server on loopback, with its own CA.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -46,13 +46,13 @@ pub fn authority() -> (String, Issuer<'static, KeyPair>) {
     (pem, Issuer::new(params, key))
 }
 
-/// Which certificate the client showed, DER.
+/// Request extension with the client's certificate, in DER.
 #[derive(Clone)]
-pub struct Shown(pub Option<Vec<u8>>);
+pub struct PresentedCertificate(pub Option<Vec<u8>>);
 
 impl TlsServer {
-    /// Answers by `answer`; its certificate is for `names`.
-    pub async fn start<F, A>(names: &[&str], answer: F) -> Self
+    /// Starts a server with this handler and a certificate for `names`.
+    pub async fn start<F, A>(names: &[&str], handler: F) -> Self
     where
         F: Fn(Request<Body>) -> A + Clone + Send + Sync + 'static,
         A: Future<Output = Response<Body>> + Send + 'static,
@@ -64,14 +64,14 @@ impl TlsServer {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
         let leaf = params.signed_by(&key, &issuer).expect("a certificate").der().clone();
         let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-        Self::serve(ca_pem, vec![leaf], key, answer).await
+        Self::serve(ca_pem, vec![leaf], key, handler).await
     }
 
     pub async fn serve<F, A>(
         ca_pem: String,
         chain: Vec<CertificateDer<'static>>,
         key: PrivateKeyDer<'static>,
-        answer: F,
+        handler: F,
     ) -> Self
     where
         F: Fn(Request<Body>) -> A + Clone + Send + Sync + 'static,
@@ -79,7 +79,7 @@ impl TlsServer {
     {
         let key = rustls::crypto::ring::sign::any_supported_type(&key).expect("a key");
         let certificate = OneCertificate(Arc::new(CertifiedKey::new(chain, key)));
-        let mut config = engenho_apiserver::door::server_config(Arc::new(certificate)).expect("settings");
+        let mut config = engenho_apiserver::listener::server_config(Arc::new(certificate)).expect("settings");
         config.alpn_protocols = vec![b"http/1.1".to_vec()];
         let acceptor = TlsAcceptor::from(Arc::new(config));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -90,17 +90,17 @@ impl TlsServer {
                 let Ok((stream, _)) = listener.accept().await else {
                     return;
                 };
-                let (acceptor, answer) = (acceptor.clone(), answer.clone());
+                let (acceptor, handler) = (acceptor.clone(), handler.clone());
                 connections.spawn(async move {
                     let Ok(stream) = acceptor.accept(stream).await else {
                         return;
                     };
                     let shown = stream.get_ref().1.peer_certificates();
-                    let shown = Shown(shown.and_then(|chain| chain.first()).map(|leaf| leaf.to_vec()));
+                    let shown = PresentedCertificate(shown.and_then(|chain| chain.first()).map(|leaf| leaf.to_vec()));
                     let service = hyper::service::service_fn(move |mut request: Request<hyper::body::Incoming>| {
                         request.extensions_mut().insert(shown.clone());
-                        let answered = answer(request.map(body::boxed));
-                        async move { Ok::<_, Infallible>(answered.await) }
+                        let result = handler(request.map(body::boxed));
+                        async move { Ok::<_, Infallible>(result.await) }
                     });
                     let _ = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new())
                         .serve_connection_with_upgrades(TokioIo::new(stream), service)

@@ -1,4 +1,4 @@
-//! Tokens of service accounts: asked for, used, and refused once what they stand for is gone.
+//! Service account and bootstrap tokens: TokenRequest, TokenReview, expiry and bound objects.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +16,9 @@ const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const REVIEWS: &str = "/apis/authentication.k8s.io/v1/tokenreviews";
 const NOW_MS: u64 = 1_700_000_000_000;
 
-struct Moved(AtomicU64);
+struct ManualClock(AtomicU64);
 
-impl Clock for Moved {
+impl Clock for ManualClock {
     fn unix_ms(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
@@ -26,15 +26,15 @@ impl Clock for Moved {
 
 struct Tokens {
     world: World,
-    /// Another server over the same store, whose time moves.
+    /// A second server over the same store, with an adjustable clock.
     later: ApiServer,
-    clock: Arc<Moved>,
+    clock: Arc<ManualClock>,
 }
 
 impl Tokens {
     async fn new() -> Self {
         let world = World::new().await;
-        let clock = Arc::new(Moved(AtomicU64::new(NOW_MS)));
+        let clock = Arc::new(ManualClock(AtomicU64::new(NOW_MS)));
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
         let mut deps = deps(client, Options::default());
         deps.clock = clock.clone();
@@ -44,7 +44,7 @@ impl Tokens {
         Self { world, later, clock }
     }
 
-    async fn ask(&self, spec: Value) -> (u16, Value) {
+    async fn send_request(&self, spec: Value) -> (u16, Value) {
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
         self.world
             .call("POST", &format!("{ACCOUNTS}/bot/token"), Some(body))
@@ -52,12 +52,12 @@ impl Tokens {
     }
 
     async fn token(&self, spec: Value) -> String {
-        let (code, answer) = self.ask(spec).await;
-        assert_eq!(code, 201, "{answer}");
-        answer["status"]["token"].as_str().expect("a token").to_owned()
+        let (code, response) = self.send_request(spec).await;
+        assert_eq!(code, 201, "{response}");
+        response["status"]["token"].as_str().expect("a token").to_owned()
     }
 
-    /// Who the sender of a token is, or the code of the refusal.
+    /// Returns the user that a token authenticates as, or the error's status code.
     async fn whoami(&self, token: &str) -> Result<Value, u16> {
         let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
         let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
@@ -66,9 +66,9 @@ impl Tokens {
         request
             .extensions_mut()
             .insert(BearerToken::new(token).expect("a token"));
-        let (code, answer) = read(self.later.handle(request).await).await;
+        let (code, response) = read(self.later.handle(request).await).await;
         if code == 201 {
-            Ok(answer["status"]["userInfo"].clone())
+            Ok(response["status"]["userInfo"].clone())
         } else {
             Err(code)
         }
@@ -81,9 +81,9 @@ impl Tokens {
             .later
             .handle(request("POST", REVIEWS, "application/json", Some(body)))
             .await;
-        let (code, answer) = read(response).await;
-        assert_eq!(code, 201, "{answer}");
-        answer["status"].clone()
+        let (code, reply) = read(response).await;
+        assert_eq!(code, 201, "{reply}");
+        reply["status"].clone()
     }
 
     async fn delete(&self, path: &str) {
@@ -108,33 +108,35 @@ fn pod(name: &str, account: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_token_is_its_account_until_that_is_gone() {
+async fn token_is_valid_until_its_service_account_is_deleted() {
     let t = Tokens::new().await;
-    let (_, answer) = t.ask(json!({"audiences": null, "expirationSeconds": 600})).await;
-    assert_eq!(answer["spec"]["audiences"], json!([ISSUER]));
-    assert_eq!(answer["spec"]["boundObjectRef"], Value::Null);
-    assert_eq!(answer["status"]["expirationTimestamp"], "2023-11-14T22:23:20Z");
-    assert_eq!(answer["metadata"]["name"], "bot");
-    let entry = &answer["metadata"]["managedFields"][0];
+    let (_, response) = t
+        .send_request(json!({"audiences": null, "expirationSeconds": 600}))
+        .await;
+    assert_eq!(response["spec"]["audiences"], json!([ISSUER]));
+    assert_eq!(response["spec"]["boundObjectRef"], Value::Null);
+    assert_eq!(response["status"]["expirationTimestamp"], "2023-11-14T22:23:20Z");
+    assert_eq!(response["metadata"]["name"], "bot");
+    let entry = &response["metadata"]["managedFields"][0];
     assert_eq!(
         (&entry["manager"], &entry["subresource"]),
         (&json!("test"), &json!("token"))
     );
     assert_eq!(entry["fieldsV1"], json!({"f:spec": {"f:expirationSeconds": {}}}));
-    let token = answer["status"]["token"].as_str().expect("a token");
+    let token = response["status"]["token"].as_str().expect("a token");
 
-    let who = t.whoami(token).await.expect("accepted");
-    assert_eq!(who["username"], "system:serviceaccount:default:bot");
+    let user = t.whoami(token).await.expect("accepted");
+    assert_eq!(user["username"], "system:serviceaccount:default:bot");
     assert_eq!(
-        who["groups"],
+        user["groups"],
         json!([
             "system:serviceaccounts",
             "system:serviceaccounts:default",
             "system:authenticated"
         ])
     );
-    let id = who["extra"]["authentication.kubernetes.io/credential-id"][0].as_str();
-    assert!(id.is_some_and(|id| id.starts_with("JTI=") && id.len() == 40), "{who}");
+    let id = user["extra"]["authentication.kubernetes.io/credential-id"][0].as_str();
+    assert!(id.is_some_and(|id| id.starts_with("JTI=") && id.len() == 40), "{user}");
 
     t.clock.0.store(NOW_MS + 661_000, Ordering::SeqCst);
     assert_eq!(t.whoami(token).await, Err(401));
@@ -152,7 +154,7 @@ async fn a_token_is_its_account_until_that_is_gone() {
 }
 
 #[tokio::test]
-async fn a_token_is_for_its_audience_only() {
+async fn token_is_valid_only_for_its_audiences() {
     let t = Tokens::new().await;
     let token = t.token(json!({"audiences": ["vault", "other"]})).await;
     assert_eq!(t.whoami(&token).await, Err(401));
@@ -170,21 +172,23 @@ async fn a_token_is_for_its_audience_only() {
 }
 
 #[tokio::test]
-async fn a_bound_token_ends_with_its_pod() {
+async fn bound_token_is_invalid_after_its_pod_is_deleted() {
     let t = Tokens::new().await;
     let pods = "/api/v1/namespaces/default/pods";
     let (code, made) = t.world.call("POST", pods, Some(pod("p", "bot"))).await;
     assert_eq!(code, 201, "{made}");
     let bound = |uid: &str| json!({"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": uid});
     let token = t.token(json!({"audiences": [], "boundObjectRef": bound("")})).await;
-    let who = t.whoami(&token).await.expect("accepted");
-    let extra = |key: &str| who["extra"][&format!("authentication.kubernetes.io/{key}")][0].clone();
+    let user = t.whoami(&token).await.expect("accepted");
+    let extra = |key: &str| user["extra"][&format!("authentication.kubernetes.io/{key}")][0].clone();
     assert_eq!(extra("pod-name"), "p");
     assert_eq!(extra("pod-uid"), made["metadata"]["uid"]);
     assert_eq!(extra("node-name"), "gone");
     assert_eq!(extra("node-uid"), Value::Null);
 
-    let (code, conflict) = t.ask(json!({"audiences": [], "boundObjectRef": bound("u9")})).await;
+    let (code, conflict) = t
+        .send_request(json!({"audiences": [], "boundObjectRef": bound("u9")}))
+        .await;
     assert_eq!(code, 409);
     assert_eq!(
         conflict["message"],
@@ -193,16 +197,18 @@ async fn a_bound_token_ends_with_its_pod() {
     );
     t.delete(&format!("{pods}/p?gracePeriodSeconds=0")).await;
     assert_eq!(t.whoami(&token).await, Err(401));
-    let (code, missing) = t.ask(json!({"audiences": [], "boundObjectRef": bound("")})).await;
+    let (code, missing) = t
+        .send_request(json!({"audiences": [], "boundObjectRef": bound("")}))
+        .await;
     assert_eq!((code, &missing["message"]), (404, &json!("pods \"p\" not found")));
 }
 
 #[tokio::test]
-async fn wrong_requests_are_told() {
+async fn invalid_token_requests_get_upstream_errors() {
     let t = Tokens::new().await;
     let message = async |spec: Value| {
-        let (code, answer) = t.ask(spec).await;
-        (code, answer["message"].as_str().unwrap_or_default().to_owned())
+        let (code, response) = t.send_request(spec).await;
+        (code, response["message"].as_str().unwrap_or_default().to_owned())
     };
     let short = message(json!({"audiences": [], "expirationSeconds": 599})).await;
     let text = "TokenRequest.authentication.k8s.io \"\" is invalid: spec.expirationSeconds: Invalid value: 599: may not \
@@ -229,15 +235,15 @@ async fn wrong_requests_are_told() {
     assert_eq!(code, 400);
     let path = format!("{ACCOUNTS}/nobody/token");
     let body = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
-    let (code, answer) = t.world.call("POST", &path, Some(body)).await;
+    let (code, response) = t.world.call("POST", &path, Some(body)).await;
     assert_eq!(
-        (code, &answer["message"]),
+        (code, &response["message"]),
         (404, &json!("serviceaccounts \"nobody\" not found"))
     );
 }
 
 #[tokio::test]
-async fn others_learn_how_to_verify_tokens() {
+async fn issuer_discovery_serves_configuration_and_jwks() {
     let t = Tokens::new().await;
     let (code, configuration) = t.world.call("GET", "/.well-known/openid-configuration", None).await;
     assert_eq!(code, 200);
@@ -254,7 +260,7 @@ async fn others_learn_how_to_verify_tokens() {
         keys,
         serde_json::from_str::<Value>(&issuer().keys().jwks()).expect("JSON")
     );
-    // Service accounts may read them, strangers may not.
+    // Service accounts may read the JWKS, and anonymous users may not.
     let token = t.token(json!({"audiences": []})).await;
     let get = async |token: Option<&str>| {
         let mut request: Request<_> = request("GET", "/openid/v1/jwks", "application/json", None);
@@ -270,7 +276,7 @@ async fn others_learn_how_to_verify_tokens() {
 }
 
 #[tokio::test]
-async fn machines_join_with_bootstrap_tokens() {
+async fn bootstrap_token_is_valid_until_it_expires() {
     let t = Tokens::new().await;
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",

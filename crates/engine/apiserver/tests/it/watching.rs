@@ -1,4 +1,4 @@
-//! Watches.
+//! Watches: event order, selectors, bookmarks and termination.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ impl Lines {
         }
     }
 
-    /// The next event; `None` when the stream ended.
+    /// Returns the next event; `None` at the end of the stream.
     async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(end) = self.buffer.iter().position(|b| *b == b'\n') {
@@ -53,7 +53,7 @@ impl Lines {
 }
 
 #[tokio::test]
-async fn changes_arrive_in_order() {
+async fn events_arrive_in_order() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let (_, list) = w.call("GET", CMS, None).await;
@@ -86,7 +86,7 @@ async fn changes_arrive_in_order() {
 }
 
 #[tokio::test]
-async fn a_selector_turns_changes_into_arrivals_and_departures() {
+async fn label_change_is_added_or_deleted_for_a_selector() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let mut watch = Lines::open(&w, &format!("{CMS}?watch=1&labelSelector=on=yes")).await;
@@ -104,7 +104,7 @@ async fn a_selector_turns_changes_into_arrivals_and_departures() {
 }
 
 #[tokio::test]
-async fn a_watch_list_ends_its_state_with_a_bookmark() {
+async fn initial_events_end_with_a_bookmark() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let query = "watch=1&sendInitialEvents=true&allowWatchBookmarks=true&resourceVersionMatch=NotOlderThan";
@@ -136,7 +136,7 @@ async fn a_timeout_ends_a_watch() {
 }
 
 #[tokio::test]
-async fn sealed_objects_are_watched_in_the_clear() {
+async fn encrypted_objects_are_decrypted_in_watch_events() {
     let w = World::new().await;
     let base = "/api/v1/namespaces/default/secrets";
     let mut watch = Lines::open(&w, &format!("{base}?watch=1")).await;
@@ -146,7 +146,7 @@ async fn sealed_objects_are_watched_in_the_clear() {
 }
 
 #[tokio::test]
-async fn a_table_watch_names_its_columns_once() {
+async fn table_watch_sends_column_definitions_once() {
     let w = World::new().await;
     let mut r = request("GET", &format!("{CMS}?watch=1"), "application/json", None);
     let accept = http::HeaderValue::from_static("application/json;as=Table;v=v1;g=meta.k8s.io");

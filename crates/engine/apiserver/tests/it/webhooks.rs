@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use engenho_apiserver::body::{Body, full};
 use engenho_apiserver::object;
 use http::{Request, Response};
@@ -13,30 +15,21 @@ use crate::harness::{World, request};
 use crate::tls_server::TlsServer;
 
 pub fn base64(bytes: &[u8]) -> String {
-    let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::new();
-    for chunk in bytes.chunks(3) {
-        let word = (0..3).fold(0_u32, |word, i| word << 8 | u32::from(*chunk.get(i).unwrap_or(&0)));
-        for i in 0..4 {
-            let digit = alphabet[(word >> (18 - 6 * i)) as usize & 63];
-            out.push(if i <= chunk.len() { char::from(digit) } else { '=' });
-        }
-    }
-    out
+    STANDARD.encode(bytes)
 }
 
 type Log = Arc<Mutex<Vec<(String, Value)>>>;
 
-/// Answers by its path: `/label/NAME` adds a label, `/copy` copies the label `a` to `b`, `/deny` refuses, `/broken`
-/// answers nonsense, all else allows.
+/// Starts a webhook whose behaviour depends on the path: `/label/NAME` adds a label, `/copy` copies the label `a` to
+/// `b`, `/deny` denies, `/broken` returns an invalid response, and any other path allows.
 async fn hooks() -> (TlsServer, Log) {
     let log = Log::default();
     let kept = log.clone();
-    let server = TlsServer::start(&["127.0.0.1", "hook.default.svc"], move |asked: Request<Body>| {
+    let server = TlsServer::start(&["127.0.0.1", "hook.default.svc"], move |incoming: Request<Body>| {
         let kept = kept.clone();
         async move {
-            let path = asked.uri().path().to_owned();
-            let bytes = asked.into_body().collect().await.expect("a body").to_bytes();
+            let path = incoming.uri().path().to_owned();
+            let bytes = incoming.into_body().collect().await.expect("a body").to_bytes();
             let review: Value = serde_json::from_slice(&bytes).expect("JSON");
             let object = &review["request"]["object"];
             let mut response = json!({"uid": review["request"]["uid"], "allowed": true});
@@ -65,11 +58,11 @@ async fn hooks() -> (TlsServer, Log) {
                 response["patch"] = base64(patch.to_string().as_bytes()).into();
             }
             kept.lock().push((path, review.clone()));
-            let answer = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
-            let mut answer = Response::new(full(answer.to_string()));
+            let reply = json!({"apiVersion": review["apiVersion"], "kind": "AdmissionReview", "response": response});
+            let mut reply = Response::new(full(reply.to_string()));
             let json = "application/json".parse().expect("a value");
-            answer.headers_mut().insert("content-type", json);
-            answer
+            reply.headers_mut().insert("content-type", json);
+            reply
         }
     })
     .await;
@@ -96,8 +89,8 @@ async fn configure(world: &World, kind: &str, name: &str, webhooks: Vec<Value>) 
     let path = format!("/apis/admissionregistration.k8s.io/v1/{}s", kind.to_lowercase());
     let body = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": kind, "metadata": {"name": name},
         "webhooks": webhooks});
-    let (code, answer) = world.call("POST", &path, Some(body)).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", &path, Some(body)).await;
+    assert_eq!(code, 201, "{response}");
 }
 
 const MUTATING: &str = "MutatingWebhookConfiguration";
@@ -109,7 +102,7 @@ fn map(name: &str) -> Value {
 }
 
 #[tokio::test]
-async fn objects_are_changed_and_looked_at_again() {
+async fn mutating_webhook_is_reinvoked_after_a_later_change() {
     let (server, log) = hooks().await;
     let world = World::new().await;
     let again = json!({"reinvocationPolicy": "IfNeeded"});
@@ -157,7 +150,7 @@ async fn objects_are_changed_and_looked_at_again() {
 }
 
 #[tokio::test]
-async fn refusals_and_failures_are_told_as_they_are_known() {
+async fn denials_and_failures_have_upstream_messages() {
     let (server, log) = hooks().await;
     let world = World::new().await;
     let only = |name: &str| {
@@ -190,24 +183,24 @@ async fn refusals_and_failures_are_told_as_they_are_known() {
     ];
     configure(&world, VALIDATING, "v", webhooks).await;
     let create = |name: &'static str| world.call("POST", MAPS, Some(map(name)));
-    let (code, answer) = create("deny").await;
-    assert_eq!((code, &answer["reason"]), (418, &json!("Teapot")));
+    let (code, response) = create("deny").await;
+    assert_eq!((code, &response["reason"]), (418, &json!("Teapot")));
     assert_eq!(
-        answer["message"],
+        response["message"],
         "admission webhook \"deny.example.com\" denied the request: I do not want to"
     );
-    // One that is refused is not asked twice.
+    // A denied request calls the webhook only once.
     assert_eq!(log.lock().len(), 1);
-    let (code, answer) = create("broken").await;
-    let text = answer["message"].as_str().expect("a message");
+    let (code, response) = create("broken").await;
+    let text = response["message"].as_str().expect("a message");
     let wanted = "Internal error occurred: failed calling webhook \"broken.example.com\": received invalid webhook response: expected response.uid=";
     assert!(code == 500 && text.starts_with(wanted), "{text}");
     assert_eq!(create("open").await.0, 201);
-    let (code, answer) = create("gone").await;
+    let (code, response) = create("gone").await;
     let wanted = "Internal error occurred: failed calling webhook \"gone.example.com\": failed to call webhook: Post \"https://nobody.default.svc:443/x?timeout=5s\": service \"nobody\" not found";
-    assert_eq!((code, &answer["message"]), (500, &json!(wanted)));
-    let (code, answer) = create("error").await;
-    let text = answer["message"].as_str().expect("a message");
+    assert_eq!((code, &response["message"]), (500, &json!(wanted)));
+    let (code, response) = create("error").await;
+    let text = response["message"].as_str().expect("a message");
     assert!(
         code == 403 && text.starts_with("configmaps \"error\" is forbidden: expression '"),
         "{text}"
@@ -220,7 +213,7 @@ async fn refusals_and_failures_are_told_as_they_are_known() {
 }
 
 #[tokio::test]
-async fn services_and_other_versions_are_reached() {
+async fn service_reference_and_equivalent_versions_are_resolved() {
     let (server, log) = hooks().await;
     let world = World::new().await;
     let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "hook"},
@@ -236,11 +229,11 @@ async fn services_and_other_versions_are_reached() {
         "metadata": {"name": "hook-1", "labels": {"kubernetes.io/service-name": "hook"}},
         "endpoints": [{"addresses": ["127.0.0.1"]}], "ports": [{"name": "", "port": server.port}]});
     let slices = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices";
-    // Endpoints on a loopback address are refused by validation, so they are put in place as a controller's would be.
-    let (code, answer) = world.call("POST", slices, Some(slice)).await;
+    // Validation may reject a loopback endpoint. The Service is then unreachable.
+    let (code, response) = world.call("POST", slices, Some(slice)).await;
     let reachable = code == 201;
     if !reachable {
-        assert_eq!(code, 422, "{answer}");
+        assert_eq!(code, 422, "{response}");
     }
     let rules = json!([{"operations": ["CREATE", "DELETE"], "apiGroups": ["autoscaling"], "apiVersions": ["v1"],
         "resources": ["horizontalpodautoscalers"]}]);
@@ -268,13 +261,16 @@ async fn services_and_other_versions_are_reached() {
         50
     );
     let calls = std::mem::take(&mut *log.lock());
-    let asked = &calls[0].1;
-    assert_eq!(asked["apiVersion"], "admission.k8s.io/v1beta1");
-    assert_eq!(asked["request"]["kind"]["version"], "v1");
-    assert_eq!(asked["request"]["requestKind"]["version"], "v2");
-    assert_eq!(asked["request"]["object"]["spec"]["targetCPUUtilizationPercentage"], 50);
-    let (code, answer) = world.call("DELETE", &format!("{path}/h"), None).await;
+    let incoming = &calls[0].1;
+    assert_eq!(incoming["apiVersion"], "admission.k8s.io/v1beta1");
+    assert_eq!(incoming["request"]["kind"]["version"], "v1");
+    assert_eq!(incoming["request"]["requestKind"]["version"], "v2");
+    assert_eq!(
+        incoming["request"]["object"]["spec"]["targetCPUUtilizationPercentage"],
+        50
+    );
+    let (code, response) = world.call("DELETE", &format!("{path}/h"), None).await;
     let wanted = "Internal error occurred: admission webhook \"one.example.com\" attempted to modify the object, which is not supported for this operation";
-    assert_eq!((code, &answer["message"]), (500, &json!(wanted)));
+    assert_eq!((code, &response["message"]), (500, &json!(wanted)));
     assert_eq!(log.lock()[0].1["request"]["oldObject"]["metadata"]["name"], "h");
 }

@@ -1,4 +1,4 @@
-//! Bodies of YAML, and answers in it.
+//! YAML request and response bodies.
 
 use http::Request;
 use http_body_util::BodyExt as _;
@@ -8,20 +8,20 @@ use crate::harness::{World, admin};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
-struct Answer {
+struct Reply {
     code: u16,
     warnings: Vec<String>,
     text: String,
 }
 
-impl Answer {
+impl Reply {
     fn message(&self) -> String {
         let value: Value = serde_json::from_str(&self.text).expect("JSON");
         value["message"].as_str().unwrap_or_default().to_owned()
     }
 }
 
-async fn send(w: &World, method: &str, path: &str, kind: &str, accept: &str, body: &str) -> Answer {
+async fn send(w: &World, method: &str, path: &str, kind: &str, accept: &str, body: &str) -> Reply {
     let mut request = Request::builder()
         .method(method)
         .uri(path)
@@ -33,7 +33,7 @@ async fn send(w: &World, method: &str, path: &str, kind: &str, accept: &str, bod
     request.extensions_mut().insert(admin());
     let response = w.send(request).await;
     let warnings = response.headers().get_all("warning").into_iter();
-    Answer {
+    Reply {
         code: response.status().as_u16(),
         warnings: warnings.map(|value| value.to_str().expect("text").to_owned()).collect(),
         text: {
@@ -43,13 +43,13 @@ async fn send(w: &World, method: &str, path: &str, kind: &str, accept: &str, bod
     }
 }
 
-async fn create(w: &World, query: &str, body: &str) -> Answer {
+async fn create(w: &World, query: &str, body: &str) -> Reply {
     let path = format!("{CMS}{query}");
     send(w, "POST", &path, "application/yaml", "application/json", body).await
 }
 
 #[tokio::test]
-async fn duplicate_keys_are_told_by_their_lines() {
+async fn duplicate_keys_are_reported_with_line_numbers() {
     let w = World::new().await;
     let body = |name: &str| format!("metadata:\n  name: {name}\n  extra: 5\ndata:\n  a: x\n  b: x\n  a: z\n  b: z\n");
     let warned = create(&w, "", &body("warn")).await;
@@ -74,7 +74,7 @@ async fn duplicate_keys_are_told_by_their_lines() {
 }
 
 #[tokio::test]
-async fn bodies_that_are_no_yaml_are_refused_with_the_line() {
+async fn invalid_yaml_is_rejected_with_its_line_number() {
     let w = World::new().await;
     let refused = create(&w, "", "metadata:\n  name: a: b\n").await;
     assert_eq!(refused.code, 400);
@@ -96,7 +96,7 @@ async fn bodies_that_are_no_yaml_are_refused_with_the_line() {
 }
 
 #[tokio::test]
-async fn apply_patches_tell_duplicate_keys_too() {
+async fn apply_patch_reports_duplicate_keys() {
     let w = World::new().await;
     let body = "apiVersion: v1\nkind: ConfigMap\nmetadata:\n  name: p\ndata:\n  k: a\n  k: b\n";
     let kind = "application/apply-patch+yaml";
@@ -120,7 +120,7 @@ async fn apply_patches_tell_duplicate_keys_too() {
 }
 
 #[tokio::test]
-async fn answers_are_written_in_blocks() {
+async fn responses_use_block_style() {
     let w = World::new().await;
     let body = "{metadata: {name: q}, data: {k: '5', \"y\": !!str yes, t: \"a\\nb\\n\", e: ''}}";
     let made = create(&w, "", body).await;
@@ -143,7 +143,7 @@ async fn answers_are_written_in_blocks() {
 }
 
 #[tokio::test]
-async fn a_watch_has_no_yaml() {
+async fn yaml_watch_gets_406() {
     let w = World::new().await;
     let got = send(&w, "GET", &format!("{CMS}?watch=1"), "", "application/yaml", "").await;
     assert_eq!(got.code, 406);

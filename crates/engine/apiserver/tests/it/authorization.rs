@@ -1,4 +1,4 @@
-//! Chains of authorizers: webhooks over real TLS, roles and bindings, what leads to nodes.
+//! The authorizer chain: webhooks over TLS, RBAC and the Node authorizer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ use crate::tls_server::TlsServer;
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const REVIEWS: &str = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
 
-/// Kubeconfigs that all lead to the same webhook.
+/// Resolves every kubeconfig path to the same webhook.
 struct OneHook(Endpoint);
 
 impl ConfigurationFiles for OneHook {
@@ -34,16 +34,16 @@ impl ConfigurationFiles for OneHook {
     }
 }
 
-/// What the webhook was asked and is to say.
+/// State of the mock authorization webhook.
 #[derive(Default)]
-struct Hook {
-    asked: AtomicUsize,
+struct MockWebhook {
+    calls: AtomicUsize,
     seen: Mutex<Value>,
-    /// How often it fails before it answers.
+    /// Number of calls that fail before the webhook responds normally.
     failures: AtomicUsize,
 }
 
-fn says(spec: &Value) -> Value {
+fn decide(spec: &Value) -> Value {
     match (spec["user"].as_str(), spec["resourceAttributes"]["resource"].as_str()) {
         (_, Some("secrets")) => json!({"allowed": false, "denied": true, "reason": "secrets are secret"}),
         (Some("jane"), _) => json!({"allowed": true, "reason": "she is jane"}),
@@ -52,24 +52,24 @@ fn says(spec: &Value) -> Value {
     }
 }
 
-async fn start(hook: &Arc<Hook>) -> TlsServer {
+async fn start(hook: &Arc<MockWebhook>) -> TlsServer {
     let hook = hook.clone();
     TlsServer::start(&["127.0.0.1"], move |request| {
         let hook = hook.clone();
         async move {
-            hook.asked.fetch_add(1, Ordering::SeqCst);
+            hook.calls.fetch_add(1, Ordering::SeqCst);
             let left = hook.failures.load(Ordering::SeqCst);
             if left > 0 {
                 hook.failures.store(left - 1, Ordering::SeqCst);
-                let mut answer = Response::new(full("not now"));
-                *answer.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
-                return answer;
+                let mut response = Response::new(full("not now"));
+                *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+                return response;
             }
             assert_eq!(request.headers()["authorization"], "Bearer own");
             assert_eq!(request.uri().query(), Some("timeout=3s"));
             let body = request.into_body().collect().await.expect("a body").to_bytes();
             let review: Value = serde_json::from_slice(&body).expect("JSON");
-            let status = says(&review["spec"]);
+            let status = decide(&review["spec"]);
             *hook.seen.lock() = review;
             Response::new(full(json!({"status": status}).to_string()))
         }
@@ -86,7 +86,7 @@ fn files(server: &TlsServer) -> OneHook {
     })
 }
 
-/// A configuration with the webhook, and others after it.
+/// Returns an AuthorizationConfiguration with the webhook, followed by `others`.
 fn configuration(webhook: Value, others: &[&str]) -> String {
     let mut settings = json!({
         "timeout": "3s", "subjectAccessReviewVersion": "v1", "matchConditionSubjectAccessReviewVersion": "v1",
@@ -116,7 +116,7 @@ fn chain(text: &str, files: &OneHook) -> Arc<AuthorizerChain> {
     Arc::new(AuthorizerChain::configured(text, files, deps, "n1").expect("a configuration"))
 }
 
-/// The world's store behind a chain of authorizers.
+/// Returns a server with this authorizer chain over the world's store.
 fn server(world: &World, chain: &Arc<AuthorizerChain>) -> ApiServer {
     let client = StoreClient::new(world.store.clone(), world.consensus.clone());
     ApiServer::new(Deps {
@@ -133,9 +133,9 @@ fn user(name: &str, groups: &[&str]) -> Identity {
     }
 }
 
-async fn ask(api: &ApiServer, who: Identity, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
+async fn send_request(api: &ApiServer, user: Identity, method: &str, path: &str, body: Option<Value>) -> (u16, Value) {
     let mut request = request(method, path, "application/json", body);
-    request.extensions_mut().insert(who);
+    request.extensions_mut().insert(user);
     let response = api.handle(request).await;
     let code = response.status().as_u16();
     let bytes = response.into_body().collect().await.expect("a body").to_bytes();
@@ -151,8 +151,8 @@ fn review(user: &str, resource: &str) -> Value {
 }
 
 #[tokio::test]
-async fn a_webhook_decides_before_others_and_its_answers_are_kept() {
-    let hook = Arc::new(Hook::default());
+async fn webhook_runs_first_and_its_responses_are_cached() {
+    let hook = Arc::new(MockWebhook::default());
     let endpoint = start(&hook).await;
     let conditions = json!({"matchConditions": [{"expression": "has(request.resourceAttributes)"}]});
     let world = World::new().await;
@@ -161,7 +161,7 @@ async fn a_webhook_decides_before_others_and_its_answers_are_kept() {
     let jane = || user("jane", &["system:authenticated"]);
 
     let selected = format!("{PODS}?labelSelector=app%20in%20(b,a)&fieldSelector=spec.nodeName!%3Dn1");
-    assert_eq!(ask(&api, jane(), "GET", &selected, None).await.0, 200);
+    assert_eq!(send_request(&api, jane(), "GET", &selected, None).await.0, 200);
     let seen = hook.seen.lock().clone();
     assert_eq!(seen["apiVersion"], "authorization.k8s.io/v1");
     assert_eq!(
@@ -175,31 +175,34 @@ async fn a_webhook_decides_before_others_and_its_answers_are_kept() {
             },
         })
     );
-    assert_eq!(ask(&api, jane(), "GET", &selected, None).await.0, 200);
-    assert_eq!(hook.asked.load(Ordering::SeqCst), 1, "the answer is kept");
+    assert_eq!(send_request(&api, jane(), "GET", &selected, None).await.0, 200);
+    assert_eq!(hook.calls.load(Ordering::SeqCst), 1, "the response is cached");
 
     let secrets = "/api/v1/namespaces/default/secrets";
-    let (code, refused) = ask(&api, jane(), "GET", secrets, None).await;
+    let (code, refused) = send_request(&api, jane(), "GET", secrets, None).await;
     assert_eq!(code, 403);
     assert_eq!(
         refused["message"],
         "secrets is forbidden: User \"jane\" cannot list resource \"secrets\" in API group \"\" in the namespace \
          \"default\": secrets are secret"
     );
-    let (code, refused) = ask(&api, user("joe", &[]), "GET", PODS, None).await;
+    let (code, refused) = send_request(&api, user("joe", &[]), "GET", PODS, None).await;
     assert_eq!(code, 403);
     assert!(
         refused["message"].as_str().expect("text").ends_with(": who is it"),
         "{refused}"
     );
-    let asked = hook.asked.load(Ordering::SeqCst);
-    assert_eq!(ask(&api, user("joe", &[]), "GET", "/metrics", None).await.0, 403);
-    let root = || user("root", &["system:masters"]);
-    let (code, metrics) = ask(&api, root(), "GET", "/metrics", None).await;
+    let calls = hook.calls.load(Ordering::SeqCst);
     assert_eq!(
-        (code, hook.asked.load(Ordering::SeqCst)),
-        (200, asked),
-        "no path, no master"
+        send_request(&api, user("joe", &[]), "GET", "/metrics", None).await.0,
+        403
+    );
+    let root = || user("root", &["system:masters"]);
+    let (code, metrics) = send_request(&api, root(), "GET", "/metrics", None).await;
+    assert_eq!(
+        (code, hook.calls.load(Ordering::SeqCst)),
+        (200, calls),
+        "non-resource requests and system:masters skip the webhook"
     );
     let metrics = metrics.as_str().expect("text");
     for line in [
@@ -209,7 +212,7 @@ async fn a_webhook_decides_before_others_and_its_answers_are_kept() {
         assert!(metrics.lines().any(|found| found == line), "{line}\n{metrics}");
     }
 
-    for (who, resource, expected) in [
+    for (identity, resource, expected) in [
         ("jane", "pods", json!({"allowed": true, "reason": "she is jane"})),
         (
             "jane",
@@ -226,24 +229,24 @@ async fn a_webhook_decides_before_others_and_its_answers_are_kept() {
             }),
         ),
     ] {
-        let (code, answered) = ask(&api, root(), "POST", REVIEWS, Some(review(who, resource))).await;
-        assert_eq!((code, &answered["status"]), (201, &expected));
+        let (code, result) = send_request(&api, root(), "POST", REVIEWS, Some(review(identity, resource))).await;
+        assert_eq!((code, &result["status"]), (201, &expected));
     }
     let rules = json!({
         "apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": "default"},
     });
     let path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
-    let (_, answered) = ask(&api, jane(), "POST", path, Some(rules)).await;
-    assert_eq!(answered["status"]["incomplete"], true);
+    let (_, result) = send_request(&api, jane(), "POST", path, Some(rules)).await;
+    assert_eq!(result["status"]["incomplete"], true);
     assert_eq!(
-        answered["status"]["evaluationError"],
+        result["status"]["evaluationError"],
         "webhook authorizer does not support user rule resolution"
     );
 }
 
 #[tokio::test]
-async fn a_webhook_that_fails_does_what_its_policy_says() {
-    let hook = Arc::new(Hook::default());
+async fn failing_webhook_follows_its_failure_policy() {
+    let hook = Arc::new(MockWebhook::default());
     let endpoint = start(&hook).await;
     let world = World::new().await;
     let files = files(&endpoint);
@@ -251,20 +254,20 @@ async fn a_webhook_that_fails_does_what_its_policy_says() {
     let api = server(&world, &open);
     hook.failures.store(1, Ordering::SeqCst);
     assert_eq!(
-        ask(&api, user("jane", &[]), "GET", PODS, None).await.0,
+        send_request(&api, user("jane", &[]), "GET", PODS, None).await.0,
         200,
-        "it passes"
+        "a transient failure is retried"
     );
-    assert_eq!(hook.asked.load(Ordering::SeqCst), 2);
+    assert_eq!(hook.calls.load(Ordering::SeqCst), 2);
 
     drop(endpoint);
     let authenticated = || user("joe", &["system:authenticated"]);
     assert_eq!(
-        ask(&api, authenticated(), "GET", "/version", None).await.0,
+        send_request(&api, authenticated(), "GET", "/version", None).await.0,
         200,
         "by a role"
     );
-    let (code, text) = ask(&api, authenticated(), "GET", PODS, None).await;
+    let (code, text) = send_request(&api, authenticated(), "GET", PODS, None).await;
     assert_eq!(code, 500);
     let text = text.as_str().expect("no Status");
     let port = files
@@ -277,37 +280,44 @@ async fn a_webhook_that_fails_does_what_its_policy_says() {
         "{text}"
     );
     let root = user("root", &["system:masters"]);
-    let (_, told) = ask(&api, root.clone(), "POST", REVIEWS, Some(review("joe", "pods"))).await;
-    assert_eq!(told["status"]["allowed"], false);
-    let error = told["status"]["evaluationError"].as_str().expect("an error");
+    let (_, reply) = send_request(&api, root.clone(), "POST", REVIEWS, Some(review("joe", "pods"))).await;
+    assert_eq!(reply["status"]["allowed"], false);
+    let error = reply["status"]["evaluationError"].as_str().expect("an error");
     assert!(error.contains("connection refused"), "{error}");
 
     let closed = chain(&configuration(json!({"failurePolicy": "Deny"}), &["RBAC"]), &files);
     let api = server(&world, &closed);
-    assert_eq!(ask(&api, authenticated(), "GET", "/version", None).await.0, 500);
-    assert_eq!(ask(&api, root, "GET", PODS, None).await.0, 200);
+    assert_eq!(
+        send_request(&api, authenticated(), "GET", "/version", None).await.0,
+        500
+    );
+    assert_eq!(send_request(&api, root, "GET", PODS, None).await.0, 200);
 }
 
 #[tokio::test]
-async fn a_configuration_is_loaded_again_and_kept_if_the_new_one_is_wrong() {
-    let hook = Arc::new(Hook::default());
+async fn configuration_is_reloaded_unless_it_is_invalid() {
+    let hook = Arc::new(MockWebhook::default());
     let endpoint = start(&hook).await;
     let world = World::new().await;
     let files = files(&endpoint);
     let chain = chain(&configuration(json!({}), &["RBAC"]), &files);
     let api = server(&world, &chain);
     let jane = || user("jane", &[]);
-    assert_eq!(ask(&api, jane(), "GET", PODS, None).await.0, 200);
+    assert_eq!(send_request(&api, jane(), "GET", PODS, None).await.0, 200);
     let without = configuration(json!({}), &[]);
     assert_eq!(
         chain.reload(&without, &files),
         Err("missing required types: [RBAC]".to_owned())
     );
-    assert_eq!(chain.reload(&without, &files), Ok(false), "it was told once");
-    assert_eq!(ask(&api, jane(), "GET", PODS, None).await.0, 200);
+    assert_eq!(
+        chain.reload(&without, &files),
+        Ok(false),
+        "an invalid configuration is reported once"
+    );
+    assert_eq!(send_request(&api, jane(), "GET", PODS, None).await.0, 200);
     let never = json!({"matchConditions": [{"expression": "request.user == 'nobody'"}]});
     assert_eq!(chain.reload(&configuration(never, &["RBAC"]), &files), Ok(true));
-    assert_eq!(ask(&api, jane(), "GET", PODS, None).await.0, 403);
+    assert_eq!(send_request(&api, jane(), "GET", PODS, None).await.0, 403);
     use engenho_apiserver::Authorizer as _;
     let metrics = StoreAuthorizer::with_chain(world.store.clone(), chain).metrics();
     let metrics = prometheus::TextEncoder::new().encode_to_string(&metrics).expect("text");
@@ -324,8 +334,8 @@ async fn a_configuration_is_loaded_again_and_kept_if_the_new_one_is_wrong() {
 }
 
 #[tokio::test]
-async fn expressions_of_policies_ask_the_webhook_too() {
-    let hook = Arc::new(Hook::default());
+async fn cel_authorizer_checks_call_the_webhook() {
+    let hook = Arc::new(MockWebhook::default());
     let endpoint = start(&hook).await;
     let world = World::new().await;
     let api = server(&world, &chain(&configuration(json!({}), &["RBAC"]), &files(&endpoint)));
@@ -351,26 +361,26 @@ async fn expressions_of_policies_ask_the_webhook_too() {
     let root = || user("root", &["system:masters"]);
     for (plural, object) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("{group}/validatingadmission{plural}");
-        assert_eq!(ask(&api, root(), "POST", &path, Some(object)).await.0, 201);
+        assert_eq!(send_request(&api, root(), "POST", &path, Some(object)).await.0, 201);
     }
     let maps = "/api/v1/namespaces/default/configmaps";
-    let (code, made) = ask(&api, user("jane", &[]), "POST", maps, Some(config_map("a"))).await;
+    let (code, made) = send_request(&api, user("jane", &[]), "POST", maps, Some(config_map("a"))).await;
     assert_eq!(code, 201, "{made}");
     assert_eq!(
-        hook.asked.load(Ordering::SeqCst),
+        hook.calls.load(Ordering::SeqCst),
         3,
-        "the request, and each question once"
+        "one call for the request, and one for each distinct check"
     );
-    // A master may get secrets, and nobody is asked about it.
-    let (code, refused) = ask(&api, root(), "POST", maps, Some(config_map("b"))).await;
+    // `system:masters` may get Secrets without a webhook call.
+    let (code, refused) = send_request(&api, root(), "POST", maps, Some(config_map("b"))).await;
     assert_eq!(code, 422);
     let message = refused["message"].as_str().expect("text");
     assert!(message.ends_with("denied request: not for root"), "{message}");
-    assert_eq!(hook.asked.load(Ordering::SeqCst), 3);
+    assert_eq!(hook.calls.load(Ordering::SeqCst), 3);
 }
 
 #[tokio::test]
-async fn kubelets_read_what_their_pods_need_while_they_need_it() {
+async fn kubelet_reads_only_the_objects_of_its_current_pods() {
     let world = World::new().await;
     let kubelet = |name: &str| {
         user(
@@ -380,7 +390,7 @@ async fn kubelets_read_what_their_pods_need_while_they_need_it() {
     };
     let get = async |node: &str, path: &str| {
         let path = format!("/api/v1/namespaces/default/{path}");
-        ask(&world.api, kubelet(node), "GET", &path, None).await.0
+        send_request(&world.api, kubelet(node), "GET", &path, None).await.0
     };
     for (plural, object) in [
         ("configmaps", config_map("settings")),
@@ -418,17 +428,17 @@ async fn kubelets_read_what_their_pods_need_while_they_need_it() {
         "boundObjectRef": {"kind": "Pod", "apiVersion": "v1", "name": "p", "uid": made["metadata"]["uid"]},
     }});
     let path = "/api/v1/namespaces/default/serviceaccounts/default/token";
-    let asked = ask(&world.api, kubelet("n2"), "POST", path, Some(token.clone())).await;
-    assert_eq!(asked.0, 403);
-    let (code, answered) = ask(&world.api, kubelet("n1"), "POST", path, Some(token)).await;
-    assert_eq!(code, 201, "{answered}");
+    let denied = send_request(&world.api, kubelet("n2"), "POST", path, Some(token.clone())).await;
+    assert_eq!(denied.0, 403);
+    let (code, result) = send_request(&world.api, kubelet("n1"), "POST", path, Some(token)).await;
+    assert_eq!(code, 201, "{result}");
     let path = format!("{PODS}/p?gracePeriodSeconds=0");
     assert_eq!(world.call("DELETE", &path, None).await.0, 200);
     assert_eq!(get("n1", "secrets/s").await, 403, "the pod is gone");
 }
 
 #[tokio::test]
-async fn what_every_cluster_begins_with_gets_back_what_it_lost() {
+async fn bootstrap_reconciles_default_roles_and_bindings() {
     let world = World::new().await;
     let group = "/apis/rbac.authorization.k8s.io/v1";
     let role = format!("{group}/clusterroles/system:basic-user");
@@ -445,7 +455,7 @@ async fn what_every_cluster_begins_with_gets_back_what_it_lost() {
     whole["rules"] = json!([]);
     whole["metadata"]["annotations"]["rbac.authorization.kubernetes.io/autoupdate"] = "false".into();
     assert_eq!(world.call("PUT", &role, Some(whole)).await.0, 200);
-    assert_eq!(restored().await, 0, "it is protected");
+    assert_eq!(restored().await, 0, "autoupdate is disabled");
 
     let binding = format!("{group}/clusterrolebindings/system:basic-user");
     assert_eq!(world.call("DELETE", &binding, None).await.0, 200);

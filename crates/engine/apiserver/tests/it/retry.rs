@@ -1,4 +1,4 @@
-//! Forwarded writes that are sent again.
+//! Idempotent retry of forwarded writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::harness::{World, config_map, request};
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const UNCLEAR: &str = "x-engenho-unclear";
 
-/// The attempts at the `n`-th request of a worker.
+/// Returns the first three attempts of a worker's `n`-th request.
 fn attempts(n: u64) -> [Attempt; 3] {
     let first = Attempt::first(RequestId {
         origin: MemberId([9; 32]),
@@ -30,22 +30,22 @@ fn attempts(n: u64) -> [Attempt; 3] {
     [first, second, second.next().unwrap()]
 }
 
-struct Answer {
+struct Reply {
     code: u16,
     headers: HeaderMap,
     body: Value,
 }
 
-impl Answer {
+impl Reply {
     fn message(&self) -> &str {
         self.body["message"].as_str().unwrap_or_default()
     }
 }
 
-async fn read(response: Response<engenho_apiserver::Body>) -> Answer {
+async fn read(response: Response<engenho_apiserver::Body>) -> Reply {
     let (parts, body) = response.into_parts();
     let bytes = body.collect().await.unwrap().to_bytes();
-    Answer {
+    Reply {
         code: parts.status.as_u16(),
         headers: parts.headers,
         body: serde_json::from_slice(&bytes).unwrap_or(Value::Null),
@@ -64,7 +64,7 @@ fn forwarded(
     request
 }
 
-async fn send(api: &ApiServer, attempt: Attempt, method: &str, path: &str, body: Option<Value>) -> Answer {
+async fn send(api: &ApiServer, attempt: Attempt, method: &str, path: &str, body: Option<Value>) -> Reply {
     let kind = if method == "PATCH" {
         "application/merge-patch+json"
     } else {
@@ -73,24 +73,24 @@ async fn send(api: &ApiServer, attempt: Attempt, method: &str, path: &str, body:
     read(api.handle(forwarded(attempt, method, path, kind, body)).await).await
 }
 
-/// Both attempts are executed, one after the other; the answers must say the same, and the store must not move.
-async fn twice(w: &World, n: u64, method: &str, path: &str, body: Option<Value>) -> Answer {
+/// Executes a write and retries it. Asserts that the retries get the same response and write nothing.
+async fn twice(w: &World, n: u64, method: &str, path: &str, body: Option<Value>) -> Reply {
     let [first, second, third] = attempts(n);
     let lost = send(&w.api, first, method, path, body.clone()).await;
     assert!(lost.code < 300, "{method} {path}: {}", lost.body);
     let revision = w.store.revision();
-    // Somebody else goes on meanwhile, also with the very object.
+    // Another client writes between the attempts.
     w.call("POST", CMS, Some(config_map(&format!("between-{n}")))).await;
     for attempt in [second, third] {
         let again = send(&w.api, attempt, method, path, body.clone()).await;
         assert_eq!((again.code, &again.body), (lost.code, &lost.body), "{method} {path}");
     }
-    assert_eq!(w.store.revision(), revision + 1, "{method} {path} was done again");
+    assert_eq!(w.store.revision(), revision + 1, "{method} {path} was executed twice");
     lost
 }
 
 #[tokio::test]
-async fn what_was_done_is_answered_as_it_was() {
+async fn retry_of_a_committed_write_returns_the_original_response() {
     let w = World::new().await;
     let one = format!("{CMS}/a");
     assert_eq!(twice(&w, 0, "POST", CMS, Some(config_map("a"))).await.code, 201);
@@ -98,7 +98,7 @@ async fn what_was_done_is_answered_as_it_was() {
     assert_eq!(patched.body["data"]["k"], "w");
     let mut whole = patched.body;
     whole["data"]["k"] = "x".into();
-    // The revision in it is a precondition that its own write broke.
+    // The resourceVersion precondition is outdated by the request's own first attempt.
     assert_eq!(twice(&w, 2, "PUT", &one, Some(whole)).await.code, 200);
     twice(&w, 3, "DELETE", &one, None).await;
     assert_eq!(w.call("GET", &one, None).await.0, 404);
@@ -107,13 +107,13 @@ async fn what_was_done_is_answered_as_it_was() {
     let generated = twice(&w, 4, "POST", CMS, Some(named)).await;
     assert!(generated.body["metadata"]["name"].as_str().unwrap().starts_with("g-"));
 
-    // Sealed, and served from a decoded value.
+    // A Secret is encrypted at rest, so its response is built from the decrypted value.
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "stringData": {"k": "v"}});
     twice(&w, 5, "POST", "/api/v1/namespaces/default/secrets", Some(secret)).await;
 }
 
 #[tokio::test]
-async fn later_writes_do_not_change_the_answer() {
+async fn later_writes_do_not_change_the_replayed_response() {
     let w = World::new().await;
     let [first, second, third] = attempts(0);
     let created = send(&w.api, first, "POST", CMS, Some(config_map("a"))).await;
@@ -130,7 +130,7 @@ async fn later_writes_do_not_change_the_answer() {
 }
 
 #[tokio::test]
-async fn deployments_pods_and_subresources_too() {
+async fn retries_of_subresource_writes_and_graceful_deletions_are_idempotent() {
     let w = World::new().await;
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
@@ -147,10 +147,10 @@ async fn deployments_pods_and_subresources_too() {
     );
     let status = format!("{deployments}/d/status");
     twice(&w, 2, "PATCH", &status, Some(json!({"status": {"replicas": 3}}))).await;
-    // It stays, marked.
+    // The object stays, terminating.
     let foreground = format!("{deployments}/d?propagationPolicy=Foreground");
     twice(&w, 3, "DELETE", &foreground, None).await;
-    // The last finalizer goes, and the object with it.
+    // Removing the last finalizer deletes the object.
     let free = json!({"metadata": {"finalizers": null}});
     twice(&w, 4, "PATCH", &format!("{deployments}/d"), Some(free)).await;
     assert_eq!(w.call("GET", &format!("{deployments}/d"), None).await.0, 404);
@@ -163,7 +163,7 @@ async fn deployments_pods_and_subresources_too() {
     twice(&w, 5, "POST", pods, Some(pod("p"))).await;
     let binding = json!({"apiVersion": "v1", "kind": "Binding", "metadata": {"name": "p"}, "target": {"name": "n1"}});
     twice(&w, 6, "POST", &format!("{pods}/p/binding"), Some(binding)).await;
-    // Assigned: it gets its grace. Not assigned: it is gone.
+    // A scheduled pod gets its grace period. An unscheduled one is deleted immediately.
     twice(&w, 7, "DELETE", &format!("{pods}/p"), None).await;
     twice(&w, 8, "POST", pods, Some(pod("q"))).await;
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "q"}});
@@ -173,20 +173,20 @@ async fn deployments_pods_and_subresources_too() {
 }
 
 #[tokio::test]
-async fn what_was_not_done_is_done_once() {
+async fn retry_of_a_lost_write_is_executed_once() {
     let w = World::new().await;
     let [first, second, third] = attempts(0);
     // The first attempt never reached a replica.
     let created = send(&w.api, second, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!(created.code, 201);
-    // It does after all, and finds that it is over.
+    // The first attempt arrives late and finds its slot voided.
     let late = send(&w.api, first, "POST", CMS, Some(config_map("b"))).await;
     assert_eq!(late.code, 504, "{}", late.body);
     assert_eq!(w.call("GET", &format!("{CMS}/b"), None).await.0, 404);
     let again = send(&w.api, third, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!((again.code, again.body), (201, created.body));
 
-    // A failure is a true answer, and the next attempt looks anew.
+    // A failed attempt wrote nothing, so the next one is evaluated again.
     let [first, second, _] = attempts(1);
     let taken = send(&w.api, first, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!(taken.code, 409);
@@ -195,15 +195,18 @@ async fn what_was_not_done_is_done_once() {
 }
 
 #[tokio::test]
-async fn reviews_are_evaluated_again_and_collections_are_not() {
+async fn review_is_retried_and_deletecollection_is_not() {
     let w = World::new().await;
     let review = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview",
         "spec": {"resourceAttributes": {"verb": "get", "resource": "pods"}}});
     let path = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews";
     let [first, second, _] = attempts(0);
     for attempt in [first, second] {
-        let answer = send(&w.api, attempt, "POST", path, Some(review.clone())).await;
-        assert_eq!((answer.code, &answer.body["status"]["allowed"]), (201, &json!(true)));
+        let response = send(&w.api, attempt, "POST", path, Some(review.clone())).await;
+        assert_eq!(
+            (response.code, &response.body["status"]["allowed"]),
+            (201, &json!(true))
+        );
     }
     let [first, second, _] = attempts(1);
     w.call("POST", CMS, Some(config_map("a"))).await;
@@ -215,7 +218,7 @@ async fn reviews_are_evaluated_again_and_collections_are_not() {
 }
 
 #[tokio::test]
-async fn an_answer_that_cannot_be_made_is_no_failure() {
+async fn compacted_response_is_reported_as_unknown_outcome() {
     let w = World::new().await;
     let [first, second, _] = attempts(0);
     send(&w.api, first, "POST", CMS, Some(config_map("a"))).await;
@@ -229,12 +232,16 @@ async fn an_answer_that_cannot_be_made_is_no_failure() {
         .unwrap();
     let again = send(&w.api, second, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!(again.code, 504);
-    assert!(again.message().contains("it was done at revision"), "{}", again.body);
+    assert!(
+        again.message().contains("it was committed at revision"),
+        "{}",
+        again.body
+    );
     assert!(again.headers.contains_key(UNCLEAR));
 }
 
 #[tokio::test]
-async fn who_cannot_ask_the_log_says_that_nobody_knows() {
+async fn retry_without_quorum_is_reported_as_unknown_outcome() {
     let w = World::new().await;
     let [first, second, _] = attempts(0);
     w.consensus.fail_with(Some(ProposeError::Unknown { waited_ms: 9 }));
@@ -243,21 +250,21 @@ async fn who_cannot_ask_the_log_says_that_nobody_knows() {
     let missing = vec![MemberId([7; 32])];
     w.consensus
         .fail_with(Some(ProposeError::NoQuorum { missing, voters: 3 }));
-    // A first attempt without a quorum surely did nothing; a later one cannot say that.
+    // A first attempt without quorum certainly wrote nothing. A later one cannot know what earlier ones did.
     let refused = send(&w.api, attempts(1)[0], "POST", CMS, Some(config_map("a"))).await;
     assert_eq!((refused.code, refused.headers.contains_key(UNCLEAR)), (503, false));
     let unknown = send(&w.api, second, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!((unknown.code, unknown.headers.contains_key(UNCLEAR)), (504, true));
 }
 
-/// Holds proposals under chosen ids, until they are let go.
-struct Held {
+/// Consensus wrapper that blocks proposals with explicit request IDs until `gate` releases them.
+struct GatedConsensus {
     inner: Arc<dyn Consensus>,
     gate: Semaphore,
     waiting: Mutex<u64>,
 }
 
-impl Consensus for Held {
+impl Consensus for GatedConsensus {
     fn propose(
         &self,
         payload: Bytes,
@@ -289,9 +296,9 @@ impl Consensus for Held {
     }
 }
 
-/// Another replica's server, whose proposals are slow.
-fn slow(w: &World) -> (ApiServer, Arc<Held>) {
-    let held = Arc::new(Held {
+/// Returns a second server whose proposals are blocked.
+fn slow(w: &World) -> (ApiServer, Arc<GatedConsensus>) {
+    let held = Arc::new(GatedConsensus {
         inner: w.consensus.clone(),
         gate: Semaphore::new(0),
         waiting: Mutex::new(0),
@@ -299,7 +306,7 @@ fn slow(w: &World) -> (ApiServer, Arc<Held>) {
     (w.server(held.clone()), held)
 }
 
-async fn until_waiting(held: &Held, count: u64) {
+async fn until_waiting(held: &GatedConsensus, count: u64) {
     let waiting = async {
         while *held.waiting.lock() < count {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -309,7 +316,7 @@ async fn until_waiting(held: &Held, count: u64) {
 }
 
 #[tokio::test]
-async fn a_slow_attempt_is_stopped() {
+async fn retry_voids_a_slow_earlier_attempt() {
     let w = World::new().await;
     let (api, held) = slow(&w);
     let [first, second, third] = attempts(0);
@@ -329,7 +336,7 @@ async fn a_slow_attempt_is_stopped() {
 }
 
 #[tokio::test]
-async fn a_slow_attempt_that_comes_first_is_answered() {
+async fn retry_replays_an_earlier_attempt_that_commits_first() {
     let w = World::new().await;
     let (api, held) = slow(&w);
     let [first, second, _] = attempts(0);
@@ -343,7 +350,7 @@ async fn a_slow_attempt_that_comes_first_is_answered() {
 }
 
 #[tokio::test]
-async fn an_attempt_in_the_midst_of_conflicts_is_stopped() {
+async fn retry_voids_an_attempt_between_its_conflicts() {
     let w = World::new().await;
     w.call("POST", CMS, Some(config_map("a"))).await;
     let path = format!("{CMS}/a");
@@ -357,7 +364,7 @@ async fn an_attempt_in_the_midst_of_conflicts_is_stopped() {
         let patch = json!({"data": {"other": n.to_string()}});
         w.call_typed("PATCH", &path, "application/merge-patch+json", Some(patch))
             .await;
-        // It finds that somebody was faster, and tries its next slot.
+        // The attempt hits a conflict and moves to its next slot.
         held.gate.add_permits(1);
         until_waiting(&held, conflicts).await;
     }
@@ -372,18 +379,18 @@ async fn an_attempt_in_the_midst_of_conflicts_is_stopped() {
 }
 
 #[tokio::test]
-async fn what_is_too_old_to_know_is_not_done() {
+async fn retry_outside_the_deduplication_window_is_not_executed() {
     let w = World::new().await;
     let [first, second, _] = attempts(0);
     send(&w.api, first, "POST", CMS, Some(config_map("a"))).await;
     for n in 1..=513 {
         let body = Some(json!({"data": {"n": n.to_string()}}));
-        let answer = send(&w.api, attempts(n)[0], "PATCH", &format!("{CMS}/a"), body).await;
-        assert_eq!(answer.code, 200);
+        let response = send(&w.api, attempts(n)[0], "PATCH", &format!("{CMS}/a"), body).await;
+        assert_eq!(response.code, 200);
     }
     let again = send(&w.api, second, "POST", CMS, Some(config_map("a"))).await;
     assert_eq!(again.code, 504, "{}", again.body);
-    // Also not what never was: nobody can tell it from the other.
+    // A request that never ran is rejected too, because the two cases cannot be distinguished.
     assert_eq!(send(&w.api, second, "POST", CMS, Some(config_map("z"))).await.code, 504);
     assert_eq!(w.call("GET", &format!("{CMS}/z"), None).await.0, 404);
 }

@@ -1,4 +1,4 @@
-//! Fields with zero values: left out, null or written, as typed structures of the API do it.
+//! Zero values: omitted, null or written, as the `omitempty` tags of upstream's Go types determine.
 
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn owned(object: &Value) -> &Value {
 }
 
 #[tokio::test]
-async fn what_is_zero_and_optional_is_left_out() {
+async fn omitempty_zero_values_are_omitted() {
     let w = World::new().await;
     let (code, made) = w.call("POST", DEPLOYMENTS, Some(deployment())).await;
     assert_eq!(code, 201, "{made}");
@@ -40,7 +40,7 @@ async fn what_is_zero_and_optional_is_left_out() {
     assert!(container.get("tty").is_none() && container.get("args").is_none());
     assert_eq!(spec["template"]["spec"]["restartPolicy"], "Always");
 
-    // The same again, with its zero values, is no change; nor is a patch that adds more of them.
+    // Neither the same object with its zero values nor a patch that adds more of them is a change.
     let path = format!("{DEPLOYMENTS}/d");
     let (code, same) = w.call("PUT", &path, Some(deployment())).await;
     assert_eq!((code, &same), (200, &made));
@@ -51,7 +51,7 @@ async fn what_is_zero_and_optional_is_left_out() {
 }
 
 #[tokio::test]
-async fn what_is_never_left_out_is_there() {
+async fn fields_without_omitempty_are_always_written() {
     let w = World::new().await;
     let role = |rules: Value| {
         json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "r"},
@@ -60,7 +60,7 @@ async fn what_is_never_left_out_is_there() {
     let (code, made) = w.call("POST", ROLES, Some(role(json!([])))).await;
     assert_eq!((code, &made["rules"]), (201, &Value::Null));
     assert!(made.as_object().is_some_and(|role| role.contains_key("rules")));
-    // An empty list was given, where none is there to begin with.
+    // The client sent an empty list for a field whose zero value is null, so it owns the field.
     assert_eq!(owned(&made), &json!({"f:rules": {}}));
     let (code, same) = w.call("PUT", &format!("{ROLES}/r"), Some(role(Value::Null))).await;
     let revision = |object: &Value| object["metadata"]["resourceVersion"].clone();

@@ -1,4 +1,4 @@
-//! Priority and fairness: places, turns, refusals.
+//! API Priority and Fairness: classification, queuing and rejection.
 
 use std::time::Duration;
 
@@ -13,14 +13,14 @@ use crate::harness::{World, request};
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 
-/// A body that never comes.
+/// Returns a body that never yields a frame.
 pub fn endless() -> Body {
     body::boxed(StreamBody::new(futures_util::stream::pending::<
         Result<http_body::Frame<Bytes>, std::io::Error>,
     >()))
 }
 
-/// A server where bob has one seat; `response` says what becomes of his further requests.
+/// Returns a server on which bob's priority level has one seat. `response` is its `limitResponse`.
 async fn world(response: Value) -> World {
     let w = World::with(Options {
         requests_max: 10,
@@ -30,8 +30,8 @@ async fn world(response: Value) -> World {
     let create = |path: String, object: Value| {
         let w = &w;
         async move {
-            let (code, answer) = w.call("POST", &path, Some(object)).await;
-            assert_eq!(code, 201, "{answer}");
+            let (code, reply) = w.call("POST", &path, Some(object)).await;
+            assert_eq!(code, 201, "{reply}");
         }
     };
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"});
@@ -83,7 +83,7 @@ fn bob(method: &str, path: &str) -> http::Request<Body> {
     request
 }
 
-/// A request of bob's that keeps his seat until it is aborted.
+/// Starts a request that holds bob's seat until it is aborted.
 async fn occupy(api: &ApiServer) -> tokio::task::JoinHandle<Response<Body>> {
     let mut slow = bob("POST", CMS);
     *slow.body_mut() = endless();
@@ -112,9 +112,9 @@ async fn text(response: Response<Body>) -> String {
 }
 
 #[tokio::test]
-async fn answers_tell_where_requests_belong() {
+async fn response_headers_name_the_flow_schema_and_priority_level() {
     let w = world(json!({"type": "Reject"})).await;
-    let uid = |answer: (u16, Value)| answer.1["metadata"]["uid"].as_str().expect("a uid").to_owned();
+    let uid = |reply: (u16, Value)| reply.1["metadata"]["uid"].as_str().expect("a uid").to_owned();
     let schema = uid(w.call("GET", &format!("{FLOW}/flowschemas/bobs"), None).await);
     let level = uid(w
         .call("GET", &format!("{FLOW}/prioritylevelconfigurations/tiny"), None)
@@ -128,14 +128,14 @@ async fn answers_tell_where_requests_belong() {
             "{path}"
         );
     }
-    // A schema that is gone takes nothing any more, at once.
+    // The deletion of a FlowSchema takes effect immediately.
     assert_eq!(w.call("DELETE", &format!("{FLOW}/flowschemas/bobs"), None).await.0, 200);
     let response = w.send(bob("GET", CMS)).await;
     assert_ne!(response.headers()["x-kubernetes-pf-flowschema-uid"], *schema);
 }
 
 #[tokio::test]
-async fn a_level_without_queues_refuses() {
+async fn full_level_without_queues_returns_429() {
     let w = world(json!({"type": "Reject"})).await;
     let held = occupy(&w.api).await;
     let response = w.send(bob("GET", CMS)).await;
@@ -145,7 +145,7 @@ async fn a_level_without_queues_refuses() {
     assert_eq!(response.headers()["x-content-type-options"], "nosniff");
     assert!(response.headers().contains_key("x-kubernetes-pf-flowschema-uid"));
     assert_eq!(text(response).await, "Too many requests, please try again later.\n");
-    // Others have their own seats, and health is always told.
+    // Other users have their own seats, and health checks are exempt.
     assert_eq!(w.call("GET", CMS, None).await.0, 200);
     assert_eq!(w.send(bob("GET", "/livez")).await.status(), 200);
     held.abort();
@@ -164,10 +164,10 @@ async fn a_level_without_queues_refuses() {
 }
 
 #[tokio::test]
-async fn a_level_with_queues_lets_wait() {
+async fn full_level_with_queues_delays_requests() {
     let w = world(queue()).await;
     let held = occupy(&w.api).await;
-    // A quarter of its time is all that a request waits.
+    // A request waits in a queue for at most a quarter of its timeout.
     let begun = std::time::Instant::now();
     let response = w.send(bob("GET", &format!("{CMS}?timeout=400ms"))).await;
     assert_eq!(response.status(), 429);
@@ -185,9 +185,9 @@ async fn a_level_with_queues_lets_wait() {
     }
     assert!(!waiting.is_finished());
     held.abort();
-    let answered = tokio::time::timeout(Duration::from_secs(5), waiting).await;
-    assert_eq!(answered.expect("its turn").expect("an answer").status(), 200);
-    // Nothing is left behind.
+    let result = tokio::time::timeout(Duration::from_secs(5), waiting).await;
+    assert_eq!(result.expect("dispatched in time").expect("a response").status(), 200);
+    // No seat or queue entry is leaked.
     let table = dump(&w.api, "dump_priority_levels").await;
     let row = table.lines().find(|line| line.starts_with("tiny,")).expect("a row");
     let cells: Vec<&str> = row.split(',').map(str::trim).collect();
@@ -195,7 +195,7 @@ async fn a_level_with_queues_lets_wait() {
 }
 
 #[tokio::test]
-async fn more_seats_are_there_for_those_who_wait() {
+async fn raising_the_shares_dispatches_queued_requests() {
     let w = world(queue()).await;
     let held = occupy(&w.api).await;
     let waiting = tokio::spawn({
@@ -207,13 +207,13 @@ async fn more_seats_are_there_for_those_who_wait() {
     let patch = json!({"spec": {"limited": {"nominalConcurrencyShares": 300}}});
     let kind = "application/merge-patch+json";
     assert_eq!(w.call_typed("PATCH", &path, kind, Some(patch)).await.0, 200);
-    let answered = tokio::time::timeout(Duration::from_secs(2), waiting).await;
-    assert_eq!(answered.expect("its turn").expect("an answer").status(), 200);
+    let result = tokio::time::timeout(Duration::from_secs(2), waiting).await;
+    assert_eq!(result.expect("dispatched in time").expect("a response").status(), 200);
     held.abort();
 }
 
 #[tokio::test]
-async fn watches_keep_seats_only_while_they_begin() {
+async fn watch_holds_seats_only_during_its_initial_stage() {
     let w = world(json!({"type": "Reject"})).await;
     let mut open = Vec::new();
     for _ in 0..3 {

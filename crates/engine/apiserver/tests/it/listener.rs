@@ -1,14 +1,14 @@
-//! The door over real TLS.
+//! The listener, over TLS: authentication and forwarding.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_apiserver::body::{Body, full};
-use engenho_apiserver::door::PeerCertificate;
+use engenho_apiserver::listener::PeerCertificate;
 use engenho_apiserver::{
-    Anonymous, ApiServer, ClientRoots, Door, DoorDeps, DoorOptions, FrontProxy, Identity, Observers, RemoteApi,
-    RemoteError, Router, Target, TokenAuthenticator, TokenError,
+    Anonymous, ApiServer, ClientRoots, FrontProxy, Identity, Listener, ListenerDeps, ListenerOptions, Observers,
+    RemoteApi, RemoteError, Router, Target, TokenAuthenticator, TokenError,
 };
 use engenho_authn::Accepted;
 use http::{Request, Response};
@@ -37,26 +37,26 @@ impl Router for Local {
     }
 }
 
-/// Another replica, which knows whom it answers.
-struct Another;
+/// A mock replica that responds with the forwarded user and path.
+struct OtherReplica;
 
 #[async_trait]
-impl RemoteApi for Another {
+impl RemoteApi for OtherReplica {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
-        let who = request.headers()["x-engenho-user"].to_str().unwrap().to_owned();
+        let user = request.headers()["x-engenho-user"].to_str().unwrap().to_owned();
         if request.uri().path().ends_with("lost") {
-            return Err(RemoteError::Nobody {
+            return Err(RemoteError::NoReplica {
                 reason: "nobody".into(),
                 missing: Vec::new(),
             });
         }
-        Ok(Response::new(full(format!("{who} reads {}", request.uri()))))
+        Ok(Response::new(full(format!("{user} reads {}", request.uri()))))
     }
 }
 
-pub struct Nobody;
+pub struct NoReplica;
 
-impl Router for Nobody {
+impl Router for NoReplica {
     fn target(&self) -> Target {
         Target::Unavailable {
             reason: "no replica".into(),
@@ -97,12 +97,12 @@ impl ResolvesServerCert for OneCertificate {
     }
 }
 
-pub struct Authority {
+pub struct Ca {
     der: CertificateDer<'static>,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl Ca {
     fn new() -> Self {
         let key = KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
@@ -137,30 +137,30 @@ impl Authority {
 
 struct Listening {
     address: std::net::SocketAddr,
-    authority: Authority,
+    authority: Ca,
     stop: CancellationToken,
     task: tokio::task::JoinHandle<()>,
 }
 
-fn door(router: Arc<dyn Router>) -> (Door, Authority) {
-    door_with(router, None, Anonymous::Everywhere, Observers::default())
+fn listener(router: Arc<dyn Router>) -> (Listener, Ca) {
+    listener_with(router, None, Anonymous::Everywhere, Observers::default())
 }
 
-/// A door that nobody passes without credentials.
-pub fn observed_door(router: Arc<dyn Router>, observers: Observers) -> (Door, Authority) {
-    door_with(router, None, Anonymous::Nowhere, observers)
+/// Returns a listener that rejects anonymous requests.
+pub fn observed_listener(router: Arc<dyn Router>, observers: Observers) -> (Listener, Ca) {
+    listener_with(router, None, Anonymous::Nowhere, observers)
 }
 
-fn door_with(
+fn listener_with(
     router: Arc<dyn Router>,
     front_proxy: Option<FrontProxy>,
     anonymous: Anonymous,
     observers: Observers,
-) -> (Door, Authority) {
-    let authority = Authority::new();
+) -> (Listener, Ca) {
+    let authority = Ca::new();
     let (der, key) = authority.leaf("apiserver", "x");
     let key = rustls::crypto::ring::sign::any_supported_type(&key).expect("a key");
-    let deps = DoorDeps {
+    let deps = ListenerDeps {
         certificates: Arc::new(OneCertificate(Arc::new(CertifiedKey::new(vec![der], key)))),
         client_roots: Arc::new(ClientRoots::new([authority.der.as_ref()]).expect("roots")),
         front_proxy,
@@ -169,22 +169,22 @@ fn door_with(
         clock: Arc::new(Fixed),
         observers,
     };
-    let options = DoorOptions {
+    let options = ListenerOptions {
         anonymous,
         drain_timeout: Duration::from_secs(1),
-        ..DoorOptions::default()
+        ..ListenerOptions::default()
     };
-    (Door::new(deps, options).expect("a door"), authority)
+    (Listener::new(deps, options).expect("a listener"), authority)
 }
 
 async fn listen(router: Arc<dyn Router>) -> Listening {
-    let (door, authority) = door(router);
-    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let address = listener.local_addr().expect("an address");
+    let (listener, authority) = listener(router);
+    let socket = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let address = socket.local_addr().expect("an address");
     let stop = CancellationToken::new();
     let task = tokio::spawn({
         let stop = stop.clone();
-        async move { door.serve(listener, stop).await }
+        async move { listener.serve(socket, stop).await }
     });
     Listening {
         address,
@@ -223,29 +223,31 @@ impl Listening {
         );
         stream.write_all(head.as_bytes()).await.expect("sent");
         stream.write_all(body.as_bytes()).await.expect("sent");
-        let mut answer = Vec::new();
-        let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut answer)).await;
+        let mut reply = Vec::new();
+        let read = tokio::time::timeout(Duration::from_secs(5), stream.read_to_end(&mut reply)).await;
         let _ = read.expect("in time");
-        String::from_utf8_lossy(&answer).into_owned()
+        String::from_utf8_lossy(&reply).into_owned()
     }
 }
 
 const REVIEW: &str = r#"{"apiVersion":"authentication.k8s.io/v1","kind":"SelfSubjectReview"}"#;
 
 #[tokio::test]
-async fn credentials_become_identities() {
+async fn certificates_and_tokens_are_authenticated() {
     let w = World::new().await;
-    let door = listen(Arc::new(Local(w.api.clone(), None))).await;
-    let alice = door.get(Some(door.authority.leaf("alice", "devs")), "", REVIEW).await;
+    let listener = listen(Arc::new(Local(w.api.clone(), None))).await;
+    let alice = listener
+        .get(Some(listener.authority.leaf("alice", "devs")), "", REVIEW)
+        .await;
     assert!(
         alice.starts_with("HTTP/1.1 201") && alice.contains("alice") && alice.contains("devs"),
         "{alice}"
     );
-    let bot = door.get(None, "authorization: Bearer good\r\n", REVIEW).await;
+    let bot = listener.get(None, "authorization: Bearer good\r\n", REVIEW).await;
     assert!(bot.contains("\"bot\"") && bot.contains("system:authenticated"), "{bot}");
-    let wrong = door.get(None, "authorization: Bearer bad\r\n", REVIEW).await;
+    let wrong = listener.get(None, "authorization: Bearer bad\r\n", REVIEW).await;
     assert!(wrong.starts_with("HTTP/1.1 401"), "{wrong}");
-    let forged = door
+    let forged = listener
         .get(
             None,
             "x-engenho-user: root\r\nx-engenho-group: system:masters\r\n",
@@ -256,44 +258,41 @@ async fn credentials_become_identities() {
         forged.starts_with("HTTP/1.1 403") && forged.contains("system:anonymous"),
         "{forged}"
     );
-    let stranger = Authority::new().leaf("alice", "devs");
-    let foreign = door.get(Some(stranger), "", REVIEW).await;
+    let stranger = Ca::new().leaf("alice", "devs");
+    let foreign = listener.get(Some(stranger), "", REVIEW).await;
     assert!(foreign.starts_with("HTTP/1.1 401"), "{foreign}");
-    door.stop.cancel();
-    tokio::time::timeout(Duration::from_secs(5), door.task)
+    listener.stop.cancel();
+    tokio::time::timeout(Duration::from_secs(5), listener.task)
         .await
         .expect("drained")
         .expect("no panic");
 }
 
 #[tokio::test]
-async fn garbage_and_nobody_get_answers() {
-    let door = listen(Arc::new(Nobody)).await;
-    let mut raw = TcpStream::connect(door.address).await.expect("a connection");
+async fn invalid_tls_missing_replica_and_large_body_are_rejected() {
+    let listener = listen(Arc::new(NoReplica)).await;
+    let mut raw = TcpStream::connect(listener.address).await.expect("a connection");
     raw.write_all(&[0xff; 4096]).await.expect("sent");
     let mut rest = Vec::new();
     let _ = tokio::time::timeout(Duration::from_secs(5), raw.read_to_end(&mut rest))
         .await
         .expect("closed in time");
-    let answer = door.get(None, "", REVIEW).await;
-    assert!(
-        answer.starts_with("HTTP/1.1 503") && answer.contains("web-2"),
-        "{answer}"
-    );
-    let long = door.get(None, "x: y\r\n", &"a".repeat((3 << 20) + 10)).await;
+    let reply = listener.get(None, "", REVIEW).await;
+    assert!(reply.starts_with("HTTP/1.1 503") && reply.contains("web-2"), "{reply}");
+    let long = listener.get(None, "x: y\r\n", &"a".repeat((3 << 20) + 10)).await;
     assert!(long.starts_with("HTTP/1.1 413"), "{}", &long[..long.len().min(200)]);
 }
 
 #[tokio::test]
-async fn a_read_that_the_local_replica_cannot_vouch_for_goes_to_another() {
+async fn read_on_a_lagging_replica_is_forwarded() {
     let w = World::new().await;
-    let (door, authority) = door(Arc::new(Local(w.api.clone(), Some(Arc::new(Another)))));
+    let (listener, authority) = listener(Arc::new(Local(w.api.clone(), Some(Arc::new(OtherReplica)))));
     let (admin, _) = authority.leaf("root", "system:masters");
     let admin = PeerCertificate::new(vec![admin]);
-    let ask = async |method: &str, path: &str| {
+    let send_request = async |method: &str, path: &str| {
         let request = Request::builder().method(method).uri(path);
         let request = request.header("x-engenho-take-stale", "1").body(full("")).unwrap();
-        let response = door.handle(request, Some(&admin)).await;
+        let response = listener.handle(request, Some(&admin)).await;
         let (head, body) = response.into_parts();
         let internal = head.headers.keys().find(|name| name.as_str().starts_with("x-engenho-"));
         assert_eq!(internal, None, "{path}");
@@ -308,26 +307,26 @@ async fn a_read_that_the_local_replica_cannot_vouch_for_goes_to_another() {
             String::from_utf8_lossy(&body).into_owned(),
         )
     };
-    let (code, warning, body) = ask("GET", "/api/v1/namespaces/default").await;
+    let (code, warning, body) = send_request("GET", "/api/v1/namespaces/default").await;
     assert_eq!((code, warning), (200, None), "{body}");
-    // Timeouts of the read index, though there is a quorum.
+    // The read index times out although there is a quorum.
     w.consensus.fail_with(Some(ProposeError::Unknown { waited_ms: 1 }));
-    let (code, warning, body) = ask("GET", "/api/v1/namespaces/default?pretty=1").await;
+    let (code, warning, body) = send_request("GET", "/api/v1/namespaces/default?pretty=1").await;
     assert_eq!((code, warning), (200, None));
     assert_eq!(body, "root reads /api/v1/namespaces/default?pretty=1");
-    // When nobody knows more, what there is has to do, and says so.
-    let (code, warning, body) = ask("GET", "/api/v1/namespaces/lost").await;
+    // If no other replica is available, the local one serves a stale read with a warning.
+    let (code, warning, body) = send_request("GET", "/api/v1/namespaces/lost").await;
     assert_eq!(code, 404, "{body}");
     assert!(warning.is_some_and(|text| text.contains("stale read")));
-    let eviction = ask("POST", "/api/v1/namespaces/default/pods/a/portforward").await;
+    let eviction = send_request("POST", "/api/v1/namespaces/default/pods/a/portforward").await;
     assert_eq!(eviction.0, 503, "{eviction:?}");
 }
 
-/// Another member, which is sent what this one cannot judge.
-struct Judges;
+/// A mock replica that responds with the forwarded headers.
+struct HeaderEcho;
 
 #[async_trait]
-impl RemoteApi for Judges {
+impl RemoteApi for HeaderEcho {
     async fn send(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
         let seen: Vec<String> = request
             .headers()
@@ -338,11 +337,11 @@ impl RemoteApi for Judges {
     }
 }
 
-struct Elsewhere;
+struct Forwarding;
 
-impl Router for Elsewhere {
+impl Router for Forwarding {
     fn target(&self) -> Target {
-        Target::Remote(Arc::new(Judges))
+        Target::Remote(Arc::new(HeaderEcho))
     }
 
     fn others(&self) -> Option<Arc<dyn RemoteApi>> {
@@ -350,8 +349,8 @@ impl Router for Elsewhere {
     }
 }
 
-async fn answer(
-    door: &Door,
+async fn send_through(
+    listener: &Listener,
     headers: &[(&str, &str)],
     path: &str,
     certificate: Option<&PeerCertificate>,
@@ -360,22 +359,22 @@ async fn answer(
     for (name, value) in headers {
         request = request.header(*name, *value);
     }
-    let response = door.handle(request.body(full("")).unwrap(), certificate).await;
+    let response = listener.handle(request.body(full("")).unwrap(), certificate).await;
     let code = response.status().as_u16();
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (code, String::from_utf8_lossy(&body).into_owned())
 }
 
 #[tokio::test]
-async fn a_member_without_a_replica_leaves_tokens_to_others() {
-    let (door, _) = door(Arc::new(Elsewhere));
+async fn member_without_a_replica_forwards_unknown_tokens() {
+    let (listener, _) = listener(Arc::new(Forwarding));
     let sent = async |token: &str| {
         let headers = [
             ("authorization", token),
             ("x-engenho-user", "root"),
             ("x-remote-user", "root"),
         ];
-        answer(&door, &headers, "/api", None).await.1
+        send_through(&listener, &headers, "/api", None).await.1
     };
     assert_eq!(sent("Bearer unknown").await, "authorization: Bearer unknown");
     let known = sent("Bearer good").await;
@@ -384,39 +383,47 @@ async fn a_member_without_a_replica_leaves_tokens_to_others() {
 }
 
 #[tokio::test]
-async fn proxies_name_users() {
-    let proxies = Authority::new();
+async fn front_proxy_headers_are_trusted_only_from_allowed_proxies() {
+    let proxies = Ca::new();
     let front_proxy = FrontProxy {
         roots: Arc::new(ClientRoots::new([proxies.der.as_ref()]).expect("roots")),
         allowed_names: vec!["front".into()],
     };
     let nowhere = Anonymous::Paths(["/livez".to_owned()].into());
-    let (door, authority) = door_with(Arc::new(Elsewhere), Some(front_proxy), nowhere, Observers::default());
+    let (listener, authority) = listener_with(Arc::new(Forwarding), Some(front_proxy), nowhere, Observers::default());
     let peer = |leaf: (CertificateDer<'static>, PrivateKeyDer<'static>)| PeerCertificate::new(vec![leaf.0]);
     let (front, other) = (peer(proxies.leaf("front", "x")), peer(proxies.leaf("other", "x")));
     let alice = peer(authority.leaf("alice", "devs"));
-    let ask = async |headers: &[(&str, &str)], path: &str, certificate: Option<&PeerCertificate>| {
-        answer(&door, headers, path, certificate).await
+    let send_request = async |headers: &[(&str, &str)], path: &str, certificate: Option<&PeerCertificate>| {
+        send_through(&listener, headers, path, certificate).await
     };
     let jane = [
         ("x-remote-user", "jane"),
         ("x-remote-group", "ops"),
         ("x-remote-extra-a", "b"),
     ];
-    let (code, seen) = ask(&jane, "/api", Some(&front)).await;
+    let (code, seen) = send_request(&jane, "/api", Some(&front)).await;
     assert_eq!(code, 200);
     assert_eq!(
         seen,
         "x-engenho-user: jane; x-engenho-group: ops; x-engenho-group: system:authenticated; x-engenho-extra: a=b"
     );
-    assert_eq!(ask(&jane, "/api", Some(&other)).await.0, 401);
+    assert_eq!(send_request(&jane, "/api", Some(&other)).await.0, 401);
     assert!(
-        ask(&jane, "/api", Some(&alice))
+        send_request(&jane, "/api", Some(&alice))
             .await
             .1
             .contains("x-engenho-user: alice")
     );
-    assert_eq!(ask(&jane, "/api", None).await.0, 401, "anonymous only at one path");
-    assert!(ask(&jane, "/livez", None).await.1.contains("system:anonymous"));
-    assert_eq!(ask(&[], "/api", Some(&front)).await.0, 401, "it names nobody");
+    assert_eq!(
+        send_request(&jane, "/api", None).await.0,
+        401,
+        "anonymous only at one path"
+    );
+    assert!(send_request(&jane, "/livez", None).await.1.contains("system:anonymous"));
+    assert_eq!(
+        send_request(&[], "/api", Some(&front)).await.0,
+        401,
+        "the proxy sent no user"
+    );
 }

@@ -1,4 +1,4 @@
-//! The audit log: what is recorded of requests, and when.
+//! Audit events: levels, stages and failed authentication.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use engenho_apiserver::{
 use http::Request;
 use serde_json::{Value, json};
 
-use crate::door::{Nobody, observed_door};
 use crate::harness::{World, config_map, request};
+use crate::listener::{NoReplica, observed_listener};
 
 const CMS: &str = "/api/v1/namespaces/default/configmaps";
 
@@ -27,7 +27,7 @@ rules:
 
 async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
     let policy = AuditPolicy::parse(POLICY).expect("a policy");
-    let log = AuditLog::open(policy, dir, Rotation::default()).expect("opens");
+    let log = AuditLog::open(policy, dir, Rotation::default()).expect("open succeeds");
     let observers = Observers {
         audit: Some(log.clone()),
         ..Observers::default()
@@ -35,15 +35,15 @@ async fn audited(dir: &Path) -> (World, Arc<AuditLog>) {
     (World::observed(Options::default(), observers).await, log)
 }
 
-/// Ends the log and gives its events; the chain must hold.
+/// Closes the log, verifies its hash chain and returns its events.
 fn events(dir: &Path, log: &AuditLog) -> Vec<Value> {
     log.close();
     let mut verifier = audit_chain::Verifier::default();
     let mut found = Vec::new();
-    for entry in std::fs::read_dir(dir).expect("a folder") {
+    for entry in std::fs::read_dir(dir).expect("a directory") {
         let bytes = std::fs::read(entry.expect("an entry").path()).expect("a file");
         for line in bytes.split_inclusive(|byte| *byte == b'\n') {
-            verifier.line(line).expect("a good line");
+            verifier.line(line).expect("a valid hash chain");
             found.push(serde_json::from_slice(line).expect("JSON"));
         }
     }
@@ -51,8 +51,8 @@ fn events(dir: &Path, log: &AuditLog) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn events_say_what_the_policy_asks_for() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn events_have_the_level_that_the_policy_selects() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (w, log) = audited(dir.path()).await;
     assert_eq!(w.call("POST", CMS, Some(config_map("a"))).await.0, 201);
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "s"}, "data": {"k": "c2VjcmV0"}});
@@ -129,8 +129,8 @@ async fn events_say_what_the_policy_asks_for() {
 }
 
 #[tokio::test]
-async fn watches_are_recorded_when_they_begin_and_end() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn watch_is_audited_at_response_started_and_complete() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (w, log) = audited(dir.path()).await;
     let response = w.send(request("GET", &format!("{CMS}?watch=1"), "", None)).await;
     assert_eq!(response.status(), 200);
@@ -144,7 +144,7 @@ async fn watches_are_recorded_when_they_begin_and_end() {
     assert_eq!(stages, ["ResponseStarted", "ResponseComplete"]);
 }
 
-/// The one event of a refusal.
+/// Asserts that the log holds exactly one event, of a failed authentication.
 fn refusal(dir: &Path, log: &AuditLog, attempted: &str) {
     let all = events(dir, log);
     assert_eq!(all.len(), 1);
@@ -165,8 +165,8 @@ fn from_elsewhere() -> Request<Body> {
 }
 
 #[tokio::test]
-async fn wrong_tokens_are_recorded() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn invalid_token_is_audited() {
+    let dir = tempfile::tempdir().expect("a directory");
     let (w, log) = audited(dir.path()).await;
     let mut wrong = from_elsewhere();
     wrong
@@ -177,19 +177,19 @@ async fn wrong_tokens_are_recorded() {
 }
 
 #[tokio::test]
-async fn wrong_credentials_are_recorded_at_the_door() {
-    let dir = tempfile::tempdir().expect("a folder");
+async fn invalid_credentials_are_audited_by_the_listener() {
+    let dir = tempfile::tempdir().expect("a directory");
     let policy = AuditPolicy::parse("{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: Metadata}]}");
-    let log = AuditLog::open(policy.expect("a policy"), dir.path(), Rotation::default()).expect("opens");
+    let log = AuditLog::open(policy.expect("a policy"), dir.path(), Rotation::default()).expect("open succeeds");
     let observers = Observers {
         audit: Some(log.clone()),
         ..Observers::default()
     };
-    let (door, _) = observed_door(Arc::new(Nobody), observers);
+    let (listener, _) = observed_listener(Arc::new(NoReplica), observers);
     let mut wrong = from_elsewhere();
     wrong
         .headers_mut()
         .insert("authorization", "Basic bm9ib2R5".parse().expect("a value"));
-    assert_eq!(door.handle(wrong, None).await.status(), 401);
+    assert_eq!(listener.handle(wrong, None).await.status(), 401);
     refusal(dir.path(), &log, "basic");
 }

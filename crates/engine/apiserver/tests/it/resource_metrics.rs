@@ -1,4 +1,4 @@
-//! What nodes and pods use, as their agents tell it.
+//! The resource metrics API (`metrics.k8s.io`), against mock kubelets.
 
 use std::sync::Arc;
 
@@ -17,18 +17,18 @@ use crate::harness::{World, deps, request};
 const METRICS: &str = "/apis/metrics.k8s.io/v1beta1";
 const TABLE: &str = "application/json;as=Table;g=meta.k8s.io;v=v1";
 
-/// The agents of all nodes. Each has two pods, and tells it to nobody but the API server.
+/// Egress dialer that stands in for the kubelets of all nodes. Each reports two pods.
 #[derive(Default)]
-struct Agents {
-    asked: Mutex<Vec<String>>,
+struct Kubelets {
+    calls: Mutex<Vec<String>>,
 }
 
 #[async_trait]
-impl Outbound for Agents {
+impl Outbound for Kubelets {
     async fn send(&self, to: &Destination, request: Request<Body>) -> Result<Response<Body>, OutboundError> {
-        let node = to.node.clone().expect("only agents are asked");
+        let node = to.node.clone().expect("only kubelets are called");
         assert_eq!(request.uri().path(), "/stats/summary");
-        self.asked.lock().push(node.clone());
+        self.calls.lock().push(node.clone());
         if node == "deaf" {
             return Err(OutboundError::Closed);
         }
@@ -47,11 +47,11 @@ impl Outbound for Agents {
 struct Cluster {
     world: World,
     api: ApiServer,
-    agents: Arc<Agents>,
+    kubelets: Arc<Kubelets>,
 }
 
 impl Cluster {
-    /// Nodes with an agent each; `silent` has given no sign of life for a while, and `deaf` does not answer.
+    /// Creates four nodes. The Ready condition of `silent` is Unknown, and the kubelet of `deaf` drops connections.
     async fn new() -> Self {
         let world = World::new().await;
         for name in ["n1", "n2", "deaf", "silent"] {
@@ -74,28 +74,28 @@ impl Cluster {
         ] {
             let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name, "labels": {"on": node}},
                 "spec": {"nodeName": node, "containers": [{"name": "a", "image": "i"}]}});
-            let (code, answer) = world.call("POST", "/api/v1/namespaces/default/pods", Some(pod)).await;
-            assert_eq!(code, 201, "{answer}");
+            let (code, response) = world.call("POST", "/api/v1/namespaces/default/pods", Some(pod)).await;
+            assert_eq!(code, 201, "{response}");
         }
-        let agents = Arc::new(Agents::default());
+        let kubelets = Arc::new(Kubelets::default());
         let client = StoreClient::new(world.store.clone(), world.consensus.clone());
         let api = ApiServer::new(Deps {
-            outbound: Some(agents.clone()),
+            outbound: Some(kubelets.clone()),
             ..deps(client, Options::default())
         });
-        Self { world, api, agents }
+        Self { world, api, kubelets }
     }
 
-    async fn ask(&self, path: &str, accept: &str) -> (u16, Value) {
-        self.ask_as(None, path, accept).await
+    async fn send_request(&self, path: &str, accept: &str) -> (u16, Value) {
+        self.send_request_as(None, path, accept).await
     }
 
-    async fn ask_as(&self, who: Option<Identity>, path: &str, accept: &str) -> (u16, Value) {
+    async fn send_request_as(&self, user: Option<Identity>, path: &str, accept: &str) -> (u16, Value) {
         let mut request = request("GET", path, "application/json", None);
         let accept = accept.parse().expect("a value");
         request.headers_mut().insert("accept", accept);
-        if let Some(who) = who {
-            request.extensions_mut().insert(who);
+        if let Some(user) = user {
+            request.extensions_mut().insert(user);
         }
         let response = self.api.handle(request).await;
         let code = response.status().as_u16();
@@ -104,9 +104,11 @@ impl Cluster {
         (code, serde_json::from_slice(&bytes).unwrap_or_else(|_| text()))
     }
 
-    /// Names in a list.
+    /// Returns the names in a list response.
     async fn names(&self, path: &str) -> Vec<String> {
-        let (code, list) = self.ask(&format!("{METRICS}/{path}"), "application/json").await;
+        let (code, list) = self
+            .send_request(&format!("{METRICS}/{path}"), "application/json")
+            .await;
         assert_eq!(code, 200, "{list}");
         let items = list["items"].as_array().expect("items").iter();
         let names = items.map(|item| item["metadata"]["name"].as_str().expect("a name").to_owned());
@@ -115,7 +117,7 @@ impl Cluster {
 }
 
 #[tokio::test]
-async fn agents_are_asked_once_for_all() {
+async fn requests_share_one_fetch_per_kubelet() {
     let cluster = Cluster::new().await;
     assert_eq!(cluster.names("nodes").await, ["n1", "n2"]);
     assert_eq!(cluster.names("nodes?labelSelector=which%3Dn2").await, ["n2"]);
@@ -131,17 +133,17 @@ async fn agents_are_asked_once_for_all() {
         ["n2-x"]
     );
     assert!(cluster.names("namespaces/other/pods").await.is_empty());
-    let mut asked = cluster.agents.asked.lock().clone();
-    asked.sort();
-    // A connection that broke is tried once more.
-    assert_eq!(asked, ["deaf", "deaf", "n1", "n2"]);
+    let mut calls = cluster.kubelets.calls.lock().clone();
+    calls.sort();
+    // A closed connection is retried once.
+    assert_eq!(calls, ["deaf", "deaf", "n1", "n2"]);
 }
 
 #[tokio::test]
-async fn objects_and_tables() {
+async fn metrics_are_served_as_objects_and_tables() {
     let cluster = Cluster::new().await;
     let pods = format!("{METRICS}/namespaces/default/pods");
-    let (code, pod) = cluster.ask(&format!("{pods}/n1-x"), "application/json").await;
+    let (code, pod) = cluster.send_request(&format!("{pods}/n1-x"), "application/json").await;
     let usage = json!({"cpu": "250m", "memory": "1Mi"});
     let metadata = json!({"name": "n1-x", "namespace": "default", "labels": {"on": "n1"},
         "creationTimestamp": "2023-11-14T22:13:20Z"});
@@ -150,16 +152,16 @@ async fn objects_and_tables() {
         "containers": [{"name": "a", "usage": usage}, {"name": "b", "usage": usage}]});
     assert_eq!((code, pod), (200, expected));
     let (_, list) = cluster
-        .ask(&pods, "application/vnd.kubernetes.protobuf,application/json")
+        .send_request(&pods, "application/vnd.kubernetes.protobuf,application/json")
         .await;
     assert_eq!(list["kind"], "PodMetricsList");
     assert_eq!(list["items"][0].get("kind"), None);
 
-    let (_, table) = cluster.ask(&pods, TABLE).await;
+    let (_, table) = cluster.send_request(&pods, TABLE).await;
     assert_eq!(table["columnDefinitions"][1]["name"], "cpu");
     assert_eq!(table["rows"][0]["cells"], json!(["n1-x", "500m", "2Mi", "10s"]));
     assert_eq!(table["rows"][0]["object"]["kind"], "PartialObjectMetadata");
-    let (_, table) = cluster.ask(&format!("{METRICS}/nodes/n2"), TABLE).await;
+    let (_, table) = cluster.send_request(&format!("{METRICS}/nodes/n2"), TABLE).await;
     assert_eq!(table["rows"][0]["cells"], json!(["n2", "250m", "1Mi", "10s"]));
 
     let refused = [
@@ -181,26 +183,26 @@ async fn objects_and_tables() {
         ),
     ];
     for (path, code, message) in refused {
-        let (told, status) = cluster.ask(&path, "application/json").await;
-        assert_eq!((told, status["message"].as_str()), (code, Some(message)), "{path}");
+        let (reply, status) = cluster.send_request(&path, "application/json").await;
+        assert_eq!((reply, status["message"].as_str()), (code, Some(message)), "{path}");
     }
 }
 
 #[tokio::test]
-async fn clients_find_the_api_until_somebody_else_serves_it() {
+async fn built_in_api_is_served_until_an_api_service_replaces_it() {
     let cluster = Cluster::new().await;
-    let (_, group) = cluster.ask("/apis/metrics.k8s.io", "application/json").await;
+    let (_, group) = cluster.send_request("/apis/metrics.k8s.io", "application/json").await;
     assert_eq!(group["preferredVersion"]["groupVersion"], "metrics.k8s.io/v1beta1");
-    let (_, list) = cluster.ask(METRICS, "application/json").await;
+    let (_, list) = cluster.send_request(METRICS, "application/json").await;
     let pods =
         json!({"name": "pods", "singularName": "", "namespaced": true, "kind": "PodMetrics", "verbs": ["get", "list"]});
     assert_eq!(list["resources"][1], pods);
     let aggregated = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
-    let (_, all) = cluster.ask("/apis", aggregated).await;
+    let (_, all) = cluster.send_request("/apis", aggregated).await;
     let groups = all["items"].as_array().expect("items");
     assert!(groups.iter().any(|group| group["metadata"]["name"] == "metrics.k8s.io"));
     let (code, _) = cluster
-        .ask("/openapi/v3/apis/metrics.k8s.io/v1beta1", "application/json")
+        .send_request("/openapi/v3/apis/metrics.k8s.io/v1beta1", "application/json")
         .await;
     assert_eq!(code, 200);
 
@@ -209,7 +211,7 @@ async fn clients_find_the_api_until_somebody_else_serves_it() {
         ..Identity::default()
     };
     let (code, _) = cluster
-        .ask_as(Some(nobody), &format!("{METRICS}/nodes"), "application/json")
+        .send_request_as(Some(nobody), &format!("{METRICS}/nodes"), "application/json")
         .await;
     assert_eq!(code, 403);
 
@@ -218,9 +220,11 @@ async fn clients_find_the_api_until_somebody_else_serves_it() {
         "spec": {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
             "service": {"name": "metrics-server", "namespace": "kube-system"}, "insecureSkipTLSVerify": true}});
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
-    let (code, answer) = cluster.world.call("POST", services, Some(elsewhere)).await;
-    assert_eq!(code, 201, "{answer}");
-    let (code, _) = cluster.ask(&format!("{METRICS}/nodes"), "application/json").await;
-    assert_eq!(code, 503, "it is not there yet");
-    assert!(cluster.agents.asked.lock().is_empty());
+    let (code, response) = cluster.world.call("POST", services, Some(elsewhere)).await;
+    assert_eq!(code, 201, "{response}");
+    let (code, _) = cluster
+        .send_request(&format!("{METRICS}/nodes"), "application/json")
+        .await;
+    assert_eq!(code, 503, "the APIService is not available yet");
+    assert!(cluster.kubelets.calls.lock().is_empty());
 }

@@ -1,6 +1,6 @@
-//! Requests of a megabyte, a third of what one may have, and made to take long: each is answered, with a few megabytes at most, in a time
-//! that grows with its size and no faster. What counts is time on the processor, so that a busy machine changes nothing;
-//! what is quadratic misses the bound by hours.
+//! Resource limits under pathological requests of 1 MiB, a third of the body limit. Each must get a response of at most
+//! a few MiB in linear time. The tests measure CPU time, so load on the host does not matter; quadratic behaviour would
+//! exceed the bound by hours.
 
 use std::fmt::Write as _;
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::custom::{DEFINITIONS, settle_definition};
 use crate::harness::{World, request};
 
 const BODY_BYTES: usize = (1 << 20) - 4096;
-const ANSWER_BYTES_MAX: usize = 8 << 20;
+const RESPONSE_BYTES_MAX: usize = 8 << 20;
 const WORK_MAX: Duration = Duration::from_secs(120);
 
 const JSON: &str = "application/json";
@@ -27,33 +27,37 @@ const APPLY_PATCH: &str = "application/apply-patch+yaml";
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const THINGS: &str = "/apis/bounds.example.org/v1/namespaces/default/things";
 
-/// How long this thread, on which all of a test happens, was on a processor; the time that went by where nobody tells.
+/// Returns the CPU time of this thread, which runs the whole test. Falls back to wall-clock time without `schedstat`.
 fn worked(since: Instant) -> Duration {
-    let told = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
-    let nanos = told.and_then(|told| told.split(' ').next()?.parse().ok());
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
+    let nanos = schedstat.and_then(|schedstat| schedstat.split(' ').next()?.parse().ok());
     nanos.map_or_else(|| since.elapsed(), Duration::from_nanos)
 }
 
-/// Sends a body of any text and gives the code and the beginning of the answer.
-async fn ask(world: &World, method: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> (u16, String) {
+/// Sends a raw body and returns the status code and the start of the response.
+async fn send_request(world: &World, method: &str, path: &str, kind: &str, body: impl Into<Bytes>) -> (u16, String) {
     let body = body.into();
     assert!(body.len() <= 3 << 20, "{path}: a body of {} bytes", body.len());
-    let mut asked = request(method, path, kind, None);
-    *asked.body_mut() = full(body);
+    let mut outgoing = request(method, path, kind, None);
+    *outgoing.body_mut() = full(body);
     let begun = Instant::now();
     let before = worked(begun);
-    let answer = world.send(asked).await;
-    let code = answer.status().as_u16();
-    let bytes = answer.into_body().collect().await.expect("a body").to_bytes();
+    let response = world.send(outgoing).await;
+    let code = response.status().as_u16();
+    let bytes = response.into_body().collect().await.expect("a body").to_bytes();
     let took = worked(begun) - before;
     assert!(took < WORK_MAX, "{method} {path}: {took:?}");
-    assert!(bytes.len() < ANSWER_BYTES_MAX, "{method} {path}: {} bytes", bytes.len());
-    let told = String::from_utf8_lossy(&bytes[..bytes.len().min(4000)]).into_owned();
-    assert!(!told.contains("panic"), "{told}");
-    (code, told)
+    assert!(
+        bytes.len() < RESPONSE_BYTES_MAX,
+        "{method} {path}: {} bytes",
+        bytes.len()
+    );
+    let reply = String::from_utf8_lossy(&bytes[..bytes.len().min(4000)]).into_owned();
+    assert!(!reply.contains("panic"), "{reply}");
+    (code, reply)
 }
 
-/// As many of `item`, which is given its number, as fit into `bytes` with commas between them.
+/// Joins as many numbered items with commas as fit in `bytes`.
 fn many(bytes: usize, mut item: impl FnMut(usize) -> String) -> String {
     let mut text = String::with_capacity(bytes);
     for number in 0.. {
@@ -74,7 +78,7 @@ fn map(metadata: &str) -> String {
 }
 
 #[tokio::test]
-async fn objects_with_a_fault_in_every_place() {
+async fn object_with_many_errors_is_handled_in_bounded_time() {
     let world = World::new().await;
     let bytes = BODY_BYTES - 200;
     let owner = |n: usize| format!(r#"{{"apiVersion":"v1","kind":"Pod","name":"p{n}","uid":"{n}","controller":true}}"#);
@@ -84,42 +88,42 @@ async fn objects_with_a_fault_in_every_place() {
         format!(r#""finalizers":[{}]"#, many(bytes, |n| format!(r#""{n}""#))),
         format!(r#""ownerReferences":[{}]"#, many(bytes, owner)),
     ] {
-        let (code, told) = ask(&world, "POST", MAPS, JSON, map(&metadata)).await;
-        assert_eq!(code, 422, "{told}");
+        let (code, reply) = send_request(&world, "POST", MAPS, JSON, map(&metadata)).await;
+        assert_eq!(code, 422, "{reply}");
     }
-    // Fields that are unknown or given twice, below a name that is long itself.
+    // Unknown and duplicate fields below a long field name.
     let long = "n".repeat(BODY_BYTES / 2);
     let twice = many(BODY_BYTES / 2 - 200, |_| r#""a":"""#.to_owned());
     let body = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"m"}},"{long}":{{{twice}}}}}"#);
-    let (code, told) = ask(&world, "POST", MAPS, JSON, body).await;
-    assert_eq!(code, 201, "{told}");
+    let (code, reply) = send_request(&world, "POST", MAPS, JSON, body).await;
+    assert_eq!(code, 201, "{reply}");
     let unknown = many(BODY_BYTES - 200, |n| format!(r#""{n}":0"#));
     let strict = format!("{MAPS}?fieldValidation=Strict");
     let body = format!(r#"{{"apiVersion":"v1","kind":"ConfigMap","metadata":{{"name":"n"}},{unknown}}}"#);
-    assert_eq!(ask(&world, "POST", &strict, JSON, body.clone()).await.0, 400);
-    assert_eq!(ask(&world, "POST", MAPS, JSON, body).await.0, 201);
+    assert_eq!(send_request(&world, "POST", &strict, JSON, body.clone()).await.0, 400);
+    assert_eq!(send_request(&world, "POST", MAPS, JSON, body).await.0, 201);
 }
 
 #[tokio::test]
-async fn texts_that_grow_when_they_are_read() {
+async fn expanding_yaml_and_protobuf_are_decoded_in_bounded_time() {
     let world = World::new().await;
-    // Nine lists of nine aliases each, nine times over.
+    // "Billion laughs": nested lists of nine aliases each.
     let mut aliases = "a0: &a0 [x,x,x,x,x,x,x,x,x]\n".to_owned();
     for level in 1..12 {
         let below = vec![format!("*a{}", level - 1); 9].join(",");
         let _ = writeln!(aliases, "a{level}: &a{level} [{below}]");
     }
-    assert_eq!(ask(&world, "POST", MAPS, YAML, aliases).await.0, 400);
+    assert_eq!(send_request(&world, "POST", MAPS, YAML, aliases).await.0, 400);
     let long = format!(
         "a: &a {}\nb: [{}]\n",
         "x".repeat(1 << 20),
         many(1 << 20, |_| "*a".to_owned())
     );
-    assert_eq!(ask(&world, "POST", MAPS, YAML, long).await.0, 400);
+    assert_eq!(send_request(&world, "POST", MAPS, YAML, long).await.0, 400);
     for (open, close) in [("[", "]"), (r#"{"a":"#, "}")] {
         let deep = open.repeat(BODY_BYTES / 6);
-        assert_eq!(ask(&world, "POST", MAPS, JSON, deep.clone()).await.0, 400);
-        assert_eq!(ask(&world, "POST", MAPS, YAML, deep + close).await.0, 400);
+        assert_eq!(send_request(&world, "POST", MAPS, JSON, deep.clone()).await.0, 400);
+        assert_eq!(send_request(&world, "POST", MAPS, YAML, deep + close).await.0, 400);
     }
     for line in [
         "- ",
@@ -135,22 +139,22 @@ async fn texts_that_grow_when_they_are_read() {
         "a: &a\n<<: *a\n",
         "\t",
     ] {
-        ask(&world, "POST", MAPS, YAML, line.repeat(BODY_BYTES / line.len())).await;
+        send_request(&world, "POST", MAPS, YAML, line.repeat(BODY_BYTES / line.len())).await;
     }
-    // A million entries of a map, of two bytes each.
+    // A map with a million entries of two bytes each.
     let entries = [0x12, 0x00].repeat(0x0f_ffff);
     let head = b"k8s\0\x0a\x0f\x0a\x02v1\x12\x09ConfigMap\x12\xfe\xff\x7f";
     let body = [head.as_slice(), &entries].concat();
-    ask(&world, "POST", MAPS, "application/vnd.kubernetes.protobuf", body).await;
+    send_request(&world, "POST", MAPS, "application/vnd.kubernetes.protobuf", body).await;
 }
 
 #[tokio::test]
-async fn patches_that_meet_long_lists() {
+async fn long_lists_are_patched_in_bounded_time() {
     let world = World::new().await;
     let finalizers = |from: usize, bytes| many(bytes, |n| format!(r#""a/{}""#, from + n));
     let stored = map(&format!(r#""finalizers":[{}]"#, finalizers(0, 1 << 20)));
-    let (code, told) = ask(&world, "POST", MAPS, JSON, stored).await;
-    assert_eq!(code, 201, "{told}");
+    let (code, reply) = send_request(&world, "POST", MAPS, JSON, stored).await;
+    assert_eq!(code, 201, "{reply}");
     let path = format!("{MAPS}/m");
     let dry = format!("{path}?dryRun=All");
     let later = finalizers(1_000_000, 1 << 20);
@@ -158,20 +162,20 @@ async fn patches_that_meet_long_lists() {
     let gone = format!(r#""$deleteFromPrimitiveList/finalizers":[{}]"#, finalizers(0, 1 << 20));
     for metadata in [format!(r#"{order},"finalizers":[{later}]"#), format!("{gone},{order}")] {
         let patch = format!(r#"{{"metadata":{{{metadata}}}}}"#);
-        let (code, told) = ask(&world, "PATCH", &dry, STRATEGIC_PATCH, patch).await;
-        assert_eq!(code, 200, "{told}");
+        let (code, reply) = send_request(&world, "PATCH", &dry, STRATEGIC_PATCH, patch).await;
+        assert_eq!(code, 200, "{reply}");
     }
     let owners = many(BODY_BYTES - 200, |n| {
         format!(r#"{{"uid":"{n}","apiVersion":"v1","kind":"A","name":"a"}}"#)
     });
     let patch = format!(r#"{{"metadata":{{"ownerReferences":[{owners}]}}}}"#);
-    let (code, told) = ask(&world, "PATCH", &dry, STRATEGIC_PATCH, patch.clone()).await;
-    assert_eq!(code, 200, "{told}");
-    let (code, told) = ask(&world, "PATCH", &dry, MERGE_PATCH, patch).await;
-    assert_eq!(code, 200, "{told}");
+    let (code, reply) = send_request(&world, "PATCH", &dry, STRATEGIC_PATCH, patch.clone()).await;
+    assert_eq!(code, 200, "{reply}");
+    let (code, reply) = send_request(&world, "PATCH", &dry, MERGE_PATCH, patch).await;
+    assert_eq!(code, 200, "{reply}");
     let keep = many(BODY_BYTES - 200, |n| format!(r#""{n}""#));
     let patch = format!(r#"{{"metadata":{{"$retainKeys":[{keep}]}}}}"#);
-    ask(&world, "PATCH", &dry, STRATEGIC_PATCH, patch).await;
+    send_request(&world, "PATCH", &dry, STRATEGIC_PATCH, patch).await;
 }
 
 fn definition(schema: &Value) -> Value {
@@ -190,11 +194,11 @@ fn definition(schema: &Value) -> Value {
     })
 }
 
-/// A world that serves things whose `spec` is of this schema.
+/// Returns a server with a Thing CRD whose `spec` has this schema.
 async fn with_things(schema: Value) -> World {
     let world = World::new().await;
-    let (code, answer) = world.call("POST", DEFINITIONS, Some(definition(&schema))).await;
-    assert_eq!(code, 201, "{answer}");
+    let (code, response) = world.call("POST", DEFINITIONS, Some(definition(&schema))).await;
+    assert_eq!(code, 201, "{response}");
     settle_definition(&world, "bounds.example.org", "things").await;
     world
 }
@@ -204,14 +208,14 @@ fn thing(spec: &str) -> String {
 }
 
 #[tokio::test]
-async fn patches_of_free_values() {
+async fn schemaless_values_are_patched_in_bounded_time() {
     let world = with_things(json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true})).await;
     let stored = format!(r#"{{"list":[{}],"here":{{}}}}"#, many(1 << 20, |_| "0".to_owned()));
-    let (code, told) = ask(&world, "POST", THINGS, JSON, thing(&stored)).await;
-    assert_eq!(code, 201, "{told}");
+    let (code, reply) = send_request(&world, "POST", THINGS, JSON, thing(&stored)).await;
+    assert_eq!(code, 201, "{reply}");
     let path = format!("{THINGS}/t");
     let dry = format!("{path}?dryRun=All");
-    // Each operation pushes the whole list aside, or looks at it.
+    // Each operation shifts or copies the whole list.
     for operation in [
         r#"{"op":"add","path":"/spec/list/0","value":1}"#,
         r#"{"op":"remove","path":"/spec/list/0"}"#,
@@ -219,24 +223,24 @@ async fn patches_of_free_values() {
         r#"{"op":"copy","from":"/spec/list","path":"/spec/other"}"#,
     ] {
         let patch = format!("[{}]", vec![operation; 10_000].join(","));
-        let (code, told) = ask(&world, "PATCH", &dry, JSON_PATCH, patch).await;
-        assert_eq!(code, 422, "{told}");
+        let (code, reply) = send_request(&world, "PATCH", &dry, JSON_PATCH, patch).await;
+        assert_eq!(code, 422, "{reply}");
     }
-    // Fields below a long name, of another manager.
+    // Fields of another manager below a long field name.
     let long = "n".repeat(700_000);
     let fields = |value: u8| many(600_000, |n| format!(r#""{n}":{value}"#));
-    // As a key of YAML, so long a name has to be marked as one.
+    // YAML needs the explicit key indicator for a key this long.
     let apply = |value| thing(&format!(r#"{{? "{long}" : {{{}}}}}"#, fields(value)));
     let by = |manager: &str| format!("{path}?fieldManager={manager}&force=false");
-    let (code, told) = ask(&world, "PATCH", &by("a"), APPLY_PATCH, apply(1)).await;
-    // What the managed fields of it add makes it larger than the store takes.
-    assert!(matches!(code, 200 | 413 | 500), "{code} {told}");
-    ask(&world, "PATCH", &by("b"), APPLY_PATCH, apply(2)).await;
-    ask(&world, "GET", THINGS, "application/json;as=Table", "").await;
+    let (code, reply) = send_request(&world, "PATCH", &by("a"), APPLY_PATCH, apply(1)).await;
+    // With its managed fields, the object may exceed the store's size limit.
+    assert!(matches!(code, 200 | 413 | 500), "{code} {reply}");
+    send_request(&world, "PATCH", &by("b"), APPLY_PATCH, apply(2)).await;
+    send_request(&world, "GET", THINGS, "application/json;as=Table", "").await;
 }
 
 #[tokio::test]
-async fn schemas_that_ask_much_of_each_value() {
+async fn expensive_schemas_are_validated_in_bounded_time() {
     let texts = |count: usize| (0..count).map(|n| format!("v{n}")).collect::<Vec<_>>();
     let list = |items: Value| json!({"type": "object", "properties": {"list": {"type": "array", "items": items}}});
     let any_of: Vec<Value> = texts(2_000)
@@ -258,13 +262,13 @@ async fn schemas_that_ask_much_of_each_value() {
     ] {
         let world = with_things(schema).await;
         let spec = format!(r#"{{"list":[{}]}}"#, many(BODY_BYTES - 300, |_| item.to_owned()));
-        let (code, told) = ask(&world, "POST", THINGS, JSON, thing(&spec)).await;
-        assert_eq!(code, 422, "{told}");
+        let (code, reply) = send_request(&world, "POST", THINGS, JSON, thing(&spec)).await;
+        assert_eq!(code, 422, "{reply}");
     }
 }
 
 #[tokio::test]
-async fn rules_that_never_end() {
+async fn expensive_cel_rules_hit_the_cost_limit() {
     let rule = |rule: &str| json!({"type": "object", "properties": {"text": {"type": "string", "x-kubernetes-validations": [{"rule": rule}]}}});
     let text = format!(r#"{{"text":"{}"}}"#, "a".repeat(1 << 20));
     for condition in [
@@ -275,22 +279,22 @@ async fn rules_that_never_end() {
         "self.replace('a', self).size() < 3",
     ] {
         let world = World::new().await;
-        let (code, told) = world
+        let (code, reply) = world
             .call("POST", DEFINITIONS, Some(definition(&rule(condition))))
             .await;
         if code == 422 {
-            // What it could cost was found too much.
+            // The rule's estimated cost exceeds the limit.
             continue;
         }
-        assert_eq!(code, 201, "{told}");
+        assert_eq!(code, 201, "{reply}");
         settle_definition(&world, "bounds.example.org", "things").await;
-        let (code, told) = ask(&world, "POST", THINGS, JSON, thing(&text)).await;
-        assert_eq!(code, 422, "{told}");
+        let (code, reply) = send_request(&world, "POST", THINGS, JSON, thing(&text)).await;
+        assert_eq!(code, 422, "{reply}");
     }
 }
 
 #[tokio::test]
-async fn definitions_as_large_as_they_may_be() {
+async fn large_crds_are_validated_in_bounded_time() {
     let world = World::new().await;
     let long = "n".repeat(BODY_BYTES / 2);
     let half = BODY_BYTES / 2 - 1000;
@@ -322,15 +326,15 @@ async fn definitions_as_large_as_they_may_be() {
     ] {
         let mut whole = definition(&json!("SCHEMA")).to_string();
         whole = whole.replace("\"SCHEMA\"", &schema);
-        ask(&world, "POST", &format!("{DEFINITIONS}?dryRun=All"), JSON, whole).await;
+        send_request(&world, "POST", &format!("{DEFINITIONS}?dryRun=All"), JSON, whole).await;
     }
 }
 
 #[tokio::test]
-async fn selectors_of_many_conditions() {
+async fn long_label_selectors_are_matched_in_bounded_time() {
     let world = World::new().await;
     for number in 0..200 {
-        let created = ask(
+        let created = send_request(
             &world,
             "POST",
             MAPS,
@@ -344,7 +348,7 @@ async fn selectors_of_many_conditions() {
         many(60_000, |n| format!("!a{n}")),
         format!("a+notin+({})", many(60_000, |n| format!("{n}"))),
     ] {
-        let (code, told) = ask(&world, "GET", &format!("{MAPS}?labelSelector={selector}"), JSON, "").await;
-        assert_eq!(code, 200, "{told}");
+        let (code, reply) = send_request(&world, "GET", &format!("{MAPS}?labelSelector={selector}"), JSON, "").await;
+        assert_eq!(code, 200, "{reply}");
     }
 }
