@@ -1,4 +1,4 @@
-//! Questions to the authorizer (`authorizer.group('').resource('pods').check('create').allowed()`).
+//! CEL authorizer library (`authorizer.group('').resource('pods').check('create').allowed()`).
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,78 +7,78 @@ use crate::error::EvalError;
 use crate::formats::NamedFormat;
 use crate::value::Value;
 
-/// Answers the questions of expressions. The server implements it with its own authorizers; it decides within the
-/// call and so must not wait.
+/// Authorizer behind the `authorizer` variable, implemented by the API server. It is called during evaluation and must
+/// not block.
 pub trait Authorizer {
-    /// Whether someone may do something.
-    fn authorize(&self, question: &Question<'_>) -> Decision;
+    /// Decides whether an identity may perform a verb on a target.
+    fn authorize(&self, attributes: &Attributes<'_>) -> Decision;
 }
 
-/// Whose permissions are asked for.
+/// Subject of an authorization check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Identity {
-    /// Whoever sent the request.
+    /// The user who sent the request.
     Requester,
     /// A service account.
     ServiceAccount {
-        /// Its namespace.
+        /// Namespace of the service account.
         namespace: Arc<str>,
-        /// Its name.
+        /// Name of the service account.
         name: Arc<str>,
     },
 }
 
-/// What is asked.
+/// Attributes of an authorization check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Question<'q> {
-    /// Whose permissions.
+pub struct Attributes<'q> {
+    /// Subject of the check.
     pub identity: &'q Identity,
-    /// What is to be done.
+    /// Verb to authorize, such as `create`.
     pub verb: &'q str,
-    /// What it is to be done to.
+    /// Resource or path that the verb applies to.
     pub target: Target<'q>,
 }
 
-/// What something is to be done to.
+/// Target of an authorization check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target<'q> {
-    /// A path that is not of a resource.
+    /// A non-resource URL path.
     Path(&'q str),
-    /// Objects of a resource.
+    /// An API resource.
     Resource(&'q ResourceCheck),
 }
 
-/// The answer.
+/// Result of an authorization check.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Decision {
-    /// Whether it is allowed.
+    /// True if the action is allowed.
     pub allowed: bool,
-    /// Why.
+    /// The authorizer's reason for the decision.
     pub reason: String,
-    /// What went wrong when it was decided, if something did.
+    /// Error that occurred during authorization, if any.
     pub error: Option<String>,
 }
 
-/// A question about a path, without the verb.
+/// Authorization check of a non-resource path, before the verb is given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PathCheck {
     identity: Identity,
     path: String,
 }
 
-/// A question about a group of resources, without the resource.
+/// Authorization check of an API group, before the resource is given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupCheck {
     identity: Identity,
     group: String,
 }
 
-/// A question about a resource, without the verb.
+/// Authorization check of a resource, before the verb is given.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResourceCheck {
-    /// Whose permissions.
+    /// Subject of the check.
     pub identity: Identity,
-    /// The group; empty for the core's.
+    /// The API group; empty for the core group.
     pub group: String,
     /// The resource, such as `pods`.
     pub resource: String,
@@ -88,14 +88,14 @@ pub struct ResourceCheck {
     pub namespace: String,
     /// The name of the object; empty for all.
     pub name: String,
-    /// Which objects, by their fields, as it was written.
+    /// Unparsed field selector.
     pub field_selector: String,
-    /// Which objects, by their labels, as it was written.
+    /// Unparsed label selector.
     pub label_selector: String,
 }
 
 impl ResourceCheck {
-    /// A question about all objects of a resource.
+    /// Creates a check of all objects of a resource, for the requesting user.
     pub fn new(group: &str, resource: &str) -> Self {
         Self {
             identity: Identity::Requester,
@@ -116,7 +116,7 @@ impl fmt::Debug for dyn Authorizer + '_ {
     }
 }
 
-/// A function that asks, or adds to what is asked; none if there is no such function for these values.
+/// Calls a function of the authorizer library. Returns `None` if no overload matches the arguments.
 pub(crate) fn call<'a>(
     authorizer: Option<&dyn Authorizer>,
     function: &str,
@@ -131,8 +131,8 @@ pub(crate) fn call<'a>(
         }
         Ok(text.to_owned())
     };
-    let ask = |question: Question<'_>| match authorizer {
-        Some(authorizer) => Ok(Value::Decision(Arc::new(authorizer.authorize(&question)))),
+    let ask = |attributes: Attributes<'_>| match authorizer {
+        Some(authorizer) => Ok(Value::Decision(Arc::new(authorizer.authorize(&attributes)))),
         None => Err(EvalError::failed("no such attribute(s): authorizer")),
     };
     Some(match (on, function, first, second) {
@@ -150,12 +150,12 @@ pub(crate) fn call<'a>(
             asked.identity = check.identity.clone();
             Value::ResourceCheck(Arc::new(asked))
         }),
-        (Value::ResourceCheck(check), "check", Some(verb), None) => ask(Question {
+        (Value::ResourceCheck(check), "check", Some(verb), None) => ask(Attributes {
             identity: &check.identity,
             verb,
             target: Target::Resource(check),
         }),
-        (Value::PathCheck(check), "check", Some(verb), None) => ask(Question {
+        (Value::PathCheck(check), "check", Some(verb), None) => ask(Attributes {
             identity: &check.identity,
             verb,
             target: Target::Path(&check.path),

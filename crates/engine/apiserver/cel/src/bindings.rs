@@ -1,4 +1,4 @@
-//! What the variables of an expression are.
+//! Variable bindings (cel-go's activation) for evaluating expressions.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,23 +13,23 @@ use crate::error::EvalError;
 use crate::program::Program;
 use crate::value::Value;
 
-/// What the variables of expressions are in one request. The variables of a policy are evaluated when they are first
-/// used, and kept for all expressions evaluated with the same bindings.
+/// Values of the CEL variables in one request. A policy's composited variables are evaluated lazily, and cached for all
+/// expressions that use the same bindings.
 #[derive(Default)]
 pub struct Bindings<'a> {
     values: BTreeMap<String, Value<'a>>,
-    composed: BTreeMap<String, RefCell<Composed<'a>>>,
+    composed: BTreeMap<String, RefCell<CompositedVariable<'a>>>,
     pub(crate) authorizer: Option<&'a dyn Authorizer>,
 }
 
-/// A variable of a policy.
+/// Evaluation state of a policy's composited variable (`variables.NAME`).
 #[derive(Debug, Clone)]
-pub(crate) enum Composed<'a> {
+pub(crate) enum CompositedVariable<'a> {
     /// Not used yet.
-    Waiting(&'a Program),
+    Pending(&'a Program),
     /// Being evaluated.
     Running,
-    /// Evaluated, or found not to compile.
+    /// Evaluated, or failed to compile.
     Done(Result<Value<'a>, EvalError>),
 }
 
@@ -42,38 +42,38 @@ impl fmt::Debug for Bindings<'_> {
 }
 
 impl<'a> Bindings<'a> {
-    /// Nothing.
+    /// Creates empty bindings.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A variable that is an object, or a part of one. Objects that are not there are [`Json::Null`].
+    /// Binds a variable to a JSON value. Pass [`Json::Null`] for an absent object.
     #[must_use]
     pub fn with(self, name: &str, object: &'a Json) -> Self {
         self.with_value(name, crate::json::value(object, None))
     }
 
-    /// A variable that is a part of an object with a schema, as the rules of the schema see it.
+    /// Binds a variable to a JSON value that is typed by a structural schema, as in CRD validation rules.
     #[must_use]
     pub fn with_schema(self, name: &str, object: &'a Json, schema: &'a Json) -> Self {
         self.with_value(name, crate::json::value(object, Some(schema)))
     }
 
-    /// A variable that may be missing, for rules with `optionalOldSelf`.
+    /// Binds a variable to an optional value, for rules with `optionalOldSelf`.
     #[must_use]
     pub fn with_optional(self, name: &str, object: Option<&'a Json>, schema: &'a Json) -> Self {
         let value = object.map(|object| Arc::new(crate::json::value(object, Some(schema))));
         self.with_value(name, Value::Optional(value))
     }
 
-    /// A variable of any value.
+    /// Binds a variable to a CEL value.
     #[must_use]
     pub fn with_value(mut self, name: &str, value: Value<'a>) -> Self {
         self.values.insert(name.to_owned(), value);
         self
     }
 
-    /// Who answers questions about permissions, and what the request itself is about (`authorizer.requestResource`).
+    /// Binds `authorizer`, and `authorizer.requestResource` to the resource of the current request.
     #[must_use]
     pub fn with_authorizer(mut self, authorizer: &'a dyn Authorizer, request: ResourceCheck) -> Self {
         self.authorizer = Some(authorizer);
@@ -81,19 +81,19 @@ impl<'a> Bindings<'a> {
             .with_value("authorizer.requestResource", Value::ResourceCheck(Arc::new(request)))
     }
 
-    /// A variable of a policy, `variables.name`.
+    /// Adds the composited variable `variables.NAME`.
     #[must_use]
     pub fn with_variable(mut self, name: &str, program: &'a Program) -> Self {
         self.composed
-            .insert(name.to_owned(), RefCell::new(Composed::Waiting(program)));
+            .insert(name.to_owned(), RefCell::new(CompositedVariable::Pending(program)));
         self
     }
 
-    /// A variable of a policy whose expression does not compile, and why.
+    /// Adds a composited variable that failed to compile. Using it fails with the compile error `why`.
     #[must_use]
     pub fn with_failed_variable(mut self, name: &str, why: &str) -> Self {
         let why = format!("composited variable {} fails to compile: {why}", go_quoted(name));
-        let failed = Composed::Done(Err(EvalError::failed(why)));
+        let failed = CompositedVariable::Done(Err(EvalError::failed(why)));
         self.composed.insert(name.to_owned(), RefCell::new(failed));
         self
     }
@@ -106,7 +106,7 @@ impl<'a> Bindings<'a> {
         !self.composed.is_empty()
     }
 
-    pub(crate) fn composed(&self, name: &str) -> Option<&RefCell<Composed<'a>>> {
+    pub(crate) fn composed(&self, name: &str) -> Option<&RefCell<CompositedVariable<'a>>> {
         self.composed.get(name)
     }
 }

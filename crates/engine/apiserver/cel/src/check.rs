@@ -1,19 +1,19 @@
-//! Finds out the types of an expression and its parts, what its names refer to, and whether all of it fits.
+//! CEL type checker: name resolution, type inference and overload resolution.
 
 use std::sync::Arc;
 
 use crate::declarations::{FUNCTIONS, Overload, type_named};
 use crate::environment::Environment;
 use crate::error::Issue;
-use crate::expr::{Call, Expr, Fold, Kind, Select};
+use crate::expr::{Call, Comprehension, Expr, Kind, Select};
 use crate::types::{Substitutions, Type, instantiate, more_general};
 use crate::value::Value;
 
-/// Deepest tree that is evaluated. Evaluating uses the stack for each level.
+/// Maximum depth of the syntax tree. Evaluation recurses once per level.
 const DEPTH_MAX: usize = 700;
 
-/// Checks an expression; names in it become the full names of what they refer to. `strict` selects the
-/// checks of literals that apply to new expressions.
+/// Type-checks an expression and rewrites its identifiers to fully qualified names. `strict` enables the literal checks
+/// that apply only to new expressions.
 pub(crate) fn check(
     expr: &mut Expr,
     environment: &Environment,
@@ -32,7 +32,7 @@ pub(crate) fn check(
     let of = checker.check(expr);
     let of = checker.found.apply(&of, true);
     if checker.issues.is_empty() {
-        checker.settle(expr);
+        checker.finalize(expr);
         for (at, message) in crate::literals::check(expr, strict) {
             checker.report(at, message);
         }
@@ -44,7 +44,7 @@ pub(crate) fn check(
     }
 }
 
-/// Where the lines of a source start.
+/// Byte offsets of the line starts in the source.
 struct Lines<'e> {
     source: &'e str,
     starts: Vec<usize>,
@@ -57,8 +57,8 @@ impl<'e> Lines<'e> {
         Self { source, starts }
     }
 
-    /// The line from one and the column in characters from zero of a byte.
-    fn place(&self, at: usize) -> (usize, usize) {
+    /// Returns the line (from 1) and the column (in characters, from 0) of a byte offset.
+    fn line_and_column(&self, at: usize) -> (usize, usize) {
         let line = self.starts.partition_point(|start| *start <= at);
         let start = self.starts.get(line.saturating_sub(1)).copied().unwrap_or_default();
         let before = self.source.get(start..at).unwrap_or_default();
@@ -70,7 +70,7 @@ struct Checker<'e> {
     environment: &'e Environment,
     lines: Lines<'e>,
     found: Substitutions,
-    /// The variables of comprehensions, innermost last.
+    /// Comprehension variables in scope, innermost last.
     locals: Vec<(Arc<str>, Type)>,
     next: u32,
     issues: Vec<Issue>,
@@ -79,7 +79,7 @@ struct Checker<'e> {
 
 impl Checker<'_> {
     fn report(&mut self, at: usize, message: String) -> Type {
-        let (line, column) = self.lines.place(at);
+        let (line, column) = self.lines.line_and_column(at);
         self.issues.push(Issue { line, column, message });
         Type::Error
     }
@@ -97,7 +97,7 @@ impl Checker<'_> {
             .map(|(_, of)| of)
     }
 
-    /// What a full name refers to outside of comprehensions, and whether that is a type.
+    /// Resolves a qualified name in the global scope. Returns its type, and `true` if it names a type.
     fn global(&self, name: &str) -> Option<(Type, bool)> {
         if let Some(of) = self.environment.variables.get(name) {
             return Some((of.clone(), false));
@@ -180,11 +180,11 @@ impl Checker<'_> {
                 let value = values.unwrap_or_else(|| self.variable());
                 Type::map(key, value)
             }
-            Kind::Fold(fold) => self.check_fold(fold),
+            Kind::Comprehension(fold) => self.check_fold(fold),
         }
     }
 
-    /// The type of an element, which is what it is an optional of if it was marked so.
+    /// Returns the type of a list or map element, unwrapping the optional if the element is marked with `?`.
     fn element(&mut self, at: usize, found: Type, optional: bool) -> Type {
         if !optional {
             return found;
@@ -202,7 +202,7 @@ impl Checker<'_> {
         self.report(at, format!("expected type '{wanted}' but found '{found}'"))
     }
 
-    /// The common type of the members of a list or map; `dyn` if they have none.
+    /// Returns the common type of the members of a list or map, or `dyn` if there is none.
     fn join(&mut self, before: Option<Type>, found: Type) -> Type {
         let Some(before) = before else { return found };
         if self.found.assign(&before, &found) {
@@ -345,7 +345,7 @@ impl Checker<'_> {
         )
     }
 
-    fn check_fold(&mut self, fold: &mut Fold) -> Type {
+    fn check_fold(&mut self, fold: &mut Comprehension) -> Type {
         let range_at = fold.range.at;
         let range = self.check(&mut fold.range);
         let start = self.check(&mut fold.start);
@@ -367,8 +367,8 @@ impl Checker<'_> {
             }
         };
         let outside = self.locals.len();
-        self.locals.push((Arc::clone(&fold.gathered), start.clone()));
-        let gathering = self.locals.len();
+        self.locals.push((Arc::clone(&fold.accumulator), start.clone()));
+        let accumulator_scope = self.locals.len();
         self.locals.push((Arc::clone(&fold.variable), first));
         if let Some(second) = second {
             self.locals.push((second, other));
@@ -377,7 +377,7 @@ impl Checker<'_> {
         self.wanted(fold.condition.at, &Type::Bool, &condition);
         let step = self.check(&mut fold.step);
         self.wanted(fold.step.at, &start, &step);
-        self.locals.truncate(gathering);
+        self.locals.truncate(accumulator_scope);
         let result = self.check(&mut fold.result);
         self.locals.truncate(outside);
         self.found.apply(&result, false)
@@ -389,9 +389,9 @@ impl Checker<'_> {
         }
     }
 
-    /// What is left to do when all types are known: literals that functions read as something are read now, so that
-    /// what they cannot read is found before the expression is used.
-    fn settle(&mut self, expr: &mut Expr) {
+    /// Final pass after type inference: substitutes type variables and parses literal durations, timestamps and regular
+    /// expressions, so that invalid ones fail at compile time.
+    fn finalize(&mut self, expr: &mut Expr) {
         expr.of = self.found.apply(&expr.of, true);
         if let Kind::Call(call) = &mut expr.kind {
             let literal = call
@@ -411,7 +411,7 @@ impl Checker<'_> {
             }
             call.pattern = crate::literals::pattern(call).and_then(Result::ok);
         }
-        let mut each = |part: &mut Expr| self.settle(part);
+        let mut each = |part: &mut Expr| self.finalize(part);
         match &mut expr.kind {
             Kind::Select(select) => each(&mut select.operand),
             Kind::Call(call) => call.target.iter_mut().chain(&mut call.arguments).for_each(each),
@@ -420,8 +420,8 @@ impl Checker<'_> {
                 each(&mut entry.key);
                 each(&mut entry.value);
             }),
-            Kind::Fold(fold) => {
-                let Fold {
+            Kind::Comprehension(fold) => {
+                let Comprehension {
                     range,
                     start,
                     condition,

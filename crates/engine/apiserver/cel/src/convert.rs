@@ -1,9 +1,9 @@
-//! Conversions between types (`int('1')`, `string(1.5)`).
+//! CEL type conversions (`int('1')`, `string(1.5)`).
 
 use std::sync::Arc;
 
 use crate::error::EvalError;
-use crate::text::double;
+use crate::strings::double;
 use crate::time::{Duration, Timestamp};
 use crate::value::{Text, Value};
 
@@ -24,7 +24,7 @@ fn overflow<'a>(what: &str) -> Result<Value<'a>, EvalError> {
     Err(EvalError::failed(format!("{what} overflow")))
 }
 
-/// The conversion of a name; none if there is none from that type.
+/// Converts a value to the type named `to`. Returns `None` if no such conversion exists for the value's type.
 pub(crate) fn convert<'a>(to: &str, value: &Value<'a>) -> Option<Result<Value<'a>, EvalError>> {
     Some(match (to, value) {
         ("dyn", value) => Ok(value.clone()),
@@ -110,7 +110,7 @@ fn to_double(text: &Text<'_>) -> Option<f64> {
     (word || number.is_finite()).then_some(number)
 }
 
-/// A value as text, if values of its type are written so.
+/// Returns the string form of a value, or `None` if its type has none.
 pub(crate) fn to_text(value: &Value<'_>) -> Option<String> {
     Some(match value {
         Value::Bool(value) => value.to_string(),

@@ -1,22 +1,22 @@
-//! The functions expressions may call, with the types they take and give.
+//! Function declarations (overload signatures) of the CEL standard library and the Kubernetes libraries.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use crate::types::Type;
 
-/// One way to call a function. A member's first argument is what it is called on.
+/// One signature of a function. The first argument of a member function is its receiver.
 #[derive(Debug, Clone)]
 pub(crate) struct Overload {
     pub(crate) member: bool,
     pub(crate) arguments: Vec<Type>,
     pub(crate) result: Type,
-    /// How many types of it are to be found out.
+    /// Number of type parameters.
     pub(crate) parameters: u32,
 }
 
-/// A line a function, then a line an overload: what it is called on and a dot if it is a member, the types it takes,
-/// the type it gives. A and B are any types; names of libraries are short for those of [`library_type`].
+/// Signatures as `name: overload | overload`. An overload is `(arguments) result`, preceded by `receiver.` for a member
+/// function. `A` and `B` are type parameters; library types use the short names of [`library_type`].
 const DECLARATIONS: &str = "\
 _?_:_: (bool, A, A) A
 _&&_: (bool, bool) bool
@@ -151,7 +151,7 @@ reason: Decision.() string
 errored: Decision.() bool
 error: Decision.() string";
 
-/// The full names of the types of the libraries.
+/// Short and fully qualified names of the library types.
 const LIBRARY_TYPES: [(&str, &str); 11] = [
     ("URL", "kubernetes.URL"),
     ("IP", "net.IP"),
@@ -166,7 +166,7 @@ const LIBRARY_TYPES: [(&str, &str); 11] = [
     ("Decision", "kubernetes.authorization.Decision"),
 ];
 
-/// What can be put in an order.
+/// Types that support ordering.
 const COMPARABLE: [&str; 8] = [
     "bool",
     "int",
@@ -214,13 +214,13 @@ pub(crate) static FUNCTIONS: LazyLock<BTreeMap<String, Vec<Overload>>> = LazyLoc
     functions
 });
 
-/// The type of a library by its short name.
+/// Returns the library type with the given short name.
 pub(crate) fn library_type(short: &str) -> Option<Type> {
     let (_, name) = LIBRARY_TYPES.iter().find(|(known, _)| *known == short)?;
     Some(Type::opaque(name))
 }
 
-/// The names of types, as values of expressions.
+/// Returns the type that a type name in an expression denotes.
 pub(crate) fn type_named(name: &str) -> Option<Type> {
     Some(match name {
         "bool" => Type::Bool,
@@ -243,7 +243,7 @@ pub(crate) fn type_named(name: &str) -> Option<Type> {
 
 impl Overload {
     fn read(text: &str) -> Option<Self> {
-        let mut reader = Reader { rest: text, highest: 0 };
+        let mut reader = SignatureParser { rest: text, highest: 0 };
         let mut arguments = Vec::new();
         let member = !reader.rest.starts_with('(');
         if member {
@@ -267,12 +267,12 @@ impl Overload {
     }
 }
 
-struct Reader<'t> {
+struct SignatureParser<'t> {
     rest: &'t str,
     highest: u32,
 }
 
-impl Reader<'_> {
+impl SignatureParser<'_> {
     fn take(&mut self, letter: char) -> Option<()> {
         self.rest = self.rest.strip_prefix(letter)?;
         Some(())
@@ -322,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_line_is_read() {
+    fn every_declaration_parses() {
         for (name, overloads) in DECLARATIONS.lines().map(|line| line.rsplit_once(": ").unwrap()) {
             for overload in overloads.split(" | ") {
                 assert!(Overload::read(overload).is_some(), "{name}: {overload}");

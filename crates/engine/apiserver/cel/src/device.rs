@@ -16,7 +16,7 @@ use crate::semver::Version;
 use crate::types::Type;
 use crate::value::{Key, Map, Value};
 
-/// The most that a selector may cost for one device, both by estimate and when it is evaluated.
+/// Maximum cost of a selector for one device, both estimated and at runtime.
 pub const COST_MAX: u64 = 1_000_000;
 /// Limits that validation puts on the devices of a ResourceSlice.
 const ENTRIES_MAX: u64 = 32;
@@ -56,7 +56,7 @@ pub struct SelectorError(String);
 /// Maps of values by name, by domain.
 type Domains = Arc<BTreeMap<Key, Value<'static>>>;
 
-/// A device as selectors see it. Build it once and evaluate any number of selectors against it.
+/// Value of the `device` variable. Build it once and evaluate any number of selectors against it.
 #[derive(Debug, Clone)]
 pub struct Device {
     driver: Arc<str>,
@@ -67,7 +67,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// A device without attributes or capacity.
+    /// Creates a device without attributes or capacity.
     pub fn new(driver: &str) -> Self {
         Self {
             driver: driver.into(),
@@ -140,14 +140,14 @@ impl Device {
             ("capacity", Value::Map(Map::OfMaps(Arc::clone(&self.capacity)))),
         ];
         let fields = fields.map(|(name, value)| (Key::String(name.into()), value));
-        Value::Map(Map::Made(Arc::new(fields.into())))
+        Value::Map(Map::Owned(Arc::new(fields.into())))
     }
 }
 
 fn insert(domains: &mut Domains, driver: &str, qualified_name: &str, value: Value<'static>) {
     let (domain, id) = qualified_name.split_once('/').unwrap_or((driver, qualified_name));
     let domain = Arc::make_mut(domains).entry(Key::String(domain.into()));
-    if let Value::Map(Map::Made(values)) = domain.or_insert_with(|| Value::Map(Map::Made(Arc::default()))) {
+    if let Value::Map(Map::Owned(values)) = domain.or_insert_with(|| Value::Map(Map::Owned(Arc::default()))) {
         Arc::make_mut(values).insert(Key::String(id.into()), value);
     }
 }
@@ -160,7 +160,7 @@ impl Selector {
     /// Compiles `selectors[].cel.expression`.
     ///
     /// # Errors
-    /// It does not compile, or its result cannot be a bool.
+    /// Fails if the expression does not compile or its result cannot be a bool.
     pub fn compile(expression: &str) -> Result<Self, SelectorError> {
         let program = compile_new(expression, &ENVIRONMENT).map_err(|why| SelectorError(why.to_string()))?;
         match program.result_type() {
@@ -172,7 +172,7 @@ impl Selector {
         }
     }
 
-    /// The most that evaluating can cost for a valid device. Validation compares it with [`COST_MAX`].
+    /// Returns the worst-case cost for a valid device. Validation compares it with [`COST_MAX`].
     pub fn estimated_cost(&self) -> u64 {
         self.0.estimate(&max_size)
     }
@@ -180,7 +180,7 @@ impl Selector {
     /// Returns whether a device matches.
     ///
     /// # Errors
-    /// The device is malformed, or the expression fails, exceeds [`COST_MAX`] or gives no bool.
+    /// Fails if the device is malformed, or the expression fails, exceeds [`COST_MAX`] or does not return a bool.
     pub fn matches(&self, device: &Device) -> Result<bool, SelectorError> {
         if let Some(error) = &device.error {
             return Err(error.clone());
@@ -199,7 +199,8 @@ impl Selector {
     }
 }
 
-/// The largest size of the value at a path. As upstream, a domain or a capacity that is selected as a field has none.
+/// Returns the maximum size of the value at a path. As upstream, the size is unknown for a domain or a capacity that is
+/// selected as a field.
 fn max_size(path: &[Step<'_>]) -> Option<u64> {
     let [Step::Name("device"), path @ ..] = path else {
         return None;

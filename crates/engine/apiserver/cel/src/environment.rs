@@ -1,4 +1,4 @@
-//! What an expression may refer to, by where it is used.
+//! CEL environments: the variables declared for CRD validation rules, admission policies and match conditions.
 
 use std::collections::BTreeMap;
 
@@ -8,32 +8,32 @@ use crate::declarations::library_type;
 use crate::schema::type_of_schema;
 use crate::types::Type;
 
-/// The variables an expression has, with their types. All functions are there everywhere.
+/// Declared variables and their types. All functions are available in every environment.
 #[derive(Debug, Clone, Default)]
 pub struct Environment {
     pub(crate) variables: BTreeMap<String, Type>,
-    /// The variables a policy defines, which are fields of `variables`.
+    /// Types of the policy's composited variables, which are the fields of `variables`.
     composed: Option<BTreeMap<String, Type>>,
     /// Enables `cel.bind`.
     pub(crate) bind_macro: bool,
 }
 
 impl Environment {
-    /// No variables.
+    /// Creates an environment without variables.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// One variable more. Names with a dot are variables too, and looked for before fields are.
+    /// Declares a variable. A name may contain dots, and then takes precedence over field selection.
     #[must_use]
     pub fn with(mut self, name: &str, of: Type) -> Self {
         self.variables.insert(name.to_owned(), of);
         self
     }
 
-    /// The rules of a schema of a custom resource: `self`, and `oldSelf` where the rule may refer to it. `root` if it is the schema of
-    /// the resource itself, or of an embedded resource. `optional_old_self` as the rule has it. None if expressions may not see
-    /// values of the schema.
+    /// Returns the environment of CRD validation rules, with `self` and `oldSelf`, or `None` if the schema has no CEL
+    /// type. `root` marks the schema of a whole resource, top-level or embedded. `optional_old_self` is the rule's
+    /// `optionalOldSelf`.
     pub fn validation_rule(schema: &Json, root: bool, optional_old_self: bool) -> Option<Self> {
         let of = type_of_schema(schema, root, "self")?;
         let old = if optional_old_self {
@@ -44,15 +44,16 @@ impl Environment {
         Some(Self::new().with("self", of).with("oldSelf", old))
     }
 
-    /// The validations, audit annotations, messages and match conditions of admission policies. `params` if the policy
-    /// has a kind of parameters; `authorizer` where it may be asked, which is everywhere but in messages.
+    /// Returns the environment of an admission policy's validations, audit annotations, message expressions and match
+    /// conditions. Set `params` if the policy has a `paramKind`, and `authorizer` for everything but message
+    /// expressions.
     pub fn admission_policy(params: bool, authorizer: bool) -> Self {
         let mut environment = Self::admission(params, authorizer);
         environment.composed = Some(BTreeMap::new());
         environment.with_composed()
     }
 
-    /// What a request to the server is to expressions; the same as of policies, without variables of their own.
+    /// Returns the environment of an admission request: that of a policy, without `variables`.
     pub fn admission(params: bool, authorizer: bool) -> Self {
         let mut environment = Self::new()
             .with("object", Type::Dyn)
@@ -68,13 +69,13 @@ impl Environment {
         environment
     }
 
-    /// The match conditions of webhooks.
+    /// Returns the environment of webhook match conditions.
     pub fn match_condition() -> Self {
         Self::admission(false, true)
     }
 
-    /// A variable of a policy more: `variables.name`, of the type its expression gives. Variables may refer to those
-    /// before them, so each is added once the one before is compiled.
+    /// Declares the composited variable `variables.NAME` with its expression's result type. A variable may refer to
+    /// earlier ones, so add each before compiling the next.
     #[must_use]
     pub fn with_variable(mut self, name: &str, of: Type) -> Self {
         self.composed.get_or_insert_default().insert(name.to_owned(), of);
@@ -102,7 +103,7 @@ fn object(name: &str, fields: &[(&str, Type)]) -> Type {
     Type::object(name, fields.iter().map(|(field, of)| ((*field).to_owned(), of.clone())))
 }
 
-/// What an admission review says of the request, as expressions see it.
+/// Returns the type of the `request` variable (AdmissionRequest).
 fn request_type() -> Type {
     let text = Type::String;
     let named = |name: &str, last: &str| {
@@ -139,7 +140,7 @@ fn request_type() -> Type {
     )
 }
 
-/// What expressions see of the namespace of the object.
+/// Returns the type of the `namespaceObject` variable.
 fn namespace_type() -> Type {
     let text = Type::String;
     let texts = Type::map(text.clone(), text.clone());

@@ -1,26 +1,26 @@
-//! Why an expression cannot be used, and why it gave no value.
+//! CEL compilation and evaluation errors.
 
 use std::sync::Arc;
 
 use crate::patterns::PatternError;
 use crate::types::Type;
 
-/// Something wrong at a place of an expression.
+/// A syntax or type error, with its position in the expression.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Issue {
-    /// Counted from one; zero if it is of the expression as a whole.
+    /// Line number from 1, or 0 if the issue concerns the whole expression.
     pub line: usize,
-    /// Counted in characters, from zero.
+    /// Column in characters, from 0.
     pub column: usize,
-    /// What is wrong.
+    /// Description of the error.
     pub message: String,
 }
 
-/// Longest line that is shown with an issue.
+/// Maximum length of a source line that is quoted with an issue.
 const LINE_SHOWN_BYTES_MAX: usize = 16_384;
 
 impl Issue {
-    /// The issue with the line it is in and a mark below it, as clients of Kubernetes see it.
+    /// Formats the issue as cel-go does, with the source line and a caret under the position.
     pub fn display(&self, source: &str) -> String {
         if self.line == 0 {
             return format!("ERROR: <input>:-1:0: {}", self.message);
@@ -48,24 +48,24 @@ impl Issue {
     }
 }
 
-/// Why an expression cannot be used. Written as admission policies say it; [`CompileError::issues`] is the part that
-/// is the same for all users of expressions.
+/// Compilation error. `Display` uses the wording of admission policies; [`CompileError::issues`] returns the part that
+/// all callers share.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
 pub enum CompileError {
-    /// It is not of the language, or its types do not fit.
+    /// The expression has syntax or type errors.
     #[error("compilation failed: {text}")]
     Invalid {
-        /// The issues, each with its line.
+        /// The formatted issues, each with its source line.
         text: String,
-        /// The same one by one, in the order of their places.
+        /// The issues, ordered by position.
         issues: Vec<Issue>,
     },
-    /// It gives something else than is wanted here.
+    /// The result type is not one of the expected types.
     #[error("must evaluate to {} but got {}", wanted_text(wanted), found.declared())]
     ResultType {
-        /// What would do.
+        /// Expected types.
         wanted: Vec<Type>,
-        /// What it gives.
+        /// Actual result type.
         found: Type,
     },
     /// A constant pattern is invalid.
@@ -99,7 +99,8 @@ impl CompileError {
         }
     }
 
-    /// The issues with their lines, without the words that introduce them; none if only the result does not fit.
+    /// Returns the formatted issues without the `compilation failed` prefix, or `None` unless the error is
+    /// [`CompileError::Invalid`].
     pub fn issues(&self) -> Option<&str> {
         match self {
             Self::Invalid { text, .. } => Some(text),
@@ -108,16 +109,16 @@ impl CompileError {
     }
 }
 
-/// Why an expression gave no value.
+/// Evaluation error.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EvalError {
-    /// The expression has no value for what it was given, such as `no such key: x`.
+    /// A runtime error, such as `no such key: x`.
     #[error("{0}")]
     Failed(Arc<str>),
-    /// One expression did more than a single one may.
+    /// The expression exceeded the per-expression cost limit.
     #[error("operation cancelled: actual cost limit exceeded")]
     CostLimit,
-    /// All expressions of a call together did more than they may.
+    /// The cost budget that the expressions of a request share is exhausted.
     #[error("validation failed due to running out of cost budget, no further validation rules will be run")]
     BudgetExhausted,
 }
@@ -131,7 +132,7 @@ impl EvalError {
         Self::failed("no such overload")
     }
 
-    /// Whether another operand may make up for it, as `false && x` does for any `x`.
+    /// Returns whether a logical operator may discard the error, as `false && x` does for any `x`.
     pub(crate) fn can_be_absorbed(&self) -> bool {
         matches!(self, Self::Failed(_))
     }
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mark_is_below_the_place() {
+    fn caret_points_at_issue_column() {
         let issue = Issue {
             line: 2,
             column: 3,

@@ -1,28 +1,28 @@
-//! Evaluates expressions.
+//! CEL interpreter: evaluates a type-checked syntax tree and tracks its runtime cost.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_apimachinery::quote::go_quoted;
 
-use crate::bindings::{Bindings, Composed};
+use crate::bindings::{Bindings, CompositedVariable};
 use crate::error::EvalError;
-use crate::expr::{Call, Element, Entry, Expr, Fold, Kind, Select};
+use crate::expr::{Call, Comprehension, Element, Entry, Expr, Kind, Select};
 use crate::meter::{Budget, LIST_COST, MAP_COST, Meter, call_cost, result_cost};
 use crate::operators;
 use crate::time::Duration;
 use crate::types::Type;
 use crate::value::{Key, List, Map, Text, Value};
 
-/// A result of an expression.
 type Result<T> = std::result::Result<T, EvalError>;
 
-/// The evaluation of one expression.
+/// State of one expression's evaluation.
 pub(crate) struct Evaluator<'a, 'b> {
     bindings: &'b Bindings<'a>,
     budget: &'b mut Budget,
     meter: Meter,
-    /// Variables of comprehensions, innermost last. What is gathered may be an error that a later element makes up for.
+    /// Comprehension variables in scope, innermost last. The accumulator may hold an error that a later element
+    /// absorbs.
     locals: Vec<(Arc<str>, Result<Value<'a>>)>,
 }
 
@@ -36,7 +36,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         }
     }
 
-    /// Takes the costs off the budget.
+    /// Deducts the accumulated cost from the budget.
     pub(crate) fn finish(self) {
         self.budget.remaining = self.budget.remaining.saturating_sub(self.meter.cost);
     }
@@ -54,7 +54,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Kind::Call(call) => self.call(call),
             Kind::List(elements) => self.list(elements),
             Kind::Map(entries) => self.map(entries),
-            Kind::Fold(fold) => self.fold(fold),
+            Kind::Comprehension(fold) => self.fold(fold),
             Kind::Missing | Kind::Struct(_) => Err(EvalError::no_overload()),
         }
     }
@@ -73,15 +73,15 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             && !self.locals.iter().any(|(known, _)| **known == *"variables")
     }
 
-    /// The value of a variable of a policy, evaluated at its first use.
+    /// Returns the value of a composited variable, evaluating it on first use.
     fn composed(&mut self, name: &str) -> Result<Value<'a>> {
         let missing = || EvalError::failed(format!("no such key: {name}"));
         let cell = self.bindings.composed(name).ok_or_else(missing)?;
-        let state = cell.replace(Composed::Running);
+        let state = cell.replace(CompositedVariable::Running);
         let result = match state {
-            Composed::Done(result) => result,
-            Composed::Running => return Err(missing()),
-            Composed::Waiting(program) => {
+            CompositedVariable::Done(result) => result,
+            CompositedVariable::Running => return Err(missing()),
+            CompositedVariable::Pending(program) => {
                 let mut inner = Evaluator::new(self.bindings, self.budget);
                 let result = inner.eval(program.expr());
                 inner.finish();
@@ -94,7 +94,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                 })
             }
         };
-        cell.replace(Composed::Done(result.clone()));
+        cell.replace(CompositedVariable::Done(result.clone()));
         result
     }
 
@@ -116,7 +116,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Value::Optional(Some(of)) => (Some(&**of), true),
             other => (Some(other), false),
         };
-        // What has no fields has none of this name either, but a list is asked for elements by number only.
+        // Selecting a field of a scalar finds no key, whereas a list rejects string indices.
         let found = match of {
             Some(Value::Map(map)) => map.field(&select.field),
             Some(Value::List(_)) => return Err(EvalError::failed("unsupported index type 'string' in list")),
@@ -199,7 +199,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         Ok(result)
     }
 
-    /// A variable as a branch or an index, which as such costs nothing.
+    /// Evaluates a conditional's branch or an index. A bare variable has no cost in these positions.
     fn branch(&mut self, expr: &Expr) -> Result<Value<'a>> {
         match &expr.kind {
             Kind::Ident(name) => {
@@ -210,7 +210,8 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         }
     }
 
-    /// `&&` and `||`: `decisive` is the operand that decides whatever the other is, an error included.
+    /// Evaluates `&&` or `||`. `decisive` is the operand value that determines the result even if the other operand is
+    /// an error.
     fn logical(&mut self, a: &Expr, b: &Expr, decisive: bool) -> Result<Value<'a>> {
         let first = self.eval(a);
         match &first {
@@ -246,14 +247,14 @@ impl<'a, 'b> Evaluator<'a, 'b> {
     }
 
     fn list(&mut self, elements: &[Element]) -> Result<Value<'a>> {
-        // Lists of literals are there before the expression is evaluated.
+        // A list of literals is constant-folded upstream, so creating it has no cost.
         if !elements
             .iter()
             .all(|element| matches!(element.value.kind, Kind::Literal(_)))
         {
             self.meter.charge(LIST_COST)?;
         }
-        self.meter.make_elements(elements.len())?;
+        self.meter.allocate_elements(elements.len())?;
         self.elements(elements).map(Value::list)
     }
 
@@ -282,7 +283,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         {
             self.meter.charge(MAP_COST)?;
         }
-        self.meter.make_elements(entries.len())?;
+        self.meter.allocate_elements(entries.len())?;
         let mut made = BTreeMap::new();
         for entry in entries {
             let key = self.eval(&entry.key)?;
@@ -303,10 +304,10 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             };
             made.insert(own, value);
         }
-        Ok(Value::Map(Map::Made(Arc::new(made))))
+        Ok(Value::Map(Map::Owned(Arc::new(made))))
     }
 
-    fn fold(&mut self, fold: &Fold) -> Result<Value<'a>> {
+    fn fold(&mut self, fold: &Comprehension) -> Result<Value<'a>> {
         let range = self.eval(&fold.range)?;
         let start = self.eval(&fold.start);
         if let Err(why) = &start
@@ -315,7 +316,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             return start;
         }
         let outside = self.locals.len();
-        self.locals.push((Arc::clone(&fold.gathered), start));
+        self.locals.push((Arc::clone(&fold.accumulator), start));
         let walked = self.walk(fold, &range, outside);
         self.locals.truncate(outside + 1);
         let result = walked.and_then(|()| self.eval(&fold.result));
@@ -323,7 +324,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         result
     }
 
-    fn walk(&mut self, fold: &Fold, range: &Value<'a>, gathered: usize) -> Result<()> {
+    fn walk(&mut self, fold: &Comprehension, range: &Value<'a>, accumulator: usize) -> Result<()> {
         match range {
             Value::List(list) => {
                 for index in 0..list.len() {
@@ -334,7 +335,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                     } else {
                         (item, Value::Null)
                     };
-                    if !self.turn(fold, gathered, first, second)? {
+                    if !self.iterate(fold, accumulator, first, second)? {
                         break;
                     }
                 }
@@ -343,7 +344,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Value::Map(map) => {
                 for (key, value) in map.iter() {
                     let key = self.written_key(map, key);
-                    if !self.turn(fold, gathered, key, value)? {
+                    if !self.iterate(fold, accumulator, key, value)? {
                         break;
                     }
                 }
@@ -353,7 +354,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         }
     }
 
-    /// Fields of objects with a schema go by other names than properties; maps do not.
+    /// Escapes a key that is a property of a schema-typed object. Map keys are returned unchanged.
     fn written_key(&self, map: &Map<'a>, key: Value<'a>) -> Value<'a> {
         match (map, &key) {
             (Map::Json(_, Some(schema)), Value::String(name)) if schema.get("properties").is_some() => {
@@ -363,9 +364,15 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         }
     }
 
-    /// One turn of a comprehension; whether there is to be another.
-    fn turn(&mut self, fold: &Fold, gathered: usize, first: Value<'a>, second: Value<'a>) -> Result<bool> {
-        self.locals.truncate(gathered + 1);
+    /// Runs one iteration of a comprehension. Returns whether to continue.
+    fn iterate(
+        &mut self,
+        fold: &Comprehension,
+        accumulator: usize,
+        first: Value<'a>,
+        second: Value<'a>,
+    ) -> Result<bool> {
+        self.locals.truncate(accumulator + 1);
         self.locals.push((Arc::clone(&fold.variable), Ok(first)));
         if let Some(name) = &fold.second {
             self.locals.push((Arc::clone(name), Ok(second)));
@@ -374,38 +381,38 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Value::Bool(true) => {}
             _ => return Ok(false),
         }
-        if self.gather(fold, gathered, &fold.step)? {
+        if self.accumulate_in_place(fold, accumulator, &fold.step)? {
             return Ok(true);
         }
         let step = self.eval(&fold.step);
         let goes_on = match &step {
             Ok(_) => true,
             Err(why) if !why.can_be_absorbed() => return Err(why.clone()),
-            // Only comprehensions that look at what is gathered can make up for an error.
+            // Only comprehensions whose loop condition reads the accumulator can absorb an error.
             Err(_) => !matches!(fold.condition.kind, Kind::Literal(_)),
         };
-        if let Some(slot) = self.locals.get_mut(gathered) {
+        if let Some(slot) = self.locals.get_mut(accumulator) {
             slot.1 = step;
         }
         Ok(goes_on)
     }
 
-    /// Adds to the list that is gathered in its place, where that is all the step does: copying it for each element
-    /// would take the square of its length. Whether that was so.
-    fn gather(&mut self, fold: &Fold, gathered: usize, step: &Expr) -> Result<bool> {
+    /// Appends to the accumulator in place if that is all the step does, because copying it for each element would be
+    /// quadratic. Returns whether the step was handled.
+    fn accumulate_in_place(&mut self, fold: &Comprehension, accumulator: usize, step: &Expr) -> Result<bool> {
         let Kind::Call(call) = &step.kind else { return Ok(false) };
-        let is_gathered = |part: &Expr| matches!(&part.kind, Kind::Ident(name) if *name == fold.gathered);
+        let is_accumulator = |part: &Expr| matches!(&part.kind, Kind::Ident(name) if *name == fold.accumulator);
         match (&*call.function, call.arguments.as_slice()) {
-            ("_?_:_", [condition, yes, no]) if is_gathered(no) => {
+            ("_?_:_", [condition, yes, no]) if is_accumulator(no) => {
                 if !matches!(&yes.kind, Kind::Call(call) if *call.function == *"_+_" || *call.function == *crate::macros::MAP_INSERT)
                 {
                     return Ok(false);
                 }
                 match self.eval(condition)? {
                     Value::Bool(true) => {
-                        if !self.gather(fold, gathered, yes)? {
+                        if !self.accumulate_in_place(fold, accumulator, yes)? {
                             let value = self.eval(yes)?;
-                            self.put(gathered, value);
+                            self.put(accumulator, value);
                         }
                         Ok(true)
                     }
@@ -413,28 +420,28 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                     _ => Err(EvalError::no_overload()),
                 }
             }
-            ("_+_", [own, new]) if is_gathered(own) => {
+            ("_+_", [own, new]) if is_accumulator(own) => {
                 let Kind::List(elements) = &new.kind else {
                     return Ok(false);
                 };
-                if !matches!(self.locals.get(gathered), Some((_, Ok(Value::List(List::Made(_)))))) {
+                if !matches!(self.locals.get(accumulator), Some((_, Ok(Value::List(List::Owned(_)))))) {
                     return Ok(false);
                 }
                 self.meter.charge(2 + LIST_COST)?;
-                self.meter.make_elements(elements.len())?;
+                self.meter.allocate_elements(elements.len())?;
                 let values = self.elements(elements)?;
-                if let Some((_, Ok(Value::List(List::Made(list))))) = self.locals.get_mut(gathered) {
+                if let Some((_, Ok(Value::List(List::Owned(list))))) = self.locals.get_mut(accumulator) {
                     Arc::make_mut(list).extend(values);
                 }
                 Ok(true)
             }
-            (crate::macros::MAP_INSERT, [own, rest @ ..]) if is_gathered(own) => {
+            (crate::macros::MAP_INSERT, [own, rest @ ..]) if is_accumulator(own) => {
                 self.meter.charge(2)?;
                 let mut values = Vec::with_capacity(rest.len());
                 for part in rest {
                     values.push(self.eval(part)?);
                 }
-                let Some((_, taken @ Ok(Value::Map(_)))) = self.locals.get_mut(gathered) else {
+                let Some((_, taken @ Ok(Value::Map(_)))) = self.locals.get_mut(accumulator) else {
                     return Ok(false);
                 };
                 let Ok(Value::Map(map)) = std::mem::replace(taken, Ok(Value::Null)) else {
@@ -448,21 +455,21 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                     [Value::Map(entries)] => operators::insert(map, entries.iter(), &mut self.meter)?,
                     _ => return Err(EvalError::no_overload()),
                 };
-                self.put(gathered, made);
+                self.put(accumulator, made);
                 Ok(true)
             }
             _ => Ok(false),
         }
     }
 
-    fn put(&mut self, gathered: usize, value: Value<'a>) {
-        if let Some(slot) = self.locals.get_mut(gathered) {
+    fn put(&mut self, accumulator: usize, value: Value<'a>) {
+        if let Some(slot) = self.locals.get_mut(accumulator) {
             slot.1 = Ok(value);
         }
     }
 }
 
-/// Zero, in the item type of the list that `sum` is called on.
+/// Returns zero of the item type of the list that `sum` is called on.
 fn empty_sum<'a>(call: &Call) -> Value<'a> {
     match call.overloads.first().map(|overload| &overload.result) {
         Some(Type::Uint) => Value::Uint(0),
@@ -472,7 +479,7 @@ fn empty_sum<'a>(call: &Call) -> Value<'a> {
     }
 }
 
-/// An element that may be missing, of something that may be.
+/// Indexes an optional container. Returns `optional.none()` if the container or the element is absent.
 fn optional_index<'a>(of: Option<&Value<'a>>, at: &Value<'a>) -> Result<Value<'a>> {
     match of {
         None => Ok(Value::Optional(None)),

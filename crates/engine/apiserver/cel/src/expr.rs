@@ -1,4 +1,4 @@
-//! Expressions as they are checked and evaluated.
+//! CEL abstract syntax tree.
 
 use std::sync::Arc;
 
@@ -7,40 +7,40 @@ use crate::patterns::Pattern;
 use crate::types::Type;
 use crate::value::Value;
 
-/// An expression and at which byte of the source it is.
+/// An expression node with its byte offset in the source.
 #[derive(Debug, Clone)]
 pub(crate) struct Expr {
     pub(crate) at: usize,
     pub(crate) kind: Kind,
-    /// The type of its value, once checked.
+    /// Result type, set by the type checker.
     pub(crate) of: Type,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum Kind {
-    /// What the parser could not read; never evaluated.
+    /// Placeholder for a parse error; never evaluated.
     Missing,
     Literal(Value<'static>),
-    /// A variable, by its full name once checked.
+    /// A variable. The type checker replaces the name with the fully qualified one.
     Ident(Arc<str>),
-    /// A type by its name; made when checked.
+    /// A type name. Created by the type checker.
     TypeName(Arc<str>),
     Select(Box<Select>),
     Call(Box<Call>),
     List(Vec<Element>),
     Map(Vec<Entry>),
     Struct(Arc<str>),
-    Fold(Box<Fold>),
+    Comprehension(Box<Comprehension>),
 }
 
-/// A field of an object or a key of a map.
+/// Selection of an object's field or a map's key.
 #[derive(Debug, Clone)]
 pub(crate) struct Select {
     pub(crate) operand: Expr,
     pub(crate) field: Arc<str>,
-    /// Only whether it is there (`has`).
+    /// Presence test (`has(a.b)`).
     pub(crate) test: bool,
-    /// An optional of it (`a.?b`).
+    /// Optional selection (`a.?b`).
     pub(crate) optional: bool,
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct Call {
     pub(crate) function: Arc<str>,
     pub(crate) target: Option<Expr>,
     pub(crate) arguments: Vec<Expr>,
-    /// The pattern among the arguments, if it is a literal.
+    /// The regular expression argument, parsed in advance if it is a literal.
     pub(crate) pattern: Option<Pattern>,
-    /// The overloads that fit the types of the arguments, once checked.
+    /// Overloads that match the argument types, set by the type checker.
     pub(crate) overloads: Vec<&'static Overload>,
 }
 
@@ -68,13 +68,13 @@ pub(crate) struct Entry {
     pub(crate) optional: bool,
 }
 
-/// A walk over the elements of a list or map that gathers something.
+/// A loop over a list or map with an accumulator. Macros such as `all` and `map` expand to it.
 #[derive(Debug, Clone)]
-pub(crate) struct Fold {
+pub(crate) struct Comprehension {
     pub(crate) range: Expr,
     pub(crate) variable: Arc<str>,
     pub(crate) second: Option<Arc<str>>,
-    pub(crate) gathered: Arc<str>,
+    pub(crate) accumulator: Arc<str>,
     pub(crate) start: Expr,
     pub(crate) condition: Expr,
     pub(crate) step: Expr,
@@ -82,7 +82,7 @@ pub(crate) struct Fold {
 }
 
 impl Expr {
-    /// The dotted name this is, if it is nothing more.
+    /// Returns the qualified name (`a.b.c`) if the expression is only a chain of field selections on an identifier.
     pub(crate) fn dotted_name(&self) -> Option<String> {
         match &self.kind {
             Kind::Ident(name) => Some(name.to_string()),
@@ -93,7 +93,7 @@ impl Expr {
         }
     }
 
-    /// The text this is, if it is one.
+    /// Returns the value of a string literal.
     pub(crate) fn literal_text(&self) -> Option<&str> {
         match &self.kind {
             Kind::Literal(Value::String(text)) => Some(text),
@@ -101,7 +101,7 @@ impl Expr {
         }
     }
 
-    /// Whether it is a literal, or a list or map of literals, which are made before anything is evaluated.
+    /// Returns whether the expression is a literal, or a list or map of constants, which upstream constant-folds.
     pub(crate) fn is_constant(&self) -> bool {
         match &self.kind {
             Kind::Literal(_) => true,
@@ -115,7 +115,7 @@ impl Expr {
 }
 
 impl Expr {
-    /// Whether it or a part of it is the variable of a name.
+    /// Returns whether the expression references the variable `name`.
     pub(crate) fn refers_to(&self, name: &str) -> bool {
         match &self.kind {
             Kind::Ident(own) => **own == *name,
@@ -123,7 +123,7 @@ impl Expr {
         }
     }
 
-    /// Its direct subexpressions.
+    /// Returns the direct subexpressions.
     pub(crate) fn children(&self) -> Vec<&Expr> {
         match &self.kind {
             Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) | Kind::Struct(_) => Vec::new(),
@@ -131,13 +131,14 @@ impl Expr {
             Kind::Call(call) => call.target.iter().chain(&call.arguments).collect(),
             Kind::List(elements) => elements.iter().map(|element| &element.value).collect(),
             Kind::Map(entries) => entries.iter().flat_map(|entry| [&entry.key, &entry.value]).collect(),
-            Kind::Fold(fold) => vec![&fold.range, &fold.start, &fold.condition, &fold.step, &fold.result],
+            Kind::Comprehension(fold) => vec![&fold.range, &fold.start, &fold.condition, &fold.step, &fold.result],
         }
     }
 }
 
 impl Call {
-    /// Whether it costs nothing: conversions of literals, and looking for something among literals.
+    /// Returns whether upstream optimises the call away, so that it has no cost: a conversion of a literal, or `in` on
+    /// a constant list.
     pub(crate) fn is_folded(&self) -> bool {
         match (&*self.function, self.arguments.as_slice()) {
             ("bool" | "bytes" | "double" | "duration" | "int" | "string" | "timestamp" | "uint", [of]) => {

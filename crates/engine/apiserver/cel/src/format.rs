@@ -1,23 +1,23 @@
-//! Text from a pattern and values (`'%s is %d'.format([a, b])`).
+//! The `format` function of the CEL strings library (`'%s is %d'.format([a, b])`).
 
 use engenho_apimachinery::quote::go_quoted;
 
 use crate::error::EvalError;
-use crate::text::{double, with_exponent};
+use crate::strings::{double, with_exponent};
 use crate::value::{List, Value};
 
-/// Digits after the point if the pattern does not say how many.
+/// Default number of digits after the decimal point.
 const PRECISION: usize = 6;
-/// More digits than this are not written.
+/// Maximum precision of a formatting clause.
 const PRECISION_MAX: usize = 1_000;
 
 fn failed<T>(message: impl Into<String>) -> Result<T, EvalError> {
     Err(EvalError::failed(message))
 }
 
-/// Fills the places of a pattern with values. Text of more than `most` bytes is not made.
+/// Substitutes `values` for the formatting clauses of `pattern`. `most` limits the size of the result, in bytes.
 pub(crate) fn format(pattern: &str, values: &List<'_>, most: usize) -> Result<String, EvalError> {
-    let mut left = Left(most);
+    let mut left = ByteBudget(most);
     left.take(pattern.len())?;
     let mut made = String::with_capacity(pattern.len());
     let mut letters = pattern.chars();
@@ -52,22 +52,27 @@ pub(crate) fn format(pattern: &str, values: &List<'_>, most: usize) -> Result<St
             return failed(format!("index {next} out of range"));
         };
         next += 1;
-        made.push_str(&filled(clause, precision, &value, &mut left)?);
+        made.push_str(&format_clause(clause, precision, &value, &mut left)?);
     }
     Ok(made)
 }
 
-/// How much more may be written.
-struct Left(usize);
+/// Remaining output size in bytes.
+struct ByteBudget(usize);
 
-impl Left {
+impl ByteBudget {
     fn take(&mut self, bytes: usize) -> Result<(), EvalError> {
         self.0 = self.0.checked_sub(bytes).ok_or(EvalError::CostLimit)?;
         Ok(())
     }
 }
 
-fn filled(clause: char, precision: Option<usize>, value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
+fn format_clause(
+    clause: char,
+    precision: Option<usize>,
+    value: &Value<'_>,
+    left: &mut ByteBudget,
+) -> Result<String, EvalError> {
     let name = value.type_name();
     match clause {
         's' => as_string(value, left),
@@ -79,13 +84,13 @@ fn filled(clause: char, precision: Option<usize>, value: &Value<'_>, left: &mut 
             },
             Ok,
         ),
-        'f' => match special(value) {
+        'f' => match as_double(value) {
             Some(number) => Ok(fixed(number, precision.unwrap_or(PRECISION))),
             None => failed(format!(
                 "error during formatting: fixed-point clause can only be used on doubles, was given {name}"
             )),
         },
-        'e' => match special(value) {
+        'e' => match as_double(value) {
             Some(number) if number.is_finite() => {
                 let digits = precision.unwrap_or(PRECISION);
                 Ok(grouped_exponent(&format!("{number:.digits$e}")))
@@ -143,8 +148,8 @@ fn decimal(value: &Value<'_>) -> Option<String> {
     }
 }
 
-/// Numbers, and the texts that stand for those that are none.
-fn special(value: &Value<'_>) -> Option<f64> {
+/// Returns the value of a double, or of one of the strings `NaN`, `Infinity` and `-Infinity`.
+fn as_double(value: &Value<'_>) -> Option<f64> {
     match value {
         Value::Double(number) => Some(*number),
         Value::String(text) => match &**text {
@@ -157,7 +162,7 @@ fn special(value: &Value<'_>) -> Option<f64> {
     }
 }
 
-/// As it is written in the English of the United States.
+/// Formats a fixed-point number in the `en-US` locale.
 fn fixed(number: f64, digits: usize) -> String {
     if number.is_nan() {
         return "NaN".to_owned();
@@ -201,8 +206,8 @@ fn grouped_exponent(scientific: &str) -> String {
     }
 }
 
-/// A value as text, for `%s`.
-fn as_string(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
+/// Formats a value for `%s`.
+fn as_string(value: &Value<'_>, left: &mut ByteBudget) -> Result<String, EvalError> {
     left.take(match value {
         Value::String(text) => text.len(),
         Value::Bytes(bytes) => bytes.len(),
@@ -224,8 +229,8 @@ fn as_string(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
     }
 }
 
-/// A value within a list or map, as an expression would write it.
-fn nested(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
+/// Formats a member of a list or map as a CEL literal.
+fn nested(value: &Value<'_>, left: &mut ByteBudget) -> Result<String, EvalError> {
     Ok(match value {
         Value::String(text) => {
             left.take(text.len())?;
@@ -263,7 +268,7 @@ fn nested(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
     })
 }
 
-fn nested_part(value: &Value<'_>, left: &mut Left) -> Result<String, EvalError> {
+fn nested_part(value: &Value<'_>, left: &mut ByteBudget) -> Result<String, EvalError> {
     left.take(4)?;
     nested(value, left)
 }
@@ -280,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn places() {
+    fn clauses_are_substituted_and_malformed_ones_rejected() {
         let text = |text: &'static str| Value::text(text);
         assert_eq!(
             filled_with("%s is %d%%", vec![text("a"), Value::Int(5)]).unwrap(),

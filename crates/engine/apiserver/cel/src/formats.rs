@@ -1,9 +1,9 @@
-//! The named formats of texts (`format.dns1123Label().validate(x)`).
+//! CEL format library: named string formats (`format.dns1123Label().validate(x)`).
 
 use crate::time::Timestamp;
 use crate::url::Url;
 
-/// The names of all formats, as functions of `format`.
+/// Names of all formats. Each is also a function `format.NAME()`.
 pub(crate) const NAMES: [&str; 13] = [
     "dns1123Label",
     "dns1123Subdomain",
@@ -23,17 +23,17 @@ pub(crate) const NAMES: [&str; 13] = [
 const LABEL_CHARS_MAX: usize = 63;
 const SUBDOMAIN_CHARS_MAX: usize = 253;
 
-/// A format, by its place among [`NAMES`].
+/// A named string format, stored as an index into [`NAMES`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NamedFormat(usize);
 
 impl NamedFormat {
-    /// The format of a name.
+    /// Returns the format with the given name.
     pub fn named(name: &str) -> Option<Self> {
         NAMES.iter().position(|known| *known == name).map(Self)
     }
 
-    /// The length of the pattern by which upstream charges for validating this format.
+    /// Returns the regular expression length that upstream uses to compute the cost of validating this format.
     pub(crate) fn pattern_chars(self) -> u64 {
         match NAMES.get(self.0).copied().unwrap_or_default() {
             "dns1123Subdomain" | "dns1123SubdomainPrefix" | "qualifiedName" => 60,
@@ -46,7 +46,7 @@ impl NamedFormat {
         }
     }
 
-    /// What is wrong with a text; nothing if it is of the format.
+    /// Validates a string. Returns the error messages, which are empty if it is valid.
     pub fn validate(self, text: &str) -> Vec<String> {
         let name = NAMES.get(self.0).copied().unwrap_or_default();
         let only = |fits: bool, why: &str| if fits { Vec::new() } else { vec![why.to_owned()] };
@@ -187,7 +187,7 @@ fn label_value(text: &str) -> Vec<String> {
 fn is_uuid(text: &str) -> bool {
     let digits: String = text.chars().filter(|letter| *letter != '-').collect();
     let hex = digits.len() == 32 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
-    // Each dash may be left out, but be nowhere else.
+    // Dashes are optional, but allowed only at their usual positions.
     let mut at = 0;
     let dashes = text.bytes().all(|byte| {
         if byte != b'-' {
@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn formats() {
+    fn named_formats_validate_with_upstream_messages() {
         let wrong = |name: &str, text: &str| NamedFormat::named(name).unwrap().validate(text);
         assert!(wrong("dns1123Label", "a-1").is_empty());
         assert_eq!(

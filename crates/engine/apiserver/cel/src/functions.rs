@@ -1,4 +1,4 @@
-//! The functions of the libraries on values.
+//! Runtime dispatch of the CEL standard library and Kubernetes library functions.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -14,12 +14,11 @@ use crate::net;
 use crate::operators;
 use crate::patterns::{Pattern, PatternError};
 use crate::semver::Version;
-use crate::text;
+use crate::strings;
 use crate::time::{Timestamp, zone_offset};
 use crate::url::Url;
 use crate::value::{Key, List, Map, Value};
 
-/// A result of a function.
 type Result<T> = std::result::Result<T, EvalError>;
 
 fn failed<T>(message: impl Into<String>) -> Result<T> {
@@ -30,7 +29,7 @@ fn number<'a>(number: usize) -> Value<'a> {
     Value::Int(i64::try_from(number).unwrap_or(i64::MAX))
 }
 
-/// Calls a function; none if there is none of the name for such values.
+/// Calls a function. Returns `None` if no overload matches the arguments.
 pub(crate) fn call<'a>(
     function: &str,
     arguments: &[Value<'a>],
@@ -101,7 +100,7 @@ fn on_one<'a>(function: &str, one: &Value<'a>) -> Option<Result<Value<'a>>> {
                     Value::texts(values.iter().map(String::as_str)),
                 )
             };
-            Value::Map(Map::Made(Arc::new(values.map(entry).collect::<BTreeMap<_, _>>())))
+            Value::Map(Map::Owned(Arc::new(values.map(entry).collect::<BTreeMap<_, _>>())))
         }
         ("family", Value::Ip(address)) => Value::Int(if address.is_ipv4() { 4 } else { 6 }),
         ("isUnspecified", Value::Ip(address)) => Value::Bool(address.is_unspecified()),
@@ -135,12 +134,14 @@ fn on_text<'a>(
         ("matches" | "find" | "findAll", [Value::String(expression), limit @ ..]) => {
             Some(matched(function, of, expression, limit, pattern, meter))
         }
-        ("charAt", [Value::Int(at)]) => Some(text::char_at(of, *at).map(Value::text)),
-        ("indexOf", [Value::String(part)]) => Some(text::index_of(of, part, 0).map(Value::Int)),
-        ("indexOf", [Value::String(part), Value::Int(from)]) => Some(text::index_of(of, part, *from).map(Value::Int)),
-        ("lastIndexOf", [Value::String(part)]) => Some(text::last_index_of(of, part, None).map(Value::Int)),
+        ("charAt", [Value::Int(at)]) => Some(strings::char_at(of, *at).map(Value::text)),
+        ("indexOf", [Value::String(part)]) => Some(strings::index_of(of, part, 0).map(Value::Int)),
+        ("indexOf", [Value::String(part), Value::Int(from)]) => {
+            Some(strings::index_of(of, part, *from).map(Value::Int))
+        }
+        ("lastIndexOf", [Value::String(part)]) => Some(strings::last_index_of(of, part, None).map(Value::Int)),
         ("lastIndexOf", [Value::String(part), Value::Int(from)]) => {
-            Some(text::last_index_of(of, part, Some(*from)).map(Value::Int))
+            Some(strings::last_index_of(of, part, Some(*from)).map(Value::Int))
         }
         ("lowerAscii", []) => made(&of.to_ascii_lowercase()),
         ("upperAscii", []) => made(&of.to_ascii_uppercase()),
@@ -151,8 +152,8 @@ fn on_text<'a>(
                 [Value::Int(limit)] => *limit,
                 _ => return None,
             };
-            let room = meter.make_bytes(text::replaced_bytes_max(of, old, new));
-            Some(room.map(|()| Value::text(text::replace(of, old, new, limit))))
+            let room = meter.allocate_bytes(strings::replaced_bytes_max(of, old, new));
+            Some(room.map(|()| Value::text(strings::replace(of, old, new, limit))))
         }
         ("split", [Value::String(separator), limit @ ..]) => {
             let limit = match limit {
@@ -160,21 +161,23 @@ fn on_text<'a>(
                 [Value::Int(limit)] => *limit,
                 _ => return None,
             };
-            let parts = text::split(of, separator, limit);
+            let parts = strings::split(of, separator, limit);
             let room = meter
-                .make_elements(parts.len())
-                .and_then(|()| meter.make_bytes(of.len()));
+                .allocate_elements(parts.len())
+                .and_then(|()| meter.allocate_bytes(of.len()));
             Some(room.map(|()| Value::texts(parts)))
         }
-        ("substring", [Value::Int(start)]) => Some(text::substring_from(of, *start).map(Value::text)),
-        ("substring", [Value::Int(start), Value::Int(end)]) => Some(text::substring(of, *start, *end).map(Value::text)),
+        ("substring", [Value::Int(start)]) => Some(strings::substring_from(of, *start).map(Value::text)),
+        ("substring", [Value::Int(start), Value::Int(end)]) => {
+            Some(strings::substring(of, *start, *end).map(Value::text))
+        }
         ("format", [Value::List(values)]) => {
             Some(crate::format::format(of, values, meter.bytes_left()).and_then(|text| {
-                meter.make_bytes(text.len())?;
+                meter.allocate_bytes(text.len())?;
                 Ok(Value::text(text))
             }))
         }
-        ("strings.quote", []) => made(&text::quote(of)),
+        ("strings.quote", []) => made(&strings::quote(of)),
         ("url", []) => Some(match Url::parse(of) {
             Ok(url) => Ok(Value::Url(Arc::new(url))),
             Err(why) => failed(format!("URL parse error during conversion from string: {why}")),
@@ -228,14 +231,14 @@ fn matched<'a>(
     let pattern = match pattern {
         Some(pattern) => pattern,
         None => {
-            // Compiling takes about a hundred steps for each character, and more for large classes and counts.
+            // Compiling takes about 100 steps per character, and more for large classes and repeat counts.
             meter.step(expression.len() as u64 * 100)?;
             parsed = Pattern::parse(expression).map_err(invalid)?;
             meter.step(parsed.weight() as u64 * 10)?;
             &parsed
         }
     };
-    // At worst each letter is looked at in each state.
+    // In the worst case, matching visits every state for every character.
     meter.step((text.len() as u64).saturating_mul(pattern.states() as u64) / 64)?;
     let pattern = pattern.regex().map_err(invalid)?;
     match (function, limit) {
@@ -248,8 +251,8 @@ fn matched<'a>(
             };
             let mut found = Vec::new();
             for part in pattern.find_iter(text).take(limit) {
-                meter.make_elements(1)?;
-                // Where a match ends may show only at the end of the text.
+                meter.allocate_elements(1)?;
+                // Finding the end of a match may require scanning to the end of the input.
                 meter.step((text.len() - part.start()) as u64 / 64)?;
                 found.push(Value::text(part.as_str()));
             }
@@ -309,9 +312,9 @@ fn on_list<'a>(function: &str, list: &List<'a>, rest: &[Value<'a>], meter: &mut 
     })
 }
 
-/// The values of those optionals in a list that have one.
+/// Returns the values of the non-empty optionals in a list.
 fn unwrap_optionals<'a>(list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>> {
-    meter.make_elements(list.len())?;
+    meter.allocate_elements(list.len())?;
     let mut values = Vec::new();
     for item in list.iter() {
         match item {
@@ -404,7 +407,7 @@ fn join<'a>(list: &List<'_>, separator: &str, meter: &mut Meter) -> Result<Value
             return failed(format!("join: invalid input: {shown}"));
         };
         let between = if index == 0 { "" } else { separator };
-        meter.make_bytes(between.len() + text.len())?;
+        meter.allocate_bytes(between.len() + text.len())?;
         made.push_str(between);
         made.push_str(text);
     }
@@ -433,7 +436,7 @@ fn on_optional<'a>(function: &str, of: Option<&Value<'a>>, rest: &[Value<'a>]) -
 }
 
 fn on_quantity<'a>(function: &str, of: Quantity, rest: &[Value<'a>]) -> Option<Result<Value<'a>>> {
-    // The same amount with the other sign, which amounts have only as text.
+    // `Quantity` has no negation, so flip the sign in its string form.
     let negative = |amount: Quantity| {
         let text = amount.to_string();
         let turned = text.strip_prefix('-').map_or_else(|| format!("-{text}"), str::to_owned);

@@ -1,4 +1,4 @@
-//! Values of objects: what they are in expressions, with their schema and without.
+//! Conversion of JSON to CEL values, with or without a structural schema.
 
 use serde_json::{Map as JsonMap, Value as Json};
 
@@ -6,8 +6,8 @@ use crate::schema;
 use crate::time::{Duration, Timestamp};
 use crate::value::{List, Map, Text, Value};
 
-/// What a part of an object is in an expression. A schema makes texts of some formats into other types, and numbers
-/// floating point or whole.
+/// Converts JSON to a CEL value. With a schema, strings of some formats become bytes, durations or timestamps, and
+/// numbers become doubles or ints.
 pub(crate) fn value<'a>(json: &'a Json, schema: Option<&'a Json>) -> Value<'a> {
     if let Some(schema) = schema
         && let Some(value) = of_schema(json, schema)
@@ -27,7 +27,8 @@ pub(crate) fn value<'a>(json: &'a Json, schema: Option<&'a Json>) -> Value<'a> {
     }
 }
 
-/// What only the schema can tell; what does not fit it stays what it is.
+/// Applies the conversions that depend on the schema. Returns `None` if none applies or the value does not match the
+/// schema.
 fn of_schema<'a>(json: &'a Json, schema: &Json) -> Option<Value<'a>> {
     match (schema["type"].as_str()?, json) {
         ("number", Json::Number(number)) => number.as_f64().map(Value::Double),
@@ -51,14 +52,14 @@ fn of_schema<'a>(json: &'a Json, schema: &Json) -> Option<Value<'a>> {
     }
 }
 
-/// The schema of a field, or of all values of a map.
+/// Returns the schema of a property, falling back to `additionalProperties`.
 pub(crate) fn schema_of_field<'a>(schema: Option<&'a Json>, property: &str) -> Option<&'a Json> {
     let schema = schema?;
     let named = schema.get("properties").and_then(|all| all.get(property));
     named.or_else(|| schema.get("additionalProperties").filter(|of| of.is_object()))
 }
 
-/// The value of a field by the name expressions have for it.
+/// Returns the value of a field by its escaped CEL name.
 pub(crate) fn field<'a>(entries: &'a JsonMap<String, Json>, schema: Option<&'a Json>, name: &str) -> Option<Value<'a>> {
     let is_map = |schema: &Json| schema.get("additionalProperties").is_some_and(Json::is_object);
     let property = match schema {
@@ -66,25 +67,25 @@ pub(crate) fn field<'a>(entries: &'a JsonMap<String, Json>, schema: Option<&'a J
         _ => name.to_owned(),
     };
     let found = entries.get(&property)?;
-    // A nullable field that is null is absent, so that `has()` guards its use. The values of a map stay.
+    // A null property counts as absent, so that `has()` guards its use. Null map values stay visible.
     if found.is_null() && schema.is_some_and(|schema| schema.get("properties").is_some()) {
         return None;
     }
     Some(value(found, schema_of_field(schema, &property)))
 }
 
-/// How a list of a schema is compared: in order, as a set, or by the keys of its elements.
+/// `x-kubernetes-list-type` of a list, which determines equality and concatenation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum ListKind<'a> {
-    /// In order.
+    /// `atomic`: order matters.
     Atomic,
-    /// As a set.
+    /// `set`: order is ignored.
     Set,
-    /// As a map from the named fields of its elements to them.
+    /// `map`: elements are identified by these key fields.
     Keyed(&'a [Json]),
 }
 
-/// The kind of list a schema makes it.
+/// Returns the list type that a schema declares.
 pub(crate) fn list_kind(schema: Option<&Json>) -> ListKind<'_> {
     let Some(schema) = schema else { return ListKind::Atomic };
     match (
@@ -103,7 +104,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_schema_says_what_values_are() {
+    fn schema_determines_value_types() {
         let schema = json!({"type": "object", "properties": {
             "d": {"type": "string", "format": "duration"},
             "b": {"type": "string", "format": "byte"},

@@ -1,15 +1,16 @@
-//! The Common Expression Language as the API server of Kubernetes 1.34 uses it: in the rules of custom resources'
-//! schemas, in admission policies, in the match conditions of webhooks, and in [`device`] selectors.
+//! CEL (Common Expression Language) type checking, cost estimation and evaluation, as in Kubernetes 1.34. Used by CRD
+//! validation rules, admission policies, webhook match conditions and DRA [`device`] selectors.
 //!
-//! [`compile`] reads an expression and checks it against an [`Environment`]; [`Program::evaluate`] gives its value for
-//! [`Bindings`], within a [`Budget`]. Nothing here looks at a clock or waits. Expressions come from users: every walk
-//! over them or over values is bounded.
+//! [`compile`] parses an expression and type-checks it against an [`Environment`]; [`Program::evaluate`] evaluates it
+//! with [`Bindings`], within a cost [`Budget`]. The crate reads no clock and never blocks. Expressions are user input,
+//! so every traversal of an expression or a value is bounded.
 //!
-//! The grammar is read by the `cel` crate; types, functions, costs and messages are those of Kubernetes.
+//! The `cel` crate provides the parser; types, functions, costs and messages follow Kubernetes.
 
 mod authorizer;
 mod bindings;
 mod check;
+mod compat;
 mod convert;
 mod declarations;
 pub mod device;
@@ -33,7 +34,7 @@ mod program;
 mod re2;
 mod schema;
 mod semver;
-mod text;
+mod strings;
 mod time;
 mod types;
 mod url;
@@ -44,8 +45,10 @@ mod properties;
 #[cfg(test)]
 mod tests;
 
-pub use authorizer::{Authorizer, Decision, GroupCheck, Identity, PathCheck, Question, ResourceCheck, Target};
+pub use authorizer::{Attributes, Authorizer, Decision, GroupCheck, Identity, PathCheck, ResourceCheck, Target};
 pub use bindings::Bindings;
+#[allow(deprecated)]
+pub use compat::Question;
 pub use environment::Environment;
 pub use error::{CompileError, EvalError, Issue};
 pub use estimate::{max_cardinality, max_elements, min_serialized_bytes};

@@ -4,7 +4,7 @@ use crate::expr::{Call, Element, Expr, Kind};
 use crate::patterns::{Pattern, PatternError};
 use crate::types::{Substitutions, Type, more_general};
 
-/// A message, and the byte of the source that it is about.
+/// Byte offset in the source, and the error message.
 pub(crate) type Finding = (usize, String);
 
 /// Finds list and map literals whose members differ in type, outside of calls of `format`. With `strict`, `dyn` differs
@@ -42,7 +42,8 @@ fn visit(expr: &Expr, strict: bool, mut in_format: bool, findings: &mut Vec<Find
     }
 }
 
-/// The members whose type is not that of the first. Each comes with whether it is marked optional.
+/// Reports the members whose type differs from the first member's. The flag of each member is true if it is marked
+/// optional.
 fn mismatches<'e>(members: impl Iterator<Item = (&'e Expr, bool)>, strict: bool) -> Vec<Finding> {
     let mut typed = members.map(|(member, optional)| match optional {
         true => (member.at, member.of.unwrap_optional().0),
@@ -106,7 +107,7 @@ fn format_string(at: usize, pattern: &str, values: &[Element]) -> Result<(), Fin
     Ok(())
 }
 
-/// Returns whether a formatting clause takes a type, and the rule that it breaks if not.
+/// Returns whether a formatting clause accepts a type, and the message to report if not.
 fn clause_rule(verb: char, of: &Type) -> Option<(bool, &'static str)> {
     let integer = matches!(of, Type::Int | Type::Uint);
     let float = matches!(of, Type::Double | Type::String);
@@ -131,7 +132,7 @@ fn clause_rule(verb: char, of: &Type) -> Option<(bool, &'static str)> {
     })
 }
 
-/// The pattern argument of a call, if it is a literal.
+/// Parses the regular expression argument of a call, if it is a literal.
 pub(crate) fn pattern(call: &Call) -> Option<Result<Pattern, PatternError>> {
     let position = match (&*call.function, call.target.is_some()) {
         ("matches" | "find" | "findAll", true) => 0,
@@ -141,7 +142,7 @@ pub(crate) fn pattern(call: &Call) -> Option<Result<Pattern, PatternError>> {
     call.arguments.get(position)?.literal_text().map(Pattern::parse)
 }
 
-/// The first literal pattern in an expression that is invalid.
+/// Returns the error of the first invalid regular expression literal in an expression.
 pub(crate) fn invalid_pattern(expr: &Expr) -> Option<PatternError> {
     if let Kind::Call(call) = &expr.kind
         && call.pattern.is_none()

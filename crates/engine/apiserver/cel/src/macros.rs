@@ -1,39 +1,38 @@
-//! The macros over elements and their indexes, or keys and their values (`transformList` and its like), that the
-//! parser does not bring along.
+//! CEL macros that the `cel` crate lacks: two-variable comprehensions (`transformList` and others) and `cel.bind`.
 
 use cel::Env;
 use cel::common::ast::operators;
 use cel::common::ast::{CallExpr, ComprehensionExpr, Expr, IdedExpr, ListExpr, LiteralValue, MapExpr};
 use cel::parser::{Macro, MacroExprHelper, ParseError};
 
-/// What gathers the result of a comprehension.
-const GATHERED: &str = "@result";
-/// Puts one entry, or those of a map, into a map; not callable by name.
+/// Name of a comprehension's accumulator variable.
+const ACCUMULATOR: &str = "@result";
+/// Internal function that inserts one entry, or all entries of a map, into a map. Expressions cannot call it by name.
 pub(crate) const MAP_INSERT: &str = "cel.@mapInsert";
 
-/// The variables, what is done with each pair, and the condition on it if there is one.
-struct Parts {
+/// Arguments of a macro call: the first iteration variable, the optional filter and the body.
+struct MacroArgs {
     first: String,
     filter: Option<IdedExpr>,
     body: IdedExpr,
 }
 
-/// How a comprehension starts, goes on and ends.
-struct Shape {
+/// The accumulator's initial value, loop condition, loop step and result that a macro expands to.
+struct Expansion {
     start: IdedExpr,
     condition: IdedExpr,
     step: IdedExpr,
     result: IdedExpr,
 }
 
-/// The macros of the language, of optionals, and those over two variables.
+/// Returns a parser environment with the standard, optional and two-variable comprehension macros.
 pub(crate) fn environment() -> Env {
     let mut env = Env::stdlib();
-    let mut add = |name: &str, arguments: usize, shape: fn(&mut MacroExprHelper<'_>, Parts) -> Shape| {
+    let mut add = |name: &str, arguments: usize, shape: fn(&mut MacroExprHelper<'_>, MacroArgs) -> Expansion| {
         let expand = move |helper: &mut MacroExprHelper<'_>,
                            target: &mut Option<IdedExpr>,
                            args: &mut Vec<IdedExpr>| { expand(helper, target, args, shape) };
-        // Fails only for a macro that is there already, which then stands for it.
+        // Fails only if the macro is already registered, in which case the existing one is used.
         let _ = env.add_macro(Macro::receiver(name, arguments, expand));
     };
     add("all", 3, all);
@@ -48,14 +47,14 @@ pub(crate) fn environment() -> Env {
     env
 }
 
-/// The same with `cel.bind(name, value, body)`.
+/// Like [`environment`], with `cel.bind(name, value, body)`.
 pub(crate) fn environment_with_bind() -> Env {
     let mut env = environment();
     let _ = env.add_macro(Macro::receiver("bind", 3, bind));
     env
 }
 
-/// A binding is a comprehension over nothing, whose accumulator is the variable.
+/// Expands `cel.bind` to a comprehension over an empty list, whose accumulator is the bound variable.
 fn bind(
     helper: &mut MacroExprHelper<'_>,
     target: &mut Option<IdedExpr>,
@@ -87,7 +86,7 @@ fn expand(
     helper: &mut MacroExprHelper<'_>,
     target: &mut Option<IdedExpr>,
     arguments: &mut Vec<IdedExpr>,
-    shape: fn(&mut MacroExprHelper<'_>, Parts) -> Shape,
+    shape: fn(&mut MacroExprHelper<'_>, MacroArgs) -> Expansion,
 ) -> Result<Option<IdedExpr>, ParseError> {
     let Some(range) = target.take() else { return Ok(None) };
     let mut given = std::mem::take(arguments).into_iter();
@@ -103,7 +102,7 @@ fn expand(
     let Some(body) = given.next_back() else {
         return Err(helper.new_error(second_id, "argument is missing"));
     };
-    let parts = Parts {
+    let parts = MacroArgs {
         first: first.clone(),
         filter: given.next(),
         body,
@@ -114,7 +113,7 @@ fn expand(
             iter_range: range,
             iter_var: first,
             iter_var2: Some(second),
-            accu_var: GATHERED.to_owned(),
+            accu_var: ACCUMULATOR.to_owned(),
             accu_init: shape.start,
             loop_cond: shape.condition,
             loop_step: shape.step,
@@ -125,7 +124,7 @@ fn expand(
 
 fn variable(helper: &MacroExprHelper<'_>, argument: IdedExpr) -> Result<String, ParseError> {
     match argument.expr {
-        Expr::Ident(name) if name == GATHERED || name == "__result__" => {
+        Expr::Ident(name) if name == ACCUMULATOR || name == "__result__" => {
             Err(helper.new_error(argument.id, "iteration variable overwrites accumulator variable"))
         }
         Expr::Ident(name) => Ok(name),
@@ -133,8 +132,8 @@ fn variable(helper: &MacroExprHelper<'_>, argument: IdedExpr) -> Result<String, 
     }
 }
 
-fn gathered(helper: &mut MacroExprHelper<'_>) -> IdedExpr {
-    helper.next_expr(Expr::Ident(GATHERED.to_owned()))
+fn accumulator(helper: &mut MacroExprHelper<'_>) -> IdedExpr {
+    helper.next_expr(Expr::Ident(ACCUMULATOR.to_owned()))
 }
 
 fn boolean(helper: &mut MacroExprHelper<'_>, value: bool) -> IdedExpr {
@@ -153,38 +152,38 @@ fn call(helper: &mut MacroExprHelper<'_>, function: &str, args: Vec<IdedExpr>) -
     }))
 }
 
-fn all(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let so_far = gathered(helper);
+fn all(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let so_far = accumulator(helper);
     let condition = call(helper, operators::NOT_STRICTLY_FALSE, vec![so_far]);
-    let so_far = gathered(helper);
-    Shape {
+    let so_far = accumulator(helper);
+    Expansion {
         start: boolean(helper, true),
         condition,
         step: call(helper, operators::LOGICAL_AND, vec![so_far, parts.body]),
-        result: gathered(helper),
+        result: accumulator(helper),
     }
 }
 
-fn exists(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let so_far = gathered(helper);
+fn exists(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let so_far = accumulator(helper);
     let none = call(helper, operators::LOGICAL_NOT, vec![so_far]);
     let condition = call(helper, operators::NOT_STRICTLY_FALSE, vec![none]);
-    let so_far = gathered(helper);
-    Shape {
+    let so_far = accumulator(helper);
+    Expansion {
         start: boolean(helper, false),
         condition,
         step: call(helper, operators::LOGICAL_OR, vec![so_far, parts.body]),
-        result: gathered(helper),
+        result: accumulator(helper),
     }
 }
 
-fn exists_one(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let (so_far, one) = (gathered(helper), number(helper, 1));
+fn exists_one(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let (so_far, one) = (accumulator(helper), number(helper, 1));
     let more = call(helper, operators::ADD, vec![so_far, one]);
-    let so_far = gathered(helper);
+    let so_far = accumulator(helper);
     let step = call(helper, operators::CONDITIONAL, vec![parts.body, more, so_far]);
-    let (so_far, one) = (gathered(helper), number(helper, 1));
-    Shape {
+    let (so_far, one) = (accumulator(helper), number(helper, 1));
+    Expansion {
         start: number(helper, 0),
         condition: boolean(helper, true),
         step,
@@ -192,39 +191,44 @@ fn exists_one(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
     }
 }
 
-/// A step that is taken for the pairs the filter lets through.
-fn gathering(helper: &mut MacroExprHelper<'_>, start: Expr, step: IdedExpr, filter: Option<IdedExpr>) -> Shape {
+/// Builds a comprehension that runs `step` for the entries that pass the filter.
+fn transform_loop(
+    helper: &mut MacroExprHelper<'_>,
+    start: Expr,
+    step: IdedExpr,
+    filter: Option<IdedExpr>,
+) -> Expansion {
     let step = match filter {
         Some(filter) => {
-            let so_far = gathered(helper);
+            let so_far = accumulator(helper);
             call(helper, operators::CONDITIONAL, vec![filter, step, so_far])
         }
         None => step,
     };
-    Shape {
+    Expansion {
         start: helper.next_expr(start),
         condition: boolean(helper, true),
         step,
-        result: gathered(helper),
+        result: accumulator(helper),
     }
 }
 
-fn transform_list(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let so_far = gathered(helper);
+fn transform_list(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let so_far = accumulator(helper);
     let one = helper.next_expr(Expr::List(ListExpr::new(vec![parts.body])));
     let step = call(helper, operators::ADD, vec![so_far, one]);
-    gathering(helper, Expr::List(ListExpr::default()), step, parts.filter)
+    transform_loop(helper, Expr::List(ListExpr::default()), step, parts.filter)
 }
 
-fn transform_map(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let so_far = gathered(helper);
+fn transform_map(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let so_far = accumulator(helper);
     let key = helper.next_expr(Expr::Ident(parts.first));
     let step = call(helper, MAP_INSERT, vec![so_far, key, parts.body]);
-    gathering(helper, Expr::Map(MapExpr::default()), step, parts.filter)
+    transform_loop(helper, Expr::Map(MapExpr::default()), step, parts.filter)
 }
 
-fn transform_map_entry(helper: &mut MacroExprHelper<'_>, parts: Parts) -> Shape {
-    let so_far = gathered(helper);
+fn transform_map_entry(helper: &mut MacroExprHelper<'_>, parts: MacroArgs) -> Expansion {
+    let so_far = accumulator(helper);
     let step = call(helper, MAP_INSERT, vec![so_far, parts.body]);
-    gathering(helper, Expr::Map(MapExpr::default()), step, parts.filter)
+    transform_loop(helper, Expr::Map(MapExpr::default()), step, parts.filter)
 }

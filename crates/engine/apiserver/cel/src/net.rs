@@ -1,16 +1,17 @@
-//! Addresses and networks of the Internet Protocol.
+//! CEL IP and CIDR libraries. Parsing follows Go's `net/netip` and reproduces its error messages, which `ipnet` cannot.
 
 use std::fmt;
 use std::net::IpAddr;
 
 use engenho_apimachinery::quote::go_quoted;
+use ipnet::IpNet;
 
-/// A network, or an address in one.
+/// An IP address with a prefix length. Host bits may be set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cidr {
-    /// The address as it was written.
+    /// The address as given, not masked.
     pub address: IpAddr,
-    /// How many bits of it are the network.
+    /// Prefix length.
     pub bits: u8,
 }
 
@@ -21,20 +22,11 @@ impl fmt::Display for Cidr {
 }
 
 fn mask(address: IpAddr, bits: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(of) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(bits.min(32))).unwrap_or(0);
-            IpAddr::V4((of.to_bits() & mask).into())
-        }
-        IpAddr::V6(of) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(bits.min(128))).unwrap_or(0);
-            IpAddr::V6((of.to_bits() & mask).into())
-        }
-    }
+    IpNet::new(address, bits).map_or(address, |net| net.network())
 }
 
 impl Cidr {
-    /// The network without the part of the address that is not of it.
+    /// Returns the CIDR with its host bits cleared.
     pub fn masked(self) -> Self {
         Self {
             address: mask(self.address, self.bits),
@@ -42,18 +34,18 @@ impl Cidr {
         }
     }
 
-    /// Whether an address is in the network.
+    /// Returns whether the CIDR contains an address.
     pub fn contains(self, address: IpAddr) -> bool {
         self.address.is_ipv4() == address.is_ipv4() && mask(address, self.bits) == mask(self.address, self.bits)
     }
 
-    /// Whether all of another network is in the network.
+    /// Returns whether the CIDR fully contains another.
     pub fn contains_network(self, other: Self) -> bool {
         self.bits <= other.bits && self.contains(other.address)
     }
 }
 
-/// Reads an address, or says as upstream does why it cannot be used.
+/// Parses an IP address. Errors have upstream's wording.
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     let fails = |why: &str| {
         format!(
@@ -77,7 +69,7 @@ pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, String> {
     Ok(address)
 }
 
-/// Why a text is no address.
+/// Returns the reason that Go's `netip.ParseAddr` gives for an invalid address.
 fn reason(text: &str) -> String {
     let first = text.find(['.', ':']).and_then(|at| text[at..].chars().next());
     if first != Some('.') {
@@ -108,7 +100,7 @@ fn reason(text: &str) -> String {
     .to_owned()
 }
 
-/// Reads a network, or says as upstream does why it cannot be used.
+/// Parses a CIDR. Errors have upstream's wording.
 pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     let fails = |why: String| {
         format!(
@@ -139,7 +131,7 @@ pub(crate) fn parse_cidr(text: &str) -> Result<Cidr, String> {
     Ok(Cidr { address: parsed, bits })
 }
 
-/// Whether an address is of the local link only.
+/// Returns whether an address is link-local unicast.
 pub(crate) fn is_link_local_unicast(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(of) => of.is_link_local(),
@@ -147,7 +139,7 @@ pub(crate) fn is_link_local_unicast(address: IpAddr) -> bool {
     }
 }
 
-/// Whether an address is of a group on the local link.
+/// Returns whether an address is link-local multicast.
 pub(crate) fn is_link_local_multicast(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(of) => of.octets()[..3] == [224, 0, 0],
@@ -155,7 +147,7 @@ pub(crate) fn is_link_local_multicast(address: IpAddr) -> bool {
     }
 }
 
-/// Whether an address may be reached beyond the local link.
+/// Returns whether an address is global unicast, as Go defines it (private addresses included).
 pub(crate) fn is_global_unicast(address: IpAddr) -> bool {
     let broadcast = matches!(address, IpAddr::V4(of) if of.is_broadcast());
     !broadcast
@@ -170,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn networks() {
+    fn cidrs_are_parsed_masked_and_compared() {
         let of = |text: &str| parse_cidr(text).unwrap();
         assert_eq!(of("192.168.0.1/24").masked().to_string(), "192.168.0.0/24");
         assert!(of("192.168.0.0/24").contains("192.168.0.9".parse().unwrap()));
@@ -192,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn invalid_ips_are_rejected_with_upstream_messages() {
         assert!(parse_ip("::1").is_ok());
         assert_eq!(
             parse_ip("1.2.3").unwrap_err(),

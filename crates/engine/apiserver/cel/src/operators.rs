@@ -1,4 +1,4 @@
-//! Equality, order and arithmetic.
+//! CEL operators: equality, ordering, arithmetic and indexing.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -9,14 +9,13 @@ use crate::json::{ListKind, list_kind};
 use crate::meter::Meter;
 use crate::value::{Key, List, Map, Value, compare_numbers};
 
-/// A result of an operator.
 type Result<T> = std::result::Result<T, EvalError>;
 
 fn failed<T>(message: &str) -> Result<T> {
     Err(EvalError::failed(message))
 }
 
-/// Whether two values are the same; values of different types are not, but for numbers.
+/// Returns whether two values are equal. Values of different types are unequal, except for numbers.
 pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, meter: &mut Meter) -> Result<bool> {
     meter.step(1)?;
     Ok(match (a, b) {
@@ -52,7 +51,7 @@ pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, meter: &mut Meter) -> Result<b
 fn kind<'a>(list: &List<'a>) -> ListKind<'a> {
     match list {
         List::Json(_, schema) => list_kind(*schema),
-        List::Made(_) => ListKind::Atomic,
+        List::Owned(_) => ListKind::Atomic,
     }
 }
 
@@ -69,7 +68,7 @@ fn equal_lists(a: &List<'_>, b: &List<'_>, meter: &mut Meter) -> Result<bool> {
             }
             Ok(true)
         }
-        // The same elements, each with its like, wherever they are.
+        // Order is ignored: each element must have its own equal in the other list.
         ListKind::Set | ListKind::Keyed(_) => {
             let mut others: Vec<Value<'_>> = b.iter().collect();
             for a in a.iter() {
@@ -103,7 +102,7 @@ fn equal_maps(a: &Map<'_>, b: &Map<'_>, meter: &mut Meter) -> Result<bool> {
     }
     for (key, value) in a.iter() {
         let other = match (&key, b) {
-            // Here the keys are names of properties, not of fields.
+            // These keys are raw property names, not escaped CEL field names.
             (Value::String(name), Map::Json(entries, schema)) => entries
                 .get(&**name)
                 .map(|other| crate::json::value(other, crate::json::schema_of_field(*schema, name))),
@@ -117,7 +116,7 @@ fn equal_maps(a: &Map<'_>, b: &Map<'_>, meter: &mut Meter) -> Result<bool> {
     Ok(true)
 }
 
-/// Whether a list or map contains a value or key.
+/// Returns whether a list contains a value or a map contains a key.
 pub(crate) fn contains(within: &Value<'_>, wanted: &Value<'_>, meter: &mut Meter) -> Result<bool> {
     match within {
         Value::List(list) => {
@@ -133,7 +132,7 @@ pub(crate) fn contains(within: &Value<'_>, wanted: &Value<'_>, meter: &mut Meter
     }
 }
 
-/// The order of two values of a type that has one.
+/// Compares two values. Fails if their type has no ordering.
 pub(crate) fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering> {
     Ok(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),
@@ -147,7 +146,7 @@ pub(crate) fn compare(a: &Value<'_>, b: &Value<'_>) -> Result<Ordering> {
     })
 }
 
-/// The result of an operator on two values, if it is one of arithmetic, order or equality.
+/// Applies a binary operator. Returns `None` unless it is an arithmetic, ordering, equality or `in` operator.
 pub(crate) fn binary<'a>(operator: &str, a: &Value<'a>, b: &Value<'a>, meter: &mut Meter) -> Option<Result<Value<'a>>> {
     let ordered = |fits: fn(Ordering) -> bool| compare(a, b).map(|order| Value::Bool(fits(order)));
     Some(match operator {
@@ -185,11 +184,11 @@ fn add<'a>(a: &Value<'a>, b: &Value<'a>, meter: &mut Meter) -> Result<Value<'a>>
         (Value::Uint(a), Value::Uint(b)) => uint(a.checked_add(*b)),
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a + b)),
         (Value::String(a), Value::String(b)) => {
-            meter.make_bytes(a.len() + b.len())?;
+            meter.allocate_bytes(a.len() + b.len())?;
             Ok(Value::text(format!("{}{}", &**a, &**b)))
         }
         (Value::Bytes(a), Value::Bytes(b)) => {
-            meter.make_bytes(a.len() + b.len())?;
+            meter.allocate_bytes(a.len() + b.len())?;
             Ok(Value::Bytes([&**a, &**b].concat().into()))
         }
         (Value::Duration(a), Value::Duration(b)) => {
@@ -202,14 +201,15 @@ fn add<'a>(a: &Value<'a>, b: &Value<'a>, meter: &mut Meter) -> Result<Value<'a>>
         }
         (Value::List(a), Value::List(b)) => {
             meter.step((a.len() + b.len()) as u64)?;
-            meter.make_elements(a.len() + b.len())?;
+            meter.allocate_elements(a.len() + b.len())?;
             join(a, b, meter).map(Value::list)
         }
         _ => Err(EvalError::no_overload()),
     }
 }
 
-/// Two lists as one; sets have each element once, and elements with keys take the place of those with the same keys.
+/// Concatenates two lists. A `set` list skips duplicates; in a `map` list, an element replaces the one with the same
+/// keys.
 fn join<'a>(a: &List<'a>, b: &List<'a>, meter: &mut Meter) -> Result<Vec<Value<'a>>> {
     let mut all: Vec<Value<'a>> = a.iter().collect();
     match kind(a) {
@@ -306,7 +306,7 @@ fn remainder<'a>(a: &Value<'a>, b: &Value<'a>) -> Result<Value<'a>> {
     }
 }
 
-/// The negative of a number.
+/// Negates a number.
 pub(crate) fn negate<'a>(value: &Value<'a>) -> Result<Value<'a>> {
     match value {
         Value::Int(number) => int(number.checked_neg()),
@@ -315,7 +315,7 @@ pub(crate) fn negate<'a>(value: &Value<'a>) -> Result<Value<'a>> {
     }
 }
 
-/// The element of a list or map.
+/// Returns the element of a list or map at an index or key.
 pub(crate) fn index<'a>(of: &Value<'a>, at: &Value<'_>) -> Result<Value<'a>> {
     match of {
         Value::List(list) => {
@@ -334,34 +334,34 @@ pub(crate) fn index<'a>(of: &Value<'a>, at: &Value<'_>) -> Result<Value<'a>> {
     }
 }
 
-/// The message for a key that is not there.
+/// Returns the error for a missing key.
 pub(crate) fn no_such_key(key: &Value<'_>) -> EvalError {
     let text = crate::convert::to_text(key).unwrap_or_else(|| key.type_name().to_owned());
     EvalError::failed(format!("no such key: {text}"))
 }
 
-/// A map with entries added, none of whose keys were there.
+/// Inserts entries into a map. Fails if a key already exists.
 pub(crate) fn insert<'a>(
     map: Map<'a>,
     entries: impl Iterator<Item = (Value<'a>, Value<'a>)>,
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
     let mut made = match map {
-        Map::Made(made) | Map::OfMaps(made) => made,
+        Map::Owned(made) | Map::OfMaps(made) => made,
         Map::Json(..) => {
-            meter.make_elements(map.len())?;
+            meter.allocate_elements(map.len())?;
             let keyed = map.iter().filter_map(|(key, value)| Some((Key::of(&key)?, value)));
             Arc::new(keyed.collect::<BTreeMap<_, _>>())
         }
     };
     let own = Arc::make_mut(&mut made);
     for (key, value) in entries {
-        meter.make_elements(1)?;
+        meter.allocate_elements(1)?;
         let text = crate::convert::to_text(&key).unwrap_or_default();
         let key = Key::of(&key).ok_or_else(EvalError::no_overload)?;
         if own.insert(key, value).is_some() {
             return failed(&format!("insert failed: key {text} already exists"));
         }
     }
-    Ok(Value::Map(Map::Made(made)))
+    Ok(Value::Map(Map::Owned(made)))
 }

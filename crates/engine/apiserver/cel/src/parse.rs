@@ -1,5 +1,5 @@
-//! Reads expressions. The grammar and the macros are those of the `cel` crate; what it reads becomes our own
-//! [`Expr`], so that nothing else depends on that crate.
+//! CEL parser. Wraps the `cel` crate's parser and converts its syntax tree to [`Expr`], so that type checking and
+//! evaluation do not depend on that crate.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -9,25 +9,25 @@ use cel::common::ast::{self, EntryExpr, IdedExpr, LiteralValue, SourceInfo, oper
 use cel::{Env, ParseErrors};
 
 use crate::error::Issue;
-use crate::expr::{Call, Element, Entry, Expr, Fold, Kind, Select};
+use crate::expr::{Call, Comprehension, Element, Entry, Expr, Kind, Select};
 use crate::types::Type;
 use crate::value::{Text, Value};
 
-/// Longest expression that is read, in characters; upstream's.
+/// Maximum length of an expression in characters, as upstream.
 pub(crate) const CHARS_MAX: usize = 100_000;
-/// Deepest nesting of brackets, conditionals and arguments.
+/// Maximum nesting of brackets, conditionals and arguments.
 const NESTING_MAX: u16 = 96;
-/// Most operators and accesses that follow each other, summed over the brackets they are in: each is a level of the
-/// tree that is read.
+/// Maximum number of chained operators and accesses, summed over the enclosing brackets. Each adds a level to the
+/// syntax tree.
 const CHAIN_MAX: usize = 500;
-/// How often the parser may go on after an error; upstream's.
+/// Maximum number of error recoveries by the parser, as upstream.
 const RECOVERIES_MAX: u32 = 30;
 
-/// Parsers with all macros. Made once: it takes longer than most expressions.
+/// Parser environments with all macros. Built once, because that takes longer than parsing most expressions.
 static PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment);
 static BINDING_PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment_with_bind);
 
-/// Reads an expression.
+/// Parses an expression. `bind_macro` enables `cel.bind`.
 pub(crate) fn parse(source: &str, bind_macro: bool) -> Result<Expr, Vec<Issue>> {
     let nowhere = |message: String| {
         vec![Issue {
@@ -54,15 +54,15 @@ pub(crate) fn parse(source: &str, bind_macro: bool) -> Result<Expr, Vec<Issue>> 
             .enable_ident_escape_syntax(false)
             .parse_with_source_info(source)
     };
-    // What is read here comes from clients: a defect of the parser must not take more with it than the request.
+    // The input comes from clients, so a parser panic must fail only this request.
     match catch_unwind(AssertUnwindSafe(read)) {
-        Ok(Ok((tree, places))) => Ok(Reader::new(&places).expr(tree)),
+        Ok(Ok((tree, places))) => Ok(AstConverter::new(&places).expr(tree)),
         Ok(Err(errors)) => Err(issues(errors)),
         Err(_) => Err(nowhere("Syntax error: the expression could not be read".to_owned())),
     }
 }
 
-/// An upper bound of how deep left-leaning parts of the expression's tree can get, found without reading it.
+/// Returns an upper bound on the depth of left-associative chains in the syntax tree, without parsing.
 fn longest_chain(source: &str) -> usize {
     let mut open = Vec::new();
     let (mut here, mut outside, mut longest) = (0_usize, 0_usize, 0_usize);
@@ -107,7 +107,7 @@ fn longest_chain(source: &str) -> usize {
             }
             ',' => here = 0,
             '+' | '-' | '*' | '/' | '%' | '<' | '>' | '=' | '.' | '?' => here += 1,
-            // Chains of `&&` and `||` become balanced trees.
+            // The parser builds balanced trees from chains of `&&` and `||`.
             '&' | '|' if rest.starts_with("&&") || rest.starts_with("||") => here = 0,
             _ => {}
         }
@@ -117,7 +117,7 @@ fn longest_chain(source: &str) -> usize {
     longest
 }
 
-/// What is after the text in quotes that `text` starts with.
+/// Returns the rest of `text` after its leading string literal.
 fn after_quoted(text: &str, raw: bool) -> &str {
     let triple = text[..1].repeat(3);
     let (mark, mut rest) = match text.strip_prefix(triple.as_str()) {
@@ -150,13 +150,13 @@ fn issues(errors: ParseErrors) -> Vec<Issue> {
     errors.errors.iter().map(issue).collect()
 }
 
-/// Turns what the parser read into our own expressions.
-struct Reader<'p> {
+/// Converts the `cel` crate's syntax tree to [`Expr`].
+struct AstConverter<'p> {
     places: &'p SourceInfo,
     names: BTreeMap<String, Arc<str>>,
 }
 
-impl<'p> Reader<'p> {
+impl<'p> AstConverter<'p> {
     fn new(places: &'p SourceInfo) -> Self {
         Self {
             places,
@@ -221,11 +221,11 @@ impl<'p> Reader<'p> {
                 )
             }
             ast::Expr::Struct(object) => Kind::Struct(self.name(object.type_name)),
-            ast::Expr::Comprehension(fold) => Kind::Fold(Box::new(Fold {
+            ast::Expr::Comprehension(fold) => Kind::Comprehension(Box::new(Comprehension {
                 range: self.expr(fold.iter_range),
                 variable: self.name(fold.iter_var),
                 second: fold.iter_var2.map(|name| self.name(name)),
-                gathered: self.name(fold.accu_var),
+                accumulator: self.name(fold.accu_var),
                 start: self.expr(fold.accu_init),
                 condition: self.expr(fold.loop_cond),
                 step: self.expr(fold.loop_step),

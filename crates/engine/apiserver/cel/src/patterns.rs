@@ -5,28 +5,28 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock};
 
 use regex::{Regex, RegexBuilder};
 
-/// Longest pattern.
+/// Maximum length of a pattern.
 const PATTERN_BYTES_MAX: usize = 1 << 16;
-/// Heaviest pattern, in approximate NFA states. `\pL{1000}` is within it.
+/// Maximum size of a pattern, in approximate NFA states. `\pL{1000}` is within the limit.
 const WEIGHT_MAX: usize = 1 << 20;
-/// Most memory for the NFA of one pattern, and for its lazy DFA in each thread.
+/// Memory limits for the NFA of one pattern, and for its lazy DFA in each thread.
 const NFA_BYTES_MAX: usize = 64 << 20;
 const DFA_BYTES_MAX: usize = 1 << 20;
-/// Deepest syntax tree: four levels for each group that the parser allows, and those of an atom.
+/// Maximum depth of the syntax tree: four levels for each group that the parser allows, plus those of an atom.
 const NESTING_MAX: u32 = 420;
-/// Total weight of the cached patterns, and what each adds to its own: at most 512 are kept.
+/// Maximum total weight of the cached patterns, and the overhead per entry, which caps the cache at 512 entries.
 const CACHE_WEIGHT_MAX: usize = 2 << 20;
 const ENTRY_WEIGHT: usize = 4 << 10;
 
 /// Compiled patterns by their translated text. CRDs repeat a few patterns hundreds of times, and most are never used.
 static CACHE: RwLock<Cache> = RwLock::new(Cache::new());
 
-/// Error of an unusable pattern, with Go's message.
+/// Error for an invalid pattern, with Go's message.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("error parsing regexp: {0}")]
 pub struct PatternError(String);
 
-/// A valid pattern. It is compiled when it is first used.
+/// A valid pattern, compiled lazily on first use.
 #[derive(Debug, Clone)]
 pub struct Pattern {
     translated: Arc<str>,
@@ -40,7 +40,7 @@ impl Pattern {
     /// Parses a pattern.
     ///
     /// # Errors
-    /// Go refuses it, or it is too large.
+    /// Fails if Go would reject the pattern or it is too large.
     pub fn parse(pattern: &str) -> Result<Self, PatternError> {
         if pattern.len() > PATTERN_BYTES_MAX {
             return Err(too_large());
@@ -57,25 +57,25 @@ impl Pattern {
         })
     }
 
-    /// Returns whether the pattern matches anywhere in a text.
+    /// Returns whether the pattern matches anywhere in a string.
     ///
     /// # Errors
-    /// The pattern is too large to compile.
+    /// Fails if the pattern is too large to compile.
     pub fn is_match(&self, text: &str) -> Result<bool, PatternError> {
         Ok(self.regex()?.is_match(text))
     }
 
-    /// The steps that each character of a text takes at worst.
+    /// Returns the worst-case number of matching steps per input character.
     pub fn states(&self) -> usize {
         self.states
     }
 
-    /// A measure of the time that compiling takes.
+    /// Returns the approximate number of NFA states, a measure of compile time.
     pub fn weight(&self) -> usize {
         self.weight
     }
 
-    /// Returns whether it has been used, so that matching will not compile it.
+    /// Returns whether the pattern is already compiled.
     pub fn is_compiled(&self) -> bool {
         self.compiled.get().is_some()
     }
@@ -121,7 +121,7 @@ impl Cache {
         }
     }
 
-    /// Adds a pattern. A full cache starts over.
+    /// Adds a pattern, clearing the cache first if it is full.
     fn insert(&mut self, pattern: &Pattern, compiled: Option<Arc<Regex>>) {
         let weight = pattern.weight + ENTRY_WEIGHT;
         if self.weight + weight > CACHE_WEIGHT_MAX {
@@ -137,8 +137,8 @@ impl Cache {
     }
 }
 
-/// About how many states an automaton of the pattern has, and so how many steps each letter of a text takes at worst.
-/// Zero for an invalid pattern.
+/// Returns the approximate number of automaton states of a pattern, which bounds the matching steps per input
+/// character. Returns 0 for an invalid pattern.
 pub fn pattern_states(pattern: &str) -> usize {
     Pattern::parse(pattern).map_or(0, |pattern| pattern.states)
 }
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn the_language_is_upstreams() {
+    fn matching_follows_go_regexp() {
         for (pattern, text, fits) in [
             (r"^\d+$", "12", true),
             (r"^\d+$", "\u{661}", false),
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_upstreams() {
+    fn error_messages_match_go() {
         for (expression, expected) in [
             ("[", "missing closing ]: `[`"),
             ("a[b", "missing closing ]: `[b`"),
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn common_ones_are_read() {
+    fn common_patterns_parse() {
         for expression in [
             "^[a-z0-9]([-a-z0-9]*[a-z0-9])?$",
             r"^\d{1,3}(\.\d+)*?$",
@@ -320,14 +320,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_parses_compiles(expression in r"([\\()\[\]{}*+?|^$&~a-dw0-3:,.é-]|\(\?i\)|\\Q|\\E){0,10}") {
+        fn every_parsed_pattern_compiles(expression in r"([\\()\[\]{}*+?|^$&~a-dw0-3:,.é-]|\(\?i\)|\\Q|\\E){0,10}") {
             if fault(&expression).is_none() {
                 prop_assert!(compile(&expression).is_ok());
             }
         }
 
         #[test]
-        fn nothing_panics(expression in r"[\\()\[\]{}*+?|^$a-c0-9:,<>Pé-]{0,24}", any in ".*") {
+        fn arbitrary_patterns_never_panic(expression in r"[\\()\[\]{}*+?|^$a-c0-9:,<>Pé-]{0,24}", any in ".*") {
             let _ = (fault(&expression), fault(&any));
         }
     }

@@ -1,4 +1,4 @@
-//! Expressions that are ready to be evaluated.
+//! Compiled CEL programs.
 
 use crate::bindings::Bindings;
 use crate::environment::Environment;
@@ -9,18 +9,18 @@ use crate::meter::Budget;
 use crate::types::Type;
 use crate::value::Value;
 
-/// An expression that was read and checked.
+/// A parsed and type-checked expression.
 #[derive(Debug, Clone)]
 pub struct Program {
     expr: Expr,
     result: Type,
 }
 
-/// Reads and checks an expression that is already stored. It accepts what earlier releases accepted; validation of a
-/// write uses [`compile_new`].
+/// Compiles a stored expression (upstream's `StoredExpressions` mode), accepting everything that earlier releases
+/// accepted. To validate a write, use [`compile_new`].
 ///
 /// # Errors
-/// It is not of the language, refers to what the environment does not have, or its types do not fit.
+/// Fails on a syntax error, an undeclared reference or a type error.
 pub fn compile(expression: &str, environment: &Environment) -> Result<Program, CompileError> {
     checked(expression, environment, false)
 }
@@ -46,15 +46,15 @@ fn checked(expression: &str, environment: &Environment, strict: bool) -> Result<
 }
 
 impl Program {
-    /// The type of its result; `dyn` if only evaluating tells.
+    /// Returns the result type, which is `dyn` if it is only known at runtime.
     pub fn result_type(&self) -> &Type {
         &self.result
     }
 
-    /// The program, if its result is of one of the types wanted; `dyn` is of none of them.
+    /// Returns the program if its result type is one of `wanted`. `dyn` does not match other types.
     ///
     /// # Errors
-    /// The result is of another type.
+    /// Fails if the result has another type.
     pub fn expecting(self, wanted: &[Type]) -> Result<Self, CompileError> {
         if wanted.contains(&self.result) {
             return Ok(self);
@@ -65,15 +65,16 @@ impl Program {
         })
     }
 
-    /// Whether the expression uses a variable. Rules that use `oldSelf` are for updates only.
+    /// Returns whether the expression references a variable. Rules that reference `oldSelf` are transition rules, which
+    /// run only on update.
     pub fn refers_to(&self, variable: &str) -> bool {
         self.expr.refers_to(variable)
     }
 
-    /// Evaluates the expression, and takes what it cost off the budget.
+    /// Evaluates the expression and deducts its cost from the budget.
     ///
     /// # Errors
-    /// It has no value for what its variables are, or costs too much.
+    /// Fails on a runtime error, or if the cost limit or the budget is exceeded.
     pub fn evaluate<'a>(&self, bindings: &Bindings<'a>, budget: &mut Budget) -> Result<Value<'a>, EvalError> {
         let mut evaluator = Evaluator::new(bindings, budget);
         let result = evaluator.eval(&self.expr);

@@ -1,11 +1,11 @@
-//! No expression and no object makes anything here panic.
+//! Property tests: no expression or object causes a panic.
 
 use proptest::prelude::*;
 use serde_json::Value as Json;
 
 use crate::{Bindings, Budget, Environment, compile, type_of_schema};
 
-/// Reads, checks and evaluates whatever bytes an expression and an object may be.
+/// Splits arbitrary bytes into an expression and an object, then compiles and evaluates the expression.
 fn work_through(data: &[u8]) {
     let (expression, object) = match data.iter().position(|byte| *byte == 0) {
         Some(at) => (&data[..at], &data[at + 1..]),
@@ -56,7 +56,7 @@ fn json() -> impl Strategy<Value = Json> {
     })
 }
 
-/// Expressions that mostly are of the language.
+/// Generates expressions that are mostly valid CEL.
 fn expression() -> impl Strategy<Value = String> {
     let leaf = prop_oneof![
         Just("object".to_owned()),
@@ -160,22 +160,22 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn any_text_is_read_or_refused(text in "\\PC{0,60}") {
+    fn arbitrary_text_never_panics(text in "\\PC{0,60}") {
         work_through(text.as_bytes());
     }
 
     #[test]
-    fn any_bytes(data in prop::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_never_panic(data in prop::collection::vec(any::<u8>(), 0..80)) {
         work_through(&data);
     }
 
     #[test]
-    fn letters_of_the_language(text in "[-a-c0-9().,\\[\\]{}?:!&|+*/%<>= '\"\\\\rb\n]{0,40}") {
+    fn arbitrary_cel_tokens_never_panic(text in "[-a-c0-9().,\\[\\]{}?:!&|+*/%<>= '\"\\\\rb\n]{0,40}") {
         work_through(text.as_bytes());
     }
 
     #[test]
-    fn any_object(expression in expression(), object in json()) {
+    fn arbitrary_objects_never_panic(expression in expression(), object in json()) {
         if let Ok(program) = compile(&expression, &Environment::admission_policy(false, false)) {
             let bindings = Bindings::new().with("object", &object).with("oldObject", &object);
             let _ = program.evaluate(&bindings, &mut Budget::per_call()).map(|value| value.to_json());
@@ -183,7 +183,7 @@ proptest! {
     }
 
     #[test]
-    fn any_schema(schema in json(), object in json()) {
+    fn arbitrary_schemas_never_panic(schema in json(), object in json()) {
         let _ = type_of_schema(&schema, true, "self");
         let environment = Environment::new().with("self", crate::Type::Dyn);
         for expression in ["self == self", "self.a.b", "self + self", "self.all(x, x == self.a)", "string(self.a)"] {

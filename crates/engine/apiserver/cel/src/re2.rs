@@ -1,18 +1,18 @@
-//! Parser of Go's `regexp` syntax (RE2) that writes an equivalent pattern for the `regex` crate.
+//! Translator from Go's `regexp` syntax (RE2) to an equivalent pattern for the `regex` crate.
 //!
-//! Nothing of the input is copied through: literals are escaped, flags are resolved into each atom, and groups do not
-//! capture. So the syntax that only the `regex` crate has (nested classes, `&&`, `\<`, `(?x)`) cannot be reached.
+//! No input is copied verbatim: literals are escaped, flags are resolved into each atom, and groups do not capture.
+//! Syntax that only the `regex` crate has (nested classes, `&&`, `\<`, `(?x)`) is therefore unreachable.
 
 use std::fmt::Write;
 
-/// Largest repeat count, and largest product of nested counts; Go's.
+/// Maximum repeat count, and maximum product of nested counts, as in Go.
 const REPEAT_MAX: usize = 1_000;
-/// Deepest nesting of groups. Compiling uses the stack for each level.
+/// Maximum nesting of groups. Compilation recurses once per level.
 const DEPTH_MAX: usize = 100;
 /// Approximate NFA states of a class that spans UTF-8 sequences (`.`, `[^a]`), and of a Unicode category or script.
 const WIDE_WEIGHT: usize = 10;
 const UNICODE_WEIGHT: usize = 1_000;
-/// A class without members.
+/// An empty class, which never matches.
 const NOTHING: &str = "[a&&b]";
 const POSIX_CLASSES: [&str; 14] = [
     "alnum", "alpha", "ascii", "blank", "cntrl", "digit", "graph", "lower", "print", "punct", "space", "upper", "word",
@@ -37,9 +37,9 @@ pub(crate) struct Translation {
 /// The size of a subexpression with its counted repetitions expanded.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Size {
-    /// Atoms: the steps that each input character takes at worst.
+    /// Number of atoms: the worst-case matching steps per input character.
     pub(crate) states: usize,
-    /// Approximate states of the byte-wise NFA: the time and memory that compiling takes.
+    /// Approximate states of the byte-wise NFA, a measure of compile time and memory.
     pub(crate) weight: usize,
     /// Largest product of nested repeat counts.
     copies: usize,
@@ -73,7 +73,7 @@ struct Flags {
 
 /// The operand of a repetition that may follow.
 struct Operand {
-    /// Its offset in the output.
+    /// Offset of the operand in the output.
     start: usize,
     size: Size,
     repeated: bool,
@@ -97,7 +97,7 @@ impl Group {
     }
 }
 
-/// Errors are Go's texts without the prefix `error parsing regexp: `.
+/// Errors are Go's messages without the prefix `error parsing regexp: `.
 type Result<T> = std::result::Result<T, String>;
 
 fn fail<T>(what: &str, at: &str) -> Result<T> {
@@ -130,7 +130,7 @@ struct Parser<'p> {
 }
 
 impl<'p> Parser<'p> {
-    /// The input consumed since `start`.
+    /// Returns the input consumed since `start`.
     fn since(&self, start: &'p str) -> &'p str {
         &start[..start.len() - self.rest.len()]
     }
@@ -204,7 +204,7 @@ impl<'p> Parser<'p> {
         self.out.push_str(text);
     }
 
-    /// An atom that the flag `i` applies to.
+    /// Emits an atom, case-insensitive if the flag `i` is set.
     fn foldable(&mut self, text: &str, weight: usize) {
         if self.group.flags.fold_case {
             self.atom(&format!("(?i:{text})"), weight.saturating_add(2));
@@ -222,7 +222,7 @@ impl<'p> Parser<'p> {
         }
     }
 
-    /// Parses what follows `(`: a group's prefix, or flags that stand alone.
+    /// Parses the input after `(`: a group prefix, or standalone flags.
     fn open(&mut self, start: &'p str) -> Result<()> {
         let mut flags = self.group.flags;
         if (self.rest.len() > 3 && self.skip("?P<")) || (self.rest.len() > 2 && self.skip("?<")) {
@@ -327,7 +327,7 @@ impl<'p> Parser<'p> {
         Ok(())
     }
 
-    /// Parses what follows a backslash outside of a class.
+    /// Parses an escape sequence outside a class, after its backslash.
     fn backslash(&mut self, start: &'p str) -> Result<()> {
         for (name, assertion) in [("A", r"\A"), ("z", r"\z"), ("b", r"(?-u:\b)"), ("B", r"(?-u:\B)")] {
             if self.skip(name) {
@@ -489,7 +489,7 @@ impl<'p> Parser<'p> {
     }
 }
 
-/// The members of a Unicode category or script, by the exact names that Go has for them.
+/// Returns the members of a Unicode category or script. Only Go's exact names are accepted.
 fn unicode_class(name: &str) -> Option<String> {
     match name {
         "Any" => return Some(r"\x00-\x{10ffff}".to_owned()),

@@ -1,5 +1,4 @@
-//! What the schema of a custom resource says about the types of its values, and the names its fields have in
-//! expressions.
+//! Mapping of a CRD's structural schema to CEL types, and escaping of property names.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +7,7 @@ use serde_json::Value as Json;
 
 use crate::types::{StructType, Type};
 
-/// Names that are words of the language, so that fields of these names are written between `__`.
+/// CEL reserved words. A property with such a name is escaped as `__NAME__`.
 pub const RESERVED: [&str; 21] = [
     "true",
     "false",
@@ -32,7 +31,7 @@ pub const RESERVED: [&str; 21] = [
     "void",
     "while",
 ];
-/// What letters of names that an identifier cannot have are written as; the first must be first.
+/// Escape sequences for characters that identifiers cannot contain. `__` must be replaced first.
 const ESCAPES: [(&str, &str); 4] = [
     ("__", "__underscores__"),
     (".", "__dot__"),
@@ -40,9 +39,9 @@ const ESCAPES: [(&str, &str); 4] = [
     ("/", "__slash__"),
 ];
 
-/// The type expressions give the values of a schema; none if they may not see them. `root` are objects that have
-/// `apiVersion`, `kind` and `metadata` whether their schema says so or not; `name` is what objects are called in
-/// messages.
+/// Returns the CEL type of a schema, or `None` if its values are not accessible from CEL. `root` marks a whole
+/// resource, which has `apiVersion`, `kind` and `metadata` even if the schema does not declare them. `name` is the type
+/// name used in messages.
 pub fn type_of_schema(schema: &Json, root: bool, name: &str) -> Option<Type> {
     if schema["x-kubernetes-int-or-string"] == true {
         return Some(Type::Dyn);
@@ -94,7 +93,7 @@ pub fn type_of_schema(schema: &Json, root: bool, name: &str) -> Option<Type> {
     }
 }
 
-/// The fields every object has, of which expressions see the names only.
+/// Adds `apiVersion`, `kind`, `metadata.name` and `metadata.generateName`, unless the schema declares all of them.
 fn add_identity(fields: &mut BTreeMap<String, Type>, name: &str) {
     let known = |fields: &BTreeMap<String, Type>| {
         let metadata = match fields.get("metadata") {
@@ -117,7 +116,7 @@ fn add_identity(fields: &mut BTreeMap<String, Type>, name: &str) {
     fields.insert("metadata".to_owned(), Type::object(&format!("{name}.metadata"), names));
 }
 
-/// The name of a property as an expression must write it; none if no expression can.
+/// Escapes a property name as a CEL identifier. Returns `None` if the name cannot be escaped.
 pub fn escape(property: &str) -> Option<String> {
     if RESERVED.contains(&property) {
         return Some(format!("__{property}__"));
@@ -132,7 +131,7 @@ pub fn escape(property: &str) -> Option<String> {
     }))
 }
 
-/// The property that is meant by a name in an expression.
+/// Returns the property name for an escaped CEL identifier.
 pub fn unescape(field: &str) -> String {
     if let Some(word) = field.strip_prefix("__").and_then(|rest| rest.strip_suffix("__"))
         && RESERVED.contains(&word)
@@ -161,7 +160,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_of_properties() {
+    fn property_names_are_escaped_and_unescaped() {
         for (property, field) in [
             ("namespace", "__namespace__"),
             ("a-b", "a__dash__b"),
@@ -178,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn types_of_schemas() {
+    fn schemas_map_to_cel_types() {
         let schema = json!({"type": "object", "properties": {
             "n": {"type": "integer"},
             "at": {"type": "string", "format": "date-time"},

@@ -1,4 +1,4 @@
-//! Semantic versions (semver.org), as they are read, normalised and compared.
+//! CEL semver library: parsing, normalisation and comparison of semantic versions (semver.org).
 
 use std::cmp::Ordering;
 
@@ -7,19 +7,19 @@ use engenho_apimachinery::quote::go_quoted;
 /// A semantic version.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Version {
-    /// Changes that break.
+    /// Major version.
     pub major: u64,
-    /// Changes that add.
+    /// Minor version.
     pub minor: u64,
-    /// Changes that mend.
+    /// Patch version.
     pub patch: u64,
-    pre: Vec<Part>,
+    pre: Vec<PreRelease>,
     build: Vec<String>,
 }
 
-/// A part of what comes before a release.
+/// One dot-separated pre-release identifier.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Part {
+enum PreRelease {
     Number(u64),
     Text(String),
 }
@@ -57,7 +57,7 @@ fn capital(word: &str) -> String {
 }
 
 impl Version {
-    /// Reads a version.
+    /// Parses a version strictly.
     pub fn parse(text: &str) -> Result<Self, String> {
         if text.is_empty() {
             return Err("Version string empty".to_owned());
@@ -86,7 +86,7 @@ impl Version {
         })
     }
 
-    /// Reads a version that may have a `v` before it, zeros before its numbers, and only one or two of them.
+    /// Parses a version that may have a `v` prefix, leading zeros, and no minor or patch number.
     pub fn parse_normalized(text: &str) -> Result<Self, String> {
         let text = text.strip_prefix('v').unwrap_or(text);
         let mut parts: Vec<String> = text.splitn(3, '.').map(without_zeros).collect();
@@ -99,7 +99,7 @@ impl Version {
         Self::parse(&parts.join("."))
     }
 
-    /// The order of versions; what they were built from does not matter.
+    /// Compares versions by precedence, ignoring build metadata.
     pub fn compare(&self, other: &Self) -> Ordering {
         let numbers = |of: &Self| (of.major, of.minor, of.patch);
         let released = other.pre.is_empty().cmp(&self.pre.is_empty()).reverse();
@@ -126,7 +126,7 @@ fn is_alphanumeric(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-fn part(text: &str) -> Result<Part, String> {
+fn part(text: &str) -> Result<PreRelease, String> {
     if text.is_empty() {
         return Err("Prerelease is empty".to_owned());
     }
@@ -137,10 +137,10 @@ fn part(text: &str) -> Result<Part, String> {
                 go_quoted(text)
             ));
         }
-        return number(text, "prerelease").map(Part::Number);
+        return number(text, "prerelease").map(PreRelease::Number);
     }
     if is_alphanumeric(text) {
-        return Ok(Part::Text(text.to_owned()));
+        return Ok(PreRelease::Text(text.to_owned()));
     }
     Err(format!("Invalid character(s) found in prerelease {}", go_quoted(text)))
 }
@@ -163,7 +163,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn order() {
+    fn versions_are_ordered_by_precedence() {
         let ascending = [
             "0.1.2",
             "1.0.0-alpha",
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn reading() {
+    fn invalid_versions_are_rejected_unless_normalized() {
         for bad in [
             "", "1", "1.0", "v1.0.0", "01.0.0", "1.0.0-", "1.0.0-01", "1.0.0+", "1.0.x", "1..0",
         ] {

@@ -1,34 +1,42 @@
-//! Spans and points of time, as texts and as numbers.
+//! CEL durations and timestamps.
+//!
+//! Timestamps reach 9999-12-31T23:59:59Z, beyond the range of `jiff::Timestamp`, and must accept exactly what Go does.
+//! They are therefore kept as Unix seconds and parsed here; `jiff` provides the calendar.
 
 use std::fmt;
 
 use engenho_apimachinery::duration;
+use jiff::SignedDuration;
+use jiff::civil::Date;
 
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 const SECONDS_PER_DAY: i64 = 86_400;
-/// The first second of year 1 and the last of year 9999.
+/// The Gregorian calendar, weekdays included, repeats every 400 years.
+const SECONDS_PER_400_YEARS: i64 = 146_097 * SECONDS_PER_DAY;
+const UNIX_EPOCH: Date = Date::constant(1970, 1, 1);
+/// Unix times of the first second of year 1 and the last second of year 9999.
 const SECONDS_MIN: i64 = -62_135_596_800;
 const SECONDS_MAX: i64 = 253_402_300_799;
 
-/// A span of time.
+/// A CEL duration (`google.protobuf.Duration`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Duration {
-    /// In nanoseconds.
+    /// Signed length in nanoseconds.
     pub nanos: i64,
 }
 
-/// A point in time, ordered by when it is.
+/// A CEL timestamp (`google.protobuf.Timestamp`), ordered by instant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp {
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     pub seconds: i64,
-    /// Nanoseconds of that second.
+    /// Nanoseconds within the second.
     pub nanos: u32,
-    /// How many seconds before UTC the place is where it was written; matters for writing it only.
+    /// UTC offset of the parsed string. Used only for formatting.
     pub offset: Offset,
 }
 
-/// How far a place's time is from UTC; all are the same when times are compared.
+/// UTC offset in seconds east. All offsets compare equal, so that they do not affect comparisons of timestamps.
 #[derive(Debug, Clone, Copy)]
 pub struct Offset(pub i32);
 
@@ -96,12 +104,12 @@ impl Duration {
         duration::parse(text).map(|nanos| Self { nanos })
     }
 
-    /// The sum, unless it is too long.
+    /// Adds two durations. Returns `None` on overflow.
     pub fn plus(self, other: Self) -> Option<Self> {
         self.nanos.checked_add(other.nanos).map(|nanos| Self { nanos })
     }
 
-    /// The difference, unless it is too long.
+    /// Subtracts a duration. Returns `None` on overflow.
     pub fn minus(self, other: Self) -> Option<Self> {
         self.nanos.checked_sub(other.nanos).map(|nanos| Self { nanos })
     }
@@ -125,45 +133,23 @@ fn write_fraction(f: &mut fmt::Formatter<'_>, nanos: u64) -> fmt::Result {
     write!(f, ".{}", format!("{nanos:09}").trim_end_matches('0'))
 }
 
-/// A day of the calendar.
+/// Calendar date and time of day.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Civil {
+pub(crate) struct CivilTime {
     pub(crate) year: i64,
-    /// From one.
+    /// Counted from 1.
     pub(crate) month: i64,
-    /// From one.
+    /// Counted from 1.
     pub(crate) day: i64,
-    /// From zero.
+    /// Counted from 0.
     pub(crate) day_of_year: i64,
-    /// From zero, which is Sunday.
+    /// Counted from 0, which is Sunday.
     pub(crate) day_of_week: i64,
     pub(crate) second_of_day: i64,
 }
 
-/// Days since 1970 of a day (the algorithm of Howard Hinnant's "chrono-Compatible Low-Level Date Algorithms").
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let of_era = year.rem_euclid(400);
-    let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
-}
-
-fn is_leap(year: i64) -> bool {
-    year % 4 == 0 && (year % 100 != 0 || year % 400 == 0)
-}
-
-fn days_in_month(year: i64, month: i64) -> i64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
-}
-
 impl Timestamp {
-    /// Seconds since 1970, if that is within the years 1 to 9999.
+    /// Creates a timestamp from Unix seconds. Returns `None` outside the years 1 to 9999.
     pub fn from_seconds(seconds: i64) -> Option<Self> {
         Self::checked(seconds, 0, 0)
     }
@@ -176,7 +162,7 @@ impl Timestamp {
         })
     }
 
-    /// Reads a time as RFC 3339 writes it.
+    /// Parses an RFC 3339 timestamp.
     pub fn parse(text: &str) -> Option<Self> {
         let bytes = text.as_bytes();
         let number = |from: usize, to: usize| -> Option<i64> {
@@ -189,11 +175,13 @@ impl Timestamp {
         if !(is(4, b'-') && is(7, b'-') && is(10, b'T') && is(13, b':') && is(16, b':')) {
             return None;
         }
-        let (year, month, day) = (number(0, 4)?, number(5, 7)?, number(8, 10)?);
+        let date = Date::new(
+            i16::try_from(number(0, 4)?).ok()?,
+            i8::try_from(number(5, 7)?).ok()?,
+            i8::try_from(number(8, 10)?).ok()?,
+        )
+        .ok()?;
         let (hour, minute, second) = (number(11, 13)?, number(14, 16)?, number(17, 19)?);
-        if !(1..=12).contains(&month) || !(1..=days_in_month(year, month)).contains(&day) {
-            return None;
-        }
         if hour > 23 || minute > 59 || second > 59 {
             return None;
         }
@@ -223,11 +211,11 @@ impl Timestamp {
             }
             _ => return None,
         };
-        let seconds = days_from_civil(year, month, day) * SECONDS_PER_DAY + hour * 3600 + minute * 60 + second;
+        let seconds = date.duration_since(UNIX_EPOCH).as_secs() + hour * 3600 + minute * 60 + second;
         Self::checked(seconds - offset, nanos, i32::try_from(offset).ok()?)
     }
 
-    /// The time a span later, unless that is beyond the years there are.
+    /// Adds a duration. Returns `None` outside the years 1 to 9999.
     pub fn plus(self, span: Duration) -> Option<Self> {
         let nanos = i64::from(self.nanos) + span.nanos.rem_euclid(NANOS_PER_SECOND);
         let seconds = self
@@ -237,43 +225,33 @@ impl Timestamp {
         Self::checked(seconds, u32::try_from(nanos % NANOS_PER_SECOND).ok()?, self.offset.0)
     }
 
-    /// The time a span earlier, unless that is beyond the years there are.
+    /// Subtracts a duration. Returns `None` outside the years 1 to 9999.
     pub fn minus(self, span: Duration) -> Option<Self> {
         self.plus(Duration {
             nanos: span.nanos.checked_neg()?,
         })
     }
 
-    /// How long after another time it is, unless that is too long.
+    /// Returns the duration since `other`, or `None` on overflow.
     pub fn since(self, other: Self) -> Option<Duration> {
         let seconds = self.seconds.checked_sub(other.seconds)?.checked_mul(NANOS_PER_SECOND)?;
         let nanos = seconds.checked_add(i64::from(self.nanos) - i64::from(other.nanos))?;
         Some(Duration { nanos })
     }
 
-    /// The day and time where time is `offset` seconds ahead of UTC.
-    pub(crate) fn civil(self, offset: i64) -> Civil {
+    /// Returns the local date and time at `offset` seconds east of UTC.
+    pub(crate) fn civil(self, offset: i64) -> CivilTime {
         let seconds = self.seconds.saturating_add(offset);
-        let days = seconds.div_euclid(SECONDS_PER_DAY);
-        let shifted = days + 719_468;
-        let era = shifted.div_euclid(146_097);
-        let of_era = shifted.rem_euclid(146_097);
-        let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * of_year + 2) / 153;
-        let day = of_year - (153 * shifted_month + 2) / 5 + 1;
-        let month = if shifted_month < 10 {
-            shifted_month + 3
-        } else {
-            shifted_month - 9
-        };
-        let year = year_of_era + era * 400 + i64::from(month <= 2);
-        Civil {
-            year,
-            month,
-            day,
-            day_of_year: days - days_from_civil(year, 1, 1),
-            day_of_week: (days + 4).rem_euclid(7),
+        // An offset can move the date into the year 10000, which `Date` cannot hold. Reduce it to one 400-year cycle.
+        let cycles = seconds.div_euclid(SECONDS_PER_400_YEARS);
+        let within_cycle = SignedDuration::from_secs(seconds.rem_euclid(SECONDS_PER_400_YEARS));
+        let date = UNIX_EPOCH.saturating_add(within_cycle);
+        CivilTime {
+            year: i64::from(date.year()) + 400 * cycles,
+            month: i64::from(date.month()),
+            day: i64::from(date.day()),
+            day_of_year: i64::from(date.day_of_year()) - 1,
+            day_of_week: i64::from(date.weekday().to_sunday_zero_offset()),
             second_of_day: seconds.rem_euclid(SECONDS_PER_DAY),
         }
     }
@@ -302,7 +280,8 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// How far a time zone is ahead of UTC, in seconds. Zones are known by their distance, `+02:00` or `-5:30`, and as UTC.
+/// Returns a time zone's offset in seconds east of UTC. Only numeric offsets (`+02:00`, `-5:30`) and the names of UTC
+/// are supported.
 pub(crate) fn zone_offset(zone: &str) -> Option<i64> {
     if matches!(zone, "" | "UTC" | "Etc/UTC" | "GMT" | "Etc/GMT" | "Z") {
         return Some(0);
@@ -327,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans() {
+    fn durations_parse_and_format_as_seconds() {
         for (text, written) in [
             ("1h30m", "5400s"),
             ("1.5s", "1.5s"),
@@ -344,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn times() {
+    fn timestamps_round_trip_and_invalid_ones_are_rejected() {
         for text in [
             "1970-01-01T00:00:00Z",
             "2024-02-29T23:59:59.123Z",
@@ -370,5 +349,15 @@ mod tests {
         );
         assert_eq!(zone_offset("-05:30"), Some(-19_800));
         assert_eq!(zone_offset("America/Nowhere"), None);
+    }
+
+    #[test]
+    fn offsets_reach_dates_outside_the_timestamp_range() {
+        let fields = |civil: CivilTime| (civil.year, civil.month, civil.day, civil.day_of_year, civil.day_of_week);
+        let last = Timestamp::from_seconds(SECONDS_MAX).unwrap();
+        assert_eq!(fields(last.civil(0)), (9999, 12, 31, 364, 5));
+        assert_eq!(fields(last.civil(3600)), (10_000, 1, 1, 0, 6));
+        let first = Timestamp::from_seconds(SECONDS_MIN).unwrap();
+        assert_eq!(fields(first.civil(-3600)), (0, 12, 31, 365, 0));
     }
 }

@@ -1,61 +1,62 @@
-//! Types of expressions: how they are written in messages, and which may stand for which.
+//! CEL types: their names in messages, assignability and type variable substitution.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
-/// The type of an expression, known before it is evaluated.
+/// Static type of an expression.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Type {
-    /// `true` and `false`.
+    /// `bool`.
     Bool,
-    /// Whole numbers of 64 bits.
+    /// `int`: a signed 64-bit integer.
     Int,
-    /// Whole numbers of 64 bits without a sign.
+    /// `uint`: an unsigned 64-bit integer.
     Uint,
-    /// Floating point numbers of 64 bits.
+    /// `double`: a 64-bit float.
     Double,
-    /// Text.
+    /// `string`.
     String,
-    /// Bytes.
+    /// `bytes`.
     Bytes,
     /// `null`.
     Null,
-    /// Known only when the expression is evaluated.
+    /// `dyn`: the type is only known at runtime.
     Dyn,
-    /// Like `dyn`, but not the range of a comprehension: the type of device attributes.
+    /// Like `dyn`, but not allowed as the range of a comprehension. Device attributes have this type.
     Any,
-    /// An expression with an error that was reported already: fits everywhere, so that it is reported once.
+    /// Type of an expression whose error was already reported. It is assignable to every type, so that errors do not
+    /// cascade.
     Error,
-    /// A span of time.
+    /// `google.protobuf.Duration`.
     Duration,
-    /// A point in time.
+    /// `google.protobuf.Timestamp`.
     Timestamp,
-    /// A list of elements of one type.
+    /// A list, with its element type.
     List(Arc<Type>),
-    /// A map of keys of one type to values of one type.
+    /// A map, with its key and value types.
     Map(Arc<Type>, Arc<Type>),
-    /// A type as a value.
+    /// The type of a type value.
     Type(Option<Arc<Type>>),
-    /// A value that may be missing (`optional_type`).
+    /// An optional value (`optional_type`).
     Optional(Arc<Type>),
-    /// A type that is to be found out; numbers below [`Type::FIRST_VARIABLE`] are the parameters of a declaration.
+    /// A type variable. Numbers below [`Type::FIRST_VARIABLE`] are the type parameters of a declaration.
     Param(u32),
-    /// An object with fields, or one of the types of the libraries, which have none.
+    /// An object with fields, or an opaque library type without fields.
     Struct(Arc<StructType>),
 }
 
-/// An object whose fields are known.
+/// An object type with declared fields.
 #[derive(Debug, Clone, PartialEq)]
 pub struct StructType {
-    /// The name it has in messages.
+    /// Type name used in messages.
     pub name: String,
-    /// The types of its fields by name, names written as an expression must write them.
+    /// Field types by escaped field name.
     pub fields: BTreeMap<String, Type>,
 }
 
 impl StructType {
-    /// The type of a field. A keyword may be written without its escape: `namespace` for `__namespace__`.
+    /// Returns the type of a field. A keyword may be written without its escape: `namespace` for `__namespace__`.
     pub(crate) fn field(&self, name: &str) -> Option<&Type> {
         let keyword = || crate::schema::RESERVED.contains(&name).then(|| format!("__{name}__"));
         self.fields.get(name).or_else(|| self.fields.get(&keyword()?))
@@ -63,25 +64,25 @@ impl StructType {
 }
 
 impl Type {
-    /// The first number of types to be found out in an expression.
+    /// Number of the first type variable that the checker allocates.
     pub(crate) const FIRST_VARIABLE: u32 = 64;
 
-    /// A list of elements of a type.
+    /// Returns `list(element)`.
     pub fn list(element: Type) -> Self {
         Self::List(Arc::new(element))
     }
 
-    /// A map from keys of a type to values of a type.
+    /// Returns `map(key, value)`.
     pub fn map(key: Type, value: Type) -> Self {
         Self::Map(Arc::new(key), Arc::new(value))
     }
 
-    /// A value of a type that may be missing.
+    /// Returns `optional_type(of)`.
     pub fn optional(of: Type) -> Self {
         Self::Optional(Arc::new(of))
     }
 
-    /// An object with fields.
+    /// Returns an object type with the given fields.
     pub fn object(name: &str, fields: impl IntoIterator<Item = (String, Type)>) -> Self {
         Self::Struct(Arc::new(StructType {
             name: name.to_owned(),
@@ -89,7 +90,7 @@ impl Type {
         }))
     }
 
-    /// A type of a library, of which only functions know anything.
+    /// Returns an opaque library type, which is only accessible through functions.
     pub fn opaque(name: &str) -> Self {
         Self::object(name, [])
     }
@@ -102,7 +103,7 @@ impl Type {
         matches!(self, Self::Dyn | Self::Any | Self::Error)
     }
 
-    /// What an optional is of, and whether it is one.
+    /// Returns the inner type and `true` for an optional, or the type itself and `false`.
     pub(crate) fn unwrap_optional(&self) -> (Type, bool) {
         match self {
             Self::Optional(of) => ((**of).clone(), true),
@@ -138,7 +139,7 @@ impl fmt::Display for Type {
 }
 
 impl Type {
-    /// The type by the names that declarations have, which differ from those in the messages of the checker.
+    /// Returns the type's name as in declarations, which differs from its name in type checker messages.
     pub(crate) fn declared(&self) -> String {
         match self {
             Self::Null => "null_type".to_owned(),
@@ -154,19 +155,19 @@ impl Type {
     }
 }
 
-/// What the types to be found out were found to be.
+/// Types inferred so far for the type variables.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Substitutions {
     found: BTreeMap<u32, Type>,
 }
 
 impl Substitutions {
-    /// Whether `from` may stand where `to` is wanted; what this says of types to be found out is kept if so.
+    /// Returns whether `from` is assignable to `to`, and if so records the type variables that this binds.
     pub(crate) fn assign(&mut self, from: &Type, to: &Type) -> bool {
         self.assign_all(std::slice::from_ref(from), std::slice::from_ref(to))
     }
 
-    /// The same of several at once: all or none.
+    /// Like [`Self::assign`] for several pairs. Records nothing unless all are assignable.
     pub(crate) fn assign_all(&mut self, from: &[Type], to: &[Type]) -> bool {
         let mut tried = self.clone();
         if !tried.fit_all(from, to) {
@@ -182,14 +183,14 @@ impl Substitutions {
 
     fn fit(&mut self, from: &Type, to: &Type) -> bool {
         if let Type::Param(number) = to {
-            match self.stand_for(from, *number) {
+            match self.bind_variable(from, *number) {
                 (true, _) => return true,
                 (false, true) => return false,
                 (false, false) => {}
             }
         }
         if let Type::Param(number) = from {
-            return self.stand_for(to, *number).0;
+            return self.bind_variable(to, *number).0;
         }
         if from.is_dyn_or_error() || to.is_dyn_or_error() {
             return true;
@@ -208,8 +209,9 @@ impl Substitutions {
         }
     }
 
-    /// Whether a type may be what `number` stands for, and whether that was known already.
-    fn stand_for(&mut self, of: &Type, number: u32) -> (bool, bool) {
+    /// Tries to bind the type variable `number` to a type. Returns whether that is valid, and whether the variable was
+    /// already bound.
+    fn bind_variable(&mut self, of: &Type, number: u32) -> (bool, bool) {
         if matches!(of, Type::Param(other) if *other == number) {
             return (true, true);
         }
@@ -243,7 +245,7 @@ impl Substitutions {
         }
     }
 
-    /// The type with all that was found out in it; what was not is `dyn` if `to_dyn`.
+    /// Substitutes the bound type variables in a type. Unbound ones become `dyn` if `to_dyn` is set.
     pub(crate) fn apply(&self, of: &Type, to_dyn: bool) -> Type {
         match of {
             Type::Param(number) => match self.found.get(number) {
@@ -260,23 +262,27 @@ impl Substitutions {
     }
 }
 
-/// The one of two types that fit each other which says less.
+/// Returns the less specific of two mutually assignable types.
 pub(crate) fn more_general(a: &Type, b: &Type) -> Type {
-    if says_no_more(a, b) { a.clone() } else { b.clone() }
+    if is_equal_or_less_specific(a, b) {
+        a.clone()
+    } else {
+        b.clone()
+    }
 }
 
-fn says_no_more(a: &Type, b: &Type) -> bool {
+fn is_equal_or_less_specific(a: &Type, b: &Type) -> bool {
     match (a, b) {
         (Type::Dyn | Type::Any | Type::Param(_), _) => true,
         (_, Type::Dyn | Type::Any | Type::Param(_)) => false,
-        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => says_no_more(a, b),
-        (Type::Map(a, b), Type::Map(c, d)) => says_no_more(a, c) && says_no_more(b, d),
+        (Type::List(a), Type::List(b)) | (Type::Optional(a), Type::Optional(b)) => is_equal_or_less_specific(a, b),
+        (Type::Map(a, b), Type::Map(c, d)) => is_equal_or_less_specific(a, c) && is_equal_or_less_specific(b, d),
         (Type::Type(_), Type::Type(_)) => true,
         (a, b) => a == b,
     }
 }
 
-/// The type with its parameters as variables that start at `first`.
+/// Replaces a declaration's type parameters with fresh type variables, numbered from `first`.
 pub(crate) fn instantiate(of: &Type, first: u32) -> Type {
     match of {
         Type::Param(number) if *number < Type::FIRST_VARIABLE => Type::Param(first.saturating_add(*number)),
@@ -293,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_fits() {
+    fn assignability_binds_type_variables() {
         let mut subs = Substitutions::default();
         let a = Type::Param(70);
         assert!(subs.assign(&Type::Int, &a));
@@ -308,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn names() {
+    fn types_display_as_in_cel_go() {
         let of = Type::map(Type::String, Type::list(Type::optional(Type::Duration)));
         assert_eq!(of.to_string(), "map(string, list(optional_type(duration)))");
         assert_eq!(Type::Type(Some(Arc::new(Type::Int))).to_string(), "type(int)");

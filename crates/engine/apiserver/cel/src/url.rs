@@ -1,11 +1,11 @@
-//! URLs as far as expressions take them apart.
+//! CEL URL library. Parsing follows Go's `net/url`.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::quote::go_quoted;
 use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 
-/// Letters a path is not written with.
+/// Characters that are percent-encoded in a path.
 const PATH: AsciiSet = CONTROLS
     .add(b' ')
     .add(b'"')
@@ -23,25 +23,25 @@ const PATH: AsciiSet = CONTROLS
     .add(b'?')
     .add(b'#');
 
-/// A URL in its parts.
+/// A parsed URL.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Url {
-    /// Before the first colon, small letters.
+    /// Scheme, in lower case.
     pub scheme: String,
     /// Host and port.
     pub host: String,
-    /// What is decoded of the path.
+    /// Percent-decoded path.
     pub path: String,
-    /// The path as it was written, if that is a way to write it.
+    /// Path as given. Preferred for output if it is validly encoded.
     raw_path: String,
-    /// After the question mark, as it was written.
+    /// Raw query, without the `?`.
     pub query: String,
-    /// The whole as it was written.
+    /// The original string.
     pub text: String,
 }
 
 impl Url {
-    /// Reads a URL that is absolute or a path, or says why it is none.
+    /// Parses an absolute URL or an absolute path. Errors have Go's wording.
     pub fn parse(text: &str) -> Result<Self, String> {
         Self::check_request_uri(text)?;
         let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -53,8 +53,8 @@ impl Url {
         })
     }
 
-    /// Checks a text as Go's `url.ParseRequestURI` does, which defines `isURL` and the format `uri`. It knows no
-    /// fragment: `#` belongs to the host, path or query before it.
+    /// Validates a string as Go's `url.ParseRequestURI` does, which defines `isURL` and the format `uri`. Fragments are
+    /// not recognised: `#` belongs to the host, path or query before it.
     pub fn check_request_uri(text: &str) -> Result<(), String> {
         Self::read(text, true).map(drop)
     }
@@ -101,7 +101,7 @@ impl Url {
         })
     }
 
-    /// The host without its port, and without brackets.
+    /// Returns the host without its port and without brackets.
     pub fn hostname(&self) -> &str {
         if let Some(rest) = self.host.strip_prefix('[') {
             return rest.split_once(']').map_or(rest, |(host, _)| host);
@@ -109,7 +109,7 @@ impl Url {
         self.host.rsplit_once(':').map_or(self.host.as_str(), |(host, _)| host)
     }
 
-    /// The port, empty if there is none.
+    /// Returns the port, or an empty string if there is none.
     pub fn port(&self) -> &str {
         let after = match self.host.rsplit_once(']') {
             Some((_, after)) => after,
@@ -118,7 +118,7 @@ impl Url {
         after.rsplit_once(':').map_or("", |(_, port)| port)
     }
 
-    /// The path as it is sent.
+    /// Returns the percent-encoded path.
     pub fn escaped_path(&self) -> String {
         let plain = utf8_percent_encode(&self.path, &PATH).to_string();
         let is_way_to_write = |path: &str| {
@@ -131,7 +131,7 @@ impl Url {
         plain
     }
 
-    /// The parameters of the query; those that cannot be read are left out.
+    /// Returns the query parameters, skipping malformed ones.
     pub fn query_values(&self) -> BTreeMap<String, Vec<String>> {
         let mut values = BTreeMap::<String, Vec<String>>::new();
         for pair in self
@@ -182,7 +182,7 @@ fn read_host(authority: &str) -> Result<String, String> {
         ));
     }
     let decoded = decode(host)?;
-    // Only bytes beyond ASCII may be escaped in a host, and the `%` before an IPv6 zone.
+    // In a host, only non-ASCII bytes and the `%` before an IPv6 zone may be escaped.
     let mut escapes = host.match_indices('%').filter_map(|(at, _)| host.get(at..at + 3));
     if let Some(escape) = escapes.find(|escape| *escape < "%80" && *escape != "%25") {
         return Err(format!("invalid URL escape {}", go_quoted(escape)));
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts() {
+    fn url_is_split_into_components() {
         let url = Url::parse("https://user@[::1]:80/a b?k=1&k=2&x+y=%20#f").unwrap();
         assert_eq!((url.scheme.as_str(), url.host.as_str()), ("https", "[::1]:80"));
         assert_eq!((url.hostname(), url.port()), ("::1", "80"));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_none() {
+    fn invalid_urls_are_rejected_with_go_messages() {
         for (text, why) in [
             (
                 "../relative-path",

@@ -1,4 +1,4 @@
-//! Values of expressions. Those that come from objects borrow them.
+//! CEL runtime values. Values from API objects borrow the JSON instead of copying it.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -16,26 +16,26 @@ use crate::semver::Version;
 use crate::time::{Duration, Timestamp};
 use crate::url::Url;
 
-/// A value an expression works with or gives.
+/// A CEL value.
 #[derive(Debug, Clone)]
 pub enum Value<'a> {
     /// `null`.
     Null,
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number without a sign.
+    /// An unsigned integer.
     Uint(u64),
     /// A floating point number.
     Double(f64),
-    /// Text.
+    /// A string.
     String(Text<'a>),
-    /// Bytes.
+    /// A byte string.
     Bytes(Arc<[u8]>),
-    /// A span of time.
+    /// A duration.
     Duration(Duration),
-    /// A point in time.
+    /// A timestamp.
     Timestamp(Timestamp),
     /// A list.
     List(List<'a>),
@@ -43,38 +43,38 @@ pub enum Value<'a> {
     Map(Map<'a>),
     /// A type, by its name.
     Type(Arc<str>),
-    /// A value that may be missing.
+    /// An optional value.
     Optional(Option<Arc<Value<'a>>>),
     /// A URL.
     Url(Arc<Url>),
     /// An IP address.
     Ip(IpAddr),
-    /// A network.
+    /// A CIDR.
     Cidr(Cidr),
-    /// An amount of a resource.
+    /// A resource quantity.
     Quantity(Quantity),
     /// A semantic version.
     Semver(Arc<Version>),
-    /// A format texts can be validated against.
+    /// A named string format.
     Format(NamedFormat),
-    /// Someone whose permissions can be asked for.
+    /// An authorizer for the given subject.
     Authorizer(Identity),
-    /// A question about a path.
+    /// An authorization check of a non-resource path.
     PathCheck(Arc<PathCheck>),
-    /// A question about a group of resources.
+    /// An authorization check of an API group.
     GroupCheck(Arc<GroupCheck>),
-    /// A question about a resource.
+    /// An authorization check of a resource.
     ResourceCheck(Arc<ResourceCheck>),
-    /// The answer to such a question.
+    /// The result of an authorization check.
     Decision(Arc<Decision>),
 }
 
-/// Text that is shared or borrowed.
+/// A shared or borrowed string.
 #[derive(Debug, Clone)]
 pub enum Text<'a> {
-    /// Of an object.
+    /// Borrowed from a JSON object.
     Borrowed(&'a str),
-    /// Made by an expression.
+    /// Created during evaluation.
     Shared(Arc<str>),
 }
 
@@ -104,58 +104,58 @@ impl From<String> for Text<'_> {
 /// A list of values.
 #[derive(Debug, Clone)]
 pub enum List<'a> {
-    /// Of an object, with the schema of the list if there is one.
+    /// Borrowed from a JSON array, with the array's schema if there is one.
     Json(&'a [Json], Option<&'a Json>),
-    /// Made by an expression.
-    Made(Arc<Vec<Value<'a>>>),
+    /// Created during evaluation.
+    Owned(Arc<Vec<Value<'a>>>),
 }
 
 /// A map from keys to values.
 #[derive(Debug, Clone)]
 pub enum Map<'a> {
-    /// Of an object, with its schema if there is one.
+    /// Borrowed from a JSON object, with the object's schema if there is one.
     Json(&'a serde_json::Map<String, Json>, Option<&'a Json>),
-    /// Made by an expression.
-    Made(Arc<BTreeMap<Key, Value<'a>>>),
+    /// Created during evaluation.
+    Owned(Arc<BTreeMap<Key, Value<'a>>>),
     /// A map of maps, in which looking up a missing key gives an empty map.
     OfMaps(Arc<BTreeMap<Key, Value<'a>>>),
 }
 
-/// A key of a map an expression made.
+/// Key of a map that was created during evaluation.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Key {
     /// `true` or `false`.
     Bool(bool),
-    /// A whole number.
+    /// A signed integer.
     Int(i64),
-    /// A whole number without a sign.
+    /// An unsigned integer.
     Uint(u64),
-    /// Text.
+    /// A string.
     String(Arc<str>),
 }
 
 impl<'a> Value<'a> {
-    /// Text an expression made.
+    /// Creates a string value.
     pub fn text(text: impl Into<Text<'a>>) -> Self {
         Self::String(text.into())
     }
 
-    /// A list an expression made.
+    /// Creates a list value.
     pub fn list(elements: Vec<Value<'a>>) -> Self {
-        Self::List(List::Made(Arc::new(elements)))
+        Self::List(List::Owned(Arc::new(elements)))
     }
 
-    /// A list of texts.
+    /// Creates a list of strings.
     pub(crate) fn texts<'t>(texts: impl IntoIterator<Item = &'t str>) -> Self {
         Self::list(texts.into_iter().map(Self::text).collect())
     }
 
-    /// An optional that has a value.
+    /// Wraps the value in an optional.
     pub(crate) fn some(self) -> Self {
         Self::Optional(Some(Arc::new(self)))
     }
 
-    /// The name of the type of the value.
+    /// Returns the name of the value's CEL type.
     pub fn type_name(&self) -> &'static str {
         match self {
             Self::Null => "null_type",
@@ -185,7 +185,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The boolean, if it is one.
+    /// Returns the value if it is a bool.
     pub fn as_bool(&self) -> Option<bool> {
         match self {
             Self::Bool(value) => Some(*value),
@@ -193,7 +193,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The text, if it is one.
+    /// Returns the value if it is a string.
     pub fn as_str(&self) -> Option<&str> {
         match self {
             Self::String(text) => Some(text),
@@ -201,7 +201,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// What `size` gives for it; one if it has no size. This is what costs are counted by.
+    /// Returns the size used for cost accounting: the result of `size()`, or 1 for a type without a size.
     pub(crate) fn size(&self) -> u64 {
         let size = match self {
             Self::String(text) => text.chars().count(),
@@ -217,7 +217,7 @@ impl<'a> Value<'a> {
         size as u64
     }
 
-    /// Whether it is the empty value of its type.
+    /// Returns whether the value is the zero value of its type.
     pub(crate) fn is_zero(&self) -> bool {
         match self {
             Self::Null => true,
@@ -237,7 +237,8 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The value as an object holds it, for results that become part of one. Types without such a form give none.
+    /// Converts the value to JSON, for results that become part of an object. Returns `None` for types without a JSON
+    /// form.
     pub fn to_json(&self) -> Option<Json> {
         Some(match self {
             Self::Null => Json::Null,
@@ -265,28 +266,28 @@ impl<'a> Value<'a> {
 }
 
 impl<'a> List<'a> {
-    /// How many elements there are.
+    /// Returns the number of elements.
     pub fn len(&self) -> usize {
         match self {
             Self::Json(items, _) => items.len(),
-            Self::Made(items) => items.len(),
+            Self::Owned(items) => items.len(),
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether the length is zero.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// An element.
+    /// Returns the element at an index.
     pub fn get(&self, index: usize) -> Option<Value<'a>> {
         match self {
             Self::Json(items, schema) => items.get(index).map(|item| crate::json::value(item, items_of(*schema))),
-            Self::Made(items) => items.get(index).cloned(),
+            Self::Owned(items) => items.get(index).cloned(),
         }
     }
 
-    /// The elements in order.
+    /// Iterates over the elements in order.
     pub fn iter(&self) -> impl Iterator<Item = Value<'a>> + '_ {
         (0..self.len()).filter_map(|index| self.get(index))
     }
@@ -297,32 +298,32 @@ fn items_of(schema: Option<&Json>) -> Option<&Json> {
 }
 
 impl<'a> Map<'a> {
-    /// How many entries there are.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         match self {
             Self::Json(entries, _) => entries.len(),
-            Self::Made(entries) | Self::OfMaps(entries) => entries.len(),
+            Self::Owned(entries) | Self::OfMaps(entries) => entries.len(),
         }
     }
 
-    /// Whether there are none.
+    /// Returns whether the length is zero.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The value of a key. Fields of objects with a schema go by the names expressions have for them.
+    /// Returns the value for a string key. Fields of schema-typed objects are looked up by their escaped names.
     pub fn field(&self, name: &str) -> Option<Value<'a>> {
         match self {
             Self::Json(entries, schema) => crate::json::field(entries, *schema, name),
-            Self::Made(entries) => entries.get(&Key::String(Arc::from(name))).cloned(),
+            Self::Owned(entries) => entries.get(&Key::String(Arc::from(name))).cloned(),
             Self::OfMaps(entries) => {
                 let found = entries.get(&Key::String(Arc::from(name))).cloned();
-                found.or_else(|| Some(Value::Map(Self::Made(Arc::default()))))
+                found.or_else(|| Some(Value::Map(Self::Owned(Arc::default()))))
             }
         }
     }
 
-    /// Returns whether a key is there.
+    /// Returns whether the map contains a key.
     pub(crate) fn contains(&self, key: &Value<'_>) -> bool {
         match self {
             Self::OfMaps(entries) => Key::of(key).is_some_and(|key| entries.contains_key(&key)),
@@ -330,12 +331,12 @@ impl<'a> Map<'a> {
         }
     }
 
-    /// The value of a key; numbers are the same key whatever their type.
+    /// Returns the value for a key. Equal numbers of different types are the same key.
     pub(crate) fn get(&self, key: &Value<'_>) -> Option<Value<'a>> {
         if let Value::String(name) = key {
             return self.field(name);
         }
-        let Self::Made(entries) = self else { return None };
+        let Self::Owned(entries) = self else { return None };
         let whole = match key {
             Value::Bool(value) => return entries.get(&Key::Bool(*value)).cloned(),
             Value::Int(value) => i128::from(*value),
@@ -348,7 +349,7 @@ impl<'a> Map<'a> {
         signed.or_else(unsigned).cloned()
     }
 
-    /// The entries by key.
+    /// Iterates over the entries in key order.
     pub fn iter(&self) -> Box<dyn Iterator<Item = (Value<'a>, Value<'a>)> + '_> {
         match self {
             Self::Json(entries, schema) => {
@@ -359,7 +360,7 @@ impl<'a> Map<'a> {
                 };
                 Box::new(entries.iter().map(entry))
             }
-            Self::Made(entries) | Self::OfMaps(entries) => {
+            Self::Owned(entries) | Self::OfMaps(entries) => {
                 Box::new(entries.iter().map(|(key, value)| (key.to_value(), value.clone())))
             }
         }
@@ -367,7 +368,7 @@ impl<'a> Map<'a> {
 }
 
 impl Key {
-    /// The key that a value is, if it can be one.
+    /// Converts a value to a map key. Returns `None` if its type cannot be a key.
     pub(crate) fn of(value: &Value<'_>) -> Option<Self> {
         Some(match value {
             Value::Bool(value) => Self::Bool(*value),
@@ -389,7 +390,7 @@ impl Key {
     }
 }
 
-/// Numbers of any type against each other; none if one is not a number, or cannot be in an order.
+/// Compares numbers of any numeric types. Returns `None` if either value is NaN or not a number.
 pub(crate) fn compare_numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     let whole = |value: &Value<'_>| match value {
         Value::Int(value) => Some(i128::from(*value)),
@@ -404,7 +405,7 @@ pub(crate) fn compare_numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> 
     }
 }
 
-/// Whole numbers are compared with others as the nearest floating point number, as upstream does.
+/// Compares a double with an integer by converting the integer to the nearest double, as upstream does.
 fn compare_mixed(a: f64, b: i128) -> Option<Ordering> {
     a.partial_cmp(&(b as f64))
 }

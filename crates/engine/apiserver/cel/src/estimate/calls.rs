@@ -16,7 +16,7 @@ pub(super) struct Operands<'c> {
     pub(super) arguments: &'c [Option<Size>],
 }
 
-/// The cost of traversing a string.
+/// Returns the cost of traversing a string.
 fn traversal(size: Size) -> u64 {
     scaled(size.max, 0.1)
 }
@@ -26,7 +26,7 @@ impl Operands<'_> {
         self.arguments.get(index).copied().flatten().unwrap_or(Size::UNKNOWN)
     }
 
-    /// The cost of one overload without that of its operands, and the size of its result if the function tells it.
+    /// Returns the cost of one overload, excluding its operands, and the size of its result if known.
     pub(super) fn estimate(&self, overload: &Overload) -> (u64, Option<Size>) {
         let (target, first, second) = (self.target, self.argument(0), self.argument(1));
         let regex = || traversal(target.plus(Size::exactly(1))).saturating_mul(scaled(first.max, 0.25));
@@ -117,7 +117,7 @@ impl Operands<'_> {
         items.plus(self.argument(0).times(separators))
     }
 
-    /// The cost of comparing two values of one of Kubernetes' own types.
+    /// Returns the cost of comparing two values of the same Kubernetes library type.
     fn library_equality(&self) -> Option<u64> {
         let [left, right] = self.call.arguments.as_slice() else {
             return None;
@@ -134,7 +134,7 @@ impl Operands<'_> {
     }
 }
 
-/// The size of a string after `old` is replaced with `new` in it.
+/// Returns the size of a string after `old` is replaced with `new`.
 fn replaced(text: Size, old: Size, new: Size) -> Size {
     let bound = |length: u64, old: u64, new: u64, keeps_length: bool| match old {
         // An empty string matches around every character.

@@ -1,7 +1,8 @@
-//! Static cost estimation. CRD rules and device selectors that may cost too much are refused when they are written.
+//! Static CEL cost estimation. CRD validation rules and device selectors whose estimated cost exceeds the limit are
+//! rejected on write.
 //!
-//! The estimate decides which objects are valid, so it must equal cel-go's, including where that is unsound. Three
-//! such cases matter to published CRDs; they are marked "upstream quirk".
+//! The estimate decides which objects are valid, so it must equal cel-go's, including where that is unsound. Three such
+//! cases matter to published CRDs; they are marked "upstream quirk".
 
 mod calls;
 mod sizes;
@@ -9,29 +10,29 @@ mod sizes;
 use serde_json::Value as Json;
 
 use self::calls::Operands;
-use self::sizes::Declared;
+use self::sizes::SchemaNode;
 pub(crate) use self::sizes::Step;
 pub use self::sizes::{max_cardinality, max_elements, min_serialized_bytes};
-use crate::expr::{Call, Expr, Fold, Kind, Select};
+use crate::expr::{Call, Comprehension, Expr, Kind, Select};
 use crate::meter::{LIST_COST, MAP_COST};
 use crate::program::Program;
 use crate::types::Type;
 use crate::value::Value;
 
 impl Program {
-    /// What the expression may cost at most for values of the schema that its `self` and `oldSelf` have. Everything of
-    /// which no size is known counts as without bound.
+    /// Returns the worst-case cost, given the schema of `self` and `oldSelf`. Values of unknown size count as
+    /// unbounded.
     pub fn max_cost(&self, schema: &Json) -> u64 {
-        self.max_cost_at(schema, Declared::of(schema).resource)
+        self.max_cost_at(schema, SchemaNode::of(schema).resource)
     }
 
-    /// Like [`Program::max_cost`]. `resource` tells that the schema describes a whole object, which has `apiVersion`,
-    /// `kind` and `metadata` even if the schema does not declare them.
+    /// Like [`Program::max_cost`]. `resource` marks the schema of a whole resource, which has `apiVersion`, `kind` and
+    /// `metadata` even if the schema does not declare them.
     pub fn max_cost_at(&self, schema: &Json, resource: bool) -> u64 {
-        self.estimate(&|path| Declared { schema, resource }.max_size(path))
+        self.estimate(&|path| SchemaNode { schema, resource }.max_size(path))
     }
 
-    /// The largest cost, given the largest size of the value at each path.
+    /// Returns the worst-case cost, given the maximum size of the value at each path.
     pub(crate) fn estimate(&self, max_size: &dyn Fn(&[Step<'_>]) -> Option<u64>) -> u64 {
         let mut estimator = Estimator {
             max_size,
@@ -114,7 +115,7 @@ struct Node<'e> {
     expr: &'e Expr,
     cost: u64,
     path: Path,
-    /// Its size, if that was computed or looked up already.
+    /// Size of the result, if already computed or looked up.
     size: Option<Size>,
     entries: Option<Entries>,
 }
@@ -247,7 +248,7 @@ impl<'e> Estimator<'e> {
                     value: value.unwrap_or(Size::exactly(0)),
                 });
             }
-            Kind::Fold(fold) => self.fold(&mut node, fold),
+            Kind::Comprehension(fold) => self.fold(&mut node, fold),
             Kind::Missing | Kind::Struct(_) => {}
         }
         node
@@ -313,7 +314,7 @@ impl<'e> Estimator<'e> {
                 operands.items = (self.max_size)(&items).map_or(Size::UNKNOWN, Size::up_to);
             }
         }
-        // Operands of type `dyn` fit several overloads; the estimate covers all of them.
+        // Operands of type `dyn` match several overloads; the estimate covers all of them.
         let (mut cost, mut result) = (0, None::<Size>);
         for overload in &call.overloads {
             let (its_cost, its_size) = operands.estimate(overload);
@@ -334,13 +335,13 @@ impl<'e> Estimator<'e> {
         node.size = result;
     }
 
-    fn fold(&mut self, node: &mut Node<'e>, fold: &'e Fold) {
+    fn fold(&mut self, node: &mut Node<'e>, fold: &'e Comprehension) {
         let mut range = self.visit(&fold.range);
         let mut start = self.visit(&fold.start);
         node.cost = range.cost.saturating_add(start.cost);
         let outside = self.locals.len();
         let accumulator = Local {
-            name: &fold.gathered,
+            name: &fold.accumulator,
             path: start.path,
             size: self.size(&mut start),
             entries: self.entries(&start),
@@ -406,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds_make_rules_cheap() {
+    fn schema_bounds_lower_estimated_cost() {
         let bounded = json!({"type": "object", "properties": {
             "n": {"type": "integer"},
             "names": {"type": "array", "maxItems": 5, "items": {"type": "string", "maxLength": 10}},
@@ -417,7 +418,8 @@ mod tests {
         assert_eq!(cost(&bounded, "self.n == 1"), 2);
         assert_eq!(cost(&bounded, "self.text.startsWith('abc')"), 3);
         assert_eq!(cost(&bounded, "self.text == self.names[0]"), 2 + 3 + 4);
-        // Five turns of two for the condition, and of the gathered, the element and the comparison.
+        // Five iterations, each costing 2 for the loop condition and 1 each for the accumulator, the element and the
+        // comparison.
         assert_eq!(
             cost(&bounded, "self.names.all(x, x == 'a')"),
             2 + 5 * (2 + 1 + 1 + 1) + 1
@@ -429,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn sizes_of_schemas() {
+    fn size_bounds_are_derived_from_schema() {
         let required = json!({"type": "object", "required": ["ab"], "properties": {"ab": {"type": "boolean"}}});
         assert_eq!(min_serialized_bytes(&required), 2 + 2 + 4 + 4);
         assert_eq!(max_elements(&json!({"type": "string", "maxLength": 3})), 12);

@@ -1,4 +1,4 @@
-//! Upper bounds on the sizes of values, derived from their schema and the largest request.
+//! Upper bounds on the sizes of values, derived from their schema and the maximum request size.
 
 use std::sync::LazyLock;
 
@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::schema::{escape, unescape};
 
-/// The largest request there is, in bytes.
+/// Maximum size of a request body.
 const REQUEST_BYTES_MAX: u64 = 3 * 1024 * 1024;
 
 /// The fields that a resource has in CEL, unless its schema declares all of them itself.
@@ -29,18 +29,18 @@ pub(crate) enum Step<'e> {
 
 /// A schema, and whether it describes a whole resource.
 #[derive(Clone, Copy)]
-pub(super) struct Declared<'s> {
+pub(super) struct SchemaNode<'s> {
     pub(super) schema: &'s Json,
     pub(super) resource: bool,
 }
 
-impl<'s> Declared<'s> {
+impl<'s> SchemaNode<'s> {
     pub(super) fn of(schema: &'s Json) -> Self {
         let resource = schema["x-kubernetes-embedded-resource"] == true;
         Self { schema, resource }
     }
 
-    /// The schema of a list's items or a map's values.
+    /// Returns the schema of a list's items or a map's values.
     fn elements(self) -> Option<Self> {
         let key = match self.schema["type"].as_str()? {
             "array" => "items",
@@ -60,7 +60,7 @@ impl<'s> Declared<'s> {
         implied.or_else(|| own.get(name)).map(Self::of)
     }
 
-    /// `None` for a schema that has no type in CEL.
+    /// Returns the minimum serialised size, or `None` for a schema that has no CEL type.
     fn min_bytes(self) -> Option<u64> {
         let schema = self.schema;
         if schema["x-kubernetes-int-or-string"] == true {
@@ -93,7 +93,7 @@ impl<'s> Declared<'s> {
         })
     }
 
-    /// The largest size of the value at a path. Like upstream, this takes any first step for `self`.
+    /// Returns the maximum size of the value at a path. Like upstream, this treats any first step as `self`.
     pub(super) fn max_size(self, path: &[Step<'_>]) -> Option<u64> {
         let mut here = self;
         let mut steps = path.get(1..)?.iter();
@@ -115,12 +115,12 @@ impl<'s> Declared<'s> {
     }
 }
 
-/// The smallest number of bytes a value of a schema takes in a request.
+/// Returns the minimum serialised size of a value of a schema, in bytes.
 pub fn min_serialized_bytes(schema: &Json) -> u64 {
-    Declared::of(schema).min_bytes().unwrap_or(1)
+    SchemaNode::of(schema).min_bytes().unwrap_or(1)
 }
 
-/// The most elements, entries, or bytes of text that a value of a schema can have in a request.
+/// Returns the maximum number of elements, entries or string bytes that a value of a schema can have in a request.
 pub fn max_elements(schema: &Json) -> u64 {
     let limit = |key: &str| schema[key].as_i64().map(|limit| limit.max(0).unsigned_abs());
     let longest = limit("maxLength");
@@ -152,7 +152,7 @@ pub fn max_elements(schema: &Json) -> u64 {
     }
 }
 
-/// How often a value of a schema can be in a request where nothing bounds how many there are.
+/// Returns the maximum number of values of a schema that fit in a request, for when the parent schemas set no bound.
 pub fn max_cardinality(schema: &Json) -> u64 {
     REQUEST_BYTES_MAX / (min_serialized_bytes(schema) + 1)
 }

@@ -1,4 +1,4 @@
-//! What is refused before it is evaluated, with what words, and the types of what is not.
+//! Tests of compile errors and result types.
 
 use serde_json::json;
 
@@ -12,7 +12,7 @@ fn policy(expression: &str) -> String {
 }
 
 #[test]
-fn what_is_not_of_the_language() {
+fn invalid_expressions_fail_with_upstream_messages() {
     for (expression, wanted) in [
         (
             "object.",
@@ -96,7 +96,7 @@ fn literals_of_new_expressions_are_checked_strictly() {
 }
 
 #[test]
-fn types_of_results() {
+fn result_types_are_inferred() {
     for (expression, wanted) in [
         ("object.x == 1", "ok bool"),
         ("object.x", "ok dyn"),
@@ -128,7 +128,7 @@ fn types_of_results() {
 }
 
 #[test]
-fn results_wanted() {
+fn unexpected_result_type_is_rejected() {
     let environment = Environment::match_condition();
     let wanting = |expression: &str, wanted: &[Type]| match compile(expression, &environment).unwrap().expecting(wanted)
     {
@@ -148,7 +148,7 @@ fn results_wanted() {
 }
 
 #[test]
-fn schemas_have_types() {
+fn rules_are_type_checked_against_schema() {
     let schema = json!({"type": "object", "properties": {"a": {"type": "integer"}, "b": {"type": "string"}}});
     let rule = |expression: &str, root: bool, optional: bool| {
         let environment = Environment::validation_rule(&schema, root, optional).unwrap();

@@ -1,12 +1,12 @@
-//! What expressions cost, and what they may cost, to the unit.
+//! Tests that runtime and estimated costs equal upstream's exactly.
 
 use serde_json::{Value as Json, json};
 
 use crate::{Bindings, Budget, Environment, compile};
 
-/// What rules cost for an object, as the tests of upstream have it.
+/// The expected runtime costs come from upstream's tests.
 #[test]
-fn costs_of_rules() {
+fn runtime_costs_match_upstream() {
     let text = json!({"type": "string"});
     let keyed = json!({"type": "array", "items": {"type": "object", "properties": {"k": text, "v": text, "v2": text}}});
     let schema = json!({"type": "object", "properties": {
@@ -74,7 +74,7 @@ fn of(name: &str, most: Option<u64>) -> Json {
     schema
 }
 
-/// A list, a map or text, with a bound and without.
+/// Returns the schema of a list, map or string, with an optional size bound.
 fn bounded(kind: &str, items: &str, most: Option<u64>) -> Json {
     let limit = most.map_or(Json::Null, Json::from);
     match kind {
@@ -85,9 +85,9 @@ fn bounded(kind: &str, items: &str, most: Option<u64>) -> Json {
     }
 }
 
-/// What rules may cost, without bounds in the schema and with them, as the tests of upstream have it.
+/// The expected estimates, with and without bounds in the schema, come from upstream's tests.
 #[test]
-fn estimates_of_rules() {
+fn estimated_costs_match_upstream() {
     for (kind, items, rule, unbounded, most, with_bounds) in [
         ("list", "number", "self.all(x, true)", 4_718_591, 10, 32),
         ("list", "string", "self.all(x, true)", 3_145_727, 20, 62),

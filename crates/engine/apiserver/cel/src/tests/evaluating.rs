@@ -1,9 +1,9 @@
-//! What expressions give for an object.
+//! Tests of evaluation results.
 
 use serde_json::json;
 
 use super::gives;
-use crate::authorizer::{Authorizer, Decision, Question, ResourceCheck, Target};
+use crate::authorizer::{Attributes, Authorizer, Decision, ResourceCheck, Target};
 use crate::{Bindings, Budget, Environment, Identity, Type, compile};
 
 #[track_caller]
@@ -14,7 +14,7 @@ fn all(table: &[(&str, &str)]) {
 }
 
 #[test]
-fn operators() {
+fn operators_follow_cel_semantics() {
     all(&[
         ("1 + 2 * 3 - 4 / 2 % 2", "7"),
         ("-7 / 2", "-3"),
@@ -58,7 +58,7 @@ fn operators() {
 }
 
 #[test]
-fn objects() {
+fn object_fields_are_selected_and_tested() {
     all(&[
         ("object.metadata.namespace", "\"default\""),
         ("object.spec.replicas > 2", "true"),
@@ -93,7 +93,7 @@ fn objects() {
 }
 
 #[test]
-fn comprehensions() {
+fn comprehension_macros_evaluate() {
     all(&[
         ("[1, 2, 3].all(x, x > 0)", "true"),
         ("[].all(x, x > 0)", "true"),
@@ -125,7 +125,7 @@ fn comprehensions() {
 }
 
 #[test]
-fn optionals() {
+fn optional_values_evaluate() {
     all(&[
         ("object.?metadata.?name.orValue('x')", "\"web\""),
         ("object.?nothing.?name.orValue('x')", "\"x\""),
@@ -146,7 +146,7 @@ fn optionals() {
 }
 
 #[test]
-fn conversions() {
+fn type_conversions_succeed_or_report_errors() {
     all(&[
         ("int('12') + int(1.9) + int(3u)", "16"),
         ("int('1.5')", "error: type conversion error from 'string' to 'int'"),
@@ -192,7 +192,7 @@ fn conversions() {
 }
 
 #[test]
-fn libraries() {
+fn kubernetes_library_functions_evaluate() {
     all(&[
         ("[1, 3, 2].max() + [1, 3, 2].min() + [1, 2].sum()", "7"),
         ("['a', 'b'].isSorted() && ![2, 1].isSorted()", "true"),
@@ -278,9 +278,9 @@ fn libraries() {
 struct OnlyPods;
 
 impl Authorizer for OnlyPods {
-    fn authorize(&self, question: &Question<'_>) -> Decision {
-        let allowed = match (question.target, question.identity) {
-            (Target::Resource(check), Identity::Requester) => check.resource == "pods" && question.verb == "get",
+    fn authorize(&self, attributes: &Attributes<'_>) -> Decision {
+        let allowed = match (attributes.target, attributes.identity) {
+            (Target::Resource(check), Identity::Requester) => check.resource == "pods" && attributes.verb == "get",
             (Target::Path(path), _) => path == "/healthz",
             (Target::Resource(check), Identity::ServiceAccount { name, .. }) => check.name == **name,
         };
@@ -293,7 +293,7 @@ impl Authorizer for OnlyPods {
 }
 
 #[test]
-fn permissions() {
+fn authorizer_checks_return_decisions() {
     for (expression, wanted) in [
         (
             "authorizer.group('').resource('pods').namespace('x').check('get').allowed()",
@@ -328,7 +328,7 @@ fn permissions() {
 }
 
 #[test]
-fn schemas() {
+fn schema_typed_values_evaluate() {
     let schema = json!({"type": "object", "properties": {
         "min": {"type": "integer"},
         "max": {"type": "integer"},
@@ -377,7 +377,7 @@ fn schemas() {
 }
 
 #[test]
-fn variables_of_policies() {
+fn composited_variables_evaluate() {
     let object = super::pod();
     let environment = Environment::admission_policy(false, false);
     let first = compile("object.spec.replicas", &environment).unwrap();

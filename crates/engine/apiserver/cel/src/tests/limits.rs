@@ -1,4 +1,4 @@
-//! Hostile expressions end soon, and budgets hold.
+//! Tests that expensive expressions terminate quickly and that cost budgets are enforced.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use serde_json::{Value as Json, json};
 
 use crate::{Bindings, Budget, Environment, EvalError, compile};
 
-/// Long enough for a busy machine and a build that is not optimised; what is not bounded takes far longer.
+/// Generous enough for a debug build on a busy machine. An unbounded evaluation takes far longer.
 const LONG: Duration = Duration::from_secs(30);
 
 fn hostile(expression: &str, object: &Json) -> Result<(), String> {
@@ -44,7 +44,7 @@ fn expressions_do_not_run_long() {
     ] {
         assert_eq!(hostile(expression, &object), cost, "{expression}");
     }
-    // These may have a value, soon.
+    // These may succeed, but must finish quickly.
     for expression in [
         "object.n.map(a, object) == object.n.map(a, oldObject)",
         "object.n.map(a, object.n.map(b, object.n)).isSorted()",

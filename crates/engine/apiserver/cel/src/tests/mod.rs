@@ -1,4 +1,4 @@
-//! Expressions and what comes of them.
+//! Tests of CEL compilation, evaluation, costs and limits.
 
 mod compiling;
 mod costs;
@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 
 use crate::{Bindings, Budget, Environment, compile};
 
-/// The object of most tests.
+/// Returns the `object` that most tests use.
 fn pod() -> Json {
     json!({
         "metadata": {"name": "web", "namespace": "default", "labels": {"app": "web", "a/b": "c"}},
@@ -26,7 +26,7 @@ fn pod() -> Json {
     })
 }
 
-/// What an admission policy's expression gives for [`pod`], as an expression would write it.
+/// Evaluates an admission policy expression against [`pod`]. Returns the result as JSON, or the error message.
 fn gives(expression: &str) -> String {
     let object = pod();
     let program = match compile(expression, &Environment::admission_policy(true, true)) {

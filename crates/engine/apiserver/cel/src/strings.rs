@@ -1,17 +1,16 @@
-//! Functions over text: positions are counted in characters.
+//! CEL strings library. Indices count characters, not bytes.
 
 use engenho_apimachinery::quote::short_escape;
 
 use crate::error::EvalError;
 
-/// A result of a function over text.
 type Result<T> = std::result::Result<T, EvalError>;
 
 fn out_of_range(index: i64) -> EvalError {
     EvalError::failed(format!("index out of range: {index}"))
 }
 
-/// The byte at which a character starts; the end of the text for the first beyond it.
+/// Returns the byte offset of a character index. The index one past the last character maps to the end of the string.
 fn byte_of(text: &str, index: i64) -> Result<usize> {
     let chars = usize::try_from(index).map_err(|_| out_of_range(index))?;
     if chars == 0 {
@@ -23,18 +22,18 @@ fn byte_of(text: &str, index: i64) -> Result<usize> {
     }
 }
 
-/// The character at a position; empty at the end.
+/// Returns the character at an index, or an empty string at the end.
 pub(crate) fn char_at(text: &str, index: i64) -> Result<String> {
     let rest = &text[byte_of(text, index)?..];
     Ok(rest.chars().take(1).collect())
 }
 
-/// The part from a position on.
+/// Returns the substring from `start` to the end.
 pub(crate) fn substring_from(text: &str, start: i64) -> Result<&str> {
     Ok(&text[byte_of(text, start)?..])
 }
 
-/// The part between two positions.
+/// Returns the substring from `start` up to, but excluding, `end`.
 pub(crate) fn substring(text: &str, start: i64, end: i64) -> Result<&str> {
     if start > end {
         return Err(EvalError::failed(format!(
@@ -46,7 +45,7 @@ pub(crate) fn substring(text: &str, start: i64, end: i64) -> Result<&str> {
     Ok(&text[from..to])
 }
 
-/// Where a part is found first, at `offset` or after it; less than zero if it is not.
+/// Returns the index of the first occurrence of `part` at or after `offset`, or -1.
 pub(crate) fn index_of(text: &str, part: &str, offset: i64) -> Result<i64> {
     if part.is_empty() {
         return Ok(offset);
@@ -58,7 +57,7 @@ pub(crate) fn index_of(text: &str, part: &str, offset: i64) -> Result<i64> {
     Ok(text[from..].find(part).map_or(-1, |at| position(text, from + at)))
 }
 
-/// Where a part is found last, at `offset` or before it; less than zero if it is not.
+/// Returns the index of the last occurrence of `part` at or before `offset`, or -1.
 pub(crate) fn last_index_of(text: &str, part: &str, offset: Option<i64>) -> Result<i64> {
     let chars = i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
     let Some(offset) = offset else {
@@ -87,7 +86,7 @@ fn position(text: &str, byte: usize) -> i64 {
     i64::try_from(text[..byte].chars().count()).unwrap_or(i64::MAX)
 }
 
-/// Replaces up to `limit` places of a part, all if it is negative.
+/// Replaces up to `limit` occurrences, or all if `limit` is negative.
 pub(crate) fn replace(text: &str, old: &str, new: &str, limit: i64) -> String {
     match usize::try_from(limit) {
         Ok(limit) => text.replacen(old, new, limit),
@@ -95,7 +94,7 @@ pub(crate) fn replace(text: &str, old: &str, new: &str, limit: i64) -> String {
     }
 }
 
-/// How long the text gets when parts of it are replaced, at most.
+/// Returns an upper bound on the length of the result of [`replace`].
 pub(crate) fn replaced_bytes_max(text: &str, old: &str, new: &str) -> usize {
     let places = if old.is_empty() {
         text.len() + 1
@@ -105,7 +104,7 @@ pub(crate) fn replaced_bytes_max(text: &str, old: &str, new: &str) -> usize {
     text.len().saturating_add(places.saturating_mul(new.len()))
 }
 
-/// The parts between separators, at most `limit` of them if it is not negative.
+/// Splits a string into at most `limit` parts. A negative `limit` means no limit.
 pub(crate) fn split<'t>(text: &'t str, separator: &str, limit: i64) -> Vec<&'t str> {
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     if limit == 0 {
@@ -128,7 +127,7 @@ pub(crate) fn split<'t>(text: &'t str, separator: &str, limit: i64) -> Vec<&'t s
     parts
 }
 
-/// Text between quotes, as expressions write it (`strings.quote`).
+/// Quotes a string as a CEL literal (`strings.quote`).
 pub(crate) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -142,7 +141,7 @@ pub(crate) fn quote(text: &str) -> String {
     quoted
 }
 
-/// A floating point number as short as it can be written.
+/// Formats a double in its shortest form.
 pub(crate) fn double(value: f64) -> String {
     if value.is_nan() {
         return "NaN".to_owned();
@@ -160,7 +159,7 @@ pub(crate) fn double(value: f64) -> String {
     }
 }
 
-/// `1e-7` with a sign and two digits in its exponent.
+/// Rewrites an exponent with a sign and at least two digits, as Go does: `1e-7` becomes `1e-07`.
 pub(crate) fn with_exponent(scientific: &str) -> String {
     let Some((digits, power)) = scientific.split_once('e') else {
         return scientific.to_owned();
@@ -174,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn positions_are_characters() {
+    fn indices_count_characters() {
         assert_eq!(char_at("tacocat", 3).unwrap(), "o");
         assert_eq!(char_at("aé", 2).unwrap(), "");
         assert!(char_at("aé", 3).is_err());
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn parts() {
+    fn split_and_replace_honour_limits() {
         assert_eq!(split("a b c", " ", -1), ["a", "b", "c"]);
         assert_eq!(split("a b c", " ", 2), ["a", "b c"]);
         assert_eq!(split("a b", " ", 0), [""; 0]);
@@ -214,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers() {
+    fn doubles_use_shortest_form() {
         for (value, text) in [
             (1.0, "1"),
             (0.1, "0.1"),
