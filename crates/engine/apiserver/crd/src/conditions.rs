@@ -1,6 +1,6 @@
-//! What controllers make of a definition: accepted names and conditions (upstream's naming, establishing,
-//! nonstructural-schema, approval and finalizing controllers), as functions from a definition to its next status.
-//! Times are handed in as RFC 3339 text.
+//! CRD status: accepted names and conditions. Implements upstream's naming, establishing, non-structural schema, API
+//! approval and finalizing controllers as functions from a CRD to its next status. The caller passes the current time
+//! as an RFC 3339 string.
 
 use std::collections::BTreeSet;
 
@@ -10,21 +10,24 @@ use serde_json::{Map, Value, json};
 
 use crate::CLEANUP_FINALIZER;
 
+#[allow(deprecated)]
+pub use crate::compat::Claimed;
+
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
-/// The condition of a definition, if it has it.
+/// Returns the CRD's condition of the given type.
 pub fn find<'a>(crd: &'a Value, kind: &str) -> Option<&'a Value> {
     items(&crd["status"]["conditions"])
         .iter()
         .find(|condition| text(&condition["type"]) == kind)
 }
 
-/// Whether a condition is there and true.
+/// Returns whether the condition of the given type has the status `True`.
 pub fn is_true(crd: &Value, kind: &str) -> bool {
     find(crd, kind).is_some_and(|condition| text(&condition["status"]) == "True")
 }
 
-/// A condition, without its time.
+/// A CRD condition without `lastTransitionTime`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Condition {
     kind: &'static str,
@@ -50,7 +53,7 @@ impl Condition {
     }
 }
 
-/// Sets a condition; its time moves when its status does.
+/// Sets a condition. `lastTransitionTime` changes only if the status does.
 fn set(crd: &mut Value, condition: &Condition, now: &str) {
     let status = map(map_of(crd).entry("status").or_insert(Value::Null));
     let list = status.entry("conditions").or_insert(Value::Null);
@@ -87,18 +90,18 @@ fn map_of(value: &mut Value) -> &mut Map<String, Value> {
     map(value)
 }
 
-/// The map that a value is, or is made to be.
+/// Returns the value as an object, replacing any other value with an empty object.
 fn map(value: &mut Value) -> &mut Map<String, Value> {
     if !value.is_object() {
         *value = Value::Object(Map::new());
     }
     match value {
         Value::Object(map) => map,
-        _ => unreachable!("it was made a map"),
+        _ => unreachable!("the value was just replaced with an object"),
     }
 }
 
-/// Status of a new definition: nothing is accepted, and the version of storage is stored.
+/// Returns the status of a new CRD: no accepted names, and the storage version in `storedVersions`.
 pub fn initial_status(spec: &Value) -> Value {
     let stored: Vec<&str> = storage_version(spec).into_iter().collect();
     json!({"conditions": null, "acceptedNames": {"plural": "", "kind": ""}, "storedVersions": stored})
@@ -111,7 +114,7 @@ fn storage_version(spec: &Value) -> Option<&str> {
     Some(text(&version["name"]))
 }
 
-/// Adds the version of storage to the versions that have been stored: part of every update of a definition.
+/// Adds the storage version to `status.storedVersions`. Called on every CRD update.
 pub fn keep_storage_version(crd: &mut Value) {
     let Some(name) = storage_version(&crd["spec"]).map(str::to_owned) else {
         return;
@@ -127,17 +130,17 @@ pub fn keep_storage_version(crd: &mut Value) {
     }
 }
 
-/// Names that the definitions of a group have claimed.
+/// Resource and kind names that the CRDs of an API group already use.
 #[derive(Debug, Clone, Default)]
-pub struct Claimed {
+pub struct UsedNames {
     resources: BTreeSet<String>,
     kinds: BTreeSet<String>,
 }
 
-impl Claimed {
-    /// Collects the accepted names of all definitions of a group, the one that is looked at among them.
-    pub fn of<'a>(group: &str, crds: impl IntoIterator<Item = &'a Value>) -> Claimed {
-        let mut claimed = Claimed::default();
+impl UsedNames {
+    /// Collects the accepted names of all CRDs in a group, including the one being reconciled.
+    pub fn of<'a>(group: &str, crds: impl IntoIterator<Item = &'a Value>) -> UsedNames {
+        let mut claimed = UsedNames::default();
         for crd in crds.into_iter().filter(|crd| text(&crd["spec"]["group"]) == group) {
             let names = &crd["status"]["acceptedNames"];
             for key in ["plural", "singular"] {
@@ -157,7 +160,7 @@ fn in_use(requested: &str, accepted: &str, used: &BTreeSet<String>) -> Option<St
     taken.then(|| format!("{} is already in use", go_quoted(requested)))
 }
 
-/// Several faults as one text.
+/// Joins distinct error messages as upstream's aggregate error does.
 fn aggregate(faults: Vec<String>) -> String {
     let mut distinct: Vec<String> = Vec::new();
     for fault in faults {
@@ -171,9 +174,9 @@ fn aggregate(faults: Vec<String>) -> String {
     }
 }
 
-/// The naming controller: accepts what names are free. Gives the definition with its new status, if that changes.
-/// When it does, the other definitions of the group are to be looked at again.
-pub fn accept_names(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> {
+/// Naming controller: accepts the requested names that do not conflict. Returns the updated CRD if its status changes,
+/// in which case the other CRDs of the group must be reconciled again.
+pub fn accept_names(crd: &Value, claimed: &UsedNames, now: &str) -> Option<Value> {
     let requested = &crd["spec"]["names"];
     let accepted = &crd["status"]["acceptedNames"];
     if same(requested, accepted) {
@@ -244,7 +247,7 @@ pub fn accept_names(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> 
     Some(new)
 }
 
-/// Sets a name; one that is empty is left out, except those that are always there.
+/// Sets one accepted name. Empty values are omitted, except for `plural` and `kind`.
 fn put(names: &mut Value, key: &str, value: Value) {
     let names = map(names);
     let empty = is_nothing(&value);
@@ -255,7 +258,8 @@ fn put(names: &mut Value, key: &str, value: Value) {
     }
 }
 
-/// The establishing controller: once names are accepted it is served. Gives the definition with its new status.
+/// Establishing controller: sets `Established` once the names are accepted. Returns the updated CRD if its status
+/// changes.
 pub fn establish(crd: &Value, now: &str) -> Option<Value> {
     if !is_true(crd, "NamesAccepted") || is_true(crd, "Established") {
         return None;
@@ -276,8 +280,8 @@ pub fn establish(crd: &Value, now: &str) -> Option<Value> {
     Some(new)
 }
 
-/// The nonstructural-schema controller. Schemas are structural by validation; only what definitions of old say of
-/// unknown fields is left to tell.
+/// Non-structural schema controller. Validation already guarantees structural schemas, so this only reports the legacy
+/// `spec.preserveUnknownFields`.
 pub fn structural(crd: &Value, now: &str) -> Option<Value> {
     const KIND: &str = "NonStructuralSchema";
     let old = find(crd, KIND);
@@ -296,7 +300,8 @@ pub fn structural(crd: &Value, now: &str) -> Option<Value> {
     Some(new)
 }
 
-/// The approval controller: groups of the community say that they were approved.
+/// API approval controller: checks the `api-approved.kubernetes.io` annotation of CRDs in `k8s.io` and `kubernetes.io`
+/// groups.
 pub fn approve(crd: &Value, now: &str) -> Option<Value> {
     const KIND: &str = "KubernetesAPIApprovalPolicyConformant";
     let group = text(&crd["spec"]["group"]);
@@ -345,8 +350,9 @@ fn is_url(text: &str) -> bool {
     })
 }
 
-/// All controllers one after the other: gives the definition with its new status, if anything changes.
-pub fn settle(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> {
+/// Runs the naming, non-structural schema, approval and establishing controllers in order. Returns the updated CRD if
+/// its status changes.
+pub fn settle(crd: &Value, claimed: &UsedNames, now: &str) -> Option<Value> {
     let mut new = None;
     for step in [
         &|crd: &Value| accept_names(crd, claimed, now) as Option<Value>,
@@ -361,24 +367,24 @@ pub fn settle(crd: &Value, claimed: &Claimed, now: &str) -> Option<Value> {
     new
 }
 
-/// How far the deletion of a definition's instances has come.
+/// Progress of deleting a CRD's custom resources, reported in the `Terminating` condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Deletion {
-    /// It has been asked for.
+    /// Deletion was requested but has not started.
     Pending,
-    /// It goes on.
+    /// Deletion is in progress.
     InProgress,
-    /// Instances could not be listed.
+    /// Listing the custom resources failed.
     ListFailed(String),
-    /// Some could not be deleted.
+    /// Deleting some custom resources failed.
     DeleteFailed(String),
-    /// Some are still there.
+    /// Some custom resources still exist.
     Remaining(String),
-    /// All are gone.
+    /// All custom resources are deleted.
     Completed,
-    /// There can't have been any.
+    /// The CRD was never established, so it has no custom resources.
     NeverEstablished,
-    /// They are kept with those of a built-in resource, and stay.
+    /// The custom resources share storage with a built-in resource and are not deleted.
     Overlapping,
 }
 
@@ -421,7 +427,7 @@ impl Deletion {
         Condition::new("Terminating", status, reason, message)
     }
 
-    /// Whether the definition may go.
+    /// Returns whether cleanup has finished, so that the finalizer can be removed.
     pub fn is_over(&self) -> bool {
         matches!(
             self,
@@ -430,7 +436,7 @@ impl Deletion {
     }
 }
 
-/// Whether instances of a definition are kept where those of a built-in resource are.
+/// Returns whether a CRD's custom resources share storage with a built-in resource.
 pub fn overlaps_built_in(crd: &Value) -> bool {
     matches!(
         (text(&crd["spec"]["group"]), text(&crd["spec"]["names"]["plural"])),
@@ -438,8 +444,8 @@ pub fn overlaps_built_in(crd: &Value) -> bool {
     )
 }
 
-/// What the first DELETE of a definition makes of it: it stays until its instances are gone. `None` if it is being
-/// deleted already: then it goes as other objects do.
+/// Handles the first DELETE of a CRD: sets `deletionTimestamp` and adds the cleanup finalizer. Returns `None` if the
+/// CRD is already terminating, in which case ordinary deletion applies.
 pub fn mark_deleted(crd: &Value, now: &str) -> Option<Value> {
     if !text(&crd["metadata"]["deletionTimestamp"]).is_empty() {
         return None;
@@ -457,13 +463,13 @@ pub fn mark_deleted(crd: &Value, now: &str) -> Option<Value> {
     Some(new)
 }
 
-/// Whether the instances of a definition are to be deleted now.
+/// Returns whether the CRD is terminating and its custom resources still have to be deleted.
 pub fn wants_cleanup(crd: &Value) -> bool {
     !text(&crd["metadata"]["deletionTimestamp"]).is_empty()
         && texts(&crd["metadata"]["finalizers"]).any(|name| name == CLEANUP_FINALIZER)
 }
 
-/// The finalizing controller: tells how far deletion has come; when it is over the finalizer goes.
+/// Finalizing controller: records the progress of deletion, and removes the cleanup finalizer when it has finished.
 pub fn finalize(crd: &Value, deletion: &Deletion, now: &str) -> Value {
     let mut new = crd.clone();
     set(&mut new, &deletion.condition(), now);
@@ -506,9 +512,9 @@ mod tests {
     }
 
     #[test]
-    fn free_names_are_accepted_and_it_is_established() {
+    fn crd_without_name_conflicts_is_established() {
         let new = crd("things", "Thing");
-        let claimed = Claimed::of("g.example.org", [&new]);
+        let claimed = UsedNames::of("g.example.org", [&new]);
         let named = accept_names(&new, &claimed, NOW).unwrap();
         assert_eq!(
             facts(&named),
@@ -532,9 +538,9 @@ mod tests {
 
     #[test]
     fn names_in_use_are_refused() {
-        let first = settle(&crd("things", "Thing"), &Claimed::default(), NOW).unwrap();
+        let first = settle(&crd("things", "Thing"), &UsedNames::default(), NOW).unwrap();
         let second = crd("others", "Thing");
-        let claimed = Claimed::of("g.example.org", [&first, &second]);
+        let claimed = UsedNames::of("g.example.org", [&first, &second]);
         let refused = settle(&second, &claimed, NOW).unwrap();
         assert_eq!(
             facts(&refused),
@@ -552,16 +558,16 @@ mod tests {
             json!({"plural": "others", "kind": ""})
         );
         assert_eq!(settle(&refused, &claimed, "later"), None);
-        let free = Claimed::of("g.example.org", [&refused]);
+        let free = UsedNames::of("g.example.org", [&refused]);
         let settled = settle(&refused, &free, "later").unwrap();
         assert_eq!(settled["status"]["conditions"][1]["status"], "True");
         assert_eq!(settled["status"]["conditions"][1]["lastTransitionTime"], "later");
-        assert!(accept_names(&second, &Claimed::of("other.example.org", [&first]), NOW).is_some());
+        assert!(accept_names(&second, &UsedNames::of("other.example.org", [&first]), NOW).is_some());
     }
 
     #[test]
-    fn what_is_deleted_waits_for_its_instances() {
-        let settled = settle(&crd("things", "Thing"), &Claimed::default(), NOW).unwrap();
+    fn deleted_crd_keeps_finalizer_until_cleanup_completes() {
+        let settled = settle(&crd("things", "Thing"), &UsedNames::default(), NOW).unwrap();
         assert!(!wants_cleanup(&settled));
         let marked = mark_deleted(&settled, NOW).unwrap();
         assert!(wants_cleanup(&marked) && mark_deleted(&marked, NOW).is_none());
@@ -587,7 +593,7 @@ mod tests {
     }
 
     #[test]
-    fn protected_groups_tell_of_their_approval() {
+    fn protected_groups_get_approval_condition() {
         let mut new = crd("things", "Thing");
         assert_eq!(approve(&new, NOW), None);
         new["spec"]["group"] = "x.k8s.io".into();

@@ -1,4 +1,4 @@
-//! ConversionReviews: what the webhook of a definition is asked, and whether its answer can be used.
+//! CRD conversion webhooks: building ConversionReview requests and validating the responses.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_patch::meta;
@@ -15,10 +15,10 @@ pub enum ReviewVersion {
 }
 
 impl ReviewVersion {
-    /// The first of a webhook's versions that is known here.
+    /// Returns the first supported version among a webhook's `conversionReviewVersions`.
     ///
     /// # Errors
-    /// None is.
+    /// Fails if none is supported.
     pub fn choose<'a>(mut accepted: impl Iterator<Item = &'a str>) -> Result<Self, String> {
         let known = accepted.find_map(|version| match version {
             "v1" => Some(Self::V1),
@@ -36,7 +36,7 @@ impl ReviewVersion {
     }
 }
 
-/// The review that asks for objects in the version `desired` (`group/version`).
+/// Builds a ConversionReview that requests conversion to `desired` (`group/version`).
 pub fn review(version: ReviewVersion, uid: &str, desired: &str, objects: &[&Value]) -> Value {
     json!({
         "kind": "ConversionReview",
@@ -45,10 +45,10 @@ pub fn review(version: ReviewVersion, uid: &str, desired: &str, objects: &[&Valu
     })
 }
 
-/// The objects that a webhook gave for those it was asked to convert to `desired`.
+/// Validates a webhook's response and returns the objects converted to `desired`.
 ///
 /// # Errors
-/// Why its answer cannot be used.
+/// Fails if the webhook reports a failure or its response is invalid.
 pub fn converted(
     version: ReviewVersion,
     uid: &str,
@@ -98,9 +98,9 @@ fn check(version: ReviewVersion, uid: &str, answer: &Value) -> Result<(), String
     if !response.is_object() {
         return Err("no response provided".to_owned());
     }
-    let told = text(&response["uid"]);
-    if v1 && told != uid {
-        return Err(format!("expected response.uid={uid:?}, got {told:?}"));
+    let received = text(&response["uid"]);
+    if v1 && received != uid {
+        return Err(format!("expected response.uid={uid:?}, got {received:?}"));
     }
     let (status, message) = (
         text(&response["result"]["status"]),
@@ -113,7 +113,7 @@ fn check(version: ReviewVersion, uid: &str, answer: &Value) -> Result<(), String
     }
 }
 
-/// One converted object with the metadata of the original, apart from labels and annotations.
+/// Validates one converted object and restores the original's metadata, except for labels and annotations.
 fn accept(asked: &Value, mut given: Value, desired: &str) -> Result<Value, String> {
     let about = shown(asked);
     let wrong = |why: String| format!("conversion webhook for {about} returned invalid object{why}");
@@ -185,7 +185,7 @@ fn restore(original: &Value, given: &Value) -> Result<Value, String> {
     Ok(Value::Object(metadata))
 }
 
-/// Names of the versions of ConversionReview that a `spec.conversion.webhook` lists.
+/// Returns the `conversionReviewVersions` of a `spec.conversion.webhook`.
 pub fn review_versions(webhook: &Value) -> impl Iterator<Item = &str> {
     items(&webhook["conversionReviewVersions"]).iter().map(text)
 }
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_stays_but_for_labels_and_annotations() {
+    fn webhook_may_change_only_labels_and_annotations_in_metadata() {
         let asked = object(
             "v1",
             json!({"name": "a", "uid": "x", "generation": 3, "labels": {"l": "1"}}),
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_that_cannot_be_used_are_explained() {
+    fn invalid_responses_are_rejected_with_reason() {
         let asked = object("v1", json!({"name": "a", "uid": "x"}));
         let fails = |answer: Value, wanted: &str| {
             let text = format!("conversion webhook for e.org/v1, Kind=W {wanted}");

@@ -1,4 +1,4 @@
-//! A CustomResourceDefinition, compiled.
+//! Compiled CRDs: served versions, discovery entries, decoding, pruning and defaulting.
 
 use std::sync::Arc;
 
@@ -18,21 +18,21 @@ use crate::scale::Scale;
 use crate::schema::{self as schemas, Schema};
 use crate::table::{self, Column};
 
-/// Why a definition cannot be served.
+/// Error for a CRD that cannot be served.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CompileError {
-    /// Its names have not been accepted.
+    /// The CRD's names have not been accepted.
     #[error("CustomResourceDefinition {name} has no accepted {what}")]
     NotAccepted {
-        /// Name of the definition.
+        /// Name of the CRD.
         name: String,
-        /// Which name is missing.
+        /// The missing name, such as `plural name`.
         what: &'static str,
     },
-    /// No version is stored.
+    /// No version has `storage: true`.
     #[error("CustomResourceDefinition {name} has no storage version")]
     NoStorageVersion {
-        /// Name of the definition.
+        /// Name of the CRD.
         name: String,
     },
 }
@@ -40,17 +40,17 @@ pub enum CompileError {
 /// Names of a custom resource.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Names {
-    /// In paths.
+    /// Plural name, used in URL paths.
     pub plural: String,
-    /// For people.
+    /// Singular name, used by clients.
     pub singular: String,
-    /// Abbreviations.
+    /// Short names, such as `po` for pods.
     pub short_names: Vec<String>,
     /// Kind of objects.
     pub kind: String,
     /// Kind of lists.
     pub list_kind: String,
-    /// Groups of resources such as `all`.
+    /// Categories, such as `all`.
     pub categories: Vec<String>,
 }
 
@@ -69,61 +69,61 @@ impl Names {
     }
 }
 
-/// A definition whose names are accepted.
+/// A compiled CRD whose names are accepted.
 #[derive(Debug, Clone)]
 pub struct Definition {
     /// `widgets.example.com`
     pub name: String,
-    /// Its uid: two definitions of one name may follow each other.
+    /// UID of the CRD. Distinguishes a recreated CRD from its predecessor of the same name.
     pub uid: String,
     /// API group.
     pub group: String,
-    /// Whether instances have a namespace.
+    /// True if the custom resources are namespaced.
     pub namespaced: bool,
-    /// The names it is served under.
+    /// `status.acceptedNames`, under which the resource is served.
     pub accepted: Names,
-    /// Its versions, as they are listed.
+    /// Versions, in the order of `spec.versions`.
     pub versions: Vec<Version>,
-    /// Which of them is stored.
+    /// Index of the storage version in `versions`.
     pub storage: usize,
-    /// Whether it has been established: it stands in discovery.
+    /// True if the CRD is established and so appears in discovery.
     pub established: bool,
-    /// Whether it is being deleted: nothing new may be created.
+    /// True if the CRD is being deleted, so no custom resources may be created.
     pub terminating: bool,
-    /// `spec.conversion.webhook`, if versions differ by more than their name.
+    /// `spec.conversion.webhook`, if the conversion strategy is `Webhook`.
     pub conversion_webhook: Option<Value>,
-    /// `spec.preserveUnknownFields`, of definitions of old.
+    /// The legacy `spec.preserveUnknownFields`, which disables pruning.
     pub preserve_unknown: bool,
 }
 
-/// One version of a definition.
+/// One version of a CRD.
 #[derive(Debug, Clone)]
 pub struct Version {
     /// `v1beta1`
     pub name: String,
-    /// Whether it is served.
+    /// True if the version is served.
     pub served: bool,
-    /// What its users are told, if it is deprecated.
+    /// Warning returned to clients, if the version is deprecated.
     pub deprecation: Option<String>,
-    /// Its schema.
+    /// The structural schema.
     pub schema: Option<Schema>,
-    /// Whether status is a subresource.
+    /// True if the status subresource is enabled.
     pub has_status: bool,
     /// The scale subresource.
     pub scale: Option<Scale>,
-    /// Columns after the name.
+    /// Table columns after the name (`additionalPrinterColumns`).
     pub columns: Vec<Column>,
-    /// Fields besides name and namespace that can be selected by: name and path.
+    /// Name and path of each of the `selectableFields`, which field selectors support besides name and namespace.
     pub selectable: Vec<(String, JsonPath)>,
-    /// The schema as the catalog has it; none if clients get to see none.
+    /// Schema for the catalog and the OpenAPI documents; `None` if none is published.
     pub published: Option<Arc<CustomSchema>>,
 }
 
 impl Definition {
-    /// Compiles a definition. Its names have to be accepted (`NamesAccepted` or `Established`).
+    /// Compiles a CRD. Its names must be accepted (`NamesAccepted` or `Established`).
     ///
     /// # Errors
-    /// If it cannot be served yet.
+    /// Fails if the CRD cannot be served yet.
     pub fn compile(crd: &Value) -> Result<Definition, CompileError> {
         let name = text(&crd["metadata"]["name"]).to_owned();
         let spec = &crd["spec"];
@@ -158,22 +158,22 @@ impl Definition {
         })
     }
 
-    /// The version of that name.
+    /// Returns the version with the given name.
     pub fn version(&self, name: &str) -> Option<&Version> {
         self.versions.iter().find(|version| version.name == name)
     }
 
-    /// The version in which instances are stored.
+    /// Returns the storage version.
     pub fn storage_version(&self) -> Option<&Version> {
         self.versions.get(self.storage)
     }
 
-    /// `group/version`
+    /// Returns the `apiVersion` (`group/version`) of a version.
     pub fn api_version(&self, version: &Version) -> String {
         format!("{}/{}", self.group, version.name)
     }
 
-    /// The resources that it adds to the catalog, one for each version that is reached; none before it is established.
+    /// Returns the catalog entries, one for each reachable version. Empty until the CRD is established.
     pub fn resources(&self) -> Vec<Resource> {
         let reached = self
             .versions
@@ -182,14 +182,14 @@ impl Definition {
         reached.map(|version| self.resource(version)).collect()
     }
 
-    /// Whether instances are reached in a version: it is served; or nothing is, the definition is going, and they have to
-    /// go before it.
+    /// Returns whether a version is reachable through the API. Served versions are. If a terminating CRD serves none,
+    /// its storage version is, so that its custom resources can be deleted.
     fn is_reached(&self, version: &Version) -> bool {
         let stored = || self.storage_version().is_some_and(|stored| stored.name == version.name);
         version.served || (self.terminating && !self.versions.iter().any(|version| version.served) && stored())
     }
 
-    /// The version in which instances are deleted with their definition.
+    /// Returns the version through which the finalizing controller deletes the custom resources.
     pub fn deleted_in(&self) -> Option<&Version> {
         let served = self.versions.iter().find(|version| version.served);
         served.or_else(|| self.storage_version())
@@ -243,8 +243,7 @@ impl Definition {
         Verb::ALL.into_iter().filter(served).collect()
     }
 
-    /// Reads what is stored, in any version, as an object of `version`: fields that are not known any more go, and
-    /// defaults of the stored version come.
+    /// Decodes a stored object as `version`: prunes unknown fields, applies the stored version's defaults and converts.
     pub fn read(&self, version: &Version, object: &mut Value) {
         let stored = self.read_stored(version, object);
         if stored.name != version.name {
@@ -252,8 +251,8 @@ impl Definition {
         }
     }
 
-    /// Reads what is stored without converting it. Gives its version, which is `version` if it names none that is
-    /// known.
+    /// Prunes and defaults a stored object without converting it. Returns the object's version, or `version` if the CRD
+    /// does not list that one.
     pub fn read_stored<'a>(&'a self, version: &'a Version, object: &mut Value) -> &'a Version {
         let stored = text(&object["apiVersion"])
             .rsplit('/')
@@ -271,7 +270,7 @@ impl Definition {
         stored
     }
 
-    /// The form in which an object is stored.
+    /// Converts an object to its storage form.
     pub fn write(&self, object: &mut Value) {
         if let Some(stored) = self.storage_version() {
             self.convert(stored, object);
@@ -279,7 +278,7 @@ impl Definition {
         whole_numbers(object);
     }
 
-    /// Conversion without a webhook: only `apiVersion` changes, and fields go that the version doesn't know.
+    /// Converts with the `None` strategy: changes only `apiVersion`, and prunes fields unknown to the target version.
     pub fn convert(&self, version: &Version, object: &mut Value) {
         if let Some(map) = object.as_object_mut() {
             map.insert("apiVersion".to_owned(), self.api_version(version).into());
@@ -288,7 +287,7 @@ impl Definition {
     }
 }
 
-/// Floats without a fraction are written as Go's encoder writes them, and so become whole numbers.
+/// Turns floats without a fraction into integers, as Go's JSON encoder does.
 fn whole_numbers(value: &mut Value) {
     const EXACT: f64 = 9_007_199_254_740_992.0;
     match value {
@@ -328,19 +327,19 @@ impl Version {
         }
     }
 
-    /// Reads an object that a client sent: fields that are not known go, and their paths are given, as
-    /// `fieldValidation` tells of them (`unknown field "<path>"`); nulls that mean nothing go. Defaults come with
+    /// Decodes a request body: prunes unknown fields and nulls that are neither nullable nor defaulted. Returns the
+    /// paths of the unknown fields for `fieldValidation` (`unknown field "<path>"`). Defaulting is separate: see
     /// [`Version::default`].
     ///
     /// # Errors
-    /// Metadata that cannot be read, in the words of Go's decoder.
+    /// Fails on malformed metadata, with the message of Go's decoder.
     pub fn decode(&self, object: &mut Value, preserve_unknown: bool) -> Result<Vec<String>, String> {
         engenho_patch::scalar::normalize_floats(object);
         self.clean(object, preserve_unknown, false)
     }
 
-    /// Like [`Version::decode`], for the result of a server-side apply. Nulls stay, so validation refuses those that
-    /// are neither nullable nor defaulted.
+    /// Like [`Version::decode`], for the result of a server-side apply. Nulls are kept, so validation rejects those
+    /// that are neither nullable nor defaulted.
     ///
     /// # Errors
     /// As [`Version::decode`].
@@ -349,7 +348,7 @@ impl Version {
     }
 
     fn clean(&self, object: &mut Value, preserve_unknown: bool, lenient: bool) -> Result<Vec<String>, String> {
-        // Metadata is not the schema's to prune.
+        // The CRD's schema does not apply to metadata.
         if !preserve_unknown {
             let metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
             schemas::prune_nulls(object, self.schema.as_ref());
@@ -363,7 +362,7 @@ impl Version {
     /// Decodes metadata and prunes unknown fields.
     fn coerce(&self, object: &mut Value, preserve_unknown: bool, lenient: bool) -> Result<Vec<String>, String> {
         let mut unknown = Vec::new();
-        // Metadata is read first, and is not what the schema says of it.
+        // Metadata is decoded first, as ObjectMeta, regardless of the CRD's schema.
         let mut metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
         if let Some(metadata) = &mut metadata {
             unknown.extend(schemas::decode_metadata(metadata, "metadata", lenient)?);
@@ -372,7 +371,7 @@ impl Version {
             unknown.extend(schemas::prune(object, self.schema.as_ref()));
         }
         if let Some(schema) = &self.schema {
-            // The object itself has been read.
+            // Only embedded resources remain: the top-level metadata was decoded above.
             unknown.extend(schemas::coerce(object, schema, lenient)?);
         }
         if let (Some(map), Some(metadata)) = (object.as_object_mut(), metadata) {
@@ -381,14 +380,14 @@ impl Version {
         Ok(unknown)
     }
 
-    /// Fills in defaults.
+    /// Applies the schema's defaults.
     pub fn default(&self, object: &mut Value) {
         if let Some(schema) = &self.schema {
             schemas::default(object, schema);
         }
     }
 
-    /// The value of a field that can be selected by; none if it can't.
+    /// Returns the value of a selectable field, or `None` if the field is not selectable.
     pub fn selected(&self, field: &str, object: &Value) -> Option<String> {
         let (_, path) = self.selectable.iter().find(|(name, _)| name == field)?;
         let found = path.find(object).ok()?;
@@ -427,7 +426,7 @@ fn deprecation(spec: &Value, version: &Value) -> String {
     format!("{group}/{name} {kind} is deprecated{}", instead.unwrap_or_default())
 }
 
-/// What discovery tells versions of storage apart by.
+/// Returns the `storageVersionHash` published in discovery.
 fn storage_hash(group: &str, version: &str, kind: &str) -> String {
     let digest = Sha256::digest(format!("{group}/{version}/{kind}"));
     data_encoding::BASE64.encode(&digest[..8])
@@ -467,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_serves_nothing_is_reached_while_it_goes() {
+    fn storage_version_is_reachable_while_unserved_crd_terminates() {
         let mut silent = gadgets();
         for version in silent["spec"]["versions"].as_array_mut().expect("a list") {
             version["served"] = false.into();
@@ -518,7 +517,7 @@ mod tests {
     }
 
     #[test]
-    fn deprecated_versions_say_what_to_use() {
+    fn deprecation_warning_names_replacement_version() {
         let definition = Definition::compile(&gadgets()).unwrap();
         assert_eq!(definition.versions[0].deprecation, None);
         assert_eq!(
@@ -528,7 +527,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_converted_by_name_alone() {
+    fn none_strategy_changes_api_version_and_prunes() {
         let definition = Definition::compile(&gadgets()).unwrap();
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget", "metadata": {"name": "g"},
             "spec": {"gone": 1, "n": 2.0}});
@@ -545,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_are_read_strictly() {
+    fn decode_reports_unknown_fields_and_rejects_bad_metadata() {
         let definition = Definition::compile(&gadgets()).unwrap();
         let version = &definition.versions[0];
         let mut object = json!({"apiVersion": "shop.example.org/v1", "kind": "Gadget",
@@ -559,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_are_selected_by() {
+    fn selectable_fields_return_their_values() {
         let definition = Definition::compile(&gadgets()).unwrap();
         let version = &definition.versions[0];
         assert_eq!(

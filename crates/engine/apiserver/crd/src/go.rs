@@ -1,10 +1,10 @@
-//! Values as Go prints them.
+//! Formatting of JSON values as Go's `fmt` and `encoding/json` do, for messages that match upstream.
 
 use engenho_apimachinery::quote::html_safe;
 use engenho_validation::FieldError;
 use serde_json::{Number, Value};
 
-/// A number as `%v` prints it.
+/// Formats a number like `%v`.
 pub(crate) fn number(number: &Number) -> String {
     match number.as_f64() {
         Some(float) if number.is_f64() => self::float(float),
@@ -12,7 +12,7 @@ pub(crate) fn number(number: &Number) -> String {
     }
 }
 
-/// A float as `%v` prints it: the shortest digits, with an exponent only below 1e-4 and from 1e21 on.
+/// Formats a float like `%v`: the shortest digits, with an exponent only below 1e-4 and from 1e21 on.
 pub(crate) fn float(float: f64) -> String {
     let scientific = format!("{float:e}");
     let Some((digits, exponent)) = scientific.split_once('e') else {
@@ -27,7 +27,7 @@ pub(crate) fn float(float: f64) -> String {
     }
 }
 
-/// A value as `fmt.Sprint` prints what JSON was decoded to.
+/// Formats a value as `fmt.Sprint` prints decoded JSON.
 pub(crate) fn sprint(value: &Value) -> String {
     match value {
         Value::Null => "<nil>".to_owned(),
@@ -42,12 +42,12 @@ pub(crate) fn sprint(value: &Value) -> String {
     }
 }
 
-/// JSON as Go's encoder writes it.
+/// Serialises JSON as Go's encoder does.
 pub(crate) fn json(value: &Value) -> String {
     html_safe(&value.to_string())
 }
 
-/// A malformed value, printed as upstream prints it.
+/// Returns an `Invalid` field error, with the value formatted as upstream does.
 pub(crate) fn invalid(field: &str, value: &Value, detail: &str) -> FieldError {
     match value {
         Value::Number(number) if number.is_f64() => FieldError::invalid_printed(field, &self::number(number), detail),
@@ -55,7 +55,7 @@ pub(crate) fn invalid(field: &str, value: &Value, detail: &str) -> FieldError {
     }
 }
 
-/// A value that appears twice, printed as upstream prints it.
+/// Returns a `Duplicate` field error, with the value formatted as upstream does.
 pub(crate) fn duplicate(field: &str, value: &Value) -> FieldError {
     match value {
         Value::Number(number) if number.is_f64() => FieldError::duplicate_printed(field, &self::number(number)),
@@ -69,7 +69,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn floats_read_as_go_prints_them() {
+    fn floats_are_formatted_as_in_go() {
         for (value, text) in [
             (1.0, "1"),
             (1.5, "1.5"),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn values_read_as_go_prints_them() {
+    fn values_are_formatted_as_in_go() {
         assert_eq!(
             sprint(&json!({"b": [1, "x", null], "a": true})),
             "map[a:true b:[1 x <nil>]]"

@@ -1,5 +1,6 @@
-//! JSONPath as columns and selectable fields write it (upstream `client-go/util/jsonpath`, without text and ranges):
-//! `.spec.replicas`, `.status.conditions[?(@.type=="Ready")].status`, `.metadata.labels['a\.b']`, `.items[0:2]`, `..name`.
+//! JSONPath for `additionalPrinterColumns` and `selectableFields`, after `client-go/util/jsonpath` without literal text
+//! and `range`: `.spec.replicas`, `.status.conditions[?(@.type=="Ready")].status`, `.metadata.labels['a\.b']`,
+//! `.items[0:2]`, `..name`.
 
 use std::cmp::Ordering;
 
@@ -7,30 +8,30 @@ use serde_json::{Number, Value};
 
 use crate::schema::Pattern;
 
-/// How deep filters may nest in filters.
+/// Maximum nesting of filters.
 const DEPTH_MAX: usize = 8;
-/// How many values one path may look at: more than the largest object has, and some times over for filters.
+/// Maximum number of values that one evaluation may visit: several times the largest object, to allow for filters.
 const VISITED_MAX: usize = 4_000_000;
 
-/// Why a path cannot be read or followed.
+/// Error from parsing or evaluating a JSONPath.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
-    /// It ends before it should.
+    /// An array, filter or string is not closed.
     #[error("unterminated {0}")]
     Unterminated(&'static str),
-    /// A character that has no place there.
+    /// An unexpected character.
     #[error("unrecognized character in action: {0:?}")]
     Character(char),
-    /// An index that is none.
+    /// An invalid array index.
     #[error("invalid array index {0}")]
     Index(String),
-    /// A number that is none.
+    /// An invalid number.
     #[error("cannot parse number {0}")]
     Number(String),
-    /// Something that is not supported here.
+    /// Unsupported syntax.
     #[error("{0} is not supported")]
     Unsupported(&'static str),
-    /// A value of a wrong kind for the step.
+    /// An evaluation error, such as a value of the wrong type for a step.
     #[error("{0}")]
     Value(&'static str),
 }
@@ -40,7 +41,7 @@ enum Step {
     Field(String),
     Wildcard,
     Recursive,
-    /// Start, end and step; the end of a single index is derived.
+    /// An array slice. `derived` marks a single index, whose `end` is computed from `start`.
     Slice {
         start: Option<i64>,
         end: Option<i64>,
@@ -64,27 +65,27 @@ enum Operator {
     Matches,
 }
 
-/// A path that was read.
+/// A parsed JSONPath.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JsonPath {
     steps: Vec<Step>,
 }
 
 impl JsonPath {
-    /// Reads a path.
+    /// Parses a JSONPath.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Fails on invalid or unsupported syntax.
     pub fn parse(text: &str) -> Result<JsonPath, PathError> {
         Ok(JsonPath { steps: parse(text, 0)? })
     }
 
-    /// The values that a path leads to; none where fields are missing.
+    /// Returns the matching values. Missing fields match nothing.
     ///
     /// # Errors
-    /// A step that a value can't be taken apart by.
+    /// Fails if a step does not apply to a value, or too many values are visited.
     pub fn find<'a>(&'a self, value: &'a Value) -> Result<Vec<&'a Value>, PathError> {
-        let mut walk = Walk {
+        let mut walk = Evaluator {
             left: VISITED_MAX,
             pattern: None,
         };
@@ -92,10 +93,10 @@ impl JsonPath {
     }
 }
 
-/// What following a path has left to spend.
-struct Walk {
+/// State of one JSONPath evaluation, with the number of values that it may still visit.
+struct Evaluator {
     left: usize,
-    /// The regular expression that was matched last: mostly it is the next one too.
+    /// The last regular expression used, cached because a filter matches it against every item.
     pattern: Option<Pattern>,
 }
 
@@ -106,7 +107,7 @@ fn is_terminator(c: char) -> bool {
     )
 }
 
-/// Splits after the field at the start; a backslash takes what follows as it is.
+/// Splits off the leading field name. A backslash escapes the next character.
 fn split_field(text: &str) -> (String, &str) {
     let mut name = String::new();
     let mut rest = text.char_indices();
@@ -122,7 +123,7 @@ fn split_field(text: &str) -> (String, &str) {
 
 fn parse(text: &str, depth: usize) -> Result<Vec<Step>, PathError> {
     if depth > DEPTH_MAX {
-        return Err(PathError::Unsupported("such depth"));
+        return Err(PathError::Unsupported("nesting this deep"));
     }
     let mut steps = Vec::new();
     let mut rest = text;
@@ -216,7 +217,7 @@ fn quoted(text: &str, quote: char) -> Result<(String, &str), PathError> {
     Err(PathError::Unterminated("quoted string"))
 }
 
-/// The text of a filter, up to `)]`; parentheses within quotes don't end it.
+/// Splits off a filter expression up to `)]`, ignoring parentheses within quotes.
 fn filter_text(text: &str) -> Result<(&str, &str), PathError> {
     let mut quote: Option<char> = None;
     let mut before = ' ';
@@ -308,12 +309,12 @@ fn inner(value: &Value) -> Vec<&Value> {
     }
 }
 
-impl Walk {
+impl Evaluator {
     fn visit(&mut self, values: usize) -> Result<(), PathError> {
         self.left = self
             .left
             .checked_sub(values)
-            .ok_or(PathError::Value("too many values"))?;
+            .ok_or(PathError::Value("the path visits too many values"))?;
         Ok(())
     }
 
@@ -401,12 +402,12 @@ impl Walk {
             return compare(left, operator, right);
         }
         let (Value::String(text), Value::String(expression)) = (left, right) else {
-            return Err(PathError::Value("only strings are matched"));
+            return Err(PathError::Value("the operands of =~ must be strings"));
         };
         let pattern = match self.pattern.take().filter(|pattern| pattern.text() == expression) {
             Some(pattern) => pattern,
             None => {
-                // Compiling takes some time for each letter, and for each state.
+                // Compile time grows with the length of the pattern and with its number of states.
                 self.visit(100 + 10 * expression.len())?;
                 let pattern = Pattern::new(expression);
                 self.visit(pattern.compile_work())?;
@@ -495,7 +496,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_lead_to_values() {
+    fn paths_select_matching_values() {
         let object = json!({
             "metadata": {"labels": {"a.b/c": "l"}},
             "spec": {"n": 3, "list": [1, 2, 3, 4], "null": null},

@@ -1,20 +1,21 @@
-//! CustomResourceDefinitions (`apiextensions.k8s.io/v1`) and their instances: pure functions over JSON.
+//! CustomResourceDefinitions (CRDs, `apiextensions.k8s.io/v1`) and custom resources, as pure functions over JSON.
 //!
-//! A definition is compiled once ([`Definition::compile`]) and then asked about each request:
+//! A CRD is compiled once ([`Definition::compile`]) and then used for each request:
 //!
-//! | what | where | upstream |
+//! | task | entry point | upstream |
 //! |---|---|---|
-//! | names, conditions, deletion | [`conditions`] | naming, establishing and finalizing controllers |
-//! | what is served, for the catalog | [`Definition::resources`] | discovery controller |
-//! | reading: pruning, nulls, metadata, defaults | [`Version::decode`], [`Definition::read`] | schema coercing decoder |
-//! | what is wrong with an instance | [`instance`] | custom resource strategy |
-//! | what a conversion webhook is asked and answers | [`conversion`] | webhook converter |
+//! | accepted names, conditions, deletion | [`conditions`] | naming, establishing and finalizing controllers |
+//! | discovery | [`Definition::resources`] | discovery controller |
+//! | decoding: pruning, metadata, defaulting | [`Version::decode`], [`Definition::read`] | schema coercing decoder |
+//! | validation of custom resources | [`instance`] | custom resource strategy |
+//! | conversion webhooks (ConversionReview) | [`conversion`] | webhook converter |
 //! | scale subresource | [`scale`] | `ScaleREST` |
-//! | tables | [`table`] | table convertor |
-//! | published schemas | [`publish`] | OpenAPI builder |
+//! | Table columns | [`table`] | table convertor |
+//! | OpenAPI publishing | [`publish`] | OpenAPI builder |
 //!
-//! Rules in CEL are compiled when they are first needed, and evaluated by [`engenho_validation::rules`].
+//! CEL validation rules are compiled on first use and evaluated by [`engenho_validation::rules`].
 
+mod compat;
 pub mod conditions;
 pub mod conversion;
 mod definition;
@@ -33,5 +34,5 @@ mod properties;
 pub use definition::{CompileError, Definition, Names, Version};
 pub use schema::Schema;
 
-/// The finalizer that holds a definition until its instances are gone.
+/// Finalizer that blocks the deletion of a CRD until its custom resources are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";

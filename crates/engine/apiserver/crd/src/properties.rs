@@ -1,11 +1,11 @@
-//! Nothing that is JSON makes any of this panic.
+//! Property tests: no CRD or custom resource causes a panic.
 
 use engenho_catalog::resource::Published;
 use engenho_catalog::schema::Dialect;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use crate::conditions::{self, Claimed, Deletion};
+use crate::conditions::{self, Deletion, UsedNames};
 use crate::{Definition, instance, publish, strategy, table};
 
 const KEYS: [&str; 30] = [
@@ -93,7 +93,7 @@ fn definition(schema: &Value) -> Value {
 
 proptest! {
     #[test]
-    fn any_schema_and_any_object(schema in anything(), spec in anything(), other in anything()) {
+    fn arbitrary_schema_and_object_never_panic(schema in anything(), spec in anything(), other in anything()) {
         let crd = definition(&schema);
         let compiled = Definition::compile(&crd).unwrap();
         let _ = compiled.resources();
@@ -125,8 +125,8 @@ proptest! {
     }
 
     #[test]
-    fn any_definition_and_any_instance(mut crd in anything(), object in anything()) {
-        let claimed = Claimed::of("", [&crd, &object]);
+    fn arbitrary_crd_and_custom_resource_never_panic(mut crd in anything(), object in anything()) {
+        let claimed = UsedNames::of("", [&crd, &object]);
         let _ = conditions::settle(&crd, &claimed, "now");
         let _ = conditions::mark_deleted(&crd, "now");
         let _ = conditions::finalize(&crd, &Deletion::Completed, "now");
@@ -143,7 +143,7 @@ proptest! {
     }
 
     #[test]
-    fn defaulting_and_pruning_twice_change_nothing_more(schema in anything(), spec in anything()) {
+    fn decoding_is_idempotent(schema in anything(), spec in anything()) {
         let compiled = Definition::compile(&definition(&schema)).unwrap();
         let version = compiled.version("v1").unwrap();
         let mut once = json!({"apiVersion": "g/v1", "kind": "A", "metadata": {"name": "x"}, "spec": spec});

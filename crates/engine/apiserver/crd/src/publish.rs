@@ -1,4 +1,4 @@
-//! The schema of a version as OpenAPI documents publish it.
+//! Publishing of CRD schemas in the OpenAPI v2 and v3 documents.
 
 use engenho_apimachinery::json::{flag, is_empty, items, text, texts};
 use engenho_catalog::openapi::{API_VERSION, KIND};
@@ -13,10 +13,10 @@ const METADATA: &str = "Standard object's metadata. More info: https://git.k8s.i
 const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
-/// How deep a schema may nest.
+/// Maximum nesting of a schema.
 const DEPTH_MAX: usize = 100;
 
-/// Keywords that are published as they are.
+/// Keywords that are published unchanged.
 const KEPT: [&str; 29] = [
     "description",
     "type",
@@ -50,16 +50,16 @@ const KEPT: [&str; 29] = [
 ];
 const COMBINING: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 
-/// What is published of a version.
+/// The parts of a CRD version from which its OpenAPI schema is rendered.
 #[derive(Debug)]
 pub struct Publication {
-    /// As much of the definition as is shown.
+    /// The fields of the CRD's spec that rendering needs.
     spec: Value,
     version: Value,
 }
 
 impl Publication {
-    /// Of a version of a definition's spec.
+    /// Extracts the published parts of one version of a CRD's spec.
     pub fn new(spec: &Value, version: &Value) -> Self {
         let kept = |of: &Value, keys: &[&str]| {
             let entry = |key: &&str| Some(((*key).to_owned(), of.get(*key)?.clone()));
@@ -107,7 +107,7 @@ fn publish(spec: &Value, version: &Value, dialect: Dialect) -> Value {
     Value::Object(published)
 }
 
-/// What every whole object has.
+/// Adds the `apiVersion`, `kind` and `metadata` properties.
 fn type_meta(schema: &mut Map<String, Value>, dialect: Dialect, api_version: &str, kind: &str) {
     let metadata = match dialect {
         Dialect::V2 => json!({"description": METADATA, "$ref": format!("#/definitions/{OBJECT_META}")}),
@@ -176,7 +176,7 @@ fn node(schema: &Value, dialect: Dialect, depth: usize) -> Map<String, Value> {
     out
 }
 
-/// What an encoder leaves out.
+/// Returns whether a keyword has a zero value that `omitempty` drops.
 fn is_default(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => true,
@@ -190,7 +190,7 @@ fn is_pair(any_of: &Value) -> bool {
     *any_of == json!([{"type": "integer"}, {"type": "string"}])
 }
 
-/// Says that a value is a number or a string in words that every reader of OpenAPI knows.
+/// Expands `x-kubernetes-int-or-string` into a standard `anyOf` of integer and string.
 fn unfold(out: &mut Map<String, Value>) {
     let get = |key: &str| out.get(key).unwrap_or(&Value::Null);
     if !flag(get(INT_OR_STRING)) || is_pair(get("anyOf")) || is_pair(&get("allOf")[0]["anyOf"]) {
@@ -206,7 +206,7 @@ fn unfold(out: &mut Map<String, Value>) {
     out.insert("allOf".to_owned(), all_of.into());
 }
 
-/// Leaves out what readers of OpenAPI 2.0 stumble over.
+/// Removes the constructs that OpenAPI v2 clients cannot handle.
 fn flatten(schema: &Value, out: &mut Map<String, Value>) {
     let (nullable, preserves) = (flag(&schema["nullable"]), flag(&schema[PRESERVES]));
     out.remove("nullable");
@@ -283,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn version_two_says_less() {
+    fn openapi_v2_omits_unsupported_constructs() {
         let (spec, version) = parts();
         let published = v2(&spec, &version);
         let inner = &published["properties"]["spec"];

@@ -1,4 +1,4 @@
-//! The scale subresource: the replica counts of an instance, by the paths that its definition names.
+//! Scale subresource of custom resources: reads and writes replica counts at the paths that the CRD names.
 
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::quote::go_quoted;
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use crate::definition::Version;
 use crate::go;
 
-/// Where the counts and the selector are.
+/// Paths of the replica counts and the label selector in a custom resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Scale {
     /// `.spec.replicas`
@@ -20,22 +20,22 @@ pub struct Scale {
     pub selector: Option<String>,
 }
 
-/// Why an instance has no readable scale.
+/// Error from reading or writing the scale of a custom resource.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ScaleError {
-    /// A field of a wrong type. Answered as an internal error when it is read, as a bad request after a write.
+    /// A field has the wrong type. Reported as an internal error on read, and as a bad request after a write.
     #[error("{0}")]
     Type(String),
-    /// No count is set. An internal error.
+    /// The desired replica count is not set. Reported as an internal error.
     #[error("the spec replicas field {} does not exist", go_quoted(.0))]
     Missing(String),
-    /// A write without a count. A bad request.
+    /// The request sets no replica count. Reported as a bad request.
     #[error("the spec replicas field {} cannot be empty", go_quoted(.0))]
     Empty(String),
 }
 
 impl Scale {
-    /// Reads the subresource of a definition's version.
+    /// Reads `subresources.scale` of a CRD version.
     pub(crate) fn read(scale: &Value) -> Option<Scale> {
         scale.is_object().then(|| Scale {
             spec_replicas: text(&scale["specReplicasPath"]).to_owned(),
@@ -47,10 +47,10 @@ impl Scale {
         })
     }
 
-    /// The Scale of an instance.
+    /// Returns the Scale of a custom resource.
     ///
     /// # Errors
-    /// If a count is none, or the desired one is not set.
+    /// Fails if a field has the wrong type or the desired replica count is not set.
     pub fn get(&self, object: &Value) -> Result<Value, ScaleError> {
         match self.view(object)? {
             (scale, true) => Ok(scale),
@@ -58,11 +58,11 @@ impl Scale {
         }
     }
 
-    /// The Scale of an instance, and whether the desired count is set: what a patch is applied to, and what is answered
-    /// after a write.
+    /// Returns the Scale of a custom resource, and whether the desired replica count is set. Used as the base of a
+    /// patch and as the response to a write.
     ///
     /// # Errors
-    /// If a count is none.
+    /// Fails if a field has the wrong type.
     pub fn view(&self, object: &Value) -> Result<(Value, bool), ScaleError> {
         let desired = integer(object, &self.spec_replicas).map_err(ScaleError::Type)?;
         let actual = integer(object, &self.status_replicas).map_err(ScaleError::Type)?;
@@ -92,10 +92,10 @@ impl Scale {
         Ok((scale, desired.is_some()))
     }
 
-    /// Writes the count of a Scale into an instance. `was_set` is what [`Scale::view`] said before.
+    /// Writes a Scale's replica count into a custom resource. `was_set` is the flag that [`Scale::view`] returned.
     ///
     /// # Errors
-    /// If there is no count, or no place for it.
+    /// Fails if there is no replica count, or a parent of the target field is not an object.
     pub fn put(&self, object: &mut Value, scale: &Value, was_set: bool) -> Result<(), ScaleError> {
         let count = match scale["spec"]["replicas"].as_i64() {
             Some(count) => count,
@@ -132,7 +132,7 @@ fn fields(path: &str) -> Vec<&str> {
     path.strip_prefix('.').unwrap_or(path).split('.').collect()
 }
 
-/// The value at a path; none if it or what is above it is not there.
+/// Returns the value at a path, or `None` if it or a parent is missing.
 fn at<'a>(object: &'a Value, path: &[&str]) -> Result<Option<&'a Value>, String> {
     let mut value = object;
     for (depth, name) in path.iter().enumerate() {
@@ -188,7 +188,7 @@ fn invalid_count(object: &Value, path: &str) -> Option<FieldError> {
     }
 }
 
-/// What is wrong with the desired count.
+/// Validates the desired replica count.
 pub(crate) fn invalid_spec(version: &Version, object: &Value) -> Vec<FieldError> {
     let scale = version.scale.as_ref();
     scale
@@ -197,7 +197,7 @@ pub(crate) fn invalid_spec(version: &Version, object: &Value) -> Vec<FieldError>
         .collect()
 }
 
-/// What is wrong with the actual count and the selector.
+/// Validates the observed replica count and the label selector.
 pub(crate) fn invalid_status(version: &Version, object: &Value) -> Vec<FieldError> {
     let Some(scale) = &version.scale else {
         return Vec::new();
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_read_by_path() {
+    fn replicas_are_read_from_configured_paths() {
         let object = json!({"metadata": {"name": "a", "namespace": "n", "labels": {}}, "spec": {"size": {"count": 3}}, "status": {"sel": "a=b"}});
         let found = scale().get(&object).unwrap();
         assert_eq!(found["metadata"], json!({"name": "a", "namespace": "n"}));
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_written_by_path() {
+    fn replicas_are_written_to_configured_path() {
         let mut object = json!({"spec": {"other": 1}});
         let count = json!({"spec": {"replicas": 5}});
         scale().put(&mut object, &count, false).unwrap();

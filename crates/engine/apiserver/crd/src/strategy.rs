@@ -1,10 +1,10 @@
-//! Status and generation of instances. Superseded by the `engenho-strategy` crate.
+//! Status and generation handling of custom resources. Superseded by the `engenho-strategy` crate.
 
 use serde_json::{Map, Value};
 
 use crate::definition::Version;
 
-/// Prepares a new instance: a status that has a subresource of its own goes.
+/// Prepares a create: drops `status` if the status subresource is enabled, and sets the generation to 1.
 #[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_create(version: &Version, object: &mut Value) {
     let Some(map) = object.as_object_mut() else { return };
@@ -14,7 +14,8 @@ pub fn prepare_create(version: &Version, object: &mut Value) {
     set_generation(map, 1);
 }
 
-/// Prepares an instance that replaces another.
+/// Prepares an update: keeps the old `status` if the status subresource is enabled, and bumps the generation if
+/// anything but metadata changed.
 #[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_update(version: &Version, new: &mut Value, old: &Value) {
     let Some(map) = new.as_object_mut() else { return };
@@ -29,7 +30,7 @@ pub fn prepare_update(version: &Version, new: &mut Value, old: &Value) {
     set_generation(map, before.saturating_add(i64::from(changed)));
 }
 
-/// Prepares an instance that replaces another through `/status`: all but status and managed fields is as it was.
+/// Prepares an update of `/status`: resets everything except `status` and managedFields to the old object.
 #[deprecated(note = "use `engenho_strategy::Strategy`")]
 pub fn prepare_status(new: &mut Value, old: &Value) {
     let status = new.get("status").cloned();
@@ -82,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn status_is_apart_if_it_is_a_subresource() {
+    fn status_subresource_separates_status_from_spec_writes() {
         let sent = json!({"metadata": {"name": "a"}, "spec": 1, "status": 2});
         let mut object = sent.clone();
         prepare_create(&version(true), &mut object);

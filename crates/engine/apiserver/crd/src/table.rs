@@ -1,4 +1,4 @@
-//! Tables of instances: the columns that a definition names, and their cells.
+//! Table columns and cells of custom resources (`additionalPrinterColumns`), for `kubectl get`.
 
 use engenho_apimachinery::json::{items, text};
 use serde_json::{Value, json};
@@ -6,36 +6,36 @@ use serde_json::{Value, json};
 use crate::go;
 use crate::jsonpath::JsonPath;
 
-/// What a name is, to people.
+/// Description of the Name column.
 pub const NAME: &str = "Name must be unique within a namespace. Is required when creating resources, although some resources may allow a client to request the generation of an appropriate name automatically. Name is primarily intended for creation idempotence and configuration definition. Cannot be updated. More info: https://kubernetes.io/docs/concepts/overview/working-with-objects/names#names";
-/// What a time of creation is, to people.
+/// Description of the Age column.
 pub const AGE: &str = "CreationTimestamp is a timestamp representing the server time when this object was created. It is not guaranteed to be set in happens-before order across separate operations. Clients may not set this value. It is represented in RFC3339 form and is in UTC.\n\nPopulated by the system. Read-only. Null for lists. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata";
 
-/// A column after the name.
+/// A Table column after the name column.
 #[derive(Debug, Clone)]
 pub struct Column {
-    /// Head.
+    /// Column heading.
     pub name: String,
     /// `string`, `integer`, `number`, `boolean` or `date`.
     pub ty: String,
     /// OpenAPI format.
     pub format: String,
-    /// What it shows.
+    /// Description of the column.
     pub description: String,
-    /// 0 is always shown.
+    /// Columns with priority 0 are always shown; others only with `-o wide`.
     pub priority: i64,
-    /// Where the value is.
+    /// JSONPath of the cell value.
     pub path: JsonPath,
 }
 
-/// The columns of a definition's version; its age, if it names none.
+/// Returns the columns of a CRD version, or only Age if it declares none.
 pub(crate) fn columns(version: &Value) -> Vec<Column> {
     let own = items(&version["additionalPrinterColumns"]);
     let age = [age()];
     read(if own.is_empty() { &age } else { own })
 }
 
-/// The columns of the scale subresource.
+/// Returns the columns of the scale subresource.
 pub fn scale_columns() -> Vec<Column> {
     let column = |name: &str, of: &str, path: &str| {
         let description = format!("Number of {of} replicas");
@@ -68,11 +68,11 @@ fn read(listed: &[Value]) -> Vec<Column> {
             path: JsonPath::parse(path).ok()?,
         })
     };
-    // A path that cannot be read ends the table.
+    // An invalid JSONPath drops its column and all later ones.
     listed.iter().map_while(column).collect()
 }
 
-/// `columnDefinitions` of a table of instances.
+/// Returns the `columnDefinitions` of a Table.
 pub fn definitions(columns: &[Column]) -> Value {
     let name = json!({"name": "Name", "type": "string", "format": "name", "description": NAME, "priority": 0});
     let own = columns.iter().map(|column| {
@@ -87,7 +87,8 @@ pub fn definitions(columns: &[Column]) -> Value {
     std::iter::once(name).chain(own).collect()
 }
 
-/// The cells of an instance. `age` gives the time since a timestamp, as people read it, or none if it is no timestamp.
+/// Returns the cells of a custom resource's row. `age` formats the time since a timestamp, and returns `None` for an
+/// invalid timestamp.
 pub fn cells(columns: &[Column], object: &Value, age: &dyn Fn(&str) -> Option<String>) -> Vec<Value> {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     let own = columns.iter().map(|column| {
@@ -123,7 +124,7 @@ mod tests {
     use crate::Definition;
 
     #[test]
-    fn cells_are_of_their_type() {
+    fn cells_are_converted_to_column_type() {
         let columns = json!([
             {"name": "S", "type": "string", "jsonPath": ".spec.s"},
             {"name": "I", "type": "integer", "jsonPath": ".spec.i", "priority": 1, "description": "d"},

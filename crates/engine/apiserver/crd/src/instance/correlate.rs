@@ -1,4 +1,4 @@
-//! Which old value a new one stands for, and whether it is the same: what has not changed is not refused.
+//! Correlation of old and new values for validation ratcheting, which does not reject unchanged values.
 
 use std::collections::BTreeMap;
 
@@ -6,26 +6,26 @@ use serde_json::Value;
 
 use crate::schema::Schema;
 
-/// A new value, the old one it replaces, and the schema that says how their parts belong together.
+/// A new value, the old value that it replaces, and the schema that determines how their children correlate.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Pair<'a> {
+pub(super) struct Correlated<'a> {
     pub new: &'a Value,
     pub old: &'a Value,
     pub schema: &'a Schema,
 }
 
-impl<'a> Pair<'a> {
-    /// The pair of a field that both have and the schema knows.
-    pub fn key(&self, name: &str) -> Option<Pair<'a>> {
-        Some(Pair {
+impl<'a> Correlated<'a> {
+    /// Correlates a field that both values have and the schema declares.
+    pub fn key(&self, name: &str) -> Option<Correlated<'a>> {
+        Some(Correlated {
             new: self.new.as_object()?.get(name)?,
             old: self.old.as_object()?.get(name)?,
             schema: self.schema.field(name)?,
         })
     }
 
-    /// The pairs of the items of a list: those of a list told apart by keys have one.
-    pub fn items(&self) -> Vec<Option<Pair<'a>>> {
+    /// Correlates the items of the new list. Only items of a `map` list can be correlated.
+    pub fn items(&self) -> Vec<Option<Correlated<'a>>> {
         let Some(new) = self.new.as_array() else {
             return Vec::new();
         };
@@ -33,7 +33,7 @@ impl<'a> Pair<'a> {
         let old = KeyedList::of(self.schema, Some(self.old));
         let pair = |item: &'a Value| {
             let old = old.get(item).filter(|old| !old.is_null())?;
-            Some(Pair {
+            Some(Correlated {
                 new: item,
                 old,
                 schema: schema?,
@@ -42,7 +42,8 @@ impl<'a> Pair<'a> {
         new.iter().map(pair).collect()
     }
 
-    /// Whether new and old are the same. Fields that the schema doesn't know are never the same.
+    /// Returns whether the new value equals the old one. Fields that the schema does not declare always count as
+    /// changed.
     pub fn unchanged(&self) -> bool {
         match (self.new, self.old) {
             (Value::Array(new), Value::Array(old)) => {
@@ -66,14 +67,14 @@ impl<'a> Pair<'a> {
     }
 }
 
-/// The items of a list that is told apart by keys.
+/// The items of a `map` list, indexed by their keys.
 pub(super) struct KeyedList<'a> {
     keys: &'a [String],
     items: BTreeMap<Vec<String>, &'a Value>,
 }
 
 impl<'a> KeyedList<'a> {
-    /// Reads a list; of any other kind nothing is found.
+    /// Indexes a list. The index is empty for other list types.
     pub fn of(schema: &'a Schema, list: Option<&'a Value>) -> KeyedList<'a> {
         let mut keyed = KeyedList {
             keys: &schema.list_map_keys,
@@ -90,7 +91,7 @@ impl<'a> KeyedList<'a> {
         keyed
     }
 
-    /// The item of the same keys.
+    /// Returns the item with the same keys as `item`.
     pub fn get(&self, item: &Value) -> Option<&'a Value> {
         self.items.get(&self.key(item)?).copied()
     }
@@ -111,14 +112,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn sameness_follows_the_schema() {
+    fn unchanged_respects_list_types_and_unknown_fields() {
         let schema = Schema::compile(&json!({"type": "object", "properties": {
             "m": {"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": ["k"],
                 "items": {"type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer"}}}},
             "a": {"type": "array", "items": {"type": "integer"}},
         }}));
         let same = |new: Value, old: Value| {
-            Pair {
+            Correlated {
                 new: &new,
                 old: &old,
                 schema: &schema,

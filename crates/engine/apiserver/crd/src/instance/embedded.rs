@@ -1,4 +1,4 @@
-//! Objects embedded in an instance say what they are, and their metadata is sound.
+//! Validation of `apiVersion`, `kind` and `metadata` in embedded resources (`x-kubernetes-embedded-resource`).
 
 use engenho_apimachinery::json::{items, texts};
 use engenho_validation::{FieldError, Path, labels, names};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::{invalid, shown};
 use crate::schema::{self, Additional, Schema};
 
-/// What is wrong with the objects embedded in an instance; the instance itself is not one of them.
+/// Validates the resources embedded in a custom resource, excluding the custom resource itself.
 pub(super) fn validate(object: &Value, schema: &Schema) -> Vec<FieldError> {
     let mut errors = Vec::new();
     walk(object, schema, &Path::Root, &mut errors);

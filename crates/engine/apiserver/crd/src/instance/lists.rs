@@ -1,4 +1,4 @@
-//! Lists that are sets or maps hold each item once.
+//! Uniqueness validation for lists of `x-kubernetes-list-type` `set` and `map`.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::shown;
 use crate::go;
 use crate::schema::{Additional, Schema};
 
-/// What stands twice in the lists of an object.
+/// Reports the duplicate items in an object's `set` and `map` lists.
 pub(super) fn validate(object: &Value, schema: &Schema) -> Vec<FieldError> {
     let mut errors = Vec::new();
     walk(object, schema, &Path::Root, &mut errors);
@@ -50,7 +50,7 @@ fn walk(value: &Value, schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldE
     }
 }
 
-/// Where items stand for the second time.
+/// Returns the index of the second occurrence of each repeated item.
 fn repeated(items: &[Value]) -> Vec<usize> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let mut found = Vec::new();

@@ -1,11 +1,12 @@
-//! What is wrong with an instance, in upstream's order and words. Its own metadata is the server's to check, before.
+//! Validation of custom resources, with upstream's messages and error order. The API server validates the top-level
+//! metadata beforehand.
 
 mod correlate;
 mod embedded;
-mod fault;
 mod lists;
 mod rules;
 mod validate;
+mod violation;
 
 use engenho_validation::{FieldError, Path};
 use serde_json::Value;
@@ -14,9 +15,12 @@ use crate::definition::{Definition, Version};
 use crate::schema::Schema;
 use crate::{go, scale};
 
-pub use engenho_validation::rules::Found;
+pub use engenho_validation::rules::RuleResults;
 
-/// What errors keep rules from being looked at.
+#[allow(deprecated)]
+pub use crate::compat::Found;
+
+/// Error types that prevent CEL validation rules from running.
 const BLOCKING: [&str; 5] = [
     "FieldValueNotSupported",
     "FieldValueRequired",
@@ -25,11 +29,11 @@ const BLOCKING: [&str; 5] = [
     "FieldValueTypeInvalid",
 ];
 const UNCHECKED: &str = "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
-/// How upstream prints the path of a value as a whole.
-const NOWHERE: &str = "<nil>";
+/// Upstream's string for the root field path.
+const ROOT_PATH: &str = "<nil>";
 
-/// What is wrong with a new instance.
-pub fn create(definition: &Definition, version: &Version, object: &Value) -> Found {
+/// Validates a new custom resource.
+pub fn create(definition: &Definition, version: &Version, object: &Value) -> RuleResults {
     let mut errors = type_meta(definition, version, object);
     if !errors.is_empty() {
         return found(errors);
@@ -42,13 +46,13 @@ pub fn create(definition: &Definition, version: &Version, object: &Value) -> Fou
     if let Some(schema) = &version.schema {
         errors.extend(embedded::validate(object, schema));
         errors.extend(lists::validate(object, schema));
-        return ruled(schema, object, None, errors);
+        return with_cel_rules(schema, object, None, errors);
     }
     found(errors)
 }
 
-/// What is wrong with an instance that replaces another: what has not changed may stay as it is.
-pub fn update(definition: &Definition, version: &Version, new: &Value, old: &Value) -> Found {
+/// Validates an update. Validation ratcheting applies: unchanged values may stay invalid.
+pub fn update(definition: &Definition, version: &Version, new: &Value, old: &Value) -> RuleResults {
     let mut errors = type_meta(definition, version, new);
     if !errors.is_empty() {
         return found(errors);
@@ -63,13 +67,13 @@ pub fn update(definition: &Definition, version: &Version, new: &Value, old: &Val
         if lists::validate(old, schema).is_empty() {
             errors.extend(lists::validate(new, schema));
         }
-        return ruled(schema, new, Some(old), errors);
+        return with_cel_rules(schema, new, Some(old), errors);
     }
     found(errors)
 }
 
-/// What is wrong with a status that replaces another through the subresource.
-pub fn update_status(definition: &Definition, version: &Version, new: &Value, old: &Value) -> Found {
+/// Validates an update of the status subresource.
+pub fn update_status(definition: &Definition, version: &Version, new: &Value, old: &Value) -> RuleResults {
     let mut errors = type_meta(definition, version, new);
     if !errors.is_empty() {
         return found(errors);
@@ -88,26 +92,29 @@ pub fn update_status(definition: &Definition, version: &Version, new: &Value, ol
         if !lists.is_empty() && lists::validate(old, schema).is_empty() {
             errors.extend(lists);
         }
-        return ruled(schema, new, Some(old), errors);
+        return with_cel_rules(schema, new, Some(old), errors);
     }
     found(errors)
 }
 
-fn found(errors: Vec<FieldError>) -> Found {
-    Found {
+fn found(errors: Vec<FieldError>) -> RuleResults {
+    RuleResults {
         errors,
         warnings: Vec::new(),
     }
 }
 
-/// What was found and what rules find; they are not looked at if the object is not what they take it for.
-fn ruled(schema: &Schema, new: &Value, old: Option<&Value>, errors: Vec<FieldError>) -> Found {
+/// Adds the results of the CEL validation rules to `errors`. The rules are skipped after a blocking error, because they
+/// rely on the object matching its schema.
+fn with_cel_rules(schema: &Schema, new: &Value, old: Option<&Value>, errors: Vec<FieldError>) -> RuleResults {
     let mut found = found(errors);
     if !schema.has_rules {
         return found;
     }
     if found.errors.iter().any(|error| BLOCKING.contains(&error.reason)) {
-        found.errors.push(FieldError::invalid(NOWHERE, Value::Null, UNCHECKED));
+        found
+            .errors
+            .push(FieldError::invalid(ROOT_PATH, Value::Null, UNCHECKED));
     } else {
         rules::run(schema, new, old, &mut found);
     }
@@ -129,15 +136,15 @@ fn type_meta(definition: &Definition, version: &Version, object: &Value) -> Vec<
     errors
 }
 
-/// A path as text, as errors carry it.
+/// Formats a field path for an error.
 fn shown(path: &Path<'_>) -> String {
     match path {
-        Path::Root => NOWHERE.to_owned(),
+        Path::Root => ROOT_PATH.to_owned(),
         path => path.into(),
     }
 }
 
-/// A malformed value at a path.
+/// Returns an `Invalid` field error at a path.
 fn invalid(path: &Path<'_>, value: &Value, detail: &str) -> FieldError {
     go::invalid(&shown(path), value, detail)
 }

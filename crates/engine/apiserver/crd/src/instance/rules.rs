@@ -1,34 +1,34 @@
-//! Rules of a definition (`x-kubernetes-validations`): where they apply.
+//! Traversal of a custom resource to run its CEL validation rules (`x-kubernetes-validations`).
 
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
 
 use engenho_validation::Path;
-use engenho_validation::rules::{Budget, Call, Found};
+use engenho_validation::rules::{Budget, RuleInput, RuleResults};
 use serde_json::Value;
 
-use super::correlate::{KeyedList, Pair};
+use super::correlate::{Correlated, KeyedList};
 use crate::schema::{Additional, RuleSet, Schema};
 
-/// Whoever is told of each value that has rules. Breaks when no further rules may be run.
-pub(super) type Visitor<'v> = dyn FnMut(&RuleSet, &Call<'_>) -> ControlFlow<()> + 'v;
+/// Callback for each value that has rules. Returns `Break` when no further rules may run.
+pub(super) type Visitor<'v> = dyn FnMut(&RuleSet, &RuleInput<'_>) -> ControlFlow<()> + 'v;
 
-/// A pair, and whether both are the same once somebody asked: all that is below may ask.
+/// A correlated ancestor, with its lazily computed `unchanged` flag, which all descendants share.
 #[derive(Clone, Copy)]
-struct Above<'a, 'c> {
-    pair: Pair<'a>,
+struct Ancestor<'a, 'c> {
+    pair: Correlated<'a>,
     unchanged: &'c OnceCell<bool>,
 }
 
-/// How a value belongs to an old one.
+/// Correlation of a value with the old object, for ratcheting.
 #[derive(Clone, Copy)]
-struct Standing<'a, 'c> {
-    current: Option<Pair<'a>>,
-    /// The nearest pair above.
-    above: Option<Above<'a, 'c>>,
+struct Correlation<'a, 'c> {
+    current: Option<Correlated<'a>>,
+    /// The nearest correlated ancestor.
+    above: Option<Ancestor<'a, 'c>>,
 }
 
-impl<'a, 'c> Standing<'a, 'c> {
+impl<'a, 'c> Correlation<'a, 'c> {
     fn unchanged(&self, known: &OnceCell<bool>) -> bool {
         match (self.current, self.above) {
             (Some(pair), _) => *known.get_or_init(|| pair.unchanged()),
@@ -37,19 +37,19 @@ impl<'a, 'c> Standing<'a, 'c> {
         }
     }
 
-    fn below(&self, unchanged: &'c OnceCell<bool>, of: impl FnOnce(Pair<'a>) -> Option<Pair<'a>>) -> Self {
+    fn below(&self, unchanged: &'c OnceCell<bool>, of: impl FnOnce(Correlated<'a>) -> Option<Correlated<'a>>) -> Self {
         match self.current {
             None => *self,
-            Some(pair) => Standing {
+            Some(pair) => Correlation {
                 current: of(pair),
-                above: Some(Above { pair, unchanged }),
+                above: Some(Ancestor { pair, unchanged }),
             },
         }
     }
 
     fn key(&self, unchanged: &'c OnceCell<bool>, name: &str) -> Self {
         if self.above.is_none() && matches!(name, "apiVersion" | "kind") {
-            return Standing {
+            return Correlation {
                 current: None,
                 above: None,
             };
@@ -58,8 +58,8 @@ impl<'a, 'c> Standing<'a, 'c> {
     }
 }
 
-/// Applies the rules of a schema to an object.
-pub(super) fn run(schema: &Schema, new: &Value, old: Option<&Value>, found: &mut Found) {
+/// Runs a schema's CEL validation rules on an object.
+pub(super) fn run(schema: &Schema, new: &Value, old: Option<&Value>, found: &mut RuleResults) {
     let mut budget = Budget::per_call();
     walk(schema, new, old, &mut |set, call| {
         set.compiled().check(call, &mut budget, found)
@@ -68,22 +68,22 @@ pub(super) fn run(schema: &Schema, new: &Value, old: Option<&Value>, found: &mut
 
 /// Visits each value of an object that has rules.
 pub(super) fn walk(schema: &Schema, new: &Value, old: Option<&Value>, visitor: &mut Visitor<'_>) {
-    let standing = Standing {
-        current: old.map(|old| Pair { new, old, schema }),
+    let correlation = Correlation {
+        current: old.map(|old| Correlated { new, old, schema }),
         above: None,
     };
-    // Whether it broke off is of no interest here.
-    let _ = visit(schema, schema, new, old, &Path::Root, standing, visitor);
+    // The caller does not need to know whether the traversal stopped early.
+    let _ = visit(schema, schema, new, old, &Path::Root, correlation, visitor);
 }
 
-/// `rules_of` has the rules, `site` says what the value is; they differ within `allOf`.
+/// `rules_of` holds the rules and `site` gives the value's type; the two differ within `allOf`.
 fn visit(
     rules_of: &Schema,
     site: &Schema,
     value: &Value,
     old: Option<&Value>,
     path: &Path<'_>,
-    standing: Standing<'_, '_>,
+    correlation: Correlation<'_, '_>,
     visitor: &mut Visitor<'_>,
 ) -> ControlFlow<()> {
     if value.is_null() || !rules_of.has_rules {
@@ -91,21 +91,21 @@ fn visit(
     }
     let known = OnceCell::new();
     if let Some(set) = &rules_of.rules {
-        let call = Call {
+        let call = RuleInput {
             path,
             schema: set.schema(),
             value,
             old: old.filter(|old| !old.is_null()),
-            unchanged: standing.unchanged(&known),
+            unchanged: correlation.unchanged(&known),
         };
         visitor(set, &call)?;
     }
     for one in &rules_of.all_of {
-        let standing = Standing {
+        let correlation = Correlation {
             current: None,
-            above: standing.above,
+            above: correlation.above,
         };
-        visit(one, site, value, old, path, standing, visitor)?;
+        visit(one, site, value, old, path, correlation, visitor)?;
     }
     match value {
         Value::Array(items) => {
@@ -113,31 +113,47 @@ fn visit(
                 return ControlFlow::Continue(());
             };
             let keyed = KeyedList::of(site, old);
-            let pairs = standing.current.map(|pair| pair.items()).unwrap_or_default();
+            let pairs = correlation.current.map(|pair| pair.items()).unwrap_or_default();
             for (index, item) in items.iter().enumerate() {
-                let standing = standing.below(&known, |_| pairs.get(index).copied().flatten());
+                let correlation = correlation.below(&known, |_| pairs.get(index).copied().flatten());
                 let before = keyed.get(item);
-                visit(inner, site_items, item, before, &path.index(index), standing, visitor)?;
+                visit(
+                    inner,
+                    site_items,
+                    item,
+                    before,
+                    &path.index(index),
+                    correlation,
+                    visitor,
+                )?;
             }
         }
         Value::Object(map) => {
             let before = |name: &str| old.and_then(|old| old.get(name));
             if let (Additional::Schema(inner), Additional::Schema(values)) = (&rules_of.additional, &site.additional) {
                 for (name, value) in map {
-                    let standing = standing.key(&known, name);
-                    visit(inner, values, value, before(name), &path.key(name), standing, visitor)?;
+                    let correlation = correlation.key(&known, name);
+                    visit(
+                        inner,
+                        values,
+                        value,
+                        before(name),
+                        &path.key(name),
+                        correlation,
+                        visitor,
+                    )?;
                 }
             }
             for (name, value) in map {
                 if let (Some(inner), Some(property)) = (rules_of.properties.get(name), site.properties.get(name)) {
-                    let standing = standing.key(&known, name);
+                    let correlation = correlation.key(&known, name);
                     visit(
                         inner,
                         property,
                         value,
                         before(name),
                         &path.child(name),
-                        standing,
+                        correlation,
                         visitor,
                     )?;
                 }

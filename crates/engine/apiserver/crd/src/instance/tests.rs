@@ -1,11 +1,11 @@
-//! Instances of a definition of our own, and what is said of them.
+//! Tests of custom resource validation and its messages.
 
 use std::ops::ControlFlow;
 
 use serde_json::{Value, json};
 
 use super::rules::walk;
-use super::{Found, create, update, update_status};
+use super::{RuleResults, create, update, update_status};
 use crate::Definition;
 
 fn definition(properties: Value) -> Definition {
@@ -24,7 +24,7 @@ fn kettle(spec: Value) -> Value {
     json!({"apiVersion": "kitchen.example.org/v1", "kind": "Kettle", "metadata": {"name": "k"}, "spec": spec})
 }
 
-fn shown(found: Found) -> Vec<String> {
+fn shown(found: RuleResults) -> Vec<String> {
     found
         .errors
         .into_iter()
@@ -42,7 +42,7 @@ fn created(property: Value, value: Value) -> Vec<String> {
 }
 
 #[test]
-fn values_fulfil_their_schema() {
+fn values_are_validated_against_schema() {
     let object = json!({"type": "object", "required": ["a"], "properties": {"a": {"type": "string"}}});
     for (schema, value, wrong) in [
         (
@@ -209,7 +209,7 @@ fn values_fulfil_their_schema() {
 }
 
 #[test]
-fn alternatives_tell_the_closest() {
+fn failed_alternatives_report_closest_match() {
     let one = json!({"type": "string", "oneOf": [{"pattern": "^a"}, {"pattern": "b$"}]});
     assert_eq!(created(one.clone(), json!("ax")), [""; 0]);
     assert_eq!(
@@ -266,7 +266,7 @@ fn type_and_scale_are_checked() {
 }
 
 #[test]
-fn what_has_not_changed_may_stay() {
+fn ratcheting_allows_unchanged_invalid_values() {
     let list = |kind: &str| {
         json!({"type": "array", "x-kubernetes-list-type": kind, "x-kubernetes-list-map-keys": ["k"], "items": {
             "type": "object", "properties": {"k": {"type": "string"}, "v": {"type": "integer", "maximum": 3}}}})
@@ -295,7 +295,7 @@ fn what_has_not_changed_may_stay() {
 }
 
 #[test]
-fn a_status_is_checked_alone() {
+fn status_update_validates_only_status() {
     let definition = definition(json!({
         "spec": {"type": "object", "properties": {"a": {"type": "integer"}}},
         "status": {"type": "object", "properties": {"phase": {"type": "string"}}},
@@ -319,7 +319,7 @@ fn a_status_is_checked_alone() {
 }
 
 #[test]
-fn rules_are_asked_for_each_value() {
+fn rules_run_for_each_value() {
     let rules = json!([{"rule": "false"}]);
     let definition = definition(json!({"spec": {"type": "object", "x-kubernetes-validations": rules,
     "allOf": [{"properties": {"n": {"x-kubernetes-validations": rules}}}],
@@ -366,7 +366,7 @@ fn rules_are_asked_for_each_value() {
 }
 
 #[test]
-fn rules_are_told_of() {
+fn failed_rules_report_message_reason_and_field_path() {
     let definition = definition(json!({"spec": {"type": "object",
         "x-kubernetes-validations": [
             {"rule": "self.low <= self.high", "message": " low first "},
@@ -408,7 +408,7 @@ fn rules_are_told_of() {
             "spec: Invalid value: \"object\": low stays",
         ]
     );
-    // What was wrong before is only warned of, as far as it has not changed.
+    // Ratcheting: an unchanged value that was already invalid only causes a warning.
     let mut new = with(11, 10);
     new["metadata"]["labels"] = json!({"a": "b"});
     let found = update(&definition, version, &new, &with(11, 10));
@@ -424,7 +424,7 @@ fn rules_are_told_of() {
 }
 
 #[test]
-fn rules_cost() {
+fn rules_stop_at_cost_limit_and_budget() {
     let expensive = "self.all(a, self.all(b, self.all(c, a + b + c != 'x')))";
     let definition = definition(json!({"spec": {"type": "object", "properties": {
         "l": {"type": "array", "items": {"type": "string"}, "x-kubernetes-validations": [{"rule": expensive}, {"rule": "true"}]},

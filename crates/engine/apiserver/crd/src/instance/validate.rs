@@ -1,4 +1,4 @@
-//! Validation against OpenAPI v3, as the validator of kube-openapi does it, quirks included.
+//! OpenAPI v3 schema validation, matching kube-openapi's validator including its quirks.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -8,20 +8,20 @@ use engenho_validation::FieldError;
 use engenho_validation::scalars::schema_formats;
 use serde_json::{Number, Value};
 
-use super::correlate::Pair;
-use super::fault::{Kind, Outcome};
+use super::correlate::Correlated;
+use super::violation::{Kind, ValidationResult};
 use crate::go;
 use crate::schema::{Additional, Range, Schema, is_known_format};
 
-/// What judging one object may take: values looked at, more for long paths, lists of allowed values and patterns. It
-/// is a few times what the largest object takes, and a second or two of time.
+/// Work limit for validating one object, in values visited, with surcharges for long paths, enums and patterns. This is
+/// a few times what the largest object needs, and takes a second or two.
 const WORK_MAX: u64 = 30_000_000;
-const TOO_MUCH_WORK: &str = "validating it against the schema takes too much work";
+const TOO_MUCH_WORK: &str = "the object is too expensive to validate against the schema";
 
-/// What is left of that.
-struct Work(Cell<u64>);
+/// Remaining work out of [`WORK_MAX`].
+struct WorkBudget(Cell<u64>);
 
-impl Work {
+impl WorkBudget {
     fn new() -> Self {
         Self(Cell::new(WORK_MAX))
     }
@@ -35,42 +35,54 @@ impl Work {
     }
 }
 
-/// What is wrong with a value that is new. `prefix` is where it stands.
+/// Validates a new value. `prefix` is its field path.
 pub(super) fn create(schema: &Schema, value: &Value, prefix: &str) -> Vec<FieldError> {
     whole(schema, value, None, prefix)
 }
 
-/// What is wrong with a value that replaces another, without what was wrong already and has not changed.
+/// Validates an updated value, ignoring violations in unchanged values (ratcheting).
 pub(super) fn update(schema: &Schema, new: &Value, old: &Value, prefix: &str) -> Vec<FieldError> {
-    whole(schema, new, Some(Pair { new, old, schema }), prefix)
+    whole(schema, new, Some(Correlated { new, old, schema }), prefix)
 }
 
-fn whole(schema: &Schema, value: &Value, pair: Option<Pair<'_>>, prefix: &str) -> Vec<FieldError> {
-    let work = Work::new();
+fn whole(schema: &Schema, value: &Value, pair: Option<Correlated<'_>>, prefix: &str) -> Vec<FieldError> {
+    let work = WorkBudget::new();
     let mut outcome = check(schema, value, "", pair, &work);
     if work.is_done() {
-        // What was found by then may be half of the truth.
-        outcome = Outcome::default();
+        // The violations found so far may be incomplete or wrong, so discard them.
+        outcome = ValidationResult::default();
         outcome.add("", TOO_MUCH_WORK.to_owned(), Kind::Combined);
     }
     outcome.into_errors(prefix)
 }
 
-/// Validates one value. Faults of one that has not changed are forgotten.
-fn check(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, work: &Work) -> Outcome {
+/// Validates one value, and discards its violations if it is unchanged.
+fn check(
+    schema: &Schema,
+    value: &Value,
+    path: &str,
+    pair: Option<Correlated<'_>>,
+    work: &WorkBudget,
+) -> ValidationResult {
     if work.is_done() {
-        return Outcome::default();
+        return ValidationResult::default();
     }
-    let mut outcome = judge(schema, value, path, pair, work);
+    let mut outcome = check_value(schema, value, path, pair, work);
     if !outcome.is_valid() && pair.is_some_and(|pair| pair.unchanged()) {
-        outcome.faults.clear();
+        outcome.violations.clear();
     }
-    work.take(4 + path.len() / 32 + 16 * outcome.faults.len());
+    work.take(4 + path.len() / 32 + 16 * outcome.violations.len());
     outcome
 }
 
-fn judge(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, work: &Work) -> Outcome {
-    let mut outcome = Outcome::default();
+fn check_value(
+    schema: &Schema,
+    value: &Value,
+    path: &str,
+    pair: Option<Correlated<'_>>,
+    work: &WorkBudget,
+) -> ValidationResult {
+    let mut outcome = ValidationResult::default();
     if value.is_null() {
         if !schema.types.is_empty() && !schema.nullable && !schema.types.iter().any(|kind| kind == "null") {
             wrong_type(path, &schema.types.join(","), "null", &mut outcome);
@@ -116,12 +128,12 @@ fn judge(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, wor
     outcome
 }
 
-fn wrong_type(path: &str, wanted: &str, found: &str, outcome: &mut Outcome) {
+fn wrong_type(path: &str, wanted: &str, found: &str, outcome: &mut ValidationResult) {
     let text = format!("{path} in body must be of type {wanted}: {}", go_quoted(found));
     outcome.add(path, text, Kind::Type(found.into()));
 }
 
-/// JSON type and format as the validator names them.
+/// Returns the validator's names for a value's JSON type and format.
 fn type_of(value: &Value) -> (&'static str, &'static str) {
     match value {
         Value::Null => ("null", ""),
@@ -134,7 +146,7 @@ fn type_of(value: &Value) -> (&'static str, &'static str) {
     }
 }
 
-/// Whether a float is as good as a whole number.
+/// Returns whether a float is an integer, within the validator's tolerance.
 fn is_whole(float: f64) -> bool {
     const LIMIT: f64 = 9_007_199_254_740_991.0;
     if !float.is_finite() || float.abs() > LIMIT {
@@ -147,7 +159,7 @@ fn is_whole(float: f64) -> bool {
     whole > 0.0 && (float - whole).abs() / (float + whole) < 1e-9
 }
 
-fn of_type(schema: &Schema, value: &Value, path: &str, outcome: &mut Outcome) {
+fn of_type(schema: &Schema, value: &Value, path: &str, outcome: &mut ValidationResult) {
     let (kind, format) = type_of(value);
     let is = |wanted: &str| schema.types.iter().any(|have| have == wanted);
     let whole = kind == "number" && is("integer") && value.as_f64().is_some_and(is_whole);
@@ -170,7 +182,7 @@ fn of_type(schema: &Schema, value: &Value, path: &str, outcome: &mut Outcome) {
     }
 }
 
-/// Whether a value is the allowed one, after conversion between kinds of numbers.
+/// Returns whether a value equals an enum value, converting between integers and floats.
 fn is_same(value: &Value, allowed: &Value) -> bool {
     match (value, allowed) {
         (Value::Null, _) | (_, Value::Null) => false,
@@ -183,7 +195,7 @@ fn is_same(value: &Value, allowed: &Value) -> bool {
     }
 }
 
-fn allowed(schema: &Schema, value: &Value, path: &str, work: &Work, outcome: &mut Outcome) {
+fn allowed(schema: &Schema, value: &Value, path: &str, work: &WorkBudget, outcome: &mut ValidationResult) {
     work.take(schema.allowed.len() / 4);
     if schema.allowed.is_empty() || schema.allowed.iter().any(|allowed| is_same(value, allowed)) {
         return;
@@ -198,7 +210,7 @@ fn allowed(schema: &Schema, value: &Value, path: &str, work: &Work, outcome: &mu
     outcome.add(path, text, kind);
 }
 
-fn string(schema: &Schema, value: &str, path: &str, work: &Work, outcome: &mut Outcome) {
+fn string(schema: &Schema, value: &str, path: &str, work: &WorkBudget, outcome: &mut ValidationResult) {
     let length = || i64::try_from(value.chars().count()).unwrap_or(i64::MAX);
     if let Some(max) = schema.limits.max_length.filter(|max| length() > *max) {
         let text = format!("{path} in body should be at most {max} chars long");
@@ -224,9 +236,9 @@ fn string(schema: &Schema, value: &str, path: &str, work: &Work, outcome: &mut O
     outcome.add(path, text, Kind::Invalid(value.into()));
 }
 
-fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut Outcome) {
+fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut ValidationResult) {
     let value = Value::Number(number.clone());
-    // Whole numbers are compared with limits as whole numbers.
+    // For an integer value, the limits are truncated to integers too.
     let whole = number.as_i64();
     let float = number.as_f64().unwrap_or_default();
     let limit = |limit: f64| match whole {
@@ -266,7 +278,7 @@ fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut Outcome) {
             }
         }
     }
-    // The lower limit is told first.
+    // The minimum is reported before the maximum.
     if let Some(min) = range.minimum {
         let order = compare(min);
         if order.is_some_and(|order| order.is_lt() || (range.exclusive_minimum && order.is_eq())) {
@@ -285,7 +297,14 @@ fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut Outcome) {
     }
 }
 
-fn array(schema: &Schema, list: &[Value], path: &str, pair: Option<Pair<'_>>, work: &Work, outcome: &mut Outcome) {
+fn array(
+    schema: &Schema,
+    list: &[Value],
+    path: &str,
+    pair: Option<Correlated<'_>>,
+    work: &WorkBudget,
+    outcome: &mut ValidationResult,
+) {
     if let Some(inner) = &schema.items {
         let pairs = pair.map(|pair| pair.items()).unwrap_or_default();
         for (index, item) in list.iter().enumerate() {
@@ -315,7 +334,14 @@ fn array(schema: &Schema, list: &[Value], path: &str, pair: Option<Pair<'_>>, wo
     }
 }
 
-fn object(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, work: &Work, outcome: &mut Outcome) {
+fn object(
+    schema: &Schema,
+    value: &Value,
+    path: &str,
+    pair: Option<Correlated<'_>>,
+    work: &WorkBudget,
+    outcome: &mut ValidationResult,
+) {
     let Some(map) = value.as_object() else { return };
     let size = i64::try_from(map.len()).unwrap_or(i64::MAX);
     if let Some(min) = schema.limits.min_properties.filter(|min| size < *min) {
@@ -327,7 +353,7 @@ fn object(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, wo
         let kind = Kind::TooMany { actual: map.len(), max };
         outcome.add(path, text, kind);
     }
-    // What `apiVersion` and `kind` were before is not known: both are shown in one version.
+    // `apiVersion` and `kind` are not ratcheted: the old object was converted to the request's version.
     let below = |name: &str| {
         pair.filter(|_| !(path.is_empty() && matches!(name, "apiVersion" | "kind")))?
             .key(name)
@@ -360,12 +386,12 @@ fn object(schema: &Schema, value: &Value, path: &str, pair: Option<Pair<'_>>, wo
     }
 }
 
-/// Alternatives and conditions. Nothing within is told from what was there before.
-fn combined(schema: &Schema, value: &Value, path: &str, work: &Work, outcome: &mut Outcome) {
+/// Validates `anyOf`, `oneOf`, `allOf` and `not`. Ratcheting does not apply within them.
+fn combined(schema: &Schema, value: &Value, path: &str, work: &WorkBudget, outcome: &mut ValidationResult) {
     let quoted = || go_quoted(path);
     let of = |schema: &Schema| check(schema, value, path, None, work);
     if !schema.any_of.is_empty() {
-        let mut closest: Option<Outcome> = None;
+        let mut closest: Option<ValidationResult> = None;
         let mut fits = None;
         for one in &schema.any_of {
             let found = of(one);
@@ -387,7 +413,7 @@ fn combined(schema: &Schema, value: &Value, path: &str, work: &Work, outcome: &m
         }
     }
     if !schema.one_of.is_empty() {
-        let mut closest: Option<Outcome> = None;
+        let mut closest: Option<ValidationResult> = None;
         let mut fits = None;
         let mut count = 0_usize;
         for one in &schema.one_of {

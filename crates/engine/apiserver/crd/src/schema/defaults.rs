@@ -1,10 +1,10 @@
-//! Defaults of a structural schema.
+//! Defaulting of custom resources from their structural schema.
 
 use serde_json::Value;
 
 use super::{Additional, Schema, prune};
 
-/// Fills in what is missing, and what is null where null is no value.
+/// Applies defaults to missing fields, and to nulls that are not nullable.
 pub fn apply(value: &mut Value, schema: &Schema) {
     match value {
         Value::Object(map) => {
@@ -45,7 +45,7 @@ fn item(value: &mut Value, schema: &Schema) {
     apply(value, schema);
 }
 
-/// Removes from defaults what their own schema doesn't know.
+/// Prunes unknown fields from the schema's default values.
 pub(super) fn prune_defaults(schema: &mut Schema) {
     if let Some(mut default) = schema.default.take() {
         prune::prune_value(&mut default, schema);
@@ -66,7 +66,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn defaults_fill_what_is_missing() {
+    fn defaults_apply_to_missing_and_null_fields() {
         let schema = Schema::compile(&json!({"type": "object", "properties": {
             "spec": {"type": "object", "properties": {
                 "size": {"type": "integer", "default": 3},

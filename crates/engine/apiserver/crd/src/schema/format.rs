@@ -1,12 +1,12 @@
-//! Formats of strings (upstream `strfmt`): which are known.
+//! String formats that CRD validation supports (upstream's `strfmt`).
 
 use engenho_apimachinery::json::text;
 use serde_json::Value;
 
 use super::DEPTH_MAX;
 
-/// Known formats, without dashes, which are not looked at. `k8s-short-name` and `k8s-long-name` are not among them:
-/// kube-apiserver 1.34 validates with the formats of 1.33, so that it can be rolled back.
+/// Supported formats, without dashes, which are ignored in format names. `k8s-short-name` and `k8s-long-name` are
+/// excluded: kube-apiserver 1.34 validates with the formats of 1.33, so that it can be rolled back.
 const KNOWN: [&str; 24] = [
     "bsonobjectid",
     "uri",
@@ -38,12 +38,12 @@ fn normalised(name: &str) -> String {
     name.replace('-', "")
 }
 
-/// Whether values of a format are checked.
+/// Returns whether values of a format are validated.
 pub fn is_known(name: &str) -> bool {
     KNOWN.contains(&normalised(name).as_str())
 }
 
-/// Formats of strings in a schema that are not known, in document order: what creating a definition warns of.
+/// Returns the unrecognised string formats in a schema, in document order. Creating the CRD warns about them.
 pub fn unrecognized_formats(schema: &Value) -> Vec<String> {
     let mut found = Vec::new();
     collect(schema, 0, &mut found);
@@ -77,7 +77,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn unknown_formats_are_told() {
+    fn unrecognized_formats_are_listed() {
         let schema = json!({"properties": {"a": {"type": "string", "format": "foo"}, "b": {"type": "string", "format": "date-time"},
             "c": {"type": "integer", "format": "int32"}}});
         assert_eq!(unrecognized_formats(&schema), ["foo"]);

@@ -1,4 +1,4 @@
-//! Metadata, of the object itself and of objects embedded in it: read as a typed decoder reads it.
+//! ObjectMeta coercion: decodes the metadata of custom resources and embedded resources as Go's typed decoder does.
 
 use engenho_catalog::{Catalog, Schema as CatalogSchema};
 use engenho_patch::{prune, round_trip, typecheck};
@@ -8,13 +8,13 @@ use serde_json::{Map, Value};
 use super::{Additional, Schema};
 use crate::go;
 
-/// The built-in schema of metadata.
+/// Returns the built-in ObjectMeta schema.
 fn object_meta() -> Option<CatalogSchema<'static>> {
     Catalog::builtin().schema("", "v1", "Pod")?.property("metadata")
 }
 
-/// Reads metadata: fields that are not known go, and their paths below `prefix` are given. Malformed fields are an
-/// error, in the words of Go's decoder, or go as well if `lenient`.
+/// Decodes metadata, pruning unknown fields and returning their paths under `prefix`. Malformed fields fail with the
+/// message of Go's decoder, or are dropped if `lenient`.
 pub(crate) fn decode(metadata: &mut Value, prefix: &str, lenient: bool) -> Result<Vec<String>, String> {
     let Some(schema) = object_meta() else {
         return Ok(Vec::new());
@@ -51,10 +51,10 @@ pub(crate) fn decode(metadata: &mut Value, prefix: &str, lenient: bool) -> Resul
     Ok(unknown)
 }
 
-/// Why a field of metadata cannot be read.
+/// Returns the decoding error of one metadata field, if it is malformed.
 fn fault(name: &str, value: &Value, schema: &CatalogSchema<'static>) -> Option<String> {
     let field = Value::Object(Map::from_iter([
-        // Names the struct in the text.
+        // Supplies the struct name for the error message.
         ("kind".to_owned(), "ObjectMeta".into()),
         (name.to_owned(), value.clone()),
     ]));
@@ -64,7 +64,7 @@ fn fault(name: &str, value: &Value, schema: &CatalogSchema<'static>) -> Option<S
     }
 }
 
-/// Reads `apiVersion`, `kind` and `metadata` of objects embedded in a value. Gives the paths of unknown fields, sorted.
+/// Decodes `apiVersion`, `kind` and `metadata` of embedded resources. Returns the sorted paths of unknown fields.
 pub(crate) fn coerce(value: &mut Value, schema: &Schema, lenient: bool) -> Result<Vec<String>, String> {
     let mut unknown = Vec::new();
     walk(value, schema, &Path::Root, lenient, &mut unknown)?;
@@ -131,7 +131,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn metadata_is_read_as_typed() {
+    fn metadata_is_coerced_to_object_meta() {
         let mut metadata =
             json!({"name": "x", "labels": {"a": "b"}, "foo": 1, "annotations": {}, "creationTimestamp": null});
         assert_eq!(
@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn embedded_objects_are_read_alike() {
+    fn embedded_resource_metadata_is_coerced() {
         let schema = Schema::compile(&json!({"type": "object", "properties": {
             "e": {"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true},
         }}));

@@ -1,4 +1,4 @@
-//! The schema of one version of a definition, compiled: what `openAPIV3Schema` says, with patterns ready to match.
+//! Compiled structural schema (`openAPIV3Schema`) of one CRD version.
 
 mod defaults;
 mod format;
@@ -13,19 +13,21 @@ use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_validation::rules::Rules;
 use serde_json::Value;
 
+#[allow(deprecated)]
+pub use crate::compat::Unknown;
 pub use defaults::apply as default;
 pub use format::{is_known as is_known_format, unrecognized_formats};
 pub(crate) use metadata::{coerce, decode as decode_metadata};
 pub use pattern::Pattern;
-pub use prune::{Unknown, nulls as prune_nulls, prune};
+pub use prune::{UnknownFields, nulls as prune_nulls, prune};
 
-/// How deep a schema may nest.
+/// Maximum nesting of a schema.
 const DEPTH_MAX: usize = 100;
 
-/// What keys besides the named properties may hold.
+/// Value of `additionalProperties`.
 #[derive(Debug, Clone, Default)]
 pub enum Additional {
-    /// Nothing is said.
+    /// Not set.
     #[default]
     Unspecified,
     /// `false`.
@@ -36,7 +38,7 @@ pub enum Additional {
     Schema(Box<Schema>),
 }
 
-/// Limits of numbers.
+/// Numeric constraints.
 #[derive(Debug, Clone, Default)]
 pub struct Range {
     /// `maximum`
@@ -51,7 +53,7 @@ pub struct Range {
     pub multiple_of: Option<f64>,
 }
 
-/// Limits of lengths and counts.
+/// Length and size constraints.
 #[derive(Debug, Clone, Default)]
 pub struct Limits {
     /// `maxLength`
@@ -70,60 +72,60 @@ pub struct Limits {
     pub min_properties: Option<i64>,
 }
 
-/// The rules of one schema node (`x-kubernetes-validations`).
+/// The CEL validation rules of one schema node (`x-kubernetes-validations`).
 #[derive(Debug, Clone)]
 pub struct RuleSet {
-    /// The whole schema as JSON, and where in it the node is that says what `self` is.
+    /// The whole schema as JSON. `location` is the path to the node that gives the type of `self`.
     root: Arc<Value>,
-    place: Option<Arc<Step>>,
-    /// Whether `self` is a whole object, so that `self.metadata.name` is known.
+    location: Option<Arc<PathSegment>>,
+    /// True if `self` is a whole resource, so that `self.metadata.name` is accessible.
     resource: bool,
     rules: Vec<Value>,
     compiled: OnceLock<Rules>,
 }
 
 impl RuleSet {
-    /// The rules, compiled when they are first needed.
+    /// Returns the rules, compiling them on first use.
     pub(crate) fn compiled(&self) -> &Rules {
         self.compiled
             .get_or_init(|| Rules::compile(&self.rules, self.schema(), self.resource))
     }
 
-    /// The schema node that says what `self` is: for rules within `allOf` the node around it.
+    /// Returns the schema node that gives the type of `self`. For rules within `allOf`, that is the enclosing node.
     pub(crate) fn schema(&self) -> &Value {
         let mut steps = Vec::new();
-        let mut place = self.place.as_deref();
-        while let Some(step) = place {
+        let mut location = self.location.as_deref();
+        while let Some(step) = location {
             steps.push(step.key.as_str());
-            place = step.above.as_deref();
+            location = step.above.as_deref();
         }
         steps.iter().rev().fold(&*self.root, |schema, key| &schema[*key])
     }
 }
 
-/// A key of a schema, and what leads there. Nodes share what is above them, however long its names are.
+/// Last segment of a path into the schema. Paths share their prefixes, so long property names are not copied.
 #[derive(Debug)]
-struct Step {
+struct PathSegment {
     key: String,
-    above: Option<Arc<Step>>,
+    above: Option<Arc<PathSegment>>,
 }
 
 /// One node of a schema.
 #[derive(Debug, Clone, Default)]
 pub struct Schema {
-    /// JSON types, none if any will do; `integer` and `string` of an int-or-string.
+    /// Allowed JSON types: empty for any type, `integer` and `string` for int-or-string.
     pub types: Vec<String>,
-    /// A format that is checked; those that are not known say nothing.
+    /// `format`, if it is one that is validated. Unknown formats are ignored.
     pub format: Option<String>,
     /// `nullable`
     pub nullable: bool,
-    /// `default`, without fields that the schema doesn't know.
+    /// `default`, with unknown fields pruned.
     pub default: Option<Value>,
     /// `enum`
     pub allowed: Vec<Value>,
-    /// Limits of numbers.
+    /// Numeric constraints.
     pub range: Range,
-    /// Limits of lengths.
+    /// Length and size constraints.
     pub limits: Limits,
     /// `pattern`
     pub pattern: Option<Pattern>,
@@ -155,28 +157,28 @@ pub struct Schema {
     pub map_type: Option<String>,
     /// `x-kubernetes-validations`
     pub rules: Option<RuleSet>,
-    /// Whether a node here or below has rules.
+    /// True if this node or a descendant has CEL validation rules.
     pub has_rules: bool,
 }
 
 impl Schema {
-    /// Compiles `openAPIV3Schema`. What is malformed is passed over: definitions are validated before.
+    /// Compiles `openAPIV3Schema`. Malformed parts are ignored, because the CRD was validated on write.
     pub fn compile(schema: &Value) -> Schema {
         let mut compiled = Compiler {
             whole: schema,
             root: None,
         }
-        .node(schema, &Site::root(schema), 0);
+        .node(schema, &TypeSource::root(schema), 0);
         defaults::prune_defaults(&mut compiled);
         compiled
     }
 
-    /// Whether the value may be an integer or a string.
+    /// Returns whether the node is `x-kubernetes-int-or-string`.
     pub fn is_int_or_string(&self) -> bool {
         self.types.len() == 2
     }
 
-    /// What is said of a field, named or additional; none if it is not known.
+    /// Returns the schema of a field from `properties` or `additionalProperties`, if there is one.
     pub fn field(&self, name: &str) -> Option<&Schema> {
         match (self.properties.get(name), &self.additional) {
             (Some(property), _) => Some(property),
@@ -186,39 +188,39 @@ impl Schema {
     }
 }
 
-/// The schema that gives the type of a value, other than the one that is compiled within `allOf`.
+/// The structural schema node that gives a value's type. Within `allOf` it differs from the node being compiled.
 #[derive(Debug, Clone)]
-struct Site<'a> {
+struct TypeSource<'a> {
     schema: &'a Value,
-    /// Where it is in the whole schema.
-    place: Option<Arc<Step>>,
-    /// Whether the value is a whole object.
+    /// Path of the node in the whole schema.
+    location: Option<Arc<PathSegment>>,
+    /// True if the value is a whole resource.
     resource: bool,
 }
 
-impl<'a> Site<'a> {
+impl<'a> TypeSource<'a> {
     fn root(schema: &'a Value) -> Self {
         Self {
             schema,
-            place: None,
+            location: None,
             resource: true,
         }
     }
 
-    /// The schema of what is below; none where the structural schema has none.
+    /// Returns the descendant at `keys`, or `None` if the structural schema has none.
     fn below(&self, keys: &[&str]) -> Option<Self> {
         let mut schema = self.schema;
-        let mut place = self.place.clone();
+        let mut location = self.location.clone();
         for key in keys {
             schema = schema.get(key)?;
-            place = Some(Arc::new(Step {
+            location = Some(Arc::new(PathSegment {
                 key: (*key).to_owned(),
-                above: place,
+                above: location,
             }));
         }
         schema.is_object().then(|| Self {
             schema,
-            place,
+            location,
             resource: flag(&schema["x-kubernetes-embedded-resource"]),
         })
     }
@@ -226,13 +228,13 @@ impl<'a> Site<'a> {
 
 struct Compiler<'a> {
     whole: &'a Value,
-    /// The same as rules share it, made for the first.
+    /// Copy of the whole schema that all rule sets share. Created for the first one.
     root: Option<Arc<Value>>,
 }
 
 impl Compiler<'_> {
     /// Compiles a node.
-    fn node(&mut self, schema: &Value, site: &Site<'_>, depth: usize) -> Schema {
+    fn node(&mut self, schema: &Value, site: &TypeSource<'_>, depth: usize) -> Schema {
         if depth > DEPTH_MAX || !schema.is_object() {
             return Schema::default();
         }
@@ -247,13 +249,13 @@ impl Compiler<'_> {
             let inner = items(&schema[key]).iter();
             match key {
                 "allOf" => inner.map(|one| self.node(one, site, depth + 1)).collect(),
-                // Rules are not looked at there.
-                _ => inner.map(|one| self.unruled(one, depth + 1)).collect(),
+                // Rules within `anyOf` and `oneOf` are not evaluated.
+                _ => inner.map(|one| self.without_rules(one, depth + 1)).collect(),
             }
         };
         let (all_of, any_of, one_of) = (list("allOf"), list("anyOf"), list("oneOf"));
         let not = schema.get("not").filter(|not| not.is_object());
-        let not = not.map(|not| Box::new(self.unruled(not, depth + 1)));
+        let not = not.map(|not| Box::new(self.without_rules(not, depth + 1)));
         let items_schema = schema.get("items").filter(|items| items.is_object());
         let items_schema = items_schema.map(|inner| Box::new(self.below(inner, site.below(&["items"]), depth)));
         let additional = match schema.get("additionalProperties") {
@@ -311,20 +313,20 @@ impl Compiler<'_> {
         node
     }
 
-    fn below(&mut self, schema: &Value, site: Option<Site<'_>>, depth: usize) -> Schema {
+    fn below(&mut self, schema: &Value, site: Option<TypeSource<'_>>, depth: usize) -> Schema {
         match site {
             Some(site) => self.node(schema, &site, depth + 1),
-            None => self.unruled(schema, depth + 1),
+            None => self.without_rules(schema, depth + 1),
         }
     }
 
-    fn unruled(&mut self, schema: &Value, depth: usize) -> Schema {
-        let mut node = self.node(schema, &Site::root(schema), depth);
+    fn without_rules(&mut self, schema: &Value, depth: usize) -> Schema {
+        let mut node = self.node(schema, &TypeSource::root(schema), depth);
         forget_rules(&mut node);
         node
     }
 
-    fn rules(&mut self, schema: &Value, site: &Site<'_>) -> Option<RuleSet> {
+    fn rules(&mut self, schema: &Value, site: &TypeSource<'_>) -> Option<RuleSet> {
         let rules = items(&schema["x-kubernetes-validations"]);
         if rules.is_empty() {
             return None;
@@ -332,7 +334,7 @@ impl Compiler<'_> {
         let whole = self.whole;
         Some(RuleSet {
             root: self.root.get_or_insert_with(|| Arc::new(whole.clone())).clone(),
-            place: site.place.clone(),
+            location: site.location.clone(),
             resource: site.resource,
             rules: rules.to_vec(),
             compiled: OnceLock::new(),
@@ -381,7 +383,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_know_what_they_are_about() {
+    fn rules_resolve_the_schema_of_self() {
         let schema = json!({
             "type": "object",
             "x-kubernetes-validations": [{"rule": "a"}],

@@ -18,7 +18,7 @@ impl Pattern {
         }
     }
 
-    /// How long it may take to match a text: as long as it takes to look at so many values.
+    /// Returns the worst-case cost of matching a string, in units of values visited.
     pub fn work_max(&self, text: &str) -> usize {
         let Ok(parsed) = &self.parsed else { return 0 };
         let compiling = if parsed.is_compiled() { 0 } else { parsed.weight() };
@@ -30,17 +30,17 @@ impl Pattern {
         self.parsed.as_ref().map_or(0, Parsed::weight) * 10
     }
 
-    /// The pattern as it was given.
+    /// Returns the pattern's source.
     pub fn text(&self) -> &str {
         &self.text
     }
 
-    /// Whether the pattern is found in a text.
+    /// Returns whether the pattern matches anywhere in a string.
     pub fn matches(&self, text: &str) -> bool {
         self.check(text) == Ok(true)
     }
 
-    /// Like [`Pattern::matches`], with the reason if the pattern cannot be used.
+    /// Like [`Pattern::matches`], but returns the error if the pattern is invalid.
     pub(crate) fn check(&self, text: &str) -> Result<bool, PatternError> {
         self.parsed.as_ref().map_err(Clone::clone)?.is_match(text)
     }
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn expressions_of_go_match() {
+    fn patterns_follow_go_regexp_syntax() {
         for (pattern, text, matches) in [
             ("^[a-z]+$", "abc", true),
             ("^[a-z]+$", "Abc", false),

@@ -1,22 +1,22 @@
-//! Fields that a schema doesn't know, and nulls that mean nothing.
+//! Pruning of unknown fields and non-nullable nulls from custom resources.
 
 use serde_json::{Map, Value};
 
 use super::{Additional, Schema};
 
-/// Most unknown fields that are told of one object, and the bytes of their paths from which on no more are.
-const TOLD_MAX: usize = 1000;
-const TOLD_BYTES_MAX: usize = 64 * 1024;
+/// Limits on the unknown fields reported for one object: their number, and the total bytes of their paths.
+const REPORTED_MAX: usize = 1000;
+const REPORTED_BYTES_MAX: usize = 64 * 1024;
 
-/// Where unknown fields were found: `spec.list[0].foo`.
+/// Collects the paths of unknown fields, such as `spec.list[0].foo`.
 #[derive(Debug, Default)]
-pub struct Unknown {
+pub struct UnknownFields {
     path: String,
     found: Vec<String>,
     found_bytes: usize,
 }
 
-impl Unknown {
+impl UnknownFields {
     fn within(&mut self, field: &str, work: impl FnOnce(&mut Self)) {
         let length = self.path.len();
         if length > 0 {
@@ -35,7 +35,7 @@ impl Unknown {
     }
 
     fn record(&mut self, field: &str) {
-        if self.found.len() >= TOLD_MAX || self.found_bytes >= TOLD_BYTES_MAX {
+        if self.found.len() >= REPORTED_MAX || self.found_bytes >= REPORTED_BYTES_MAX {
             return;
         }
         self.within(field, |this| {
@@ -44,7 +44,7 @@ impl Unknown {
         });
     }
 
-    /// The paths, sorted.
+    /// Returns the sorted paths.
     pub fn into_paths(mut self) -> Vec<String> {
         self.found.sort();
         self.found
@@ -55,28 +55,28 @@ fn is_meta(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
 
-/// Removes what the schema of a whole object doesn't know; `apiVersion`, `kind` and `metadata` stay as they are. Gives
-/// the paths of what went, sorted.
+/// Prunes unknown fields from a whole resource, leaving `apiVersion`, `kind` and `metadata` untouched. Returns the
+/// sorted paths of the pruned fields.
 pub fn prune(object: &mut Value, schema: Option<&Schema>) -> Vec<String> {
-    let mut unknown = Unknown::default();
+    let mut unknown = UnknownFields::default();
     let empty = Schema::default();
     value(object, Some(schema.unwrap_or(&empty)), true, &mut unknown);
     unknown.into_paths()
 }
 
-/// Removes what the schema doesn't know of a value that is no object of its own.
+/// Prunes unknown fields from a value that is not a whole resource.
 pub(super) fn prune_value(pruned: &mut Value, schema: &Schema) {
-    value(pruned, Some(schema), false, &mut Unknown::default());
+    value(pruned, Some(schema), false, &mut UnknownFields::default());
 }
 
-fn value(value: &mut Value, schema: Option<&Schema>, resource: bool, unknown: &mut Unknown) {
+fn value(value: &mut Value, schema: Option<&Schema>, resource: bool, unknown: &mut UnknownFields) {
     match schema {
         Some(schema) if schema.preserve_unknown => preserved(value, schema, resource, unknown),
         _ => pruned(value, schema, resource, unknown),
     }
 }
 
-fn pruned(value: &mut Value, schema: Option<&Schema>, resource: bool, unknown: &mut Unknown) {
+fn pruned(value: &mut Value, schema: Option<&Schema>, resource: bool, unknown: &mut UnknownFields) {
     match value {
         Value::Object(map) => {
             let Some(schema) = schema else {
@@ -110,8 +110,9 @@ fn pruned(value: &mut Value, schema: Option<&Schema>, resource: bool, unknown: &
     }
 }
 
-/// What is below where unknown fields are kept: declared fields are pruned all the same.
-fn preserved(value: &mut Value, schema: &Schema, resource: bool, unknown: &mut Unknown) {
+/// Prunes under `x-kubernetes-preserve-unknown-fields`: unknown fields are kept, but declared fields are still pruned
+/// inside.
+fn preserved(value: &mut Value, schema: &Schema, resource: bool, unknown: &mut UnknownFields) {
     match value {
         Value::Object(map) => {
             let resource = resource || schema.embedded;
@@ -132,7 +133,7 @@ fn preserved(value: &mut Value, schema: &Schema, resource: bool, unknown: &mut U
     }
 }
 
-/// The schema of a field that is known; one that is known and of which nothing is said has none.
+/// Returns `None` for an unknown field, and `Some(None)` for a field that is kept but has no schema.
 fn known<'a>(schema: &'a Schema, name: &str) -> Option<Option<&'a Schema>> {
     match (schema.properties.get(name), &schema.additional) {
         (Some(property), _) => Some(Some(property)),
@@ -142,7 +143,7 @@ fn known<'a>(schema: &'a Schema, name: &str) -> Option<Option<&'a Schema>> {
     }
 }
 
-/// Removes nulls from maps where null is no value and nothing takes its place.
+/// Removes null fields that are not nullable and have no default.
 pub fn nulls(value: &mut Value, schema: Option<&Schema>) {
     match value {
         Value::Object(map) => drop_nulls(map, schema),
@@ -187,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_go_and_are_told() {
+    fn unknown_fields_are_pruned_and_reported() {
         let mut object = json!({"apiVersion": "a/v1", "kind": "K", "metadata": {"name": "x"}, "other": 1, "spec": {
             "list": [{"k": "a", "zz": 1}, {"y": {"k": 1}}],
             "free": {"x": {"y": 1}, "tidy": {"a": "", "b": 1}},
@@ -221,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn nulls_go_where_they_mean_nothing() {
+    fn nulls_are_pruned_unless_nullable_or_defaulted() {
         let mut object = json!({"spec": {"n": null, "d": null, "z": null, "list": [null, {"k": null}]}});
         nulls(&mut object, Some(&schema()));
         assert_eq!(object, json!({"spec": {"d": null, "z": null, "list": [null, {}]}}));

@@ -1,90 +1,91 @@
-//! What the OpenAPI validator finds, and how it becomes an error of a field.
+//! OpenAPI schema violations and their conversion to field errors.
 
 use std::collections::BTreeSet;
 
 use engenho_validation::FieldError;
 use serde_json::Value;
 
-use super::NOWHERE;
+use super::ROOT_PATH;
 use crate::go;
 
-/// Most errors that are made of one object.
+/// Maximum number of errors reported for one object.
 const ERRORS_MAX: usize = 1000;
 
-/// What kind of fault it is.
+/// Category of a violation, which determines the type of the field error.
 #[derive(Debug, Clone)]
 pub(super) enum Kind {
-    /// A value is missing.
+    /// A required value is missing.
     Required,
-    /// A value outside a set.
+    /// The value is not in the `enum`.
     Enum { value: Value, allowed: Vec<Value> },
-    /// A text beyond this many characters.
+    /// The string is longer than this many characters.
     TooLong(i64),
     /// More items or properties than allowed.
     TooMany { actual: usize, max: i64 },
-    /// A value of a wrong type, which is named instead.
+    /// The value has the wrong type. Holds the name of its actual type.
     Type(Value),
-    /// Another fault of a value.
+    /// Any other invalid value.
     Invalid(Value),
-    /// A fault of no field: no combination of schemas fits.
+    /// `allOf`, `anyOf`, `oneOf` or `not` failed. Reported without a field path.
     Combined,
 }
 
-/// A fault, at a place named relative to what is validated.
+/// A schema violation.
 #[derive(Debug, Clone)]
-pub(super) struct Fault {
-    /// Path, empty for the value as a whole.
+pub(super) struct Violation {
+    /// Path relative to the validated value; empty for the value itself.
     pub name: String,
-    /// Text; two faults of one text are one.
+    /// Message. Violations with the same message are reported once.
     pub text: String,
-    /// Kind.
     pub kind: Kind,
 }
 
-/// What validating a value gives.
+/// Result of validating a value.
 #[derive(Debug, Default)]
-pub(super) struct Outcome {
-    /// What is wrong.
-    pub faults: Vec<Fault>,
-    /// How much was right, by which the closest of several alternatives is told.
+pub(super) struct ValidationResult {
+    pub violations: Vec<Violation>,
+    /// Number of checks that passed. Used to pick the closest of several alternatives.
     pub matches: usize,
 }
 
-impl Outcome {
-    /// Whether nothing is wrong.
+impl ValidationResult {
+    /// Returns whether there are no violations.
     pub fn is_valid(&self) -> bool {
-        self.faults.is_empty()
+        self.violations.is_empty()
     }
 
-    /// One more fault.
+    /// Adds a violation.
     pub fn add(&mut self, name: &str, text: String, kind: Kind) {
         let name = name.to_owned();
-        self.faults.push(Fault { name, text, kind });
+        self.violations.push(Violation { name, text, kind });
     }
 
-    /// What another validation gave as well.
-    pub fn merge(&mut self, other: Outcome) {
-        self.faults.extend(other.faults);
+    /// Merges the result of another validation into this one.
+    pub fn merge(&mut self, other: ValidationResult) {
+        self.violations.extend(other.violations);
         self.matches += other.matches;
     }
 
-    /// The errors, below `prefix`, each once.
+    /// Converts the distinct violations to field errors under `prefix`.
     pub fn into_errors(self, prefix: &str) -> Vec<FieldError> {
         let mut seen = BTreeSet::new();
-        let faults = self.faults.into_iter().filter(|fault| seen.insert(fault.text.clone()));
-        faults
+        let violations = self
+            .violations
+            .into_iter()
+            .filter(|violation| seen.insert(violation.text.clone()));
+        violations
             .take(ERRORS_MAX)
             .collect::<Vec<_>>()
             .iter()
-            .map(|fault| error(fault, prefix))
+            .map(|violation| error(violation, prefix))
             .collect()
     }
 }
 
-fn place(prefix: &str, name: &str) -> String {
+fn field_path(prefix: &str, name: &str) -> String {
     let name = name.strip_prefix('.').unwrap_or(name);
     match (prefix, name) {
-        ("", "") => NOWHERE.to_owned(),
+        ("", "") => ROOT_PATH.to_owned(),
         (prefix, "") => prefix.to_owned(),
         ("", name) => name.to_owned(),
         (prefix, name) => format!("{prefix}.{name}"),
@@ -95,9 +96,9 @@ fn size(max: i64) -> usize {
     usize::try_from(max).unwrap_or_default()
 }
 
-fn error(fault: &Fault, prefix: &str) -> FieldError {
-    let field = place(prefix, &fault.name);
-    match &fault.kind {
+fn error(violation: &Violation, prefix: &str) -> FieldError {
+    let field = field_path(prefix, &violation.name);
+    match &violation.kind {
         Kind::Required => FieldError::required(field, ""),
         Kind::Enum { value, allowed } => {
             let allowed: Vec<String> = allowed
@@ -114,8 +115,8 @@ fn error(fault: &Fault, prefix: &str) -> FieldError {
         }
         Kind::TooLong(max) => FieldError::too_long(field, size(*max)),
         Kind::TooMany { actual, max } => FieldError::too_many(field, *actual, size(*max)),
-        Kind::Type(value) => FieldError::type_invalid(field, value.clone(), &fault.text),
-        Kind::Invalid(value) => go::invalid(&field, value, &fault.text),
-        Kind::Combined => FieldError::invalid(place(prefix, ""), "", &fault.text),
+        Kind::Type(value) => FieldError::type_invalid(field, value.clone(), &violation.text),
+        Kind::Invalid(value) => go::invalid(&field, value, &violation.text),
+        Kind::Combined => FieldError::invalid(field_path(prefix, ""), "", &violation.text),
     }
 }
