@@ -1,4 +1,4 @@
-//! APIService.
+//! APIService validation.
 
 use engenho_apimachinery::json::{flag, given, int, items, text};
 use engenho_apimachinery::quote::go_quoted;
@@ -10,7 +10,7 @@ use crate::scalars::formats::port_number;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// What is wrong with a new APIService.
+/// Validates an APIService on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
@@ -68,12 +68,12 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with an APIService that replaces another.
+/// Validates an APIService update.
 pub(crate) fn update(new: &Value, _old: &Value) -> Errors {
     create(new)
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     let above = Path::Root.child("status");
     let path = above.child("conditions");
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn the_name_follows_from_group_and_version() {
+    fn name_must_be_version_dot_group() {
         assert!(create(&service("v1.a.b", json!({}))).is_empty());
         let errors = create(&service("x", json!({})));
         assert!(
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn trust_is_for_remote_ones() {
+    fn local_api_service_rejects_tls_settings() {
         let local = create(&service(
             "v1.a.b",
             json!({"caBundle": "eA==", "insecureSkipTLSVerify": true}),

@@ -1,4 +1,4 @@
-//! Reviews of `authorization.k8s.io`.
+//! Validation of the access reviews in `authorization.k8s.io`.
 
 use engenho_apimachinery::json::{given, is_empty, items, text};
 use serde_json::{Map, Value};
@@ -14,21 +14,21 @@ const PATH_AND_VERB: Shape = Shape::Maybe(&Shape::Struct(&[
     ("Verb", "verb", Shape::Text),
 ]));
 
-/// What is wrong with a SelfSubjectAccessReview.
+/// Validates a SelfSubjectAccessReview.
 pub(crate) fn create_self_access(object: &Value) -> Errors {
     let mut errors = attributes(object, false);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
-/// What is wrong with a SubjectAccessReview.
+/// Validates a SubjectAccessReview.
 pub(crate) fn create_access(object: &Value) -> Errors {
     let mut errors = attributes(object, true);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
-/// What is wrong with a LocalSubjectAccessReview.
+/// Validates a LocalSubjectAccessReview.
 pub(crate) fn create_local_access(object: &Value) -> Errors {
     let mut errors = attributes(object, true);
     errors.extend(no_metadata(
@@ -55,7 +55,7 @@ pub(crate) fn create_local_access(object: &Value) -> Errors {
     errors
 }
 
-fn attributes(object: &Value, of_someone: bool) -> Errors {
+fn attributes(object: &Value, needs_subject: bool) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -80,7 +80,7 @@ fn attributes(object: &Value, of_someone: bool) -> Errors {
         }
         _ => {}
     }
-    if of_someone && text(&spec["user"]).is_empty() && is_empty(&spec["groups"]) {
+    if needs_subject && text(&spec["user"]).is_empty() && is_empty(&spec["groups"]) {
         let detail = "at least one of user or group must be specified";
         errors.push(FieldError::invalid(path.child("user"), "", detail));
     }
@@ -97,7 +97,7 @@ fn attributes(object: &Value, of_someone: bool) -> Errors {
     errors
 }
 
-fn selector_attributes(attributes: &Value, of_labels: bool, path: &Path<'_>) -> Errors {
+fn selector_attributes(attributes: &Value, is_label_selector: bool, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let raw = text(&attributes["rawSelector"]);
     let requirements = items(&attributes["requirements"]);
@@ -111,16 +111,16 @@ fn selector_attributes(attributes: &Value, of_labels: bool, path: &Path<'_>) -> 
         errors.push(FieldError::required(at, &detail));
     }
     for (i, one) in requirements.iter().enumerate() {
-        errors.extend(requirement(one, of_labels, &at.index(i)));
+        errors.extend(requirement(one, is_label_selector, &at.index(i)));
     }
     errors
 }
 
-/// A requirement; operators that are not known are left to who evaluates them.
-fn requirement(requirement: &Value, of_labels: bool, path: &Path<'_>) -> Errors {
+/// Validates a selector requirement. Unknown operators are allowed and left to the authorizer.
+fn requirement(requirement: &Value, is_label_selector: bool, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let key = text(&requirement["key"]);
-    if !of_labels && key.is_empty() {
+    if !is_label_selector && key.is_empty() {
         errors.push(FieldError::required(path.child("key"), "must be specified"));
     }
     let values = items(&requirement["values"]);
@@ -135,7 +135,7 @@ fn requirement(requirement: &Value, of_labels: bool, path: &Path<'_>) -> Errors 
         }
         _ => {}
     }
-    if of_labels {
+    if is_label_selector {
         errors.extend(check(qualified, key, &path.child("key")));
         let at = path.child("values");
         for (i, value) in values.iter().enumerate() {
@@ -145,7 +145,7 @@ fn requirement(requirement: &Value, of_labels: bool, path: &Path<'_>) -> Errors 
     errors
 }
 
-/// A review is not stored and has no metadata.
+/// Rejects metadata other than the fields in `except`, because reviews are not stored.
 fn no_metadata(object: &Value, except: &[&str], detail: &str) -> Errors {
     let metadata = object["metadata"].as_object().cloned().unwrap_or_default();
     let kept = |key: &str| !except.contains(&key) && key != "managedFields";
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn one_kind_of_attributes() {
+    fn resource_and_non_resource_attributes_are_mutually_exclusive() {
         let both = json!({"spec": {"resourceAttributes": {}, "nonResourceAttributes": {"path": "/", "verb": "get"}}});
         assert_eq!(
             messages(&create_self_access(&both)),
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_local_review_stays_in_its_namespace() {
+    fn local_review_namespace_must_match_metadata() {
         let review = json!({
             "metadata": {"namespace": "a", "creationTimestamp": null},
             "spec": {"user": "u", "resourceAttributes": {"namespace": "b"}},
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_given_in_one_way() {
+    fn selector_attributes_need_raw_selector_or_valid_requirements() {
         let attributes =
             json!({"fieldSelector": {}, "labelSelector": {"requirements": [{"key": "", "operator": "New"}]}});
         let review = json!({"spec": {"resourceAttributes": attributes}});

@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscaler of `autoscaling/v1` and `autoscaling/v2`.
+//! HorizontalPodAutoscaler validation, for `autoscaling/v1` and `autoscaling/v2`.
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use engenho_apimachinery::quantity::Quantity;
 
 const PERIOD_SECONDS_MAX: i64 = 1800;
 const WINDOW_SECONDS_MAX: i64 = 3600;
-/// Types of metrics with the fields that describe them, sorted by type.
+/// Metric source types and their fields, sorted by type.
 const METRICS: [(&str, &str); 5] = [
     ("ContainerResource", "containerResource"),
     ("External", "external"),
@@ -21,12 +21,12 @@ const METRICS: [(&str, &str); 5] = [
     ("Pods", "pods"),
     ("Resource", "resource"),
 ];
-/// The order in which upstream looks at the fields.
+/// Metric source fields, in the order in which upstream checks them.
 const METRIC_FIELDS: [&str; 5] = ["object", "external", "pods", "resource", "containerResource"];
 
-/// What an object's reference may look like.
+/// Options for validating a CrossVersionObjectReference.
 #[derive(Debug, Clone, Copy, Default)]
-struct Reference {
+struct ReferenceOptions {
     no_group: bool,
     any_version: bool,
 }
@@ -34,21 +34,21 @@ struct Reference {
 #[derive(Debug, Clone, Copy)]
 struct Options {
     replicas_min: i64,
-    target: Reference,
-    objects: Reference,
+    target: ReferenceOptions,
+    objects: ReferenceOptions,
 }
 
-/// What is wrong with a new HorizontalPodAutoscaler.
+/// Validates a HorizontalPodAutoscaler on create.
 pub(crate) fn create(object: &Value) -> Errors {
     spec(object, options(object, None))
 }
 
-/// What is wrong with a HorizontalPodAutoscaler that replaces another.
+/// Validates a HorizontalPodAutoscaler update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     spec(new, options(new, Some(old)))
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     let path = Path::Root.child("status");
     ["currentReplicas", "desiredReplicas"]
@@ -60,11 +60,11 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
 fn options(new: &Value, old: Option<&Value>) -> Options {
     let mut options = Options {
         replicas_min: 1,
-        target: Reference {
+        target: ReferenceOptions {
             no_group: text(&new["spec"]["scaleTargetRef"]["kind"]) == "ReplicationController",
             any_version: false,
         },
-        objects: Reference {
+        objects: ReferenceOptions {
             no_group: true,
             any_version: false,
         },
@@ -75,15 +75,15 @@ fn options(new: &Value, old: Option<&Value>) -> Options {
     if optional_int(&old["minReplicas"]) == Some(0) {
         options.replicas_min = 0;
     }
-    options.target.any_version = version_fault(&old["scaleTargetRef"], options.target).is_some();
+    options.target.any_version = api_version_error(&old["scaleTargetRef"], options.target).is_some();
     options.objects.any_version = items(&old["metrics"])
         .iter()
         .map(|metric| &metric["object"]["describedObject"])
-        .any(|object| given(object) && version_fault(object, options.objects).is_some());
+        .any(|object| given(object) && api_version_error(object, options.objects).is_some());
     options
 }
 
-/// The metrics of a spec; `autoscaling/v1` has one, in another form.
+/// Returns the metrics of a spec. The CPU target of `autoscaling/v1` is converted to a v2 metric.
 fn metrics(spec: &Value) -> Vec<Value> {
     let mut metrics = items(&spec["metrics"]).to_vec();
     if let Some(percent) = optional_int(&spec["targetCPUUtilizationPercentage"]) {
@@ -132,19 +132,19 @@ fn spec(object: &Value, options: Options) -> Errors {
     errors
 }
 
-fn reference(reference: &Value, rules: Reference, path: &Path<'_>) -> Errors {
+fn reference(reference: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     for key in ["kind", "name"] {
         errors.extend(shared::path_segment(&reference[key], &path.child(key)));
     }
-    if let Some(fault) = version_fault(reference, rules) {
+    if let Some(fault) = api_version_error(reference, rules) {
         let version = text(&reference["apiVersion"]);
         errors.push(FieldError::invalid(path.child("apiVersion"), version, &fault));
     }
     errors
 }
 
-fn version_fault(reference: &Value, rules: Reference) -> Option<String> {
+fn api_version_error(reference: &Value, rules: ReferenceOptions) -> Option<String> {
     if rules.any_version {
         return None;
     }
@@ -155,7 +155,7 @@ fn version_fault(reference: &Value, rules: Reference) -> Option<String> {
     }
 }
 
-fn metric(metric: &Value, rules: Reference, path: &Path<'_>) -> Errors {
+fn metric(metric: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&metric["type"]);
     if kind.is_empty() {
@@ -190,7 +190,7 @@ fn metric(metric: &Value, rules: Reference, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn source(field: &str, source: &Value, rules: Reference, path: &Path<'_>) -> Errors {
+fn source(field: &str, source: &Value, rules: ReferenceOptions, path: &Path<'_>) -> Errors {
     let target = &source["target"];
     let target_path = path.child("target");
     let mut errors = Errors::new();
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn bounds() {
+    fn replica_bounds_are_validated() {
         assert!(fields(&autoscaler(json!({}))).is_empty());
         assert_eq!(fields(&autoscaler(json!({"maxReplicas": 0}))), ["spec.maxReplicas"; 2]);
         let zero = autoscaler(json!({"minReplicas": 0}));
@@ -399,13 +399,13 @@ mod tests {
     }
 
     #[test]
-    fn the_metric_of_v1_is_one_of_v2() {
+    fn v1_cpu_target_is_validated_as_v2_metric() {
         let object = autoscaler(json!({"targetCPUUtilizationPercentage": 0}));
         assert_eq!(fields(&object), ["spec.metrics[0].resource.target.averageUtilization"]);
     }
 
     #[test]
-    fn a_reference_names_its_group() {
+    fn scale_target_ref_requires_api_group() {
         let reference = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
         assert_eq!(
             fields(&autoscaler(json!({"scaleTargetRef": reference}))),

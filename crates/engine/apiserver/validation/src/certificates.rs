@@ -1,4 +1,4 @@
-//! CertificateSigningRequest.
+//! CertificateSigningRequest (CSR) validation.
 
 use engenho_apimachinery::json::{items, optional_int, same, text, texts};
 use engenho_apimachinery::quote::go_quoted;
@@ -13,7 +13,7 @@ use crate::{FieldError, Path};
 const LEGACY_SIGNER: &str = "kubernetes.io/legacy-unknown";
 const SIGNER_BYTES_MAX: usize = 571;
 const DOMAIN_BYTES_MAX: usize = 253;
-/// Usages of keys, sorted.
+/// Supported key usages, sorted.
 const USAGES: [&str; 23] = [
     "any",
     "cert sign",
@@ -39,12 +39,12 @@ const USAGES: [&str; 23] = [
     "signing",
     "timestamping",
 ];
-/// Conditions that are `True` if they are there, and stay.
+/// Condition types whose status must be `True` and that cannot be removed.
 const DECISIONS: [&str; 3] = ["Approved", "Denied", "Failed"];
 
-/// What is tolerated since the old object had it too.
+/// Checks that an update skips because the old object already failed them.
 #[derive(Debug, Clone, Copy, Default)]
-struct Lenient {
+struct ValidationOptions {
     both_decisions: bool,
     legacy_signer: bool,
     repeated_conditions: bool,
@@ -54,32 +54,32 @@ struct Lenient {
     repeated_usages: bool,
 }
 
-/// What a path of the API may change.
+/// The subresource that an update goes through, which limits the fields it may change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Through {
+enum Subresource {
     Object,
     Status,
     Approval,
 }
 
-/// What is wrong with a new CertificateSigningRequest.
+/// Validates a CertificateSigningRequest on create.
 pub(crate) fn create(object: &Value) -> Errors {
-    validate(object, Lenient::default())
+    validate(object, ValidationOptions::default())
 }
 
-/// What is wrong with a CertificateSigningRequest that replaces another.
+/// Validates a CertificateSigningRequest update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    changed(new, old, Through::Object)
+    changed(new, old, Subresource::Object)
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
-    changed(new, old, Through::Status)
+    changed(new, old, Subresource::Status)
 }
 
-/// What is wrong with an approval or a denial.
+/// Validates an update through the `approval` subresource.
 pub(crate) fn update_approval(new: &Value, old: &Value) -> Errors {
-    changed(new, old, Through::Approval)
+    changed(new, old, Subresource::Approval)
 }
 
 fn conditions(object: &Value) -> &[Value] {
@@ -100,21 +100,21 @@ fn repeats<'a>(texts: impl Iterator<Item = &'a str>) -> bool {
     texts.any(|text| !seen.insert(text))
 }
 
-fn tolerated(new: &Value, old: &Value) -> Lenient {
+fn tolerated(new: &Value, old: &Value) -> ValidationOptions {
     let types = || conditions(old).iter().map(|c| text(&c["type"]));
     let usages = || texts(&old["spec"]["usages"]);
-    Lenient {
+    ValidationOptions {
         both_decisions: types().any(|t| t == "Approved") && types().any(|t| t == "Denied"),
         legacy_signer: text(&old["spec"]["signerName"]) == LEGACY_SIGNER,
         repeated_conditions: repeats(types()),
         nameless_conditions: types().any(str::is_empty),
-        any_certificate: certificate(new) == certificate(old) || certificate_fault(certificate(old)).is_some(),
+        any_certificate: certificate(new) == certificate(old) || certificate_error(certificate(old)).is_some(),
         unknown_usages: usages().any(|usage| !USAGES.contains(&usage)),
         repeated_usages: repeats(usages()),
     }
 }
 
-fn changed(new: &Value, old: &Value, through: Through) -> Errors {
+fn changed(new: &Value, old: &Value, subresource: Subresource) -> Errors {
     let mut errors = validate(new, tolerated(new, old));
     let status = Path::Root.child("status");
     for kind in DECISIONS {
@@ -125,7 +125,7 @@ fn changed(new: &Value, old: &Value, through: Through) -> Errors {
     }
     for kind in ["Approved", "Denied"]
         .into_iter()
-        .filter(|_| through != Through::Approval)
+        .filter(|_| subresource != Subresource::Approval)
     {
         let (after, before) = (of_type(new, kind), of_type(old, kind));
         let verb = match after.len().cmp(&before.len()) {
@@ -138,7 +138,7 @@ fn changed(new: &Value, old: &Value, through: Through) -> Errors {
     }
     if certificate(new) != certificate(old) {
         let field = status.child("certificate");
-        if through != Through::Status {
+        if subresource != Subresource::Status {
             errors.push(FieldError::forbidden(field, "updates may not set certificate content"));
         } else if !certificate(old).is_empty() {
             let detail = "updates may not modify existing certificate content";
@@ -148,12 +148,12 @@ fn changed(new: &Value, old: &Value, through: Through) -> Errors {
     errors
 }
 
-fn validate(object: &Value, lenient: Lenient) -> Errors {
+fn validate(object: &Value, lenient: ValidationOptions) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
     let request = text(&spec["request"]);
-    if let Some(fault) = request_fault(request) {
+    if let Some(fault) = request_error(request) {
         errors.push(FieldError::invalid(
             path.child("request"),
             spec["request"].clone(),
@@ -192,14 +192,14 @@ fn validate(object: &Value, lenient: Lenient) -> Errors {
     }
     errors.extend(condition_list(object, lenient));
     if !lenient.any_certificate
-        && let Some(fault) = certificate_fault(certificate(object))
+        && let Some(fault) = certificate_error(certificate(object))
     {
         errors.push(FieldError::invalid("status.certificate", "<certificate data>", &fault));
     }
     errors
 }
 
-fn condition_list(object: &Value, lenient: Lenient) -> Errors {
+fn condition_list(object: &Value, lenient: ValidationOptions) -> Errors {
     let mut errors = Errors::new();
     let above = Path::Root.child("status");
     let path = above.child("conditions");
@@ -235,7 +235,7 @@ fn condition_list(object: &Value, lenient: Lenient) -> Errors {
     errors
 }
 
-/// The name of a signer: a domain and a path (upstream `ValidateSignerName`).
+/// Validates a signer name of the form `domain/path` (upstream `ValidateSignerName`).
 fn signer_name(name: &str, path: &Path<'_>) -> Errors {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -260,7 +260,7 @@ fn signer_name(name: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// The first label of a segment that is wrong.
+/// Reports the errors of the first invalid dot-separated label in `segment`.
 fn segment(segment: &str, rule: fn(&str) -> Vec<String>, path: &Path<'_>) -> Errors {
     let wrong = segment.split('.').find(|label| !check(rule, label, path).is_empty());
     let faults = wrong.map(|label| (label, rule(label)));
@@ -273,7 +273,7 @@ fn segment(segment: &str, rule: fn(&str) -> Vec<String>, path: &Path<'_>) -> Err
         .collect()
 }
 
-fn request_fault(encoded: &str) -> Option<String> {
+fn request_error(encoded: &str) -> Option<String> {
     let decoded = pem::base64(encoded).unwrap_or_default();
     let block = pem::blocks(&decoded).into_iter().next();
     match block {
@@ -284,7 +284,7 @@ fn request_fault(encoded: &str) -> Option<String> {
     }
 }
 
-fn certificate_fault(encoded: &str) -> Option<String> {
+fn certificate_error(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
     }
@@ -315,7 +315,7 @@ mod tests {
     use super::*;
     use serde_json::json;
 
-    /// `-----BEGIN CERTIFICATE REQUEST-----`, a sequence of two sequences and a bit string, and the end.
+    /// A base64-encoded `CERTIFICATE REQUEST` PEM block that holds a SEQUENCE of two SEQUENCEs and a BIT STRING.
     const REQUEST: &str = "LS0tLS1CRUdJTiBDRVJUSUZJQ0FURSBSRVFVRVNULS0tLS0KTUFjd0FEQUFBd0VBCi0tLS0tRU5EIENFUlRJRklDQVRFIFJFUVVFU1QtLS0tLQo=";
 
     fn request(conditions: Value) -> Value {
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_say_what_they_are_for() {
+    fn request_usages_and_signer_are_required() {
         let plain = request(json!([]));
         assert_eq!(create(&plain), []);
         let fields: Vec<String> = create(&json!({})).into_iter().map(|e| e.field).collect();
@@ -334,7 +334,7 @@ mod tests {
     }
 
     #[test]
-    fn decisions_are_made_by_approval_and_stay() {
+    fn decision_is_set_only_through_approval_and_cannot_be_removed() {
         let approved = request(json!([{"type": "Approved", "status": "True"}]));
         let plain = request(json!([]));
         assert!(update_approval(&approved, &plain).is_empty());
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn signers_have_a_domain_and_a_path() {
+    fn signer_name_requires_domain_and_path() {
         let path = Path::Root.child("signerName");
         assert!(signer_name("example.com/a.b", &path).is_empty());
         for name in ["a", "a/b/c", "a/b", "A.b/c", ""] {
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_come_from_the_status() {
+    fn certificate_is_set_once_through_status() {
         let mut new = request(json!([]));
         new["status"]["certificate"] = json!("eA==");
         assert_eq!(

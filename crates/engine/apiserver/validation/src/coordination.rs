@@ -1,4 +1,4 @@
-//! Lease.
+//! Lease validation.
 
 use engenho_apimachinery::json::{optional_int, optional_text, text};
 use serde_json::Value;
@@ -8,10 +8,10 @@ use crate::names::qualified;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// The strategies that upstream defines.
+/// Coordinated leader election strategies that upstream defines.
 const STRATEGIES: [&str; 1] = ["OldestEmulationVersion"];
 
-/// What is wrong with a Lease.
+/// Validates a Lease on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
@@ -33,7 +33,7 @@ pub(crate) fn create(object: &Value) -> Errors {
         ));
     }
     if let Some(strategy) = optional_text(&spec["strategy"]) {
-        // The name stands twice in the path, upstream too.
+        // Upstream also repeats the field name in the path.
         let above = path.child("strategy");
         let field = above.child("strategy");
         if strategy.contains('/') {
@@ -49,7 +49,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a Lease that replaces another.
+/// Validates a Lease update.
 pub(crate) fn update(new: &Value, _old: &Value) -> Errors {
     create(new)
 }
@@ -60,7 +60,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn leases_last() {
+    fn lease_spec_fields_are_validated() {
         assert!(create(&json!({"spec": {"leaseDurationSeconds": 1, "leaseTransitions": 0}})).is_empty());
         let bad = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1, "preferredHolder": "x"}});
         assert_eq!(update(&bad, &json!({})).len(), 3);

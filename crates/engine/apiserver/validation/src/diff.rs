@@ -1,19 +1,18 @@
-//! The difference between two texts, as unified diff of lines. What is taken for common is found as Python's difflib
-//! does, so that hunks are cut where upstream cuts them.
+//! Unified diff of two texts. Lines are matched as in Python's difflib, so that the hunks are the same as upstream's.
 
 use std::collections::HashMap;
 
 const CONTEXT: usize = 3;
-/// Texts of this many lines have their most frequent lines left out of the search.
+/// From this many lines on, the most frequent lines are ignored when matching (difflib's autojunk heuristic).
 const POPULAR_FROM: usize = 200;
-/// Pairs of lines that are compared at most; what is not compared by then counts as changed.
+/// Maximum number of line pairs to compare. Lines that are not compared by then count as changed.
 const COMPARED_MAX: usize = 5_000_000;
-/// No further change is told once those before have so many bytes.
-const TOLD_BYTES_MAX: usize = 64 * 1024;
+/// The diff is truncated once it exceeds this many bytes.
+const OUTPUT_BYTES_MAX: usize = 64 * 1024;
 
-/// Lines `i1..i2` of the first text became `j1..j2` of the second.
+/// Maps lines `i1..i2` of the old text to lines `j1..j2` of the new text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Step {
+struct OpCode {
     equal: bool,
     i1: usize,
     i2: usize,
@@ -24,29 +23,29 @@ struct Step {
 struct Matcher<'a> {
     a: &'a [&'a str],
     b: &'a [&'a str],
-    places: HashMap<&'a str, Vec<usize>>,
+    positions: HashMap<&'a str, Vec<usize>>,
 }
 
 impl<'a> Matcher<'a> {
     fn new(a: &'a [&'a str], b: &'a [&'a str]) -> Self {
-        let mut places: HashMap<&str, Vec<usize>> = HashMap::new();
+        let mut positions: HashMap<&str, Vec<usize>> = HashMap::new();
         for (j, line) in b.iter().enumerate() {
-            places.entry(line).or_default().push(j);
+            positions.entry(line).or_default().push(j);
         }
         if b.len() >= POPULAR_FROM {
             let most = b.len() / 100 + 1;
-            places.retain(|_, at| at.len() <= most);
+            positions.retain(|_, at| at.len() <= most);
         }
-        Self { a, b, places }
+        Self { a, b, positions }
     }
 
-    /// The longest block common to both ranges, the earliest of several.
+    /// Returns the longest block common to both ranges. The earliest block wins a tie.
     fn longest(&self, alo: usize, ahi: usize, blo: usize, bhi: usize, left: &mut usize) -> (usize, usize, usize) {
         let (mut besti, mut bestj, mut best) = (alo, blo, 0);
         let mut lengths: HashMap<usize, usize> = HashMap::new();
         for (i, line) in self.a.iter().enumerate().take(ahi).skip(alo) {
             let mut next = HashMap::new();
-            let pairs = 1 + self.places.get(line).map_or(0, Vec::len);
+            let pairs = 1 + self.positions.get(line).map_or(0, Vec::len);
             match left.checked_sub(pairs) {
                 Some(rest) => *left = rest,
                 None => {
@@ -54,7 +53,7 @@ impl<'a> Matcher<'a> {
                     break;
                 }
             }
-            for &j in self.places.get(line).into_iter().flatten() {
+            for &j in self.positions.get(line).into_iter().flatten() {
                 if j < blo {
                     continue;
                 }
@@ -78,7 +77,7 @@ impl<'a> Matcher<'a> {
         (besti, bestj, best)
     }
 
-    /// All common blocks, in order, neighbours joined.
+    /// Returns all matching blocks in order, with adjacent blocks merged.
     fn blocks(&self) -> Vec<(usize, usize, usize)> {
         let mut found = Vec::new();
         let mut open = vec![(0, self.a.len(), 0, self.b.len())];
@@ -104,41 +103,41 @@ impl<'a> Matcher<'a> {
         joined
     }
 
-    fn steps(&self) -> Vec<Step> {
+    fn op_codes(&self) -> Vec<OpCode> {
         let (mut i, mut j) = (0, 0);
-        let mut steps = Vec::new();
+        let mut op_codes = Vec::new();
         for (bi, bj, size) in self.blocks() {
             if i < bi || j < bj {
-                steps.push(step(false, i, bi, j, bj));
+                op_codes.push(op_code(false, i, bi, j, bj));
             }
             (i, j) = (bi + size, bj + size);
             if size > 0 {
-                steps.push(step(true, bi, i, bj, j));
+                op_codes.push(op_code(true, bi, i, bj, j));
             }
         }
-        steps
+        op_codes
     }
 }
 
-fn step(equal: bool, i1: usize, i2: usize, j1: usize, j2: usize) -> Step {
-    Step { equal, i1, i2, j1, j2 }
+fn op_code(equal: bool, i1: usize, i2: usize, j1: usize, j2: usize) -> OpCode {
+    OpCode { equal, i1, i2, j1, j2 }
 }
 
-/// Steps cut into hunks with a few equal lines around each change.
-fn hunks(mut steps: Vec<Step>) -> Vec<Vec<Step>> {
-    if let Some(first) = steps.first_mut().filter(|s| s.equal) {
+/// Groups opcodes into hunks with `CONTEXT` unchanged lines around each change.
+fn hunks(mut op_codes: Vec<OpCode>) -> Vec<Vec<OpCode>> {
+    if let Some(first) = op_codes.first_mut().filter(|s| s.equal) {
         first.i1 = first.i1.max(first.i2.saturating_sub(CONTEXT));
         first.j1 = first.j1.max(first.j2.saturating_sub(CONTEXT));
     }
-    if let Some(last) = steps.last_mut().filter(|s| s.equal) {
+    if let Some(last) = op_codes.last_mut().filter(|s| s.equal) {
         last.i2 = last.i2.min(last.i1 + CONTEXT);
         last.j2 = last.j2.min(last.j1 + CONTEXT);
     }
     let mut hunks = Vec::new();
     let mut hunk = Vec::new();
-    for mut s in steps {
+    for mut s in op_codes {
         if s.equal && s.i2 - s.i1 > 2 * CONTEXT {
-            hunk.push(step(
+            hunk.push(op_code(
                 true,
                 s.i1,
                 s.i2.min(s.i1 + CONTEXT),
@@ -165,7 +164,7 @@ fn range(start: usize, stop: usize) -> String {
     }
 }
 
-/// The difference between two texts, empty if there is none.
+/// Returns the unified diff of two texts, or an empty string if they are equal.
 pub fn unified(old: &str, new: &str) -> String {
     if old == new {
         return String::new();
@@ -173,11 +172,11 @@ pub fn unified(old: &str, new: &str) -> String {
     let a: Vec<&str> = old.split('\n').collect();
     let b: Vec<&str> = new.split('\n').collect();
     let mut text = String::new();
-    for hunk in hunks(Matcher::new(&a, &b).steps()) {
+    for hunk in hunks(Matcher::new(&a, &b).op_codes()) {
         let (Some(first), Some(last)) = (hunk.first(), hunk.last()) else {
             continue;
         };
-        if text.len() > TOLD_BYTES_MAX {
+        if text.len() > OUTPUT_BYTES_MAX {
             break;
         }
         let (before, after) = (range(first.i1, last.i2), range(first.j1, last.j2));
@@ -185,7 +184,7 @@ pub fn unified(old: &str, new: &str) -> String {
         for s in &hunk {
             let mut lines = |sign: char, lines: &[&str]| {
                 for line in lines {
-                    if text.len() > TOLD_BYTES_MAX {
+                    if text.len() > OUTPUT_BYTES_MAX {
                         break;
                     }
                     text.push(sign);
@@ -210,7 +209,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn one_changed_line_has_three_lines_around_it() {
+    fn hunk_has_three_context_lines() {
         let old = "1\n2\n3\n4\n5\n6\n7\n8\n9";
         let new = "1\n2\n3\n4\nx\n6\n7\n8\n9";
         assert_eq!(unified(old, new), "@@ -2,7 +2,7 @@\n 2\n 3\n 4\n-5\n+x\n 6\n 7\n 8\n");
@@ -219,7 +218,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn every_line_of_a_change_is_told(a in proptest::collection::vec("[a-c]", 0..300), b in proptest::collection::vec("[a-c]", 0..300)) {
+        fn diff_is_empty_only_for_equal_texts(a in proptest::collection::vec("[a-c]", 0..300), b in proptest::collection::vec("[a-c]", 0..300)) {
             let (old, new) = (a.join("\n"), b.join("\n"));
             let text = unified(&old, &new);
             prop_assert_eq!(text.is_empty(), old == new);

@@ -1,4 +1,4 @@
-//! EndpointSlice.
+//! EndpointSlice validation.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -20,12 +20,12 @@ const PORTS_MAX: usize = 20_000;
 const ENDPOINTS_MAX: usize = 1000;
 const HINTS_MAX: usize = 8;
 
-/// What is wrong with a new EndpointSlice.
+/// Validates an EndpointSlice on create.
 pub(crate) fn create(object: &Value) -> Errors {
     validate(object, true)
 }
 
-/// Validates an EndpointSlice that replaces another: unchanged endpoints are not checked again.
+/// Validates an EndpointSlice update. Unchanged endpoints are not checked again.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new, !same(&new["endpoints"], &old["endpoints"]));
     errors.extend(immutable(
@@ -128,7 +128,7 @@ fn address(one: &str, kind: &str, list: &Path<'_>, at: &Path<'_>) -> Errors {
     errors
 }
 
-/// Addresses that no endpoint can have (upstream `ValidateNonSpecialIP`).
+/// Rejects unspecified, loopback and link-local addresses (upstream `ValidateNonSpecialIP`).
 fn special(one: &str, parsed: Option<IpAddr>, at: &Path<'_>) -> Errors {
     let Some(ip) = parsed else {
         return vec![FieldError::invalid(at, one, "must be a valid IP address")];
@@ -164,7 +164,7 @@ fn special(one: &str, parsed: Option<IpAddr>, at: &Path<'_>) -> Errors {
         .collect()
 }
 
-/// A name with at least two segments (upstream `IsFullyQualifiedDomainName`).
+/// Validates a domain name with at least two segments (upstream `IsFullyQualifiedDomainName`).
 fn domain(name: &str, at: &Path<'_>) -> Errors {
     if name.is_empty() {
         return vec![FieldError::required(at, "")];
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_of_their_kind() {
+    fn addresses_must_match_address_type() {
         assert!(create(&slice("IPv4", "10.0.0.1")).is_empty());
         assert!(create(&slice("FQDN", "a.b.")).is_empty());
         assert_eq!(create(&slice("IPv4", "fd00::1"))[0].field, "endpoints[0].addresses");
@@ -242,12 +242,12 @@ mod tests {
     }
 
     #[test]
-    fn the_kind_of_addresses_stays() {
+    fn address_type_is_immutable() {
         assert_eq!(update(&slice("FQDN", "a.b"), &slice("IPv4", "10.0.0.1")).len(), 1);
     }
 
     #[test]
-    fn ports_have_names_of_their_own() {
+    fn duplicate_port_name_and_unknown_protocol_are_rejected() {
         let ports = json!([{"name": "a", "protocol": "TCP"}, {"name": "a", "protocol": "X"}]);
         assert_eq!(create(&json!({"addressType": "IPv4", "ports": ports})).len(), 2);
     }

@@ -1,4 +1,4 @@
-//! Event of `events.k8s.io`: upstream's one kind of events, with the stricter rules of this group.
+//! Validation of `events.k8s.io` Events. Upstream has one internal Event type and applies stricter rules to this group.
 
 use engenho_apimachinery::json::{given, int, same, text};
 use serde_json::Value;
@@ -22,8 +22,8 @@ const REFERENCE: Shape = Shape::Struct(&[
 ]);
 const MAYBE_REFERENCE: Shape = Shape::Maybe(&REFERENCE);
 const SOURCE: Shape = Shape::Struct(&[("Component", "component", Shape::Text), ("Host", "host", Shape::Text)]);
-/// What may not change: its path, its field in this group, how it prints; in upstream's order.
-const FIXED: [(&str, &str, Shape); 14] = [
+/// Immutable fields in upstream's order: the path in errors, the JSON name in this group, and the layout for printing.
+const IMMUTABLE_FIELDS: [(&str, &str, Shape); 14] = [
     ("involvedObject", "regarding", REFERENCE),
     ("reason", "reason", Shape::Text),
     ("message", "note", Shape::Text),
@@ -40,7 +40,7 @@ const FIXED: [(&str, &str, Shape); 14] = [
     ("reportingInstance", "reportingInstance", Shape::Text),
 ];
 
-/// What is wrong with a new Event.
+/// Validates an Event on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let mut errors = legacy(object);
     errors.extend(series(&object["series"]));
@@ -66,13 +66,13 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with an Event that replaces another: only its series goes on.
+/// Validates an Event update. Only `series` may change.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = legacy(new);
     if !same(&new["series"], &old["series"]) {
         errors.extend(series(&new["series"]));
     }
-    for (field, key, shape) in FIXED {
+    for (field, key, shape) in IMMUTABLE_FIELDS {
         let zero = |value: &Value| value.as_i64() == Some(0) || value.is_null();
         let unchanged = same(&new[key], &old[key]) || (zero(&new[key]) && zero(&old[key]));
         if !unchanged {
@@ -95,7 +95,7 @@ fn series(series: &Value) -> Errors {
     errors
 }
 
-/// The rules that both groups of events share.
+/// Applies the rules shared with core Events (upstream `legacyValidateEvent`).
 fn legacy(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let namespace = text(&object["metadata"]["namespace"]);
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn events_say_who_did_what() {
+    fn event_time_type_and_namespace_are_required() {
         assert!(create(&event()).is_empty());
         let empty = json!({"metadata": {"namespace": "n"}});
         let fields: Vec<String> = create(&empty).into_iter().map(|e| e.field).collect();
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_series_goes_on() {
+    fn only_series_is_mutable() {
         let mut new = event();
         new["series"] = json!({"count": 2, "lastObservedTime": "2020-01-01T00:00:00.000000Z"});
         assert!(update(&new, &event()).is_empty());

@@ -1,11 +1,11 @@
-//! What is wrong with a field, and where it is (upstream `field.Error` and `field.Path`).
+//! Field errors and field paths (upstream `field.Error` and `field.Path`).
 
 use std::fmt;
 
 use engenho_apimachinery::quote::{go_quoted, html_safe};
 use serde_json::Value;
 
-/// What is wrong with one field (upstream `field.Error`).
+/// A validation error for one field (upstream `field.Error`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FieldError {
     /// Reason as in `details.causes`, e.g. `FieldValueInvalid`.
@@ -16,18 +16,18 @@ pub struct FieldError {
     pub message: String,
 }
 
-/// Most bytes of a value that an error shows. Whoever sends a large object with many faults has no use for more.
+/// Maximum number of bytes of a value shown in an error. Bounds the response to a large object with many errors.
 const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// Most bytes of a path.
+/// Maximum number of bytes of a path shown in an error.
 const PATH_BYTES_MAX: usize = 8 * 1024;
 
-/// A text that takes no more than so many bytes: writing fails from then on.
-struct Bounded {
+/// A string with a size limit. Writes fail once the limit is reached.
+struct BoundedString {
     text: String,
     bytes_max: usize,
 }
 
-impl Bounded {
+impl BoundedString {
     fn new(bytes_max: usize) -> Self {
         let text = String::new();
         Self { text, bytes_max }
@@ -41,9 +41,9 @@ impl Bounded {
     }
 }
 
-impl fmt::Write for Bounded {
+impl fmt::Write for BoundedString {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        let shown = beginning(text, self.bytes_max - self.text.len());
+        let shown = truncate(text, self.bytes_max - self.text.len());
         self.text.push_str(shown);
         if shown.len() == text.len() {
             Ok(())
@@ -53,16 +53,16 @@ impl fmt::Write for Bounded {
     }
 }
 
-/// The first bytes of a text, in whole characters.
-fn beginning(text: &str, bytes_max: usize) -> &str {
+/// Truncates `text` to at most `bytes_max` bytes, at a character boundary.
+fn truncate(text: &str, bytes_max: usize) -> &str {
     &text[..text.floor_char_boundary(bytes_max)]
 }
 
-/// A value as upstream prints it: strings quoted as Go does, everything else as JSON that is safe in HTML.
+/// Formats a value as upstream does: strings with Go's `%q`, everything else as HTML-safe JSON.
 fn quoted(value: &Value) -> String {
     match value {
-        Value::String(text) => go_quoted(beginning(text, VALUE_BYTES_MAX)),
-        other => html_safe(&Bounded::new(VALUE_BYTES_MAX).print(other)),
+        Value::String(text) => go_quoted(truncate(text, VALUE_BYTES_MAX)),
+        other => html_safe(&BoundedString::new(VALUE_BYTES_MAX).print(other)),
     }
 }
 
@@ -80,7 +80,7 @@ impl FieldError {
         }
     }
 
-    /// A value that is malformed.
+    /// Returns an `Invalid value` error.
     pub fn invalid(field: impl Into<String>, value: impl Into<Value>, detail: &str) -> Self {
         Self::new(
             "FieldValueInvalid",
@@ -90,7 +90,7 @@ impl FieldError {
         )
     }
 
-    /// A value that is malformed, given as the text it is printed as.
+    /// Returns an `Invalid value` error for a value that is already formatted.
     pub fn invalid_printed(field: impl Into<String>, printed: &str, detail: &str) -> Self {
         Self::new(
             "FieldValueInvalid",
@@ -100,7 +100,7 @@ impl FieldError {
         )
     }
 
-    /// A value of a wrong type.
+    /// Returns the error for a value of the wrong type.
     pub fn type_invalid(field: impl Into<String>, value: impl Into<Value>, detail: &str) -> Self {
         Self::new(
             "FieldValueTypeInvalid",
@@ -110,7 +110,7 @@ impl FieldError {
         )
     }
 
-    /// A value that names something that is not there.
+    /// Returns a `Not found` error, for a reference to something that does not exist.
     pub fn not_found(field: impl Into<String>, value: impl Into<Value>) -> Self {
         Self::new(
             "FieldValueNotFound",
@@ -120,12 +120,12 @@ impl FieldError {
         )
     }
 
-    /// A value that could not be judged.
+    /// Returns an `Internal error`, for a value that could not be validated.
     pub fn internal(field: impl Into<String>, detail: &str) -> Self {
         Self::new("InternalError", field, "Internal error".into(), detail)
     }
 
-    /// A list of more than `max` items.
+    /// Returns a `Too many` error, for a list of more than `max` items.
     pub fn too_many(field: impl Into<String>, actual: usize, max: usize) -> Self {
         let items = if max == 1 { "item" } else { "items" };
         Self::new(
@@ -136,17 +136,17 @@ impl FieldError {
         )
     }
 
-    /// A value that is missing.
+    /// Returns a `Required value` error.
     pub fn required(field: impl Into<String>, detail: &str) -> Self {
         Self::new("FieldValueRequired", field, "Required value".into(), detail)
     }
 
-    /// A value that may not be given here.
+    /// Returns a `Forbidden` error.
     pub fn forbidden(field: impl Into<String>, detail: &str) -> Self {
         Self::new("FieldValueForbidden", field, "Forbidden".into(), detail)
     }
 
-    /// A value outside a fixed set.
+    /// Returns an `Unsupported value` error that lists the supported values.
     pub fn not_supported(field: impl Into<String>, value: impl Into<Value>, supported: &[&str]) -> Self {
         let list: Vec<String> = supported.iter().map(|s| go_quoted(s)).collect();
         let detail = match list.is_empty() {
@@ -161,14 +161,14 @@ impl FieldError {
         )
     }
 
-    /// A value that is longer than `bytes_max`.
+    /// Returns a `Too long` error, for a value longer than `bytes_max`.
     pub fn too_long(field: impl Into<String>, bytes_max: usize) -> Self {
         let bytes = if bytes_max == 1 { "byte" } else { "bytes" };
         let detail = format!("may not be more than {bytes_max} {bytes}");
         Self::new("FieldValueTooLong", field, "Too long".into(), &detail)
     }
 
-    /// A value that appears twice.
+    /// Returns a `Duplicate value` error.
     pub fn duplicate(field: impl Into<String>, value: impl Into<Value>) -> Self {
         Self::new(
             "FieldValueDuplicate",
@@ -180,7 +180,7 @@ impl FieldError {
 }
 
 impl FieldError {
-    /// A value that appears twice, given as the text it is printed as.
+    /// Returns a `Duplicate value` error for a value that is already formatted.
     pub fn duplicate_printed(field: impl Into<String>, printed: &str) -> Self {
         Self::new(
             "FieldValueDuplicate",
@@ -190,7 +190,7 @@ impl FieldError {
         )
     }
 
-    /// A value outside a fixed set, given as the text it is printed as.
+    /// Returns an `Unsupported value` error for a value that is already formatted.
     pub fn not_supported_printed(field: impl Into<String>, printed: &str, supported: &[&str]) -> Self {
         let mut error = Self::not_supported(field, 0, supported);
         let supported = error.message.split_off("Unsupported value: 0".len());
@@ -198,43 +198,43 @@ impl FieldError {
         error
     }
 
-    /// A malformed value that is not printed.
+    /// Returns an `Invalid value` error that omits the value.
     pub fn invalid_unprinted(field: impl Into<String>, detail: &str) -> Self {
         Self::new("FieldValueInvalid", field, "Invalid value".into(), detail)
     }
 
-    /// The same error with more to say.
+    /// Appends `detail` to the message.
     pub fn with_detail(mut self, detail: &str) -> Self {
         self.message = format!("{}: {detail}", self.message);
         self
     }
 }
 
-/// Where a value stands in an object: `spec.containers[0].ports[1].name`, `metadata.labels[key]`.
+/// The path of a field in an object, such as `spec.containers[0].ports[1].name` or `metadata.labels[key]`.
 #[derive(Debug, Clone, Copy)]
 pub enum Path<'a> {
     /// The object itself.
     Root,
-    /// A field of a structure.
+    /// A struct field.
     Child(&'a Path<'a>, &'a str),
-    /// An item of a list.
+    /// A list item.
     Index(&'a Path<'a>, usize),
-    /// A value of a map.
+    /// A map entry.
     Key(&'a Path<'a>, &'a str),
 }
 
 impl Path<'_> {
-    /// A field below.
+    /// Returns the path of the field `name`.
     pub fn child<'b>(&'b self, name: &'b str) -> Path<'b> {
         Path::Child(self, name)
     }
 
-    /// An item below.
+    /// Returns the path of the list item at `index`.
     pub fn index(&self, index: usize) -> Path<'_> {
         Path::Index(self, index)
     }
 
-    /// A value of the map here.
+    /// Returns the path of the map entry for `key`.
     pub fn key<'b>(&'b self, key: &'b str) -> Path<'b> {
         Path::Key(self, key)
     }
@@ -259,9 +259,9 @@ impl From<Path<'_>> for String {
 }
 
 impl From<&Path<'_>> for String {
-    /// The path as errors show it: one that is very long is cut.
+    /// Formats the path for an error, truncated to `PATH_BYTES_MAX`.
     fn from(path: &Path<'_>) -> Self {
-        Bounded::new(PATH_BYTES_MAX).print(path)
+        BoundedString::new(PATH_BYTES_MAX).print(path)
     }
 }
 
@@ -270,7 +270,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_errors_show_is_bounded() {
+    fn long_values_and_paths_are_truncated() {
         let long = "é".repeat(1 << 20);
         for value in [Value::from(long.as_str()), Value::from(vec![long.as_str(); 3])] {
             let error = FieldError::invalid(Path::Root.key(&long), value, "x");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_read_as_upstream_writes_them() {
+    fn path_formatting_matches_upstream() {
         let spec = Path::Root.child("spec");
         let containers = spec.child("containers");
         let first = containers.index(0);

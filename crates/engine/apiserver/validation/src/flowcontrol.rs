@@ -1,4 +1,4 @@
-//! FlowSchema and PriorityLevelConfiguration.
+//! FlowSchema and PriorityLevelConfiguration validation (API Priority and Fairness).
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, same, text, texts};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ const PRECEDENCE_MAX: i64 = 10_000;
 /// An annotation that only conversion from `v1beta3` may set.
 const V1BETA3_ZERO_SHARES: &str = "flowcontrol.k8s.io/v1beta3-preserve-zero-concurrency-shares";
 const QUEUES_MAX: i64 = 10_000_000;
-/// Bits of a hash that queues are dealt by.
+/// Number of hash bits available for shuffle sharding.
 const HASH_BITS_MAX: i64 = 60;
 const DISTINGUISHERS: [&str; 2] = ["ByNamespace", "ByUser"];
 const VERBS: [&str; 9] = [
@@ -99,7 +99,7 @@ const LEVEL_SPEC: Shape = Shape::Struct(&[
     ),
 ]);
 
-/// What is wrong with a FlowSchema.
+/// Validates a FlowSchema on create.
 pub(crate) fn create_schema(object: &Value) -> Errors {
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
@@ -113,17 +113,17 @@ pub(crate) fn create_schema(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a FlowSchema that replaces another.
+/// Validates a FlowSchema update.
 pub(crate) fn update_schema(new: &Value, _old: &Value) -> Errors {
     create_schema(new)
 }
 
-/// What is wrong with a status of either kind.
+/// Validates a status update of either kind.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     status(new)
 }
 
-/// The specs that the schemas of the system have.
+/// Returns the fixed spec of the mandatory FlowSchema `name`.
 fn mandatory_schema(name: &str) -> Option<Value> {
     let group = |name: &str| json!({"kind": "Group", "group": {"name": name}});
     let (precedence, groups) = match name {
@@ -228,7 +228,7 @@ fn rule(rule: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// Kinds of subjects with the fields that describe them, in the order in which others are refused.
+/// Subject kinds and their fields, in the order in which upstream rejects the fields of other kinds.
 const SUBJECTS: [(&str, &str); 3] = [
     ("ServiceAccount", "serviceAccount"),
     ("User", "user"),
@@ -272,7 +272,8 @@ fn subject(subject: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A list with something in it, where `*` stands alone; `None` when its items are to be looked at.
+/// Checks that a list is not empty and that `*` is its only item if present. Returns `None` if the caller must still
+/// validate the items.
 fn wildcard_list(list: &Value, required: Option<&str>, others: &str, path: &Path<'_>) -> Option<Errors> {
     if items(list).is_empty() {
         let missing = required.map(|detail| FieldError::required(path, detail));
@@ -344,7 +345,7 @@ fn other_rule(rule: &Value, path: &Path<'_>) -> Errors {
         Some(found) => errors.extend(found),
         None => {
             for (i, url) in texts(list).enumerate() {
-                let fault = url_fault(url);
+                let fault = url_error(url);
                 errors.extend(fault.map(|detail| FieldError::invalid(at.index(i), url, detail)));
             }
         }
@@ -352,7 +353,7 @@ fn other_rule(rule: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn url_fault(url: &str) -> Option<&'static str> {
+fn url_error(url: &str) -> Option<&'static str> {
     match url {
         "" => Some("must not be empty"),
         "/" => None,
@@ -384,7 +385,7 @@ fn status(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a PriorityLevelConfiguration.
+/// Validates a PriorityLevelConfiguration on create.
 pub(crate) fn create_level(object: &Value) -> Errors {
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
@@ -396,7 +397,7 @@ pub(crate) fn create_level(object: &Value) -> Errors {
     }
     errors.extend(level_spec(spec, name, &path));
     let detail = match name {
-        // What is exempt may still be given shares.
+        // The `spec.exempt` field of the exempt level may be changed.
         "exempt" if text(&spec["type"]) != "Exempt" || given(&spec["limited"]) => {
             Some("spec of 'exempt' except the 'spec.exempt' field must equal the fixed value")
         }
@@ -410,7 +411,7 @@ pub(crate) fn create_level(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a PriorityLevelConfiguration that replaces another.
+/// Validates a PriorityLevelConfiguration update.
 pub(crate) fn update_level(new: &Value, _old: &Value) -> Errors {
     create_level(new)
 }
@@ -558,7 +559,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn schemas_of_the_system_are_fixed() {
+    fn mandatory_flow_schemas_must_equal_fixed_spec() {
         for name in ["exempt", "catch-all"] {
             let mut schema = json!({"metadata": {"name": name}, "spec": mandatory_schema(name).unwrap()});
             assert!(create_schema(&schema).is_empty(), "{name}");
@@ -568,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_names_its_level_and_method() {
+    fn flow_schema_requires_priority_level_and_known_distinguisher() {
         let schema = json!({"spec": {"matchingPrecedence": 1, "distinguisherMethod": {"type": "X"}}});
         let errors = create_schema(&schema);
         assert_eq!(
@@ -579,7 +580,7 @@ mod tests {
     }
 
     #[test]
-    fn subjects_are_of_one_kind() {
+    fn subject_fields_must_match_kind() {
         let path = Path::Root.child("s");
         assert!(subject(&json!({"kind": "User", "user": {"name": "*"}}), &path).is_empty());
         assert_eq!(subject(&json!({"kind": "User", "group": {}}), &path).len(), 2);
@@ -590,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn levels() {
+    fn priority_level_spec_is_validated() {
         let level = |name: &str, spec: Value| create_level(&json!({"metadata": {"name": name}, "spec": spec}));
         assert!(level("catch-all", mandatory_level()).is_empty());
         assert!(level("exempt", json!({"type": "Exempt", "exempt": {"lendablePercent": 5}})).is_empty());
@@ -601,7 +602,7 @@ mod tests {
     }
 
     #[test]
-    fn urls() {
+    fn non_resource_urls_are_validated() {
         for (url, fine) in [
             ("/", true),
             ("/a/*", true),
@@ -610,7 +611,7 @@ mod tests {
             ("//", false),
             ("", false),
         ] {
-            assert_eq!(url_fault(url).is_none(), fine, "{url}");
+            assert_eq!(url_error(url).is_none(), fine, "{url}");
         }
     }
 }

@@ -1,31 +1,31 @@
-//! Values in error texts as upstream prints them: its internal structures have Go's field names, all fields, and their
-//! order, so a value is written after a table of its shape.
+//! Formatting of upstream's internal Go structs for error messages. Upstream prints every field, under its Go name and
+//! in declaration order, so each struct is described by a table.
 
 use engenho_apimachinery::quote::html_safe;
 use serde_json::Value;
 
 use crate::FieldError;
 
-/// How a value of an internal structure is printed.
+/// The layout of an internal Go type, for printing.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Shape {
     /// A string that is `""` when missing.
     Text,
     /// A number that is `0` when missing.
     Number,
-    /// A flag that is `false` when missing.
+    /// A boolean that is `false` when missing.
     Flag,
-    /// Printed as it was sent, `null` when missing: pointers, and types whose JSON is that of the API.
+    /// Printed as received, `null` when missing. For pointers, and for types whose JSON is the same as in the API.
     Same,
-    /// A list of structures, `null` when missing.
+    /// A list of structs, `null` when missing.
     List(&'static Shape),
     /// A map, `null` when missing.
     Map(&'static Shape),
-    /// A value that is printed by a function of its own.
+    /// A value printed by a custom function.
     By(fn(&Value, &mut String)),
-    /// A structure with its fields: name in Go, name in JSON, shape.
+    /// A struct. Each field has a Go name, a JSON name and a shape.
     Struct(&'static [(&'static str, &'static str, Shape)]),
-    /// A structure that may be missing: `null` then.
+    /// A pointer to a struct, `null` when missing.
     Maybe(&'static Shape),
 }
 
@@ -44,7 +44,7 @@ fn push_list(items: &[Value], out: &mut String, item: impl Fn(&Value, &mut Strin
     out.push(']');
 }
 
-/// Writes a value of this shape.
+/// Appends `value`, formatted according to `shape`.
 pub(crate) fn push(shape: &Shape, value: &Value, out: &mut String) {
     match (shape, value) {
         (Shape::Text, Value::Null) => out.push_str("\"\""),
@@ -81,14 +81,14 @@ pub(crate) fn push(shape: &Shape, value: &Value, out: &mut String) {
     }
 }
 
-/// The text of `value` as a structure of this shape.
+/// Formats `value` according to `shape`.
 pub(crate) fn text(shape: &Shape, value: &Value) -> String {
     let mut out = String::new();
     push(shape, value, &mut out);
     out
 }
 
-/// A malformed value that is a structure of this shape.
+/// Returns an `Invalid value` error with `value` formatted according to `shape`.
 pub(crate) fn invalid(path: impl Into<String>, shape: &Shape, value: &Value, detail: &str) -> FieldError {
     FieldError::invalid_printed(path, &text(shape, value), detail)
 }
@@ -113,7 +113,7 @@ mod tests {
     ]);
 
     #[test]
-    fn structures_have_all_fields_in_order() {
+    fn struct_prints_all_fields_in_order() {
         assert_eq!(
             text(&OUTER, &json!({"all": [{}, {"count": 2}], "name": "<a>"})),
             r#"{"Name":"\u003ca\u003e","Pointer":null,"All":[{"Count":0},{"Count":2}],"One":null}"#

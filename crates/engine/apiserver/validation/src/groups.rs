@@ -1,4 +1,4 @@
-//! Which rules the kinds of all groups beside core, apps and batch have.
+//! Dispatch to the validation functions of all API groups except core, apps and batch.
 
 use serde_json::Value;
 
@@ -12,7 +12,7 @@ use crate::{
 type Create = fn(&Value) -> Vec<FieldError>;
 type Update = fn(&Value, &Value) -> Vec<FieldError>;
 
-/// Rules for objects that are new.
+/// Returns the create validation for a resource.
 pub(crate) fn create(group: &str, plural: &str) -> Option<Create> {
     let rules: Create = match (group, plural) {
         ("networking.k8s.io", "ingresses") => net::ingress::create,
@@ -59,7 +59,7 @@ pub(crate) fn create(group: &str, plural: &str) -> Option<Create> {
     Some(rules)
 }
 
-/// Rules for objects that replace others.
+/// Returns the update validation for a resource.
 pub(crate) fn update(group: &str, plural: &str) -> Option<Update> {
     let rules: Update = match (group, plural) {
         ("networking.k8s.io", "ingresses") => net::ingress::update,
@@ -105,7 +105,7 @@ pub(crate) fn update(group: &str, plural: &str) -> Option<Update> {
     Some(rules)
 }
 
-/// Rules for objects that replace others through a subresource.
+/// Returns the update validation for a subresource.
 pub(crate) fn update_subresource(group: &str, plural: &str, subresource: &str) -> Option<Update> {
     let rules: Update = match (group, plural, subresource) {
         ("networking.k8s.io", "ingresses", "status") => net::ingress::update_status,
@@ -200,7 +200,7 @@ mod tests {
             ],
         ),
     ];
-    /// Names of fields, so that what is generated is looked into.
+    /// Real field names, so that generated objects reach the nested checks.
     const FIELDS: &str = "metadata name annotations spec status rules http paths path pathType backend service port tls hosts \
         secretName host defaultBackend controller parameters ingress from ipBlock cidr except ports endPort cidrs verbs \
         resources apiGroups subjects roleRef kind aggregationRule clusterRoleSelectors matchLabels matchExpressions key \
@@ -258,7 +258,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics(spec in values(), other in values()) {
+        fn validation_never_panics(spec in values(), other in values()) {
             for (new, old) in [(json!({"spec": spec, "status": other}), json!({"spec": other})), (spec, other)] {
                 for (group, plural) in all() {
                     let _ = create(group, plural).map(|rules| rules(&new));
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_has_rules() {
+    fn every_kind_has_validation() {
         for (group, plural) in all() {
             assert!(create(group, plural).is_some(), "{plural}");
             assert!(

@@ -1,4 +1,4 @@
-//! Labels, annotations and selectors inside an object's spec.
+//! Validation of labels, annotations and label selectors inside an object's spec.
 
 use engenho_apimachinery::json::{entries, items, text};
 use serde_json::Value;
@@ -6,10 +6,10 @@ use serde_json::Value;
 use crate::names::{label_value, qualified};
 use crate::{FieldError, Path};
 
-/// Bytes of all annotations at most.
+/// Maximum total size of all annotations, in bytes.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
-/// A check of a text as field errors.
+/// Runs `check` on a string and converts its messages to field errors.
 pub fn check(check: fn(&str) -> Vec<String>, value: &str, field: &Path) -> Vec<FieldError> {
     check(value)
         .iter()
@@ -17,7 +17,7 @@ pub fn check(check: fn(&str) -> Vec<String>, value: &str, field: &Path) -> Vec<F
         .collect()
 }
 
-/// A map of labels.
+/// Validates a map of labels.
 pub fn labels(labels: &Value, field: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (key, value) in entries(labels) {
@@ -27,7 +27,7 @@ pub fn labels(labels: &Value, field: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// A map of annotations.
+/// Validates a map of annotations.
 pub fn annotations(annotations: &Value, field: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let mut bytes = 0;
@@ -42,8 +42,8 @@ pub fn annotations(annotations: &Value, field: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// A selector of labels (upstream `ValidateLabelSelector`); `lenient` lets invalid values pass, for objects that had
-/// them before.
+/// Validates a label selector (upstream `ValidateLabelSelector`). `lenient` allows invalid label values, for objects
+/// that already had them.
 pub fn selector(selector: &Value, lenient: bool, field: &Path) -> Vec<FieldError> {
     let mut errors = labels(&selector["matchLabels"], &field.child("matchLabels"));
     let expressions = field.child("matchExpressions");
@@ -81,7 +81,7 @@ fn requirement(expression: &Value, lenient: bool, field: &Path) -> Vec<FieldErro
     errors
 }
 
-/// Whether a selector holds values that labels cannot have.
+/// Returns true if a selector contains an invalid label value.
 pub fn has_invalid_value(selector: &Value) -> bool {
     items(&selector["matchExpressions"])
         .iter()
@@ -96,7 +96,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn selectors_are_checked_and_match() {
+    fn label_selector_is_validated_and_matched() {
         let field = Path::Root.child("selector");
         let good = json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "NotIn", "values": ["d"]}]});
         assert!(selector(&good, false, &field).is_empty());

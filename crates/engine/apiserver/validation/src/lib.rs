@@ -1,6 +1,6 @@
-//! Validation of objects of built-in kinds: pure functions over JSON, one module a group of kinds. Paths, reasons, texts
-//! and their order are those of Kubernetes 1.34, so that the Status bodies match. Metadata of the object itself is the
-//! server's to check.
+//! Validation of built-in kinds: pure functions over JSON, with one module per API group. Field paths, reasons,
+//! messages and their order match Kubernetes 1.34, so that the Status bodies are identical. The API server validates
+//! the object's own metadata.
 
 mod admissionregistration;
 mod apiextensions;
@@ -47,12 +47,12 @@ pub use engenho_cel::pattern_states;
 pub use field::{FieldError, Path};
 use serde_json::Value;
 
-/// What is wrong with the addresses, address families and family policy of a Service, taken together.
+/// Validates that a Service's `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent with each other.
 pub fn service_addresses(service: &Value) -> Vec<FieldError> {
     errors::Errors::of(|errors| core::service_ips::related(service, errors))
 }
 
-/// What is wrong with a new object, as it is after defaulting.
+/// Validates an object on create. The object must already be defaulted.
 pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
     let rules: fn(&Value) -> Vec<FieldError> = match (group, plural) {
         ("", "bindings") => core::create_binding,
@@ -85,7 +85,7 @@ pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<
     rules(object)
 }
 
-/// What is wrong with an object that is to replace an old one.
+/// Validates an update from `old` to `new`.
 pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
     let rules: fn(&Value, &Value) -> Vec<FieldError> = match (group, plural) {
         ("", "configmaps") => core::config::update_config_map,
@@ -116,8 +116,8 @@ pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Valu
     rules(new, old)
 }
 
-/// What is wrong with an object that is to replace an old one through a subresource. Subresources whose body is an
-/// object of its own (`binding`, `eviction`) have that body as `new`.
+/// Validates an update through a subresource. If the subresource has its own kind (`binding`, `eviction`), `new` is the
+/// request body.
 pub fn update_subresource(
     group: &str,
     _version: &str,

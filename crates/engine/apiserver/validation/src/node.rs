@@ -1,4 +1,4 @@
-//! RuntimeClass.
+//! RuntimeClass validation.
 
 use std::collections::HashSet;
 
@@ -21,7 +21,7 @@ const TOLERATION: Shape = Shape::Struct(&[
     ("TolerationSeconds", "tolerationSeconds", Shape::Same),
 ]);
 
-/// What is wrong with a new RuntimeClass.
+/// Validates a RuntimeClass on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let root = Path::Root;
     let mut errors = check(dns_label, text(&object["handler"]), &root.child("handler"));
@@ -38,7 +38,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a RuntimeClass that replaces another.
+/// Validates a RuntimeClass update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = create(new);
     errors.extend(immutable(
@@ -53,7 +53,7 @@ fn placement(placement: &Value, path: &Path<'_>) -> Errors {
     let mut errors = labels(&placement["nodeSelector"], &path.child("nodeSelector"));
     let at = path.child("tolerations");
     let list = &placement["tolerations"];
-    // The name stands twice in the path, upstream too.
+    // Upstream also repeats the field name in the path.
     let within = at.child("tolerations");
     errors.extend(crate::errors::Errors::of(|errors| {
         scheduling::tolerations(list, &within, errors)
@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_class_has_a_handler_that_stays() {
+    fn handler_is_required_and_immutable() {
         assert!(create(&json!({"handler": "runc"})).is_empty());
         assert_eq!(create(&json!({})).len(), 1);
         assert_eq!(update(&json!({"handler": "a"}), &json!({"handler": "b"})).len(), 1);

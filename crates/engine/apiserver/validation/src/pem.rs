@@ -1,53 +1,35 @@
-//! PEM and the outermost structure of what it holds: enough to tell certificates and requests from other bytes.
+//! Decoding of base64 and PEM as Go does it, and a shallow DER check that tells certificates and CSRs from other bytes.
 
-/// A block of PEM.
+use base64::Engine as _;
+use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+
+/// Go's `base64.StdEncoding`, which requires padding and ignores the unused bits of the last digit.
+const GO_STANDARD: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new().with_decode_allow_trailing_bits(true),
+);
+
+/// A PEM block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Block {
-    /// What the block says it holds.
+    /// The block type, such as `CERTIFICATE`.
     pub label: String,
-    /// Whether there are headers before the bytes.
+    /// True if the block has RFC 1421 headers.
     pub has_headers: bool,
-    /// What the block holds.
+    /// The decoded content.
     pub bytes: Vec<u8>,
 }
 
-fn sextet(byte: u8) -> Option<u32> {
-    let value = match byte {
-        b'A'..=b'Z' => byte - b'A',
-        b'a'..=b'z' => byte - b'a' + 26,
-        b'0'..=b'9' => byte - b'0' + 52,
-        b'+' => 62,
-        b'/' => 63,
-        _ => return None,
-    };
-    Some(u32::from(value))
-}
-
-/// The bytes of a base64 text; line breaks do not matter.
+/// Decodes padded base64. Line breaks are ignored, as in Go.
 pub fn base64(text: &str) -> Option<Vec<u8>> {
     let digits: Vec<u8> = text.bytes().filter(|b| !matches!(b, b'\n' | b'\r')).collect();
-    if !digits.len().is_multiple_of(4) {
-        return None;
-    }
-    let padding = digits.iter().rev().take_while(|b| **b == b'=').count();
-    if padding > 2 {
-        return None;
-    }
-    let mut bytes = Vec::with_capacity(digits.len() / 4 * 3);
-    let (mut buffer, mut bits) = (0_u32, 0);
-    for digit in &digits[..digits.len() - padding] {
-        buffer = (buffer << 6) | sextet(*digit)?;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((buffer >> bits) as u8);
-            buffer &= (1 << bits) - 1;
-        }
-    }
-    Some(bytes)
+    GO_STANDARD.decode(digits).ok()
 }
 
-/// The blocks in a text; what is malformed or between blocks is passed over.
+/// Returns the PEM blocks in `bytes`. Malformed blocks and the text between blocks are skipped.
+///
+/// This follows Go's `pem.Decode`, which decides what upstream accepts. The `pem` crate fails on the first malformed
+/// block, accepts indented markers and needs a blank line after headers. `rustls-pki-types` drops unknown labels.
 pub fn blocks(bytes: &[u8]) -> Vec<Block> {
     let text = String::from_utf8_lossy(bytes);
     let mut blocks = Vec::new();
@@ -76,7 +58,7 @@ pub fn blocks(bytes: &[u8]) -> Vec<Block> {
     blocks
 }
 
-/// Returns the reason why a base64 `caBundle` cannot be used, if it cannot. An empty one stands for the system's roots.
+/// Returns upstream's error if a base64 `caBundle` has no usable certificate. An empty one selects the system's roots.
 pub fn ca_bundle_fault(encoded: &str) -> Option<&'static str> {
     let blocks = blocks(&base64(encoded).unwrap_or_default());
     let usable =
@@ -94,7 +76,7 @@ fn marker<'a>(line: &'a str, start: &str) -> Option<&'a str> {
     line.strip_prefix(start)?.strip_suffix("-----")
 }
 
-/// Whether bytes are, in DER, a sequence of two sequences and a bit string: what is signed, how, and the signature.
+/// Returns true if `bytes` is a DER SEQUENCE of the signed data, the signature algorithm and the signature.
 pub fn is_signed_structure(bytes: &[u8]) -> bool {
     const SEQUENCE: u8 = 0x30;
     const BIT_STRING: u8 = 0x03;
@@ -110,7 +92,7 @@ pub fn is_signed_structure(bytes: &[u8]) -> bool {
     inner.is_empty()
 }
 
-/// Tag, content and rest of what an element of DER begins.
+/// Reads one DER element and returns its tag, its content and the remaining bytes.
 pub fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
     let (tag, rest) = bytes.split_first()?;
     let (first, rest) = rest.split_first()?;
@@ -133,7 +115,16 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn blocks_are_found() {
+    fn base64_accepts_what_go_accepts() {
+        assert_eq!(base64("eH\r\ng="), Some(b"xx".to_vec()));
+        assert_eq!(base64("eB=="), Some(b"x".to_vec()));
+        for bad in ["eA", "eA=", "e===", "eA==eA==", "e A==", "-_-_"] {
+            assert_eq!(base64(bad), None, "{bad}");
+        }
+    }
+
+    #[test]
+    fn blocks_are_parsed_and_malformed_ones_skipped() {
         let text = b"x\n-----BEGIN A-----\nAAEC\n-----END A-----\n-----BEGIN B-----\nk: v\n\n/w==\n-----END B-----\n";
         let found = blocks(text);
         assert_eq!(
@@ -145,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn signed_structures() {
+    fn signed_structure_requires_three_der_elements() {
         assert!(is_signed_structure(&[0x30, 7, 0x30, 0, 0x30, 0, 3, 1, 0]));
         assert!(!is_signed_structure(&[0x30, 8, 0x30, 0, 0x30, 0, 3, 1, 0]));
         assert!(!is_signed_structure(b"x") && !is_signed_structure(&[]));
@@ -153,7 +144,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64), text in ".*") {
+        fn parsing_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64), text in ".*") {
             let _ = (blocks(&bytes), is_signed_structure(&bytes), base64(&text));
         }
     }

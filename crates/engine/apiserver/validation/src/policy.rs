@@ -1,4 +1,4 @@
-//! PodDisruptionBudget.
+//! PodDisruptionBudget validation.
 
 use engenho_apimachinery::json::given;
 use serde_json::Value;
@@ -16,17 +16,17 @@ const SPEC: Shape = Shape::Struct(&[
     ("UnhealthyPodEvictionPolicy", "unhealthyPodEvictionPolicy", Shape::Same),
 ]);
 
-/// What is wrong with a new PodDisruptionBudget.
+/// Validates a PodDisruptionBudget on create.
 pub(crate) fn create(object: &Value) -> Errors {
     validate(&object["spec"], false)
 }
 
-/// What is wrong with a PodDisruptionBudget that replaces another.
+/// Validates a PodDisruptionBudget update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     validate(&new["spec"], has_invalid_value(&old["spec"]["selector"]))
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     let status = &new["status"];
     let path = Path::Root.child("status");
@@ -63,7 +63,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn one_bound_at_most() {
+    fn min_available_and_max_unavailable_are_mutually_exclusive() {
         let budget = json!({"spec": {"minAvailable": 1, "maxUnavailable": "200%"}});
         let errors = create(&budget);
         assert!(errors[0].message.starts_with(
@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn counts_are_not_negative() {
+    fn negative_status_counts_are_rejected() {
         assert_eq!(
             update_status(&json!({"status": {"currentHealthy": -1}}), &json!({})).len(),
             1

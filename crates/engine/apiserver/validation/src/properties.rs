@@ -1,4 +1,4 @@
-//! Nothing panics, whatever the objects are.
+//! Property tests: validation never panics, on any input.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -45,7 +45,7 @@ fn every_rule(new: &Value, old: &Value) {
     }
 }
 
-/// An object that has most fields.
+/// Returns an object with most fields set.
 fn full() -> Value {
     let selector =
         json!({"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "c", "operator": "In", "values": ["d"]}]});
@@ -123,7 +123,7 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Puts `value` at the end of a walk through the object that `steps` decide.
+/// Replaces the value reached by following `steps` through the object.
 fn replace(object: &mut Value, steps: &[usize], value: Value) {
     let Some((step, rest)) = steps.split_first() else {
         *object = value;
@@ -147,7 +147,7 @@ fn replace(object: &mut Value, steps: &[usize], value: Value) {
 }
 
 #[test]
-fn a_full_object_passes_through_every_rule() {
+fn full_object_does_not_panic_any_validation() {
     every_rule(&full(), &full());
     every_rule(&full(), &json!({}));
     every_rule(&json!({}), &full());

@@ -1,4 +1,4 @@
-//! Roles and bindings of `rbac.authorization.k8s.io`.
+//! Validation of RBAC roles and bindings (`rbac.authorization.k8s.io`).
 
 use engenho_apimachinery::json::{given, items, same, text};
 use engenho_apimachinery::json_selector;
@@ -18,12 +18,12 @@ const ROLE_REF: Shape = Shape::Struct(&[
     ("Name", "name", Shape::Text),
 ]);
 
-/// What is wrong with a new object.
+/// Validates a role or binding on create.
 pub(crate) fn create(plural: &str, object: &Value) -> Errors {
     validate(plural, object, false)
 }
 
-/// What is wrong with an object that replaces another. The object is checked twice, as upstream does.
+/// Validates an update of a role or binding. As upstream does, it checks the object twice.
 pub(crate) fn update(plural: &str, new: &Value, old: &Value) -> Errors {
     let lenient = items(&old["aggregationRule"]["clusterRoleSelectors"])
         .iter()
@@ -118,7 +118,7 @@ fn binding(object: &Value, kinds: &[&str], namespaced: bool, errors: &mut Errors
         text(&reference["kind"]),
         text(&reference["name"]),
     );
-    // Without a reference there is none whose group could have been defaulted.
+    // A missing `roleRef` has no `apiGroup` that could have been defaulted.
     if group != GROUP && given(reference) {
         errors.push(FieldError::not_supported(path.child("apiGroup"), group, &[GROUP]));
     }
@@ -175,7 +175,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn rules_name_what_they_apply_to() {
+    fn policy_rule_requires_verbs_groups_and_resources() {
         let role = json!({"rules": [{"verbs": ["get"], "nonResourceURLs": ["/x"]}, {}]});
         let errors = create("roles", &role);
         let fields: Vec<&str> = errors.iter().map(|e| e.field.as_str()).collect();
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_keeps_its_role() {
+    fn role_ref_is_immutable() {
         let binding = |name: &str| json!({"roleRef": {"apiGroup": GROUP, "kind": "Role", "name": name}});
         let errors = update("rolebindings", &binding("b"), &binding("a"));
         assert_eq!(
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_selector_that_cannot_be_evaluated_is_named_too() {
+    fn invalid_aggregation_selector_gets_extra_error() {
         let role = json!({"aggregationRule": {"clusterRoleSelectors": [{"matchLabels": {"a": "b c"}}]}});
         let errors = create("clusterroles", &role);
         assert_eq!(errors.len(), 2);

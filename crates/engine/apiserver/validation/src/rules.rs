@@ -1,4 +1,4 @@
-//! Rules of schemas in CEL (`x-kubernetes-validations`): compiled, and what is wrong with a value by them.
+//! CEL validation rules of CRD schemas (`x-kubernetes-validations`): compilation and evaluation.
 
 use std::ops::ControlFlow;
 
@@ -11,15 +11,17 @@ use engenho_cel::{
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
+#[allow(deprecated)]
+pub use crate::compat::{Call, Found};
 use crate::{FieldError, Path};
 
-/// The longest message that an expression may give.
+/// Maximum length of the result of a `messageExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 const EXHAUSTED: &str = "validation failed due to running out of cost budget, no further validation rules will be run";
-/// How the path of a value as a whole is printed.
-const NOWHERE: &str = "<nil>";
+/// The field path printed for the root value.
+const ROOT_PATH: &str = "<nil>";
 
-/// What the rules of a schema may refer to.
+/// The CEL environments that declare `self` and `oldSelf` for the rules of a schema.
 #[derive(Debug)]
 pub(crate) struct Scope {
     plain: Environment,
@@ -28,7 +30,7 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// For stored rules about values of a type.
+    /// Returns the scope for stored rules on values of type `of`.
     pub(crate) fn of(of: Type) -> Self {
         let with = |old: Type| Environment::new().with("self", of.clone()).with("oldSelf", old);
         Self {
@@ -38,7 +40,7 @@ impl Scope {
         }
     }
 
-    /// For rules that are being written, which are checked more strictly.
+    /// Returns the scope for new rules, which are checked more strictly than stored ones.
     pub(crate) fn for_new_rules(of: Type) -> Self {
         Self {
             compile: compile_new,
@@ -47,18 +49,18 @@ impl Scope {
     }
 }
 
-/// A rule, compiled; without a program if there is nothing to compile.
+/// A compiled rule. It has no program if the rule is blank or failed to compile.
 #[derive(Debug, Default)]
-pub(crate) struct Compiled {
+pub(crate) struct CompiledRule {
     pub program: Option<Program>,
     pub error: Option<String>,
     pub message: Option<Program>,
     pub message_error: Option<String>,
-    /// Whether the rule is about what has changed.
+    /// True for a transition rule, which refers to `oldSelf`.
     pub uses_old: bool,
 }
 
-impl Compiled {
+impl CompiledRule {
     pub(crate) fn of(rule: &Value, scope: &Scope) -> Self {
         let mut compiled = Self::default();
         let condition = text(&rule["rule"]);
@@ -103,39 +105,39 @@ impl Compiled {
     }
 }
 
-/// The rules of one node of a schema, ready to be evaluated.
+/// The compiled rules of one schema node.
 #[derive(Debug, Clone)]
 pub struct Rules {
-    /// Type of the values, which errors show in place of them.
+    /// The schema's `type`, which errors show instead of the value.
     kind: String,
     rules: Vec<Rule>,
-    /// Whether any of the rules is about what has changed.
+    /// True if any rule refers to `oldSelf`.
     uses_old: bool,
-    /// Expressions cannot see the values at all.
-    unseen: bool,
+    /// True if the schema has no CEL type, so that no rule can be evaluated.
+    untyped: bool,
 }
 
 #[derive(Debug, Clone)]
 struct Rule {
-    /// What the rule is called: its message, or else itself.
+    /// The name of the rule in errors: its message, or else its expression.
     name: String,
-    /// What is said if a value breaks it, unless an expression says it.
+    /// The failure message, used unless `messageExpression` yields one.
     message: String,
     reason: String,
-    /// Where below the value an error stands.
+    /// The rule's `fieldPath`, relative to the value.
     below: Option<String>,
     optional_old: bool,
     uses_old: bool,
     program: Option<Program>,
     error: Option<String>,
-    speaks: Option<Program>,
-    /// The source of the above.
-    speech: String,
+    message_program: Option<Program>,
+    /// The source of `message_program`.
+    message_expression: String,
 }
 
 impl Rule {
     fn new(rule: &Value, schema: &Value, scope: &Scope) -> Self {
-        let compiled = Compiled::of(rule, scope);
+        let compiled = CompiledRule::of(rule, scope);
         let (condition, message) = (text(&rule["rule"]).trim(), text(&rule["message"]));
         let target = text(&rule["fieldPath"]);
         let below = (!target.is_empty()).then(|| field_path::find(target, schema, true));
@@ -153,8 +155,8 @@ impl Rule {
             uses_old: compiled.uses_old,
             program: compiled.program,
             error: compiled.error,
-            speaks: compiled.message,
-            speech: text(&rule["messageExpression"]).to_owned(),
+            message_program: compiled.message,
+            message_expression: text(&rule["messageExpression"]).to_owned(),
         }
     }
 
@@ -168,41 +170,42 @@ impl Rule {
     }
 }
 
-/// A value that rules are applied to.
+/// The value that rules are evaluated on, with its context.
 #[derive(Debug)]
-pub struct Call<'a> {
-    /// Where it stands.
+pub struct RuleInput<'a> {
+    /// The path of the value.
     pub path: &'a Path<'a>,
     /// The schema that the rules were compiled for.
     pub schema: &'a Value,
     /// `self`, never null.
     pub value: &'a Value,
-    /// `oldSelf`: the value it replaces, if there is one that it can be told to replace.
+    /// `oldSelf`: the old value, if one can be correlated with the new value.
     pub old: Option<&'a Value>,
-    /// The value, or what it is part of, has not changed: faults of rules without `oldSelf` become warnings.
+    /// True if the value or an ancestor is unchanged. Failures of rules without `oldSelf` then become warnings
+    /// (validation ratcheting).
     pub unchanged: bool,
 }
 
-/// What rules find.
+/// The errors and warnings that rules report.
 #[derive(Debug, Default)]
-pub struct Found {
-    /// What is wrong.
+pub struct RuleResults {
+    /// Failed rules.
     pub errors: Vec<FieldError>,
-    /// What was wrong before as well.
+    /// Failures that were ratcheted because the value is unchanged.
     pub warnings: Vec<String>,
 }
 
-/// What the expression for a message gives.
-enum Said {
+/// The result of evaluating a `messageExpression`.
+enum MessageResult {
     Text(String),
-    /// Nothing of use: what the rule says itself is told.
-    Nothing,
-    /// Too much was spent: an error, and the end of all rules.
-    Spent(String),
+    /// No usable message. The rule's static message is used.
+    Fallback,
+    /// A cost limit was exceeded. This is an error, and no further rules run.
+    CostExceeded(String),
 }
 
 impl Rules {
-    /// Compiles the rules of a node. `root` if it is the schema of a whole object.
+    /// Compiles the rules of a schema node. `root` is true for the schema of a whole object.
     pub fn compile(rules: &[Value], schema: &Value, root: bool) -> Self {
         let of = engenho_cel::type_of_schema(schema, root, "self");
         let scope = of.clone().map(Scope::of);
@@ -213,19 +216,19 @@ impl Rules {
         Self {
             kind: text(&schema["type"]).to_owned(),
             uses_old: rules.iter().any(|rule| rule.uses_old),
-            unseen: of.is_none(),
+            untyped: of.is_none(),
             rules,
         }
     }
 
-    /// Applies the rules to a value. Breaks when no further rules may be run in this request.
-    pub fn check(&self, call: &Call<'_>, budget: &mut Budget, found: &mut Found) -> ControlFlow<()> {
+    /// Evaluates the rules on a value. Returns `Break` if no further rules may run in this request.
+    pub fn check(&self, call: &RuleInput<'_>, budget: &mut Budget, found: &mut RuleResults) -> ControlFlow<()> {
         let here = || match call.path {
-            Path::Root => NOWHERE.to_owned(),
+            Path::Root => ROOT_PATH.to_owned(),
             path => path.into(),
         };
         let invalid = |detail: &str| FieldError::invalid(here(), self.kind.as_str(), detail);
-        if self.unseen {
+        if self.untyped {
             let why = "rule compiler initialization error: failed to convert to declType for CEL validation rules";
             found.errors.push(invalid(why));
             return ControlFlow::Continue(());
@@ -285,14 +288,16 @@ impl Rules {
                 (Some(below), Path::Root) => below.clone(),
                 (Some(below), path) => format!("{path}.{below}"),
             };
-            let said = rule
-                .speaks
+            let message = rule
+                .message_program
                 .as_ref()
-                .map_or(Said::Nothing, |program| say(program, &rule.speech, &plain, budget));
-            let (error, ends) = match said {
-                Said::Text(text) => (rule.error(field, &self.kind, &text), false),
-                Said::Nothing => (rule.error(field, &self.kind, &rule.message), false),
-                Said::Spent(why) => (FieldError::invalid(field, self.kind.as_str(), &why), true),
+                .map_or(MessageResult::Fallback, |program| {
+                    evaluate_message(program, &rule.message_expression, &plain, budget)
+                });
+            let (error, ends) = match message {
+                MessageResult::Text(text) => (rule.error(field, &self.kind, &text), false),
+                MessageResult::Fallback => (rule.error(field, &self.kind, &rule.message), false),
+                MessageResult::CostExceeded(why) => (FieldError::invalid(field, self.kind.as_str(), &why), true),
             };
             if !rule.uses_old && call.unchanged {
                 found.warnings.push(format!("{}: {}", error.field, error.message));
@@ -307,27 +312,29 @@ impl Rules {
     }
 }
 
-fn bindings<'a>(call: &Call<'a>) -> Bindings<'a> {
+fn bindings<'a>(call: &RuleInput<'a>) -> Bindings<'a> {
     Bindings::new().with_schema("self", call.value, call.schema)
 }
 
-fn say(program: &Program, source: &str, bindings: &Bindings<'_>, budget: &mut Budget) -> Said {
+fn evaluate_message(program: &Program, source: &str, bindings: &Bindings<'_>, budget: &mut Budget) -> MessageResult {
     let text = match program.evaluate(bindings, budget) {
         Ok(Result::String(text)) => text,
-        Ok(_) | Err(EvalError::Failed(_)) => return Said::Nothing,
+        Ok(_) | Err(EvalError::Failed(_)) => return MessageResult::Fallback,
         Err(EvalError::BudgetExhausted) => {
             let why = "messageExpression evaluation failed due to running out of cost budget, no further validation rules will be run";
-            return Said::Spent(why.to_owned());
+            return MessageResult::CostExceeded(why.to_owned());
         }
         Err(EvalError::CostLimit) => {
             let source = go_quoted(source);
-            return Said::Spent(format!(
+            return MessageResult::CostExceeded(format!(
                 "no further validation rules will be run due to call cost exceeds limit for messageExpression: {source}"
             ));
         }
     };
     match text.trim() {
-        said if said.is_empty() || said.len() > MESSAGE_BYTES_MAX || said.contains('\n') => Said::Nothing,
-        said => Said::Text(said.to_owned()),
+        message if message.is_empty() || message.len() > MESSAGE_BYTES_MAX || message.contains('\n') => {
+            MessageResult::Fallback
+        }
+        message => MessageResult::Text(message.to_owned()),
     }
 }

@@ -1,4 +1,4 @@
-//! PriorityClass.
+//! PriorityClass validation.
 
 use engenho_apimachinery::json::{flag, int, optional_text, text};
 use serde_json::Value;
@@ -8,19 +8,19 @@ use crate::{FieldError, Path};
 
 const SYSTEM_PREFIX: &str = "system-";
 const USER_PRIORITY_MAX: i64 = 1_000_000_000;
-/// Classes of the system with their values.
+/// The built-in system priority classes and their values.
 const SYSTEM_CLASSES: [(&str, i64); 2] = [
     ("system-node-critical", 2_000_001_000),
     ("system-cluster-critical", 2_000_000_000),
 ];
 
-/// What is wrong with a new PriorityClass.
+/// Validates a PriorityClass on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let name = text(&object["metadata"]["name"]);
     let value = int(&object["value"]);
     if name.starts_with(SYSTEM_PREFIX) {
-        if let Some(fault) = system_fault(name, value, flag(&object["globalDefault"])) {
+        if let Some(fault) = system_class_error(name, value, flag(&object["globalDefault"])) {
             let detail = format!(
                 "priority class names with '{SYSTEM_PREFIX}' prefix are reserved for system use only. error: {fault}"
             );
@@ -41,7 +41,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-fn system_fault(name: &str, value: i64, default: bool) -> Option<String> {
+fn system_class_error(name: &str, value: i64, default: bool) -> Option<String> {
     match SYSTEM_CLASSES.iter().find(|(known, _)| *known == name) {
         None => Some(format!("{name} is not a known system priority class")),
         Some((_, fixed)) if *fixed != value => Some(format!("value of {name} PriorityClass must be {fixed}")),
@@ -50,7 +50,7 @@ fn system_fault(name: &str, value: i64, default: bool) -> Option<String> {
     }
 }
 
-/// What is wrong with a PriorityClass that replaces another.
+/// Validates a PriorityClass update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     if int(&new["value"]) != int(&old["value"]) {
@@ -67,7 +67,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn users_stay_below_the_system() {
+    fn system_names_and_values_are_reserved() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
         assert!(create(&class("a", USER_PRIORITY_MAX)).is_empty());
         assert!(create(&class("system-node-critical", 2_000_001_000)).is_empty());
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_stays() {
+    fn value_is_immutable() {
         assert_eq!(update(&json!({"value": 2}), &json!({"value": 1})).len(), 1);
     }
 }

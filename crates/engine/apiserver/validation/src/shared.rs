@@ -1,4 +1,4 @@
-//! Checks that several groups beside core, apps and batch share.
+//! Validation helpers shared by the API groups other than core, apps and batch.
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_text, same, text};
 use engenho_apimachinery::quote::go_quoted;
@@ -8,13 +8,13 @@ use crate::names::{self, dns_subdomain, qualified};
 use crate::scalars::formats::port_number;
 use crate::{FieldError, Path};
 
-/// All that is wrong with something.
+/// A list of field errors.
 pub(crate) type Errors = Vec<FieldError>;
 
 const REASON_BYTES_MAX: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 
-/// A value that may not differ from the one before.
+/// Checks that a field is unchanged.
 pub(crate) fn immutable(new: &Value, old: &Value, path: &Path<'_>) -> Errors {
     match same(new, old) {
         true => Errors::new(),
@@ -22,7 +22,7 @@ pub(crate) fn immutable(new: &Value, old: &Value, path: &Path<'_>) -> Errors {
     }
 }
 
-/// A value of a fixed set; an absent one is the caller's to refuse.
+/// Checks that a value, if set, is one of `supported`. The caller checks for a missing value.
 pub(crate) fn one_of(value: &Value, supported: &[&str], path: &Path<'_>) -> Errors {
     match optional_text(value) {
         Some(text) if !supported.contains(&text) => vec![FieldError::not_supported(path, text, supported)],
@@ -30,12 +30,12 @@ pub(crate) fn one_of(value: &Value, supported: &[&str], path: &Path<'_>) -> Erro
     }
 }
 
-/// A number that may not be negative, printed as upstream does.
+/// Checks that a number is not negative.
 pub(crate) fn not_negative(value: &Value, path: &Path<'_>) -> Errors {
     crate::scalars::timing::non_negative(value, path)
 }
 
-/// Conditions of `metav1` (upstream `ValidateConditions`).
+/// Validates a list of `metav1.Condition` (upstream `ValidateConditions`).
 pub(crate) fn conditions(conditions: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let mut seen = std::collections::BTreeSet::new();
@@ -91,7 +91,7 @@ fn is_reason(reason: &str) -> bool {
     bytes.first().is_some_and(u8::is_ascii_alphabetic) && end && bytes.iter().all(inner)
 }
 
-/// The name of a CSI driver, as drivers of devices have it too (upstream `ValidateCSIDriverName`).
+/// Validates the name of a CSI or DRA driver (upstream `ValidateCSIDriverName`).
 pub(crate) fn driver_name(name: &str, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     if name.is_empty() {
@@ -105,7 +105,7 @@ pub(crate) fn driver_name(name: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A name with at least three segments, as webhooks have (upstream `IsFullyQualifiedName`).
+/// Validates a domain name with at least three segments, such as a webhook name (upstream `IsFullyQualifiedName`).
 pub(crate) fn fully_qualified_name(name: &str, path: &Path<'_>) -> Errors {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -121,7 +121,7 @@ pub(crate) fn fully_qualified_name(name: &str, path: &Path<'_>) -> Errors {
     Errors::new()
 }
 
-/// Group and version of `group/version`; upstream's text when it is neither that nor a version alone.
+/// Parses `group/version` or a bare version. Fails with upstream's message otherwise.
 pub(crate) fn group_version(text: &str) -> Result<(&str, &str), String> {
     match text.split('/').count() {
         _ if text.is_empty() || text == "/" => Ok(("", "")),
@@ -131,7 +131,7 @@ pub(crate) fn group_version(text: &str) -> Result<(&str, &str), String> {
     }
 }
 
-/// How a webhook is reached: `url` or `service` (upstream `ValidateWebhookURL` and `ValidateWebhookService`).
+/// Validates a webhook's `clientConfig` (upstream `ValidateWebhookURL` and `ValidateWebhookService`).
 pub(crate) fn webhook_client(config: &Value, path: &Path<'_>) -> Errors {
     match (optional_text(&config["url"]), given(&config["service"])) {
         (None, false) | (Some(_), true) => {
@@ -147,7 +147,7 @@ const URL_FORM: &str = "; desired format: https://host[/path]";
 fn webhook_url(url: &str, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let Some(parts) = UrlParts::read(url) else {
-        let why = url_fault(url);
+        let why = url_error(url);
         let detail = format!("url must be a valid URL: parse {}: {why}{URL_FORM}", go_quoted(url));
         return vec![FieldError::required(path, &detail)];
     };
@@ -173,7 +173,7 @@ fn webhook_url(url: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// The parts of a URL that matter to webhooks.
+/// The parts of a URL that webhook validation checks.
 struct UrlParts<'a> {
     scheme: String,
     user: Option<&'a str>,
@@ -184,7 +184,7 @@ struct UrlParts<'a> {
 
 impl<'a> UrlParts<'a> {
     fn read(url: &'a str) -> Option<Self> {
-        if !url_fault(url).is_empty() {
+        if !url_error(url).is_empty() {
             return None;
         }
         let (rest, fragment) = match url.split_once('#') {
@@ -224,8 +224,8 @@ fn scheme_end(url: &str) -> Option<usize> {
     (letters && scheme.iter().all(inner)).then_some(end)
 }
 
-/// Why Go would not read a URL; empty if it would.
-fn url_fault(url: &str) -> String {
+/// Returns the error of Go's `url.Parse`, or an empty string if the URL parses.
+fn url_error(url: &str) -> String {
     if url.bytes().any(|b| b < 0x20 || b == 0x7f) {
         return "net/url: invalid control character in URL".to_owned();
     }
@@ -281,7 +281,7 @@ fn bad_escape(text: &str) -> Option<&str> {
 
 fn webhook_service(service: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
-    // Upstream hands over name and namespace in each other's place, so the order of the complaints is this.
+    // Upstream swaps the name and namespace arguments, so each error names the other field.
     for key in ["namespace", "name"] {
         if text(&service[key]).is_empty() {
             let named = if key == "name" { "namespace" } else { "name" };
@@ -322,7 +322,7 @@ fn webhook_service(service: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A reference to a kind by group, kind and name inside the namespace.
+/// Validates a TypedLocalObjectReference.
 pub(crate) fn typed_reference(reference: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     if let Some(group) = optional_text(&reference["apiGroup"]) {
@@ -334,7 +334,7 @@ pub(crate) fn typed_reference(reference: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A name that has to be there and to stand between two slashes of a path.
+/// Checks that a name is set and is a valid URL path segment.
 pub(crate) fn path_segment(value: &Value, path: &Path<'_>) -> Errors {
     match text(value) {
         "" => vec![FieldError::required(path, "")],
@@ -342,14 +342,14 @@ pub(crate) fn path_segment(value: &Value, path: &Path<'_>) -> Errors {
     }
 }
 
-/// Whether a condition of this type is `True`.
+/// Returns true if the object has a condition of this type with status `True`.
 pub(crate) fn condition_is_true(object: &Value, kind: &str) -> bool {
     items(&object["status"]["conditions"])
         .iter()
         .any(|c| text(&c["type"]) == kind && text(&c["status"]) == "True")
 }
 
-/// Whether a flag is given and false.
+/// Returns true if a boolean is explicitly set to false.
 pub(crate) fn is_false(value: &Value) -> bool {
     given(value) && !flag(value)
 }
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_of_webhooks() {
+    fn webhook_url_is_validated() {
         let path = Path::Root.child("url");
         assert!(webhook_url("https://a.b:8443/x", &path).is_empty());
         assert_eq!(webhook_url("http://u:p@a?x=1#f", &path).len(), 4);
@@ -381,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_of_services() {
+    fn webhook_service_path_is_validated() {
         let path = Path::Root.child("service");
         let service = |path: &str| json!({"name": "n", "namespace": "s", "port": 443, "path": path});
         assert!(webhook_service(&service("/a/b/"), &path).is_empty());
@@ -391,14 +391,14 @@ mod tests {
     }
 
     #[test]
-    fn group_versions() {
+    fn group_version_is_parsed() {
         assert_eq!(group_version("apps/v1"), Ok(("apps", "v1")));
         assert_eq!(group_version("v1"), Ok(("", "v1")));
         assert!(group_version("a/b/c").is_err());
     }
 
     #[test]
-    fn conditions_have_what_clients_rely_on() {
+    fn condition_requires_unique_type_status_time_and_reason() {
         let path = Path::Root.child("conditions");
         let one = json!({"type": "A", "status": "True", "reason": "R", "lastTransitionTime": "2020-01-01T00:00:00Z"});
         assert!(conditions(&json!([one]), &path).is_empty());

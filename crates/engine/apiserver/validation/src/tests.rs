@@ -1,4 +1,4 @@
-//! Rules that span fields or depend on the stored object, checked through the crate's entry points.
+//! Tests of rules that span several fields or depend on the old object, run through the crate's entry points.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ fn fields(errors: Vec<FieldError>) -> Vec<String> {
     errors.into_iter().map(|error| error.field).collect()
 }
 
-/// A valid pod, with more fields in its spec and in its container.
+/// Returns a valid pod with extra fields merged into its spec and its container.
 fn pod(spec: Value, container: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p"}, "spec": {
         "restartPolicy": "Always", "dnsPolicy": "Default", "terminationGracePeriodSeconds": 1,
@@ -25,7 +25,7 @@ fn refused(pod: &Value) -> Vec<String> {
 }
 
 #[test]
-fn pod_level_resources_bound_only_what_they_name() {
+fn pod_level_requests_bound_only_listed_resources() {
     let container = json!({"resources": {"requests": {"cpu": "2", "ephemeral-storage": "1Gi"}}});
     let with = |cpu: &str| pod(json!({"resources": {"requests": {"cpu": cpu}}}), container.clone());
     assert!(refused(&with("2")).is_empty());

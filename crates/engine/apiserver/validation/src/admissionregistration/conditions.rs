@@ -1,4 +1,4 @@
-//! Conditions under which webhooks and policies apply.
+//! Validation of the `matchConditions` of admission webhooks and policies.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_cel::Environment;
@@ -12,7 +12,7 @@ use crate::{FieldError, Path};
 
 const CONDITIONS_MAX: usize = 64;
 
-/// What is wrong with a list of conditions, which may refer to parameters or not.
+/// Validates a list of match conditions. `params` is true if the expressions may refer to `params`.
 pub(super) fn match_conditions(conditions: &Value, params: bool, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let conditions = items(conditions);
@@ -26,7 +26,7 @@ pub(super) fn match_conditions(conditions: &Value, params: bool, path: &Path<'_>
         let field = at.child("expression");
         match text(&condition["expression"]).trim() {
             "" => errors.push(FieldError::required(field, "")),
-            expression => errors.extend(expressions::wrong(expression, &environment, Kind::Condition, &field)),
+            expression => errors.extend(expressions::validate(expression, &environment, Kind::Condition, &field)),
         }
         match text(&condition["name"]) {
             "" => errors.push(FieldError::required(at.child("name"), "")),
@@ -47,7 +47,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn conditions_have_names_of_their_own() {
+    fn match_conditions_require_unique_names() {
         let path = Path::Root.child("c");
         let one = json!({"name": "a", "expression": "true"});
         assert!(match_conditions(&json!([one]), false, &path).is_empty());
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_compiled() {
+    fn match_condition_expressions_must_compile() {
         let path = Path::Root.child("c");
         let of = |expression: &str| json!([{"name": "a", "expression": expression}]);
         for fine in [

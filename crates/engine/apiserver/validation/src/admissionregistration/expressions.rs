@@ -1,22 +1,22 @@
-//! Whether expressions of policies and webhooks compile, and give what is wanted of them.
+//! Compile and result type checks for the CEL expressions of admission policies and webhooks.
 
 use engenho_cel::{CompileError, Environment, Type, compile_new};
 
 use crate::{FieldError, Path};
 
-/// What an expression is for.
+/// The purpose of an expression, which determines its result type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// Says yes or no: a match condition, a validation.
+    /// A match condition or validation. Must evaluate to a bool.
     Condition,
-    /// The message of a validation.
+    /// The `messageExpression` of a validation.
     Message,
-    /// The value of an annotation of the audit log.
+    /// The `valueExpression` of an audit annotation.
     Annotation,
 }
 
 impl Kind {
-    fn wanted(self) -> &'static [Type] {
+    fn result_types(self) -> &'static [Type] {
         match self {
             Self::Condition => &[Type::Bool],
             Self::Message => &[Type::String],
@@ -25,20 +25,20 @@ impl Kind {
     }
 }
 
-/// What is wrong with an expression.
-pub(super) fn wrong(expression: &str, environment: &Environment, kind: Kind, path: &Path<'_>) -> Option<FieldError> {
-    wrong_as(expression, expression, environment, kind, path)
+/// Checks that an expression compiles and has the result type for `kind`.
+pub(super) fn validate(expression: &str, environment: &Environment, kind: Kind, path: &Path<'_>) -> Option<FieldError> {
+    validate_as(expression, expression, environment, kind, path)
 }
 
-/// The same of an expression that is shown as it was written.
-pub(super) fn wrong_as(
+/// Like [`validate`], but the error shows `written`, the expression before trimming.
+pub(super) fn validate_as(
     expression: &str,
     written: &str,
     environment: &Environment,
     kind: Kind,
     path: &Path<'_>,
 ) -> Option<FieldError> {
-    let program = compile_new(expression, environment).and_then(|program| program.expecting(kind.wanted()));
+    let program = compile_new(expression, environment).and_then(|program| program.expecting(kind.result_types()));
     program.err().map(|error| invalid(written, &error, path))
 }
 
@@ -46,17 +46,17 @@ fn invalid(expression: &str, error: &CompileError, path: &Path<'_>) -> FieldErro
     FieldError::invalid(path, expression, &error.to_string())
 }
 
-/// What the expressions of a policy may refer to.
+/// The CEL environments for the expressions of one policy.
 #[derive(Debug)]
 pub(super) struct Scope {
-    /// With the authorizer.
+    /// The environment with `authorizer`.
     pub all: Environment,
-    /// Without: that of messages.
+    /// The environment without `authorizer`, for message expressions.
     pub messages: Environment,
 }
 
 impl Scope {
-    /// Of a policy that has a kind of parameters or not, and variables or not.
+    /// Creates the environments. `params` and `variables` are true if the policy has a `paramKind` and variables.
     pub fn new(params: bool, variables: bool) -> Self {
         let environment = match variables {
             true => Environment::admission_policy,
@@ -68,7 +68,7 @@ impl Scope {
         }
     }
 
-    /// Adds a variable, and says what is wrong with it.
+    /// Declares a variable and returns the compile error of its expression, if any.
     pub fn add(&mut self, name: &str, expression: &str, path: &Path<'_>) -> Option<FieldError> {
         let (of, error) = match compile_new(expression, &self.all) {
             Ok(program) => (program.result_type().clone(), None),

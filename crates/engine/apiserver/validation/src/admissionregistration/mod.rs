@@ -1,4 +1,4 @@
-//! Kinds of `admissionregistration.k8s.io`.
+//! Validation of the kinds in `admissionregistration.k8s.io`.
 
 mod conditions;
 mod expressions;
@@ -6,7 +6,7 @@ pub(crate) mod policies;
 mod rules;
 pub(crate) mod webhooks;
 
-/// What to do when it cannot be decided, sorted.
+/// Supported values of `failurePolicy`, sorted.
 const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
-/// How rules match requests of other versions, sorted.
+/// Supported values of `matchPolicy`, sorted.
 const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];

@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicy and its bindings.
+//! ValidatingAdmissionPolicy and ValidatingAdmissionPolicyBinding validation.
 
 use engenho_apimachinery::json::{given, items, optional_text, same, text, texts};
 use serde_json::Value;
@@ -21,12 +21,12 @@ const ANNOTATION: Shape = Shape::Struct(&[
     ("ValueExpression", "valueExpression", Shape::Text),
 ]);
 
-/// What is wrong with a new ValidatingAdmissionPolicy.
+/// Validates a ValidatingAdmissionPolicy on create.
 pub(crate) fn create(object: &Value) -> Errors {
     policy(object, true)
 }
 
-/// What is wrong with a ValidatingAdmissionPolicy that replaces another.
+/// Validates a ValidatingAdmissionPolicy update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let keys = ["paramKind", "matchConditions"];
     policy(
@@ -35,7 +35,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     )
 }
 
-/// What is wrong with a status of a policy.
+/// Validates a status update of a policy.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     let mut errors = Errors::new();
     let status = &new["status"];
@@ -197,7 +197,7 @@ fn validation(validation: &Value, scope: &Scope, path: &Path<'_>) -> Errors {
     let field = path.child("expression");
     match text(&validation["expression"]) {
         blank if blank.trim().is_empty() => errors.push(FieldError::required(field, "expression is not specified")),
-        expression => errors.extend(expressions::wrong(expression, &scope.all, Kind::Condition, &field)),
+        expression => errors.extend(expressions::validate(expression, &scope.all, Kind::Condition, &field)),
     }
     let expression = text(&validation["messageExpression"]);
     if !expression.is_empty() && expression.trim().is_empty() {
@@ -205,7 +205,7 @@ fn validation(validation: &Value, scope: &Scope, path: &Path<'_>) -> Errors {
         errors.push(FieldError::invalid(path.child("messageExpression"), expression, detail));
     } else if !expression.is_empty() {
         let at = path.child("messageExpression");
-        errors.extend(expressions::wrong(expression, &scope.messages, Kind::Message, &at));
+        errors.extend(expressions::validate(expression, &scope.messages, Kind::Message, &at));
     }
     let message = text(&validation["message"]);
     if !message.is_empty() && message.trim().is_empty() {
@@ -237,7 +237,7 @@ fn annotation(annotation: &Value, policy: &str, scope: &Scope, path: &Path<'_>) 
         errors.push(FieldError::required(field, &detail));
     } else {
         let written = text(&annotation["valueExpression"]);
-        errors.extend(expressions::wrong_as(
+        errors.extend(expressions::validate_as(
             expression,
             written,
             &scope.all,
@@ -248,7 +248,7 @@ fn annotation(annotation: &Value, policy: &str, scope: &Scope, path: &Path<'_>) 
     errors
 }
 
-/// What is wrong with a ValidatingAdmissionPolicyBinding.
+/// Validates a ValidatingAdmissionPolicyBinding on create.
 pub(crate) fn create_binding(object: &Value) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
@@ -266,7 +266,7 @@ pub(crate) fn create_binding(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a ValidatingAdmissionPolicyBinding that replaces another.
+/// Validates a ValidatingAdmissionPolicyBinding update.
 pub(crate) fn update_binding(new: &Value, _old: &Value) -> Errors {
     create_binding(new)
 }
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_policy_says_what_it_checks() {
+    fn policy_requires_failure_policy_constraints_and_validations() {
         assert_eq!(create(&plain()), []);
         let fields: Vec<String> = create(&json!({})).into_iter().map(|e| e.field).collect();
         let expected = ["failurePolicy", "matchConstraints", "validations", "auditAnnotations"];
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_are_compiled() {
+    fn policy_expressions_must_compile() {
         let mut policy = plain();
         let spec = &mut policy["spec"];
         spec["variables"] = json!([
@@ -404,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_of_parameters() {
+    fn param_kind_is_validated() {
         let path = Path::Root.child("k");
         assert!(param_kind(&json!({"apiVersion": "a.b/v1", "kind": "Kind"}), &path).is_empty());
         assert_eq!(
@@ -415,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_binding_names_policy_and_actions() {
+    fn binding_actions_and_param_ref_are_validated() {
         let binding = json!({"spec": {"policyName": "p", "validationActions": ["Deny"]}});
         assert_eq!(create_binding(&binding), []);
         let bad = json!({"spec": {"policyName": "p", "validationActions": ["Deny", "Warn", "X"], "paramRef": {}}});

@@ -1,4 +1,4 @@
-//! Rules: which requests webhooks and policies see.
+//! Validation of the rules that select the requests a webhook or policy applies to (`RuleWithOperations`).
 
 use std::collections::BTreeSet;
 
@@ -10,17 +10,17 @@ use crate::names::path_segment;
 use crate::shared::{Errors, one_of};
 use crate::{FieldError, Path};
 
-/// Operations, sorted.
+/// Supported operations, sorted.
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 
-/// What is wrong with the rules of a webhook.
+/// Validates the rules of a webhook.
 pub(super) fn rules(rules: &Value, path: &Path<'_>) -> Errors {
     let rules = items(rules).iter().enumerate();
     rules.flat_map(|(i, one)| rule(one, &path.index(i))).collect()
 }
 
-/// What is wrong with the rules of a policy, which may name objects.
+/// Validates the rules of a policy, which may also have `resourceNames`.
 pub(super) fn named_rules(rules: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     for (i, one) in items(rules).iter().enumerate() {
@@ -57,7 +57,7 @@ fn rule(rule: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A list with something in it, where `*` stands alone.
+/// Checks that a list is not empty and that `*` is its only item if present.
 fn wildcard_alone(rule: &Value, key: &str, others: &str, path: &Path<'_>) -> Errors {
     let list = &rule[key];
     let at = path.child(key);
@@ -78,7 +78,7 @@ fn resources(resources: &Value, path: &Path<'_>) -> Errors {
     if list.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
-    // Resources of which all subresources are named, and subresources that are named of all resources.
+    // The resources seen as `resource/*`, and the subresources seen as `*/subresource`.
     let (mut whole, mut everywhere) = (BTreeSet::new(), BTreeSet::new());
     let mut plain = false;
     for (i, one) in list.iter().enumerate() {
@@ -87,7 +87,7 @@ fn resources(resources: &Value, path: &Path<'_>) -> Errors {
             continue;
         }
         let Some((resource, sub)) = one.split_once('/') else {
-            // The last one counts, upstream too.
+            // As upstream, only the last entry without a subresource counts.
             plain = *one != "*";
             continue;
         };
@@ -125,7 +125,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn wildcards_stand_alone() {
+    fn wildcard_excludes_other_entries() {
         let path = Path::Root.child("r");
         let fine =
             json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods", "*/x"]}]);
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn objects_are_named_once() {
+    fn resource_names_must_be_unique_path_segments() {
         let path = Path::Root.child("r");
         let rule = json!([{"resourceNames": ["a", "a", "b/c"]}]);
         assert_eq!(named_rules(&rule, &path).len(), 6);

@@ -1,4 +1,4 @@
-//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration.
+//! ValidatingWebhookConfiguration and MutatingWebhookConfiguration validation.
 
 use engenho_apimachinery::json::{given, items, optional_int, optional_text, same, text, texts};
 use serde_json::Value;
@@ -14,9 +14,9 @@ use crate::{FieldError, Path};
 const SIDE_EFFECTS: [&str; 4] = ["None", "NoneOnDryRun", "Some", "Unknown"];
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 
-/// What is asked of webhooks; an update asks no more than the old object fulfils.
+/// The checks to apply to webhooks. An update skips those that the old object already fails.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct ValidationOptions {
     conditions: bool,
     no_side_effects: bool,
     known_versions: bool,
@@ -24,7 +24,7 @@ struct Asked {
     label_values: bool,
 }
 
-const ALL: Asked = Asked {
+const ALL: ValidationOptions = ValidationOptions {
     conditions: true,
     no_side_effects: true,
     known_versions: true,
@@ -32,17 +32,17 @@ const ALL: Asked = Asked {
     label_values: true,
 };
 
-/// What is wrong with a new configuration of webhooks.
+/// Validates a webhook configuration on create.
 pub(crate) fn create(object: &Value) -> Errors {
     validate(object, ALL)
 }
 
-/// What is wrong with a configuration that replaces another.
+/// Validates a webhook configuration update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    validate(new, asked(new, old))
+    validate(new, options(new, old))
 }
 
-fn asked(new: &Value, old: &Value) -> Asked {
+fn options(new: &Value, old: &Value) -> ValidationOptions {
     let (new, old) = (items(&new["webhooks"]), items(&old["webhooks"]));
     let same_conditions = new.len() == old.len()
         && new
@@ -54,7 +54,7 @@ fn asked(new: &Value, old: &Value) -> Asked {
         .iter()
         .flat_map(|hook| [&hook["namespaceSelector"], &hook["objectSelector"]]);
     let mut selectors = selectors.map(|one| selector(one, false, &Path::Root));
-    Asked {
+    ValidationOptions {
         conditions: !same_conditions,
         no_side_effects: old
             .iter()
@@ -68,24 +68,24 @@ fn asked(new: &Value, old: &Value) -> Asked {
     }
 }
 
-fn validate(object: &Value, asked: Asked) -> Errors {
+fn validate(object: &Value, options: ValidationOptions) -> Errors {
     let mut errors = Errors::new();
     let path = Path::Root.child("webhooks");
     let mut names = std::collections::BTreeSet::new();
     for (i, one) in items(&object["webhooks"]).iter().enumerate() {
         let at = path.index(i);
-        errors.extend(hook(one, asked, &at));
+        errors.extend(hook(one, options, &at));
         let versions = at.child("admissionReviewVersions");
-        errors.extend(review_versions(&one["admissionReviewVersions"], asked, &versions));
+        errors.extend(review_versions(&one["admissionReviewVersions"], options, &versions));
         let name = text(&one["name"]);
-        if asked.unique_names && !name.is_empty() && !names.insert(name) {
+        if options.unique_names && !name.is_empty() && !names.insert(name) {
             errors.push(FieldError::duplicate(at.child("name"), name));
         }
     }
     errors
 }
 
-fn hook(hook: &Value, asked: Asked, path: &Path<'_>) -> Errors {
+fn hook(hook: &Value, options: ValidationOptions, path: &Path<'_>) -> Errors {
     let mut errors = fully_qualified_name(text(&hook["name"]), &path.child("name"));
     errors.extend(rules(&hook["rules"], &path.child("rules")));
     errors.extend(one_of(
@@ -98,7 +98,7 @@ fn hook(hook: &Value, asked: Asked, path: &Path<'_>) -> Errors {
         &MATCH_POLICIES,
         &path.child("matchPolicy"),
     ));
-    let allowed = match asked.no_side_effects {
+    let allowed = match options.no_side_effects {
         true => &SIDE_EFFECTS[..2],
         false => &SIDE_EFFECTS[..],
     };
@@ -115,21 +115,21 @@ fn hook(hook: &Value, asked: Asked, path: &Path<'_>) -> Errors {
     }
     for key in ["namespaceSelector", "objectSelector"] {
         if given(&hook[key]) {
-            errors.extend(selector(&hook[key], !asked.label_values, &path.child(key)));
+            errors.extend(selector(&hook[key], !options.label_values, &path.child(key)));
         }
     }
     let policies = ["IfNeeded", "Never"];
     let key = "reinvocationPolicy";
     errors.extend(one_of(&hook[key], &policies, &path.child(key)));
     errors.extend(webhook_client(&hook["clientConfig"], &path.child("clientConfig")));
-    if asked.conditions {
+    if options.conditions {
         let at = path.child("matchConditions");
         errors.extend(match_conditions(&hook["matchConditions"], false, &at));
     }
     errors
 }
 
-fn review_versions(versions: &Value, asked: Asked, path: &Path<'_>) -> Errors {
+fn review_versions(versions: &Value, options: ValidationOptions, path: &Path<'_>) -> Errors {
     let known = REVIEW_VERSIONS.join(", ");
     if items(versions).is_empty() {
         let detail = format!("must specify one of {known}");
@@ -144,7 +144,7 @@ fn review_versions(versions: &Value, asked: Asked, path: &Path<'_>) -> Errors {
         }
         errors.extend(check(dns_1035_label, version, &path.index(i)));
     }
-    if asked.known_versions && !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
+    if options.known_versions && !REVIEW_VERSIONS.iter().any(|version| seen.contains(version)) {
         let detail = format!("must include at least one of {known}");
         errors.push(FieldError::invalid(path, versions.clone(), &detail));
     }
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_one_is_valid() {
+    fn minimal_webhook_is_valid_and_empty_one_is_not() {
         assert_eq!(create(&configuration(json!({}))), []);
         let fields: Vec<String> = create(&json!({"webhooks": [{}]}))
             .into_iter()
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_tolerated_stays_so() {
+    fn update_tolerates_errors_of_old_object() {
         for bad in [
             json!({"sideEffects": "Some"}),
             json!({"admissionReviewVersions": ["v9"]}),

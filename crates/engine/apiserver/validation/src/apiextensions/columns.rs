@@ -1,4 +1,4 @@
-//! Printer columns, subresources and selectable fields.
+//! Validation of a CRD's printer columns, subresources and selectable fields.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,9 @@ use super::field_path;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// Types of columns, sorted.
+/// Supported column types, sorted.
 const TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
-/// Formats of columns, sorted.
+/// Supported column formats, sorted.
 const FORMATS: [&str; 8] = [
     "byte",
     "date",
@@ -24,7 +24,7 @@ const FORMATS: [&str; 8] = [
 ];
 const SELECTABLE_MAX: usize = 8;
 
-/// What is wrong with printer columns.
+/// Validates `additionalPrinterColumns`.
 pub(super) fn columns(columns: &Value, path: &Path<'_>) -> Errors {
     let columns = items(columns).iter().enumerate();
     columns.flat_map(|(i, one)| column(one, &path.index(i))).collect()
@@ -47,7 +47,7 @@ fn column(column: &Value, path: &Path<'_>) -> Errors {
         let detail = format!("must be one of {}", FORMATS.join(","));
         errors.push(FieldError::invalid(path.child("format"), format, &detail));
     }
-    // The name of the field is that of an older version, upstream too.
+    // As upstream, errors use the field name of an older API version.
     match text(&column["jsonPath"]) {
         "" => errors.push(FieldError::required(path.child("JSONPath"), "")),
         target => errors.extend(simple_path(target, &path.child("JSONPath"))),
@@ -66,7 +66,7 @@ fn simple_path(target: &str, path: &Path<'_>) -> Errors {
     }
 }
 
-/// What is wrong with subresources.
+/// Validates `subresources`.
 pub(super) fn subresources(subresources: &Value, path: &Path<'_>) -> Errors {
     let scale = &subresources["scale"];
     if !given(scale) {
@@ -111,7 +111,7 @@ pub(super) fn subresources(subresources: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// What is wrong with selectable fields of objects with this schema.
+/// Validates `selectableFields` against the schema.
 pub(super) fn selectable(fields: &Value, schema: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let mut seen = BTreeSet::new();
@@ -155,7 +155,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn columns_show_something() {
+    fn column_requires_name_type_and_json_path() {
         let path = Path::Root.child("c");
         assert!(columns(&json!([{"name": "A", "type": "string", "jsonPath": ".a"}]), &path).is_empty());
         assert_eq!(
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn scale_is_found_in_spec_and_status() {
+    fn spec_replicas_path_must_be_under_spec() {
         let path = Path::Root.child("s");
         let scale = |spec: &str| json!({"scale": {"specReplicasPath": spec, "statusReplicasPath": ".status.r"}});
         assert!(subresources(&scale(".spec.r"), &path).is_empty());
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn scalars_are_selectable() {
+    fn only_scalar_fields_are_selectable() {
         let path = Path::Root.child("f");
         let schema =
             json!({"properties": {"spec": {"properties": {"a": {"type": "string"}, "b": {"type": "object"}}}}});

@@ -1,4 +1,4 @@
-//! Rules of a schema applied to a default within it.
+//! Evaluation of a CRD schema's CEL rules on the schema's own default values.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -9,19 +9,19 @@ use serde_json::Value;
 
 use super::walk::DEPTH_MAX;
 use crate::Path;
-use crate::rules::{Call, Found, Rules};
+use crate::rules::{RuleInput, RuleResults, Rules};
 use crate::shared::Errors;
 
-/// The nodes of a schema that have rules, and those on the way to them.
-struct Tree<'s> {
+/// The schema nodes that have rules, and their ancestors.
+struct RuleTree<'s> {
     schema: &'s Value,
     rules: Option<Rules>,
-    items: Option<Box<Tree<'s>>>,
-    values: Option<Box<Tree<'s>>>,
-    properties: BTreeMap<&'s str, Tree<'s>>,
+    items: Option<Box<RuleTree<'s>>>,
+    values: Option<Box<RuleTree<'s>>>,
+    properties: BTreeMap<&'s str, RuleTree<'s>>,
 }
 
-impl<'s> Tree<'s> {
+impl<'s> RuleTree<'s> {
     fn of(schema: &'s Value, root: bool, depth: usize) -> Option<Self> {
         if !schema.is_object() || depth > DEPTH_MAX {
             return None;
@@ -48,13 +48,13 @@ impl<'s> Tree<'s> {
         updates: bool,
         path: &Path<'_>,
         budget: &mut Budget,
-        found: &mut Found,
+        found: &mut RuleResults,
     ) -> ControlFlow<()> {
         if value.is_null() {
             return ControlFlow::Continue(());
         }
         if let Some(rules) = &self.rules {
-            let call = Call {
+            let call = RuleInput {
                 path,
                 schema: self.schema,
                 value,
@@ -66,7 +66,7 @@ impl<'s> Tree<'s> {
         match value {
             Value::Array(list) => {
                 if let Some(tree) = &self.items {
-                    // Only items with keys are told from each other.
+                    // Only the items of a map list can be correlated with old items.
                     let updates = updates && text(&self.schema["x-kubernetes-list-type"]) == "map";
                     for (i, item) in list.iter().enumerate() {
                         tree.check(item, updates, &path.index(i), budget, found)?;
@@ -91,8 +91,8 @@ impl<'s> Tree<'s> {
     }
 }
 
-/// What is wrong with a default by the rules of its schema: as an update of itself, and as what it is from nothing.
-/// Breaks when too much was spent.
+/// Evaluates the rules on a default, first as an update to itself and then as a create. Returns `Break` if the cost
+/// budget is exhausted.
 pub(super) fn validate(
     default: &Value,
     schema: &Value,
@@ -101,11 +101,11 @@ pub(super) fn validate(
     budget: &mut Budget,
     errors: &mut Errors,
 ) -> ControlFlow<()> {
-    let Some(tree) = Tree::of(schema, root, 0) else {
+    let Some(tree) = RuleTree::of(schema, root, 0) else {
         return ControlFlow::Continue(());
     };
     let start = *budget;
-    let mut found = Found::default();
+    let mut found = RuleResults::default();
     let mut flow = tree.check(default, true, path, budget, &mut found);
     if found.errors.is_empty() {
         let mut again = start;

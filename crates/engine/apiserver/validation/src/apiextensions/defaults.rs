@@ -1,4 +1,4 @@
-//! Defaults in schemas: they fulfil the schema, and have no fields that it does not know.
+//! Validation of default values in CRD schemas. A default must satisfy its schema and have no unknown fields.
 
 use std::ops::ControlFlow;
 
@@ -14,40 +14,40 @@ use crate::{FieldError, Path};
 const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 
-/// What is wrong with the defaults in a schema.
+/// Validates all defaults in a schema.
 pub(super) fn validate(schema: &Value, pruned: bool, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
-    let place = Place {
+    let context = NodeContext {
         object: true,
         in_metadata: false,
         depth: 0,
     };
-    let _ = within(schema, place, pruned, path, &mut Budget::per_call(), &mut errors);
+    let _ = within(schema, context, pruned, path, &mut Budget::per_call(), &mut errors);
     errors
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Place {
-    /// Whether the schema is of a whole object, with metadata.
+struct NodeContext {
+    /// True if the schema describes a whole object with metadata.
     object: bool,
     in_metadata: bool,
     depth: usize,
 }
 
-/// Breaks when no further rules may be run.
+/// Validates the defaults of a node and its children. Returns `Break` if no further CEL rules may run.
 fn within(
     schema: &Value,
-    place: Place,
+    context: NodeContext,
     pruned: bool,
     path: &Path<'_>,
     budget: &mut Budget,
     errors: &mut Errors,
 ) -> ControlFlow<()> {
-    if !schema.is_object() || place.depth > DEPTH_MAX {
+    if !schema.is_object() || context.depth > DEPTH_MAX {
         return ControlFlow::Continue(());
     }
-    let object = place.object || flag(&schema[EMBEDDED]);
-    let in_metadata = place.in_metadata && !object;
+    let object = context.object || flag(&schema[EMBEDDED]);
+    let in_metadata = context.in_metadata && !object;
     let default = &schema["default"];
     if given(default) {
         let at = path.child("default");
@@ -68,17 +68,17 @@ fn within(
         errors.extend(found);
         flow?;
     }
-    // Defaults are forbidden in what additional properties are like.
-    let below = Place {
+    // `additionalProperties` is not visited, because defaults are forbidden there.
+    let below = NodeContext {
         object: false,
         in_metadata,
-        depth: place.depth + 1,
+        depth: context.depth + 1,
     };
     within(&schema["items"], below, pruned, &path.child("items"), budget, errors)?;
     let properties = path.child("properties");
     for (name, property) in entries(&schema["properties"]) {
         let of_object = object && matches!(name, "metadata" | "apiVersion" | "kind");
-        let below = Place {
+        let below = NodeContext {
             in_metadata: in_metadata || of_object,
             ..below
         };
@@ -87,7 +87,7 @@ fn within(
     ControlFlow::Continue(())
 }
 
-/// Whether a value has fields that its schema does not know; with no schema, any field is one.
+/// Returns true if pruning would remove fields from a value. Without a schema, every field is unknown.
 fn has_unknown(value: &Value, schema: Option<&Value>, object: bool) -> bool {
     let keeps = schema.is_some_and(|schema| flag(&schema[PRESERVES]));
     match value {
@@ -117,7 +117,7 @@ fn has_unknown(value: &Value, schema: Option<&Value>, object: bool) -> bool {
     }
 }
 
-/// Objects within a value say what they are.
+/// Checks that embedded resources in a value have `apiVersion` and `kind`.
 fn embedded(value: &Value, schema: &Value, object: bool, depth: usize, path: &Path<'_>, errors: &mut Errors) {
     if !schema.is_object() || depth > DEPTH_MAX {
         return;
@@ -150,7 +150,7 @@ fn embedded(value: &Value, schema: &Value, object: bool, depth: usize, path: &Pa
     }
 }
 
-/// Whether any default in a schema has fields that are not known there.
+/// Returns true if any default in a schema has unknown fields.
 pub(super) fn any_unpruned(schema: &Value) -> bool {
     walk::any(schema, |schema| {
         let default = &schema["default"];
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn defaults_fulfil_their_schema() {
+    fn default_must_match_schema() {
         assert!(found(json!({"type": "integer", "default": 1})).is_empty());
         assert_eq!(
             found(json!({"type": "integer", "default": true})),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_refused_unless_preserved() {
+    fn unknown_fields_are_rejected_unless_preserved() {
         let with = |extra: Value| {
             let mut schema = json!({"type": "object", "default": {"z": {"y": 1}}});
             schema
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn embedded_objects_say_what_they_are() {
+    fn embedded_resource_default_requires_api_version() {
         let schema = json!({"type": "object", EMBEDDED: true, PRESERVES: true, "default": {"kind": "K"}});
         assert_eq!(found(schema), ["Required value"]);
     }

@@ -1,48 +1,48 @@
-//! Rules of a definition's schema (`x-kubernetes-validations`): whether they compile, and what they may cost.
+//! Compile checks and cost estimation for the CEL rules of a CRD schema (`x-kubernetes-validations`).
 
 use engenho_apimachinery::json::{flag, given, items, text};
 use engenho_cel::{Type, escape, max_cardinality, type_of_schema};
 use serde_json::Value;
 
 use super::internal::RULE;
-use crate::rules::{Compiled, Scope};
+use crate::rules::{CompiledRule, Scope};
 use crate::shared::Errors;
 use crate::{FieldError, Path, gojson};
 
-/// What one expression may cost at most, by estimate.
+/// Maximum estimated cost of one expression.
 const COST_MAX: u64 = 10_000_000;
-/// What all expressions of a schema may cost together.
+/// Maximum estimated cost of all expressions in a schema.
 const TOTAL_COST_MAX: u64 = 100_000_000;
-/// How many rules a schema may have: compiling them takes the time of the request.
+/// Maximum number of rules in a schema. They are compiled during the request.
 const RULES_MAX: usize = 10_000;
-/// How many of the most expensive rules are named.
-const NAMED_MAX: usize = 4;
+/// Number of the most expensive rules that are reported when the total cost is exceeded.
+const REPORTED_MAX: usize = 4;
 const HINT: &str = "try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared";
 
-/// What the rules of a whole schema cost, and what is wrong with them.
+/// Accumulates the estimated cost and the errors of all rules in a schema.
 #[derive(Debug, Default)]
-pub(super) struct Expressions {
+pub(super) struct RuleChecker {
     errors: Errors,
-    /// How many rules were looked at.
+    /// Number of rules visited.
     count: usize,
     total: u64,
-    /// The most expensive ones, those first.
+    /// Paths and costs of the most expensive rules, in descending order.
     expensive: Vec<(String, u64)>,
 }
 
-/// What expressions see of the place of a schema.
+/// CEL type and cardinality of a schema node (upstream `CELSchemaContext`).
 #[derive(Debug, Clone)]
-pub(super) struct Seen {
-    /// The type of values, if there are rules here or above.
+pub(super) struct CelContext {
+    /// The CEL type of the node. Set only if the node or an ancestor has rules.
     of: Option<Type>,
-    /// How many values there can be in one object; none if nothing bounds it.
+    /// Maximum number of values of this node in one object. `None` if unbounded.
     cardinality: Option<u64>,
-    /// Whether the schema is of a whole object.
+    /// True if the schema describes a whole object.
     root: bool,
 }
 
-impl Seen {
-    /// The root of a schema.
+impl CelContext {
+    /// Returns the context of the root of a schema.
     pub fn root(schema: &Value) -> Self {
         Self {
             of: None,
@@ -70,7 +70,7 @@ impl Seen {
         .with_rules(inner)
     }
 
-    /// A named field of the values.
+    /// Returns the context of the property `name`.
     pub fn property(&self, above: &Value, inner: &Value, name: &str) -> Self {
         self.below(above, inner, |of| match of {
             Type::Struct(of) => of.fields.get(&escape(name)?).cloned(),
@@ -78,7 +78,7 @@ impl Seen {
         })
     }
 
-    /// The items of the lists, or what the values of the maps are.
+    /// Returns the context of a list's items or a map's values.
     pub fn element(&self, above: &Value, inner: &Value) -> Self {
         self.below(above, inner, |of| match of {
             Type::List(of) | Type::Map(_, of) => Some((**of).clone()),
@@ -87,7 +87,7 @@ impl Seen {
     }
 }
 
-/// How many values a schema allows for each of its own; none if it does not say.
+/// Returns the maximum number of child values per value of `schema`. `None` if unbounded.
 fn elements_max(schema: &Value) -> Option<u64> {
     let limit = |key: &str| Some(schema[key].as_i64()?.max(0).unsigned_abs());
     match text(&schema["type"]) {
@@ -97,16 +97,16 @@ fn elements_max(schema: &Value) -> Option<u64> {
     }
 }
 
-impl Expressions {
-    /// Looks at the rules of a node. `uncorrelatable` is the place from which on old values cannot be told from each
-    /// other.
-    pub fn check(&mut self, schema: &Value, seen: &Seen, uncorrelatable: Option<&Path<'_>>, path: &Path<'_>) {
+impl RuleChecker {
+    /// Checks the rules of a node. `uncorrelatable` is the outermost ancestor below which old values cannot be
+    /// correlated with new ones.
+    pub fn check(&mut self, schema: &Value, cel: &CelContext, uncorrelatable: Option<&Path<'_>>, path: &Path<'_>) {
         let rules = items(&schema["x-kubernetes-validations"]);
         if rules.is_empty() {
             return;
         }
         let at = path.child("x-kubernetes-validations");
-        let Some(of) = &seen.of else {
+        let Some(of) = &cel.of else {
             let detail = "internal error: failed to construct type information for x-kubernetes-validations rules: unable to convert structural schema to CEL declarations";
             self.errors.push(FieldError::internal(at, detail));
             return;
@@ -124,10 +124,10 @@ impl Expressions {
         for (i, rule) in rules.iter().enumerate() {
             let here = at.index(i);
             let field = here.child("rule");
-            let compiled = Compiled::of(rule, &scope);
+            let compiled = CompiledRule::of(rule, &scope);
             let cost = compiled.program.as_ref().map_or(0, |program| {
-                let often = seen.cardinality.unwrap_or_else(|| max_cardinality(schema));
-                program.max_cost_at(schema, seen.root).saturating_mul(often)
+                let often = cel.cardinality.unwrap_or_else(|| max_cardinality(schema));
+                program.max_cost_at(schema, cel.root).saturating_mul(often)
             });
             self.spend(cost, "estimated rule cost", &field);
             if let Some(error) = &compiled.error {
@@ -137,7 +137,7 @@ impl Expressions {
             if let Some(error) = &compiled.message_error {
                 self.errors.push(gojson::invalid(field, &RULE, rule, error));
             } else if let Some(message) = &compiled.message {
-                let cost = message.max_cost_at(schema, seen.root);
+                let cost = message.max_cost_at(schema, cel.root);
                 self.spend(cost, "estimated messageExpression cost", &field);
             }
             let optional = &rule["optionalOldSelf"];
@@ -163,7 +163,7 @@ impl Expressions {
     fn spend(&mut self, cost: u64, what: &str, path: &Path<'_>) {
         if cost > COST_MAX {
             self.errors
-                .push(FieldError::forbidden(path, &beyond(what, cost, COST_MAX)));
+                .push(FieldError::forbidden(path, &budget_exceeded(what, cost, COST_MAX)));
         }
         self.total = self.total.saturating_add(cost);
         if cost < TOTAL_COST_MAX / 100 {
@@ -171,10 +171,10 @@ impl Expressions {
         }
         let at = self.expensive.partition_point(|(_, other)| *other >= cost);
         self.expensive.insert(at, (path.into(), cost));
-        self.expensive.truncate(NAMED_MAX);
+        self.expensive.truncate(REPORTED_MAX);
     }
 
-    /// What was found, of the schema at `path`.
+    /// Returns the errors, including that for the total cost of the schema at `path`.
     pub fn into_errors(self, path: &Path<'_>) -> Errors {
         let mut errors = self.errors;
         if self.total > TOTAL_COST_MAX {
@@ -185,13 +185,16 @@ impl Expressions {
                     .map(|(field, _)| FieldError::forbidden(field, detail)),
             );
             let what = "x-kubernetes-validations estimated rule cost total for entire OpenAPIv3 schema";
-            errors.push(FieldError::forbidden(path, &beyond(what, self.total, TOTAL_COST_MAX)));
+            errors.push(FieldError::forbidden(
+                path,
+                &budget_exceeded(what, self.total, TOTAL_COST_MAX),
+            ));
         }
         errors
     }
 }
 
-fn beyond(what: &str, cost: u64, max: u64) -> String {
+fn budget_exceeded(what: &str, cost: u64, max: u64) -> String {
     let factor = cost as f64 / max as f64;
     let factor = match factor {
         factor if factor > 100.0 => "more than 100x".to_owned(),

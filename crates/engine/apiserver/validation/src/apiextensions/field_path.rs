@@ -1,23 +1,23 @@
-//! Paths to fields below a schema, as rules (`fieldPath`) and selectable fields name them.
+//! Resolution of JSON paths against a CRD schema, for the `fieldPath` of rules and for selectable fields.
 
 use engenho_apimachinery::json::is_empty;
 use serde_json::Value;
 
-/// Where a path leads.
+/// A path resolved against a schema.
 #[derive(Debug)]
-pub(crate) struct Found<'a> {
-    /// The schema there.
+pub(crate) struct ResolvedPath<'a> {
+    /// The schema of the target field.
     pub schema: &'a Value,
-    /// The path as errors show it.
+    /// The path as it is printed in errors.
     pub path: String,
     /// The first field of the path.
     pub first: String,
 }
 
-/// Where a path leads below a schema; upstream's text if nowhere.
-pub(crate) fn find<'a>(path: &str, schema: &'a Value, with_brackets: bool) -> Result<Found<'a>, String> {
+/// Resolves a path against a schema. Fails with upstream's message.
+pub(crate) fn find<'a>(path: &str, schema: &'a Value, with_brackets: bool) -> Result<ResolvedPath<'a>, String> {
     let end = || "unexpected end of JSON path".to_owned();
-    let mut found = Found {
+    let mut found = ResolvedPath {
         schema,
         path: String::new(),
         first: String::new(),
@@ -44,7 +44,7 @@ pub(crate) fn find<'a>(path: &str, schema: &'a Value, with_brackets: bool) -> Re
     Ok(found)
 }
 
-impl Found<'_> {
+impl ResolvedPath<'_> {
     fn step(&mut self, name: String) -> Result<(), String> {
         let nowhere = || "does not refer to a valid field".to_owned();
         let properties = &self.schema["properties"];
@@ -66,7 +66,7 @@ impl Found<'_> {
     }
 }
 
-/// The next token: a delimiter, a quoted text, or what stands before the next delimiter.
+/// Returns the next token: a delimiter, a quoted string, or the text up to the next delimiter.
 fn next<'a>(rest: &mut &'a str) -> Option<&'a str> {
     let first = rest.chars().next()?;
     let length = match first {
@@ -87,7 +87,7 @@ fn unescape(text: &str) -> Result<String, String> {
     let mut out = String::with_capacity(text.len());
     let mut letters = text.chars();
     while let Some(letter) = letters.next() {
-        // A backslash stands for itself where no letter follows.
+        // A trailing backslash is literal.
         let escaped = if letter == '\\' { letters.next() } else { None };
         out.push(match escaped {
             None => letter,
@@ -111,7 +111,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn paths_lead_to_schemas() {
+    fn path_resolves_to_field_schema() {
         let schema =
             json!({"properties": {"a": {"additionalProperties": {"properties": {"c.d": {"type": "string"}}}}}});
         let found = find(".a['b\\'s'].x", &schema, true);

@@ -1,11 +1,11 @@
-//! Upstream's internal form of a definition: what all versions have in common stands once, beside them.
+//! Upstream's internal CRD representation, in which fields that are identical in all versions move to the top level.
 
 use engenho_apimachinery::json::{entries, given, items, same};
 use serde_json::Value;
 
 use crate::gojson::{self, Shape};
 
-/// What stands once if all versions have the same: in a version, and beside them.
+/// Fields that move to the top level if all versions agree: the name in a version, and the top-level name.
 const SHARED: [(&str, &str); 4] = [
     ("schema", "validation"),
     ("subresources", "subresources"),
@@ -13,15 +13,15 @@ const SHARED: [(&str, &str); 4] = [
     ("selectableFields", "selectableFields"),
 ];
 
-/// A definition's spec in the internal form. Its `versions` lack what they share.
+/// A CRD spec in the internal representation.
 pub(super) struct Spec {
-    /// The versions, without what they share.
+    /// The versions, without the shared fields.
     pub versions: Vec<Value>,
     shared: [Option<Value>; 4],
 }
 
 impl Spec {
-    /// From the spec of `apiextensions.k8s.io/v1`.
+    /// Converts an `apiextensions.k8s.io/v1` spec.
     pub fn of(spec: &Value) -> Self {
         let mut versions = items(&spec["versions"]).to_vec();
         let mut shared = [const { None }; 4];
@@ -40,13 +40,14 @@ impl Spec {
         Self { versions, shared }
     }
 
-    /// What all versions share of `validation`, `subresources`, `additionalPrinterColumns` or `selectableFields`.
+    /// Returns the top-level `validation`, `subresources`, `additionalPrinterColumns` or `selectableFields`, or null if
+    /// the versions differ.
     pub fn shared(&self, name: &str) -> &Value {
         let at = SHARED.iter().position(|(_, named)| *named == name);
         at.and_then(|i| self.shared[i].as_ref()).unwrap_or(&Value::Null)
     }
 
-    /// The versions as upstream prints them.
+    /// Formats the versions as upstream prints them.
     pub fn versions_text(&self) -> String {
         gojson::text(&Shape::List(&VERSION), &Value::Array(self.versions.clone()))
     }
@@ -100,7 +101,7 @@ const VERSION: Shape = Shape::Struct(&[
     ),
 ]);
 
-/// Fields of a schema: name in Go, name in JSON, and whether the zero value may be given (it is a pointer).
+/// Fields of `JSONSchemaProps`: Go name, JSON name and shape.
 pub(super) const SCHEMA_FIELDS: [(&str, &str, Shape); 43] = [
     ("ID", "id", Shape::Text),
     ("Schema", "$schema", Shape::Text),
@@ -163,7 +164,7 @@ pub(super) const RULE: Shape = Shape::Struct(&[
     ("OptionalOldSelf", "optionalOldSelf", Shape::Same),
 ]);
 
-/// A schema as upstream prints it.
+/// Formats a schema as upstream prints it.
 pub(super) fn schema_text(schema: &Value) -> String {
     let mut out = String::new();
     push_schema(schema, &mut out);
@@ -232,7 +233,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn what_versions_share_stands_once() {
+    fn identical_version_fields_move_to_top_level() {
         let version = |schema: &str| json!({"name": "v", "schema": schema, "subresources": {"status": {}}});
         let spec = Spec::of(&json!({"versions": [version("a"), version("b")]}));
         assert!(given(spec.shared("subresources")) && !given(spec.shared("validation")));

@@ -1,4 +1,4 @@
-//! CustomResourceDefinition.
+//! CustomResourceDefinition (CRD) validation.
 
 mod columns;
 mod default_rules;
@@ -21,24 +21,24 @@ use serde_json::Value;
 use crate::shared::{Errors, condition_is_true, immutable};
 use crate::{FieldError, Path};
 
-/// How often the stored versions are shown at most, each time for another version of storage.
+/// Maximum number of errors about missing storage versions. Each of them prints all stored versions.
 const SHOWN_MAX: usize = 64;
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
-/// What is asked of schemas; an update asks no more than the old object fulfils.
+/// The checks to apply to a CRD. An update skips those that the old object already fails.
 #[derive(Debug, Clone, Copy)]
-struct Asked {
+struct ValidationOptions {
     known_review_versions: bool,
     schemas: bool,
     known_types: bool,
     pruned_defaults: bool,
     atomic_sets: bool,
     map_keys: bool,
-    /// Not before the CRD is established: installers create it with a placeholder, and inject the bundle later.
+    /// Off until the CRD is established, because installers create it with a placeholder and inject the bundle later.
     valid_ca_bundle: bool,
 }
 
-const ALL: Asked = Asked {
+const ALL: ValidationOptions = ValidationOptions {
     known_review_versions: true,
     schemas: true,
     known_types: true,
@@ -48,7 +48,7 @@ const ALL: Asked = Asked {
     valid_ca_bundle: false,
 };
 
-/// What is wrong with a new CustomResourceDefinition.
+/// Validates a CustomResourceDefinition on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let spec = &object["spec"];
@@ -64,10 +64,10 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a CustomResourceDefinition that replaces another.
+/// Validates a CustomResourceDefinition update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let (spec, before) = (&new["spec"], &old["spec"]);
-    let mut errors = spec::validate(spec, Some(before), asked(old));
+    let mut errors = spec::validate(spec, Some(before), options(old));
     let path = Path::Root.child("spec");
     let names = path.child("names");
     if condition_is_true(old, "Established") {
@@ -94,7 +94,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     accepted_names(new)
 }
@@ -104,7 +104,7 @@ fn accepted_names(object: &Value) -> Errors {
     names::validate(&object["status"]["acceptedNames"], &status.child("acceptedNames"))
 }
 
-fn asked(old: &Value) -> Asked {
+fn options(old: &Value) -> ValidationOptions {
     let established = condition_is_true(old, "Established");
     let old = &old["spec"];
     let bundle = text(&old["conversion"]["webhook"]["clientConfig"]["caBundle"]);
@@ -112,7 +112,7 @@ fn asked(old: &Value) -> Asked {
     let schemas = || versions.iter().map(|version| &version["schema"]["openAPIV3Schema"]);
     let none = |fault: fn(&Value) -> bool| !schemas().any(|schema| walk::any(schema, fault));
     let reviews = &old["conversion"]["webhook"]["conversionReviewVersions"];
-    Asked {
+    ValidationOptions {
         known_review_versions: items(reviews).is_empty() || spec::has_known_review_version(reviews),
         schemas: schemas().all(Value::is_object),
         known_types: none(schema::has_unknown_type),
@@ -123,7 +123,7 @@ fn asked(old: &Value) -> Asked {
     }
 }
 
-/// The stored versions as the server records them: the version of storage is always among them.
+/// Returns `storedVersions` as the server records them, which always includes the storage version.
 fn with_storage_version<'a>(spec: &'a Value, stored: &'a Value) -> Vec<&'a str> {
     let mut stored: Vec<&str> = items(stored).iter().map(text).collect();
     let storage = items(&spec["versions"])
@@ -169,7 +169,7 @@ fn stored_versions(spec: &Value, stored: Vec<&str>) -> Errors {
     errors
 }
 
-/// How a group that belongs to the community was approved.
+/// State of the `api-approved.kubernetes.io` annotation, which the `k8s.io` and `kubernetes.io` groups require.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Approval {
     Invalid,

@@ -1,4 +1,4 @@
-//! Names of custom resources.
+//! Validation of a CRD's `names` and `acceptedNames`.
 
 use engenho_apimachinery::json::{text, texts};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::names::dns_1035_label;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// What is wrong with names; absent ones are the caller's to refuse.
+/// Validates the names that are set. The caller checks for missing ones.
 pub(super) fn validate(names: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     for key in ["plural", "singular"] {
@@ -55,7 +55,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_are_labels() {
+    fn names_must_be_dns_labels() {
         let path = Path::Root.child("names");
         let fine = json!({"plural": "as", "kind": "A", "listKind": "AList", "shortNames": ["a"]});
         assert!(validate(&fine, &path).is_empty());

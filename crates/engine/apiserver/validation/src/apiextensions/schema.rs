@@ -1,18 +1,18 @@
-//! Schemas of custom resources: what of OpenAPI they may use, and the extensions of Kubernetes.
+//! Validation of CRD schemas: the supported subset of OpenAPI and the `x-kubernetes-*` extensions.
 
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{entries, flag, given, is_empty, items, optional_text, text, texts};
 use serde_json::Value;
 
-use super::expressions::{Expressions, Seen};
+use super::expressions::{CelContext, RuleChecker};
 use super::internal::{SCHEMA_FIELDS, schema_text};
 use super::walk::DEPTH_MAX;
-use super::{Asked, defaults, field_path, structural};
+use super::{ValidationOptions, defaults, field_path, structural};
 use crate::shared::{Errors, is_false};
 use crate::{FieldError, Path};
 
-/// Types, sorted.
+/// Supported types, sorted.
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
 const REASONS: [&str; 4] = [
     "FieldValueDuplicate",
@@ -20,7 +20,7 @@ const REASONS: [&str; 4] = [
     "FieldValueInvalid",
     "FieldValueRequired",
 ];
-/// What the schema of an object may say at its root if its status is a subresource.
+/// Fields allowed at the root of a schema if the status subresource is enabled.
 const ALLOWED_AT_ROOT: [&str; 22] = [
     "Description",
     "Type",
@@ -46,44 +46,45 @@ const ALLOWED_AT_ROOT: [&str; 22] = [
     "XValidations",
 ];
 
-/// How often a list of keys is shown at most, each time with another of its faults.
+/// Maximum number of errors about one `x-kubernetes-list-map-keys`. Each of them prints the whole list.
 const SHOWN_MAX: usize = 64;
 
-/// What schemas have to be like.
+/// Options for validating a schema.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Rules {
-    pub asked: Asked,
+pub(super) struct SchemaOptions {
+    pub options: ValidationOptions,
     pub structural: bool,
 }
 
-/// Where in a schema one is.
+/// The position of a node in the schema, and the restrictions that apply there.
 #[derive(Debug, Clone, Copy, Default)]
-struct Place<'a> {
+struct NodeContext<'a> {
     root: bool,
-    /// Whether the schema is of what all objects have: `metadata`, `kind`, `apiVersion`.
+    /// True within `metadata`, `kind` or `apiVersion`.
     in_metadata: bool,
-    /// Why there may be no default, if there may be none.
+    /// The reason why defaults are forbidden here, if they are.
     no_defaults: Option<&'static str>,
-    /// The nearest place from the root whose old values cannot be told from each other.
+    /// The outermost ancestor below which old values cannot be correlated with new ones.
     uncorrelatable: Option<&'a Path<'a>>,
-    /// What expressions see here; nothing within conditions.
-    seen: Option<&'a Seen>,
+    /// The CEL context of the node. `None` within `allOf`, `anyOf`, `oneOf` and `not`.
+    cel: Option<&'a CelContext>,
     depth: usize,
 }
 
-/// A walk over a schema.
+/// State of a traversal of a schema.
 struct Walk<'e> {
-    asked: Asked,
+    options: ValidationOptions,
     errors: &'e mut Errors,
-    expressions: Expressions,
+    expressions: RuleChecker,
 }
 
-/// What is wrong with the schema of a version, or of all. `unchanged` if it is that of the old definition.
+/// Validates the schema of one version, or the schema shared by all. `unchanged` is true if the old CRD has the same
+/// schema.
 pub(super) fn validation(
     validation: &Value,
     with_status: bool,
     unchanged: bool,
-    rules: Rules,
+    rules: SchemaOptions,
     path: &Path<'_>,
 ) -> Errors {
     let schema = &validation["openAPIV3Schema"];
@@ -93,9 +94,9 @@ pub(super) fn validation(
     let mut errors = Errors::new();
     let at = path.child("openAPIV3Schema");
     if with_status {
-        errors.extend(beside_status(schema, &at));
+        errors.extend(root_with_status(schema, &at));
     }
-    // It was valid when it was stored. A stricter release must not keep such a CRD from being updated or deleted.
+    // The schema was valid when it was stored. A stricter release must not block updating or deleting such a CRD.
     if unchanged {
         return errors;
     }
@@ -105,35 +106,35 @@ pub(super) fn validation(
             "nullable cannot be true at the root",
         ));
     }
-    let mut unreadable = None;
-    let mut seen = None;
+    let mut conversion_error = None;
+    let mut cel = None;
     if rules.structural {
-        unreadable = structural::unreadable(schema, 0);
-        if unreadable.is_none() {
+        conversion_error = structural::conversion_error(schema, 0);
+        if conversion_error.is_none() {
             let mut found = structural::validate(schema, &at);
             if found.is_empty() {
-                found = defaults::validate(schema, rules.asked.pruned_defaults, &at);
+                found = defaults::validate(schema, rules.options.pruned_defaults, &at);
             }
             if found.is_empty() {
-                seen = Some(Seen::root(schema));
+                cel = Some(CelContext::root(schema));
             }
             errors.extend(found);
         }
     }
-    let place = Place {
+    let context = NodeContext {
         root: true,
-        seen: seen.as_ref(),
-        ..Place::default()
+        cel: cel.as_ref(),
+        ..NodeContext::default()
     };
     let mut walk = Walk {
-        asked: rules.asked,
+        options: rules.options,
         errors: &mut errors,
-        expressions: Expressions::default(),
+        expressions: RuleChecker::default(),
     };
-    open_api(schema, place, &at, &mut walk);
+    open_api(schema, context, &at, &mut walk);
     let expressions = walk.expressions;
     errors.extend(expressions.into_errors(&at));
-    if let Some(fault) = unreadable
+    if let Some(fault) = conversion_error
         && errors.is_empty()
     {
         errors.push(FieldError::invalid(at, "", &fault));
@@ -141,7 +142,7 @@ pub(super) fn validation(
     errors
 }
 
-/// Whether a field of a schema differs from its zero value; a pointer does whatever it points to.
+/// Returns true if a schema field differs from its Go zero value. A non-nil pointer always does.
 fn is_set(key: &str, value: &Value) -> bool {
     const POINTERS: [&str; 8] = [
         "default",
@@ -162,7 +163,7 @@ fn is_set(key: &str, value: &Value) -> bool {
     }
 }
 
-fn beside_status(schema: &Value, path: &Path<'_>) -> Errors {
+fn root_with_status(schema: &Value, path: &Path<'_>) -> Errors {
     for (name, key, _) in &SCHEMA_FIELDS {
         let value = &schema[*key];
         if !is_set(key, value) {
@@ -184,23 +185,23 @@ fn beside_status(schema: &Value, path: &Path<'_>) -> Errors {
     Errors::new()
 }
 
-/// Upstream's checks of a schema, its own before those of the schemas within, save for those of extensions.
-fn open_api(schema: &Value, place: Place<'_>, path: &Path<'_>, walk: &mut Walk<'_>) {
-    if !schema.is_object() || place.depth > DEPTH_MAX {
+/// Validates a node in upstream's order: the node itself, its children, then its extensions.
+fn open_api(schema: &Value, context: NodeContext<'_>, path: &Path<'_>, walk: &mut Walk<'_>) {
+    if !schema.is_object() || context.depth > DEPTH_MAX {
         return;
     }
     let before = walk.errors.len();
-    unsupported(schema, place, walk.asked, path, walk.errors);
+    unsupported(schema, context, walk.options, path, walk.errors);
     if flag(&schema["uniqueItems"]) {
         let detail = "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         walk.errors
             .push(FieldError::forbidden(path.child("uniqueItems"), detail));
     }
-    let below = Place {
+    let below = NodeContext {
         root: false,
-        seen: None,
-        depth: place.depth + 1,
-        ..place
+        cel: None,
+        depth: context.depth + 1,
+        ..context
     };
     let additional = &schema["additionalProperties"];
     if given(additional) {
@@ -209,17 +210,17 @@ fn open_api(schema: &Value, place: Place<'_>, path: &Path<'_>, walk: &mut Walk<'
             let detail = "additionalProperties and properties are mutual exclusive";
             walk.errors.push(FieldError::forbidden(at, detail));
         }
-        let seen = place.seen.map(|seen| seen.element(schema, additional));
-        let mut below = Place {
-            seen: seen.as_ref(),
+        let cel = context.cel.map(|cel| cel.element(schema, additional));
+        let mut below = NodeContext {
+            cel: cel.as_ref(),
             ..below
         };
-        if place.in_metadata {
+        if context.in_metadata {
             below.no_defaults = Some("inside additionalProperties applying to object metadata");
         }
         open_api(additional, below, &at, walk);
     }
-    properties(schema, place, below, path, walk);
+    properties(schema, context, below, path, walk);
     open_api(&schema["not"], below, &path.child("not"), walk);
     for key in ["allOf", "oneOf", "anyOf"] {
         let at = path.child(key);
@@ -232,11 +233,11 @@ fn open_api(schema: &Value, place: Place<'_>, path: &Path<'_>, walk: &mut Walk<'
     }
     let mut item = below;
     if text(&schema["x-kubernetes-list-type"]) != "map" {
-        item.uncorrelatable = place.uncorrelatable.or(Some(path));
+        item.uncorrelatable = context.uncorrelatable.or(Some(path));
     }
     let at = path.child("items");
-    let seen = place.seen.map(|seen| seen.element(schema, &schema["items"]));
-    item.seen = seen.as_ref();
+    let cel = context.cel.map(|cel| cel.element(schema, &schema["items"]));
+    item.cel = cel.as_ref();
     open_api(&schema["items"], item, &at, walk);
     for (i, one) in items(&schema["items"]).iter().enumerate() {
         open_api(one, item, &at.index(i), walk);
@@ -244,22 +245,22 @@ fn open_api(schema: &Value, place: Place<'_>, path: &Path<'_>, walk: &mut Walk<'
     for (name, one) in entries(&schema["dependencies"]) {
         open_api(one, below, &path.child("dependencies").key(name), walk);
     }
-    extensions(schema, walk.asked, path, walk.errors);
-    // Expressions are looked at if all that they could see is in order.
-    if let Some(seen) = place.seen.filter(|_| walk.errors.len() == before) {
-        walk.expressions.check(schema, seen, place.uncorrelatable, path);
+    extensions(schema, walk.options, path, walk.errors);
+    // Rules are compiled only if the node and its children are valid.
+    if let Some(cel) = context.cel.filter(|_| walk.errors.len() == before) {
+        walk.expressions.check(schema, cel, context.uncorrelatable, path);
     }
 }
 
-fn properties(schema: &Value, place: Place<'_>, below: Place<'_>, path: &Path<'_>, walk: &mut Walk<'_>) {
+fn properties(schema: &Value, context: NodeContext<'_>, below: NodeContext<'_>, path: &Path<'_>, walk: &mut Walk<'_>) {
     let at = path.child("properties");
     for (name, property) in entries(&schema["properties"]) {
-        let seen = place.seen.map(|seen| seen.property(schema, property, name));
-        let mut below = Place {
-            seen: seen.as_ref(),
+        let cel = context.cel.map(|cel| cel.property(schema, property, name));
+        let mut below = NodeContext {
+            cel: cel.as_ref(),
             ..below
         };
-        if place.root || flag(&schema["x-kubernetes-embedded-resource"]) {
+        if context.root || flag(&schema["x-kubernetes-embedded-resource"]) {
             let reason = match name {
                 "metadata" => Some("in top-level metadata"),
                 "kind" => Some("in top-level kind"),
@@ -267,7 +268,7 @@ fn properties(schema: &Value, place: Place<'_>, below: Place<'_>, path: &Path<'_
                 _ => None,
             };
             below.in_metadata |= reason.is_some();
-            if place.root {
+            if context.root {
                 below.no_defaults = reason.or(below.no_defaults);
             }
         }
@@ -275,13 +276,19 @@ fn properties(schema: &Value, place: Place<'_>, below: Place<'_>, path: &Path<'_
     }
 }
 
-fn unsupported(schema: &Value, place: Place<'_>, asked: Asked, path: &Path<'_>, errors: &mut Errors) {
+fn unsupported(
+    schema: &Value,
+    context: NodeContext<'_>,
+    options: ValidationOptions,
+    path: &Path<'_>,
+    errors: &mut Errors,
+) {
     let kind = text(&schema["type"]);
-    if asked.known_types && has_unknown_type(schema) {
+    if options.known_types && has_unknown_type(schema) {
         errors.push(FieldError::not_supported(path.child("type"), kind, &TYPES));
     }
     if given(&schema["default"])
-        && let Some(reason) = place.no_defaults
+        && let Some(reason) = context.no_defaults
     {
         let detail = format!("must not be set {reason}");
         errors.push(FieldError::forbidden(path.child("default"), &detail));
@@ -315,7 +322,7 @@ fn unsupported(schema: &Value, place: Place<'_>, asked: Asked, path: &Path<'_>, 
         errors.push(FieldError::forbidden(path.child("items"), detail));
     }
     let embedded = "x-kubernetes-embedded-resource";
-    if place.in_metadata && flag(&schema[embedded]) {
+    if context.in_metadata && flag(&schema[embedded]) {
         errors.push(FieldError::forbidden(
             path.child(embedded),
             "must not be used inside of resource meta",
@@ -323,7 +330,7 @@ fn unsupported(schema: &Value, place: Place<'_>, asked: Asked, path: &Path<'_>, 
     }
 }
 
-/// A type that an extension needs.
+/// Checks that the schema has the type that `extension` requires.
 fn needs_type(schema: &Value, needed: &str, extension: &str, path: &Path<'_>) -> Option<FieldError> {
     let detail = format!("must be {needed} if {extension} is specified");
     match text(&schema["type"]) {
@@ -333,7 +340,7 @@ fn needs_type(schema: &Value, needed: &str, extension: &str, path: &Path<'_>) ->
     }
 }
 
-fn extensions(schema: &Value, asked: Asked, path: &Path<'_>, errors: &mut Errors) {
+fn extensions(schema: &Value, options: ValidationOptions, path: &Path<'_>, errors: &mut Errors) {
     let preserves = "x-kubernetes-preserve-unknown-fields";
     if is_false(&schema[preserves]) {
         errors.push(FieldError::invalid(
@@ -358,7 +365,7 @@ fn extensions(schema: &Value, asked: Asked, path: &Path<'_>, errors: &mut Errors
     if list.is_some() {
         match needs_type(schema, "array", key, path) {
             Some(error) => errors.push(error),
-            None if asked.atomic_sets => errors.extend(composite_item(schema, path)),
+            None if options.atomic_sets => errors.extend(composite_item(schema, path)),
             None => {}
         }
     }
@@ -379,7 +386,7 @@ fn extensions(schema: &Value, asked: Asked, path: &Path<'_>, errors: &mut Errors
     if list == Some("map") {
         list_map(schema, path, errors);
     }
-    if asked.map_keys {
+    if options.map_keys {
         errors.extend(map_keys(schema, path));
     }
     let at = path.child("x-kubernetes-validations");
@@ -388,7 +395,7 @@ fn extensions(schema: &Value, asked: Asked, path: &Path<'_>, errors: &mut Errors
     }
 }
 
-/// The items of a set are compared as a whole, so they must not have parts of their own.
+/// Checks that the items of a set are atomic, because they are compared as a whole.
 fn composite_item(schema: &Value, path: &Path<'_>) -> Option<FieldError> {
     if text(&schema["x-kubernetes-list-type"]) != "set" {
         return None;
@@ -402,7 +409,7 @@ fn composite_item(schema: &Value, path: &Path<'_>) -> Option<FieldError> {
     };
     let detail = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let above = path.child("items");
-    // What is printed is the type of the list in both cases, upstream too.
+    // As upstream, the list type is printed in both cases.
     let shown = item["x-kubernetes-list-type"].clone();
     Some(FieldError::invalid(above.child(key), shown, detail))
 }
@@ -498,7 +505,7 @@ fn map_keys(schema: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// What is wrong with a rule in CEL, save for the expressions themselves.
+/// Validates the fields of a CEL rule without compiling its expressions.
 fn expression(rule: &Value, schema: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let breaks = |text: &str| text.contains(['\n', '\r']);
@@ -538,23 +545,23 @@ fn expression(rule: &Value, schema: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// Whether a schema has a type that OpenAPI does not know.
+/// Returns true if a schema's `type` is not an OpenAPI type.
 pub(super) fn has_unknown_type(schema: &Value) -> bool {
     let kind = text(&schema["type"]);
     !kind.is_empty() && !TYPES.contains(&kind)
 }
 
-/// Whether a schema is of a set whose items have parts.
+/// Returns true if a schema is a set with non-atomic items.
 pub(super) fn has_set_of_composites(schema: &Value) -> bool {
     composite_item(schema, &Path::Root).is_some()
 }
 
-/// Whether the keys of a list's items may be missing.
+/// Returns true if the items of a set or map list, or their keys, can be null or missing.
 pub(super) fn has_bad_map_keys(schema: &Value) -> bool {
     !map_keys(schema, &Path::Root).is_empty()
 }
 
-/// Whether a schema uses extensions of Kubernetes.
+/// Returns true if a schema uses an `x-kubernetes-*` extension that requires a structural schema.
 pub(super) fn has_extension(schema: &Value) -> bool {
     flag(&schema["x-kubernetes-embedded-resource"])
         || flag(&schema["x-kubernetes-int-or-string"])
@@ -574,16 +581,16 @@ mod tests {
     fn found(schema: Value) -> Vec<String> {
         let mut errors = Errors::new();
         let mut walk = Walk {
-            asked: super::super::ALL,
+            options: super::super::ALL,
             errors: &mut errors,
-            expressions: Expressions::default(),
+            expressions: RuleChecker::default(),
         };
-        open_api(&schema, Place::default(), &Path::Root.child("s"), &mut walk);
+        open_api(&schema, NodeContext::default(), &Path::Root.child("s"), &mut walk);
         errors.into_iter().map(|e| e.field).collect()
     }
 
     #[test]
-    fn lists_as_maps_have_keys() {
+    fn map_list_requires_valid_keys() {
         let list = |keys: Value, item: Value| json!({"type": "array", "x-kubernetes-list-type": "map", "x-kubernetes-list-map-keys": keys, "items": item});
         let item = json!({"type": "object", "required": ["k"], "properties": {"k": {"type": "string"}}});
         assert!(found(list(json!(["k"]), item.clone())).is_empty());
@@ -595,13 +602,13 @@ mod tests {
     }
 
     #[test]
-    fn sets_have_atomic_items() {
+    fn set_list_requires_atomic_items() {
         let set = json!({"type": "array", "x-kubernetes-list-type": "set", "items": {"type": "object"}});
         assert_eq!(found(set), ["s.items.x-kubernetes-map-type"]);
     }
 
     #[test]
-    fn rules_have_texts() {
+    fn rule_message_reason_and_field_path_are_validated() {
         let schema = json!({"type": "object", "properties": {"a": {"type": "string"}}});
         let path = Path::Root.child("r");
         assert!(expression(&json!({"rule": "true", "fieldPath": ".a"}), &schema, &path).is_empty());
@@ -617,12 +624,12 @@ mod tests {
     }
 
     #[test]
-    fn beside_a_status_the_root_is_plain() {
+    fn status_subresource_restricts_root_schema() {
         let path = Path::Root.child("s");
-        assert!(beside_status(&json!({"type": "object", "properties": {}, "required": ["a"]}), &path).is_empty());
-        assert_eq!(beside_status(&json!({"type": "string"}), &path)[0].field, "s.type");
+        assert!(root_with_status(&json!({"type": "object", "properties": {}, "required": ["a"]}), &path).is_empty());
+        assert_eq!(root_with_status(&json!({"type": "string"}), &path)[0].field, "s.type");
         assert_eq!(
-            beside_status(&json!({"type": "object", "maxProperties": 0}), &path)[0].field,
+            root_with_status(&json!({"type": "object", "maxProperties": 0}), &path)[0].field,
             "s"
         );
     }

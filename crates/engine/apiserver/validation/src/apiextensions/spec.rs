@@ -1,4 +1,4 @@
-//! The spec of a definition.
+//! Validation of a CRD's spec.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use engenho_apimachinery::json::{flag, given, items, optional_text, text, texts}
 use serde_json::Value;
 
 use super::internal::Spec;
-use super::{Asked, columns, names, schema};
+use super::{ValidationOptions, columns, names, schema};
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_subdomain};
 use crate::shared::{Errors, webhook_client};
@@ -15,8 +15,8 @@ use crate::{FieldError, Path, pem};
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const WARNING_BYTES_MAX: usize = 256;
 
-/// What is wrong with a spec. `before` is that of the definition that it replaces.
-pub(super) fn validate(spec: &Value, before: Option<&Value>, asked: Asked) -> Errors {
+/// Validates a spec. `before` is the old spec on update.
+pub(super) fn validate(spec: &Value, before: Option<&Value>, options: ValidationOptions) -> Errors {
     let path = Path::Root.child("spec");
     let internal = Spec::of(spec);
     let validation = internal.shared("validation");
@@ -29,12 +29,12 @@ pub(super) fn validate(spec: &Value, before: Option<&Value>, asked: Asked) -> Er
     }
     let preserves = flag(&spec["preserveUnknownFields"]);
     let versions_path = path.child("versions");
-    if !validation["openAPIV3Schema"].is_object() && (asked.schemas || !preserves) {
+    if !validation["openAPIV3Schema"].is_object() && (options.schemas || !preserves) {
         for (i, version) in internal.versions.iter().enumerate() {
             let missing = !version["schema"]["openAPIV3Schema"].is_object();
-            if missing && (asked.schemas || flag(&version["served"])) {
+            if missing && (options.schemas || flag(&version["served"])) {
                 let at = versions_path.index(i);
-                let detail = match asked.schemas {
+                let detail = match options.schemas {
                     true => "",
                     false => "because otherwise all fields are pruned",
                 };
@@ -56,8 +56,8 @@ pub(super) fn validate(spec: &Value, before: Option<&Value>, asked: Asked) -> Er
         errors.push(FieldError::invalid(path.child("preserveUnknownFields"), true, detail));
     }
     let has_extensions = schemas().any(|schema| super::walk::any(schema, schema::has_extension));
-    let rules = schema::Rules {
-        asked,
+    let rules = schema::SchemaOptions {
+        options,
         structural: !preserves || has_defaults || has_extensions,
     };
     let before = before.filter(|before| flag(&before["preserveUnknownFields"]) == preserves);
@@ -110,7 +110,7 @@ pub(super) fn validate(spec: &Value, before: Option<&Value>, asked: Asked) -> Er
         let detail = "must be None if spec.preserveUnknownFields is true";
         errors.push(FieldError::invalid(conversion_path.child("strategy"), strategy, detail));
     }
-    errors.extend(conversion(&spec["conversion"], asked, &conversion_path));
+    errors.extend(conversion(&spec["conversion"], options, &conversion_path));
     errors
 }
 
@@ -131,7 +131,7 @@ fn group(group: &str, path: &Path<'_>) -> Errors {
     }
 }
 
-/// The schema of the version of that name.
+/// Returns the schema of the named version.
 fn schema_of<'a>(spec: &'a Value, version: &str) -> &'a Value {
     let found = items(&spec["versions"])
         .iter()
@@ -139,7 +139,7 @@ fn schema_of<'a>(spec: &'a Value, version: &str) -> &'a Value {
     found.map_or(&Value::Null, |version| &version["schema"])
 }
 
-fn versions(spec: &Spec, unchanged: &dyn Fn(&str) -> bool, rules: schema::Rules, path: &Path<'_>) -> Errors {
+fn versions(spec: &Spec, unchanged: &dyn Fn(&str) -> bool, rules: schema::SchemaOptions, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let mut seen = BTreeSet::new();
     let (mut storages, mut unique) = (0, true);
@@ -222,12 +222,12 @@ fn warning(version: &Value, path: &Path<'_>) -> Errors {
         .collect()
 }
 
-/// Whether versions of conversion reviews include one that is known.
+/// Returns true if `conversionReviewVersions` includes a supported version.
 pub(super) fn has_known_review_version(versions: &Value) -> bool {
     texts(versions).any(|version| REVIEW_VERSIONS.contains(&version))
 }
 
-fn conversion(conversion: &Value, asked: Asked, path: &Path<'_>) -> Errors {
+fn conversion(conversion: &Value, options: ValidationOptions, path: &Path<'_>) -> Errors {
     if !given(conversion) {
         return Errors::new();
     }
@@ -240,7 +240,7 @@ fn conversion(conversion: &Value, asked: Asked, path: &Path<'_>) -> Errors {
     } else if !strategies.contains(&strategy) {
         errors.push(FieldError::not_supported(field, strategy, &strategies));
     }
-    // The paths are those of an older version, upstream too.
+    // As upstream, errors use the field paths of an older API version.
     let webhook = &conversion["webhook"];
     let client = path.child("webhookClientConfig");
     let reviews = path.child("conversionReviewVersions");
@@ -258,7 +258,7 @@ fn conversion(conversion: &Value, asked: Asked, path: &Path<'_>) -> Errors {
     if given(&webhook["clientConfig"]) {
         errors.extend(webhook_client(&webhook["clientConfig"], &client));
         let bundle = text(&webhook["clientConfig"]["caBundle"]);
-        if let Some(fault) = pem::ca_bundle_fault(bundle).filter(|_| asked.valid_ca_bundle) {
+        if let Some(fault) = pem::ca_bundle_fault(bundle).filter(|_| options.valid_ca_bundle) {
             errors.push(FieldError::invalid(client.child("caBundle"), bundle, fault));
         }
     } else {
@@ -275,7 +275,7 @@ fn conversion(conversion: &Value, asked: Asked, path: &Path<'_>) -> Errors {
             false => errors.push(FieldError::invalid(reviews.index(i), version, "duplicate version")),
         }
     }
-    if asked.known_review_versions && !has_known_review_version(versions) {
+    if options.known_review_versions && !has_known_review_version(versions) {
         let detail = format!("must include at least one of {}", REVIEW_VERSIONS.join(", "));
         errors.push(FieldError::invalid(reviews, versions.clone(), &detail));
     }
@@ -288,7 +288,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn webhooks_convert_if_they_are_to() {
+    fn conversion_webhook_must_match_strategy() {
         let path = Path::Root.child("c");
         let client = json!({"url": "https://a.b"});
         let webhook = json!({"clientConfig": client, "conversionReviewVersions": ["v1"]});
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn warnings_are_of_deprecated_versions() {
+    fn deprecation_warning_requires_deprecated_version_and_printable_text() {
         let path = Path::Root.child("w");
         let warn = |deprecated: bool, text: &str| {
             warning(&json!({"deprecated": deprecated, "deprecationWarning": text}), &path).len()

@@ -1,4 +1,4 @@
-//! Structural schemas: every value that is validated has a type, said outside of what combines conditions.
+//! Structural schema checks: every validated value has a type, declared outside `allOf`, `anyOf`, `oneOf` and `not`.
 
 use engenho_apimachinery::json::{entries, flag, given, is_empty, items, optional_text, text};
 use serde_json::Value;
@@ -11,7 +11,7 @@ const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
 const EMBEDDED: &str = "x-kubernetes-embedded-resource";
 const INT_OR_STRING: &str = "x-kubernetes-int-or-string";
 
-/// Where a schema stands.
+/// The position of a node relative to its parent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Level {
     Root,
@@ -19,8 +19,8 @@ enum Level {
     Field,
 }
 
-/// Why a schema cannot be read as a structural one, if it cannot.
-pub(super) fn unreadable(schema: &Value, depth: usize) -> Option<String> {
+/// Returns the reason why a schema cannot be converted to a structural schema, if any (upstream `NewStructural`).
+pub(super) fn conversion_error(schema: &Value, depth: usize) -> Option<String> {
     if !schema.is_object() || depth > DEPTH_MAX {
         return None;
     }
@@ -40,7 +40,7 @@ pub(super) fn unreadable(schema: &Value, depth: usize) -> Option<String> {
     if let Some((_, named)) = unsupported.into_iter().find(|(key, _)| set(key)) {
         return Some(format!("OpenAPIV3Schema '{named}' is not supported"));
     }
-    let within = |schema: &Value| unreadable(schema, depth + 1);
+    let within = |schema: &Value| conversion_error(schema, depth + 1);
     let combined = ["allOf", "anyOf", "oneOf"].iter().flat_map(|key| items(&schema[*key]));
     let combined = std::iter::once(&schema["not"]).chain(combined);
     if let Some(fault) = combined.into_iter().find_map(within) {
@@ -59,7 +59,7 @@ pub(super) fn unreadable(schema: &Value, depth: usize) -> Option<String> {
     rest.into_iter().find_map(within)
 }
 
-/// What keeps a schema from being structural, sorted as upstream does.
+/// Checks that a schema is structural. The errors are sorted as upstream sorts them.
 pub(super) fn validate(schema: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     invariants(schema, Level::Root, 0, path, &mut errors);
@@ -155,14 +155,14 @@ fn invariants(schema: &Value, level: Level, depth: usize, path: &Path<'_>, error
     }
 }
 
-/// Whether a schema of metadata says something of names alone.
+/// Returns true if the schema of `metadata` restricts only `name` and `generateName`.
 fn restricts_names_only(metadata: &Value) -> bool {
     let properties = entries(&metadata["properties"]);
     let names = properties
         .iter()
         .all(|(name, _)| ["name", "generateName"].contains(name));
     let nothing = |value: &Value| is_empty(value) && !value.is_number() && *value != Value::Bool(true);
-    // What is not kept in a structural schema does not count.
+    // Fields that are ignored in this comparison, or that a structural schema does not keep.
     let ignored = ["type", "properties", "default", "externalDocs", "example"];
     names
         && entries(metadata)
@@ -170,7 +170,7 @@ fn restricts_names_only(metadata: &Value) -> bool {
             .all(|(key, value)| ignored.contains(&key) || nothing(value))
 }
 
-/// The one combination of conditions that may name types: a number or a string.
+/// Returns true for `anyOf: [integer, string]`, the only junctor that may specify types.
 fn is_int_or_string(any_of: &Value) -> bool {
     let only_type = |schema: &Value, kind: &str| {
         let says = |value: &Value| !is_empty(value) || value.is_number() || *value == Value::Bool(true);
@@ -180,14 +180,14 @@ fn is_int_or_string(any_of: &Value) -> bool {
     matches!(items(any_of), [a, b] if only_type(a, "integer") && only_type(b, "string"))
 }
 
-/// Which combinations are known to be fine.
+/// The junctors to skip because they hold the int-or-string pattern.
 #[derive(Debug, Clone, Copy, Default)]
 struct Skip {
     any_of: bool,
     first_all_of: bool,
 }
 
-/// What is wrong with the conditions of a schema and what combines them.
+/// Validates a node's `pattern` and its logical junctors (`anyOf`, `allOf`, `oneOf`, `not`).
 fn combined(schema: &Value, skip: Skip, depth: usize, path: &Path<'_>, errors: &mut Errors) {
     for key in ["anyOf", "allOf", "oneOf"] {
         if key == "anyOf" && skip.any_of {
@@ -211,7 +211,7 @@ fn combined(schema: &Value, skip: Skip, depth: usize, path: &Path<'_>, errors: &
     }
 }
 
-/// What a schema inside of combined conditions may not say.
+/// Rejects the fields that a schema inside a logical junctor may not have.
 fn nested(schema: &Value, skip: Skip, depth: usize, path: &Path<'_>, errors: &mut Errors) {
     if !schema.is_object() || depth > DEPTH_MAX {
         return;
@@ -268,7 +268,7 @@ fn nested(schema: &Value, skip: Skip, depth: usize, path: &Path<'_>, errors: &mu
     }
 }
 
-/// What the conditions of `schema` speak of has to be defined in `main`.
+/// Checks that every field that the junctors of `schema` mention is defined in `main`.
 fn combined_complete(
     schema: &Value,
     main: Option<&Value>,
@@ -330,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_or_a_string_may_be_combined() {
+    fn any_of_may_specify_only_int_or_string_types() {
         let port = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "string"}]});
         assert!(fields(json!({"type": "object", "properties": {"p": port}})).is_empty());
         let port = json!({INT_OR_STRING: true, "anyOf": [{"type": "integer"}, {"type": "boolean"}]});
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn metadata_is_restricted_by_name_alone() {
+    fn metadata_schema_may_restrict_only_names() {
         let with = |metadata: Value| fields(json!({"type": "object", "properties": {"metadata": metadata}}));
         assert!(with(json!({"type": "object", "properties": {"name": {"type": "string", "maxLength": 3}}})).is_empty());
         assert_eq!(
@@ -349,19 +349,19 @@ mod tests {
     }
 
     #[test]
-    fn embedded_objects_have_properties_or_preserve_them() {
+    fn embedded_resource_requires_properties_or_preserve_unknown_fields() {
         let with = |inner: Value| fields(json!({"type": "object", "properties": {"e": inner}}));
         assert!(with(json!({"type": "object", EMBEDDED: true, PRESERVES: true})).is_empty());
         assert_eq!(with(json!({EMBEDDED: true})).len(), 2);
     }
 
     #[test]
-    fn what_is_unsupported_is_unreadable() {
+    fn ref_prevents_structural_conversion() {
         let schema = json!({"properties": {"a": {"not": {"$ref": "x"}}}});
         assert_eq!(
-            unreadable(&schema, 0).unwrap(),
+            conversion_error(&schema, 0).unwrap(),
             "OpenAPIV3Schema '$ref' is not supported"
         );
-        assert!(unreadable(&json!({"type": "object"}), 0).is_none());
+        assert!(conversion_error(&json!({"type": "object"}), 0).is_none());
     }
 }

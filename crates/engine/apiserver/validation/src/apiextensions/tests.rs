@@ -1,4 +1,4 @@
-//! Definitions as a whole.
+//! Tests that validate whole CRDs.
 
 use engenho_apimachinery::quote::html_safe;
 use serde_json::{Value, json};
@@ -32,14 +32,14 @@ fn messages(object: &Value) -> Vec<String> {
 }
 
 #[test]
-fn a_plain_one_is_valid() {
+fn minimal_crd_is_valid() {
     let object = definition(json!({"type": "object"}));
     assert_eq!(create(&object), []);
     assert_eq!(update(&object, &object), []);
 }
 
 #[test]
-fn schemas_are_structural() {
+fn non_structural_schema_is_rejected() {
     let at = "spec.validation.openAPIV3Schema.properties[a]";
     for (property, expected) in [
         (
@@ -74,7 +74,7 @@ fn schemas_are_structural() {
 }
 
 #[test]
-fn what_is_validated_is_defined() {
+fn field_in_junctor_must_be_defined_outside() {
     let schema = json!({"type": "object", "anyOf": [{"properties": {"q": {"type": "string"}}}]});
     assert_eq!(
         messages(&definition(schema)),
@@ -86,7 +86,7 @@ fn what_is_validated_is_defined() {
 }
 
 #[test]
-fn versions_print_as_upstream_has_them() {
+fn versions_print_as_upstream_internal_type() {
     let mut object = definition(json!({"type": "object"}));
     object["spec"]["versions"][0]["storage"] = json!(false);
     assert_eq!(
@@ -99,7 +99,7 @@ fn versions_print_as_upstream_has_them() {
 }
 
 #[test]
-fn groups_of_the_community_are_approved() {
+fn protected_group_requires_approval_annotation() {
     let mut object = definition(json!({"type": "object"}));
     object["metadata"]["name"] = json!("widgets.x.k8s.io");
     object["spec"]["group"] = json!("x.k8s.io");
@@ -111,7 +111,7 @@ fn groups_of_the_community_are_approved() {
 }
 
 #[test]
-fn stored_versions_stay() {
+fn stored_version_cannot_be_removed() {
     let object = definition(json!({"type": "object"}));
     let mut new = object.clone();
     new["status"] = json!({"storedVersions": ["v0", "v1"]});
@@ -119,7 +119,7 @@ fn stored_versions_stay() {
 }
 
 #[test]
-fn established_ones_keep_kind_and_scope() {
+fn scope_of_established_crd_is_immutable() {
     let mut old = definition(json!({"type": "object"}));
     old["status"] = json!({"conditions": [{"type": "Established", "status": "True"}], "storedVersions": ["v1"]});
     let mut new = old.clone();
@@ -131,7 +131,7 @@ fn established_ones_keep_kind_and_scope() {
 }
 
 #[test]
-fn deep_schemas_are_no_danger() {
+fn deeply_nested_schema_does_not_overflow_stack() {
     let mut schema = json!({"type": "object"});
     for i in 0..300 {
         let key = ["properties", "items", "allOf", "not", "additionalProperties"][i % 5];
@@ -147,7 +147,7 @@ fn deep_schemas_are_no_danger() {
     let _ = (create(&object).len(), update(&object, &object).len());
 }
 
-/// A rule as errors print it.
+/// Returns the error message for a rule, with the rule formatted as upstream prints it.
 fn printed(rule: &str, rest: &str) -> String {
     let rule = html_safe(&Value::from(rule).to_string());
     let given = format!(
@@ -157,7 +157,7 @@ fn printed(rule: &str, rest: &str) -> String {
 }
 
 #[test]
-fn rules_compile() {
+fn cel_rules_must_compile() {
     let with = |rules: Value| {
         let integer = json!({"type": "integer"});
         messages(&definition(json!({"type": "object", "properties": {"spec": {
@@ -199,7 +199,7 @@ fn rules_compile() {
             "{at}[0].optionalOldSelf: Invalid value: true: may not be set if oldSelf is not used in rule"
         )]
     );
-    // What cannot be told from other old values has none.
+    // Items that cannot be correlated have no `oldSelf`.
     let items = json!({"type": "object", "properties": {"l": {"type": "array", "maxItems": 2, "items":
         {"type": "string", "maxLength": 5, "x-kubernetes-validations": [{"rule": "self == oldSelf"}]}}}});
     let at = "spec.validation.openAPIV3Schema.properties[l]";
@@ -212,7 +212,7 @@ fn rules_compile() {
 }
 
 #[test]
-fn rules_are_not_looked_at_in_a_faulty_schema() {
+fn cel_rules_are_not_compiled_in_invalid_schema() {
     let object = definition(
         json!({"type": "object", "x-kubernetes-validations": [{"rule": "nonsense("}],
         "properties": {"a": {"type": "string", "uniqueItems": true}}}),
@@ -226,7 +226,7 @@ fn rules_are_not_looked_at_in_a_faulty_schema() {
 }
 
 #[test]
-fn rules_must_not_cost_too_much() {
+fn cel_rules_must_stay_within_cost_limits() {
     const HINT: &str = "(try simplifying the rule, or adding maxItems, maxProperties, and maxLength where arrays, maps, and strings are declared)";
     let quadratic = json!({"type": "array", "items": {"type": "string"},
         "x-kubernetes-validations": [{"rule": "self.all(a, self.all(b, a + b != 'x'))"}]});
@@ -245,7 +245,7 @@ fn rules_must_not_cost_too_much() {
             ),
         ]
     );
-    // One expression of a schema that stays as it is may cost what it did.
+    // The cost limit per expression does not apply if the schema is unchanged.
     let linear = definition(
         json!({"type": "object", "properties": {"l": {"type": "array", "items": {"type": "string"},
         "x-kubernetes-validations": [{"rule": "self.all(a, a + a + a != 'x')"}]}}}),
@@ -261,7 +261,7 @@ fn rules_must_not_cost_too_much() {
 }
 
 #[test]
-fn defaults_hold_to_rules() {
+fn defaults_must_satisfy_cel_rules() {
     let with = |default: Value, rule: Value| {
         messages(&with_property(
             json!({"type": "object", "default": default, "x-kubernetes-validations": [rule],
@@ -283,7 +283,7 @@ fn defaults_hold_to_rules() {
 }
 
 #[test]
-fn established_crd_refuses_an_invalid_ca_bundle() {
+fn established_crd_rejects_invalid_ca_bundle() {
     let with_bundle = |bundle: &str| {
         let mut object = with_property(json!({"type": "string"}));
         let client = json!({"url": "https://example.com/convert", "caBundle": bundle});

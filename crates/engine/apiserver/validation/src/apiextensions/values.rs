@@ -1,4 +1,4 @@
-//! Validation of a value against a schema, with the texts of upstream's validator.
+//! Validation of a default value against its OpenAPI schema, with the messages of upstream's validator.
 
 use engenho_apimachinery::json::{entries, flag, given, items, text, texts};
 use engenho_apimachinery::quote::go_quoted;
@@ -10,10 +10,10 @@ use crate::scalars::schema_formats;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// Most steps that matching one default against its pattern may take.
+/// Maximum number of steps for matching one default against its pattern.
 const MATCH_STEPS_MAX: usize = 100_000_000;
 
-/// Checks `value`, which stands at `name` below the value that is validated as a whole.
+/// Validates `value`. `name` is its path relative to the root value, as shown in messages.
 pub(super) fn validate(value: &Value, schema: &Value, name: &str, path: &Path<'_>, depth: usize, errors: &mut Errors) {
     if !schema.is_object() || depth > DEPTH_MAX {
         return;
@@ -105,7 +105,7 @@ fn number(value: &Value, schema: &Value, name: &str, path: &Path<'_>, errors: &m
     }
 }
 
-/// Allows for the rounding of decimal fractions, so that 0.3 is a multiple of 0.1.
+/// Returns true if `number` is a multiple of `factor`. Allows for rounding, so that 0.3 is a multiple of 0.1.
 fn is_multiple(number: f64, factor: f64) -> bool {
     let times = number / factor;
     (times - times.round()).abs() <= times.abs() * 1e-12
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn values_fulfil_schemas() {
+    fn value_is_validated_against_schema() {
         let schema = json!({
             "type": "object",
             "required": ["n"],
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_combine() {
+    fn logical_junctors_are_evaluated() {
         let small = json!({"maximum": 5});
         assert_eq!(
             found(json!(9), json!({"allOf": [small], "not": {"minimum": 1}})).len(),

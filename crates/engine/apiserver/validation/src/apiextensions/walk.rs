@@ -1,12 +1,12 @@
-//! All schemas within a schema.
+//! Traversal of all nodes of a schema.
 
 use engenho_apimachinery::json::{entries, items};
 use serde_json::Value;
 
-/// How deep schemas are looked into; the API cannot carry deeper ones.
+/// Maximum depth to which schemas are traversed. The API cannot decode deeper ones.
 pub(super) const DEPTH_MAX: usize = 400;
 
-/// Whether any schema within has a property.
+/// Returns true if `has` is true for the schema or any of its descendants.
 pub(super) fn any(schema: &Value, has: fn(&Value) -> bool) -> bool {
     let mut left = vec![(schema, 0)];
     while let Some((schema, depth)) = left.pop() {

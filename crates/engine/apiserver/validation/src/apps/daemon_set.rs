@@ -1,10 +1,10 @@
-//! Sets of daemons.
+//! DaemonSet validation.
 
 use engenho_apimachinery::json::{given, text};
 use engenho_apimachinery::json_selector;
 use serde_json::Value;
 
-use super::replica_set::selector_kept;
+use super::replica_set::selector_unchanged;
 use super::{at_most_all, collisions, labels_selected, not_empty, surge_and_unavailable};
 use crate::core::pod::options::Options;
 use crate::core::pod::{restarting_always, template, template_options};
@@ -55,22 +55,21 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A new set.
+/// Validates a DaemonSet on create.
 pub(crate) fn create(set: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(set, Options::new(false), errors))
 }
 
-/// A set that replaces another one: what it selects may not change. It is checked as a new one and as a changed one, and
-/// both is reported.
+/// Validates a DaemonSet update. The selector is immutable.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let options = template_options(Some(&old["spec"]["template"]));
     Errors::of(|errors| {
-        selector_kept(new, old, errors);
+        selector_unchanged(new, old, errors);
         spec(new, options, errors);
     })
 }
 
-/// The status of a set.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     const COUNTS: [&str; 9] = [
         "currentNumberScheduled",

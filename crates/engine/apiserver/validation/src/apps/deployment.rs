@@ -1,9 +1,9 @@
-//! Deployments.
+//! Deployment validation.
 
 use engenho_apimachinery::json::{given, int, optional_int, text};
 use serde_json::Value;
 
-use super::replica_set::selector_kept;
+use super::replica_set::selector_unchanged;
 use super::{at_most_all, collisions, selected_template, surge_and_unavailable};
 use crate::core::pod::template_options;
 use crate::core::replication::not_more_than;
@@ -57,20 +57,20 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A new deployment.
+/// Validates a Deployment on create.
 pub(crate) fn create(deployment: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(deployment, None, errors))
 }
 
-/// A deployment that replaces another one: what it selects may not change.
+/// Validates a Deployment update. The selector is immutable.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         spec(new, Some(old), errors);
-        selector_kept(new, old, errors);
+        selector_unchanged(new, old, errors);
     })
 }
 
-/// The status of a deployment.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     const COUNTS: [&str; 7] = [
         "observedGeneration",

@@ -1,4 +1,4 @@
-//! Kinds of the group `apps`.
+//! Validation of the kinds in the `apps` group.
 
 pub(crate) mod daemon_set;
 pub(crate) mod deployment;
@@ -16,12 +16,12 @@ use crate::errors::Errors;
 use crate::scalars::timing::{int_or_percent_value, non_negative_int_or_percent, not_more_than_hundred_percent};
 use crate::{FieldError, Path, labels, shapes};
 
-/// Whether a selector that may be missing selects the labels of a template; a missing one selects nothing.
+/// Returns true if a selector matches the labels of a pod template. A missing selector matches nothing.
 pub(crate) fn selects(selector: &Value, template: &Value) -> bool {
     given(selector) && json_selector::matches(selector, &template["metadata"]["labels"])
 }
 
-/// The selector of a controller, which must be given and select something.
+/// Validates a workload's selector, which is required and must not be empty.
 fn selector(selector: &Value, kind: &str, path: &Path, errors: &mut Errors) {
     if !given(selector) {
         errors.required(path, "");
@@ -37,7 +37,7 @@ fn not_empty(selector: &Value, kind: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The labels of a template must be those selected.
+/// Checks that the selector matches the template's labels.
 fn labels_selected(selector: &Value, template: &Value, path: &Path, errors: &mut Errors) {
     if !selects(selector, template) {
         let metadata = path.child("metadata");
@@ -46,7 +46,7 @@ fn labels_selected(selector: &Value, template: &Value, path: &Path, errors: &mut
     }
 }
 
-/// Selector and template of a controller of replicas.
+/// Validates the selector and pod template of a Deployment or ReplicaSet.
 fn selected_template(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let field = path.child("selector");
     selector(&spec["selector"], "deployment", &field, errors);
@@ -62,14 +62,14 @@ fn selected_template(spec: &Value, options: Options, path: &Path, errors: &mut E
 }
 
 impl Errors {
-    /// A malformed selector, printed with its fields in order.
+    /// Adds an `Invalid value` error for a label selector, printed in upstream's field order.
     pub(crate) fn invalid_selector(&mut self, field: impl Into<String>, selector: &Value, detail: &str) {
         let printed = shapes::compact("LabelSelector", selector);
         self.push(FieldError::invalid_printed(field, &printed, detail));
     }
 }
 
-/// How many may be missing or surplus during an update; whether none of both.
+/// Validates `maxUnavailable` and `maxSurge`. Returns, in that order, whether each is non-zero.
 fn surge_and_unavailable(rolling: &Value, path: &Path, errors: &mut Errors) -> (bool, bool) {
     for name in ["maxUnavailable", "maxSurge"] {
         errors.extend(non_negative_int_or_percent(&rolling[name], &path.child(name)));
@@ -82,7 +82,7 @@ fn at_most_all(rolling: &Value, name: &str, path: &Path, errors: &mut Errors) {
     errors.extend(not_more_than_hundred_percent(&rolling[name], &path.child(name)));
 }
 
-/// Collisions of hashes are only ever counted up.
+/// Checks that `status.collisionCount` does not decrease.
 fn collisions(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let of = |object: &Value| optional_int(&object["status"]["collisionCount"]);
     let decremented = match (of(new), of(old)) {

@@ -1,4 +1,4 @@
-//! Sets of replicas.
+//! ReplicaSet validation.
 
 use engenho_apimachinery::json::same;
 use serde_json::Value;
@@ -15,22 +15,21 @@ fn spec(set: &Value, old: Option<&Value>, errors: &mut Errors) {
     selected_template(&set["spec"], options, &path, errors);
 }
 
-/// A new set.
+/// Validates a ReplicaSet on create.
 pub(crate) fn create(set: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(set, None, errors))
 }
 
-/// A set that replaces another one: what it selects may not change. It is checked as a new one and as a changed one, and
-/// both is reported.
+/// Validates a ReplicaSet update. The selector is immutable.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         spec(new, Some(old), errors);
-        selector_kept(new, old, errors);
+        selector_unchanged(new, old, errors);
     })
 }
 
-/// The selector of a controller stays.
-pub(super) fn selector_kept(new: &Value, old: &Value, errors: &mut Errors) {
+/// Checks that a workload's selector is unchanged.
+pub(super) fn selector_unchanged(new: &Value, old: &Value, errors: &mut Errors) {
     let (new, old) = (&new["spec"]["selector"], &old["spec"]["selector"]);
     if !same(new, old) {
         errors.invalid_selector("spec.selector", new, "field is immutable");

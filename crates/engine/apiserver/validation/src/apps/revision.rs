@@ -1,4 +1,4 @@
-//! Revisions of controllers.
+//! ControllerRevision validation.
 
 use engenho_apimachinery::json::given;
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use crate::errors::Errors;
 use crate::{FieldError, Path};
 
-/// A new revision.
+/// Validates a ControllerRevision on create.
 pub(crate) fn create(revision: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         errors.non_negative(&revision["revision"], &Path::Root.child("revision"));
@@ -18,8 +18,8 @@ pub(crate) fn create(revision: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A revision that replaces another one. Upstream compares the text of the data as it was sent, so that other white
-/// space counts as a change; here the same data is the same.
+/// Validates a ControllerRevision update. Upstream compares the raw bytes of `data`, so that different white space
+/// counts as a change. This compares the parsed JSON.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         errors.non_negative(&new["revision"], &Path::Root.child("revision"));

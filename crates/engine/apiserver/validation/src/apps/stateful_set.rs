@@ -1,4 +1,4 @@
-//! Sets of pods with a state.
+//! StatefulSet validation.
 
 use std::collections::BTreeSet;
 
@@ -16,8 +16,8 @@ use crate::names::dns_label;
 use crate::scalars::timing::{int_or_percent_value, non_negative_int_or_percent};
 use crate::{FieldError, Path, shapes};
 
-/// Fields of the spec that may change.
-const CHANGEABLE: [&str; 7] = [
+/// The mutable fields of the spec.
+const MUTABLE_FIELDS: [&str; 7] = [
     "replicas",
     "template",
     "updateStrategy",
@@ -83,7 +83,8 @@ fn spec(set: &Value, options: Options, skip: Skip, errors: &mut Errors) {
     restarting_always(&spec["template"], "StatefulSet", &path_template, errors);
 }
 
-/// The template as the controller uses it: claim templates replace volumes of their names, and the host name is set later.
+/// Returns the pod template as the controller uses it. Claim templates replace volumes of the same name, and the
+/// hostname is set later.
 fn pod_template(spec: &Value) -> Value {
     let claims: BTreeSet<&str> = items(&spec["volumeClaimTemplates"])
         .iter()
@@ -146,12 +147,12 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A new set.
+/// Validates a StatefulSet on create.
 pub(crate) fn create(set: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(set, Options::new(false), Skip::Nothing, errors))
 }
 
-/// A set that replaces another one: little of its spec may change.
+/// Validates a StatefulSet update. Only `MUTABLE_FIELDS` may change.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     const DETAIL: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
     const CLAIMS: &str = "volumeClaimTemplates";
@@ -167,7 +168,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         let kept = |set: &Value| {
             let mut spec = set["spec"].clone();
             if let Some(fields) = spec.as_object_mut() {
-                fields.retain(|name, _| !CHANGEABLE.contains(&name.as_str()) && name != CLAIMS);
+                fields.retain(|name, _| !MUTABLE_FIELDS.contains(&name.as_str()) && name != CLAIMS);
             }
             spec
         };
@@ -178,7 +179,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// The status of a set.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     const COUNTS: [&str; 7] = [
         "replicas",
@@ -228,12 +229,12 @@ mod tests {
     }
 
     #[test]
-    fn claims_may_be_mounted() {
+    fn claim_template_can_be_mounted_as_volume() {
         assert!(create(&set()).is_empty());
     }
 
     #[test]
-    fn little_may_change() {
+    fn replicas_are_mutable_and_service_name_is_not() {
         let (old, mut new) = (set(), set());
         new["spec"]["replicas"] = json!(3);
         assert!(update(&new, &old).is_empty());

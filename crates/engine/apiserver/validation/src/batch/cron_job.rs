@@ -1,4 +1,4 @@
-//! Jobs made by the clock.
+//! CronJob validation.
 
 use engenho_apimachinery::cron::parse as parse_schedule;
 use engenho_apimachinery::json::{flag, given, optional_text, text};
@@ -15,14 +15,14 @@ fn spec(cron: &Value, old: Option<&Value>, errors: &mut Errors) {
     let (spec, path) = (&cron["spec"], Path::Root.child("spec"));
     match text(&spec["schedule"]) {
         "" => errors.required(path.child("schedule"), ""),
-        written => when(written, spec, old, &path.child("schedule"), errors),
+        written => schedule(written, spec, old, &path.child("schedule"), errors),
     }
     errors.non_negative(&spec["startingDeadlineSeconds"], &path.child("startingDeadlineSeconds"));
     let zone = &spec["timeZone"];
     if let Some(zone_name) = optional_text(zone)
         && old.is_none_or(|old| old["spec"]["timeZone"] != *zone)
     {
-        for detail in time_zones::wrong(zone_name) {
+        for detail in time_zones::validate(zone_name) {
             errors.invalid(path.child("timeZone"), zone_name, &detail);
         }
     }
@@ -36,7 +36,7 @@ fn spec(cron: &Value, old: Option<&Value>, errors: &mut Errors) {
     errors.none_negative(spec, &["successfulJobsHistoryLimit", "failedJobsHistoryLimit"], &path);
 }
 
-fn when(written: &str, spec: &Value, old: Option<&Value>, path: &Path, errors: &mut Errors) {
+fn schedule(written: &str, spec: &Value, old: Option<&Value>, path: &Path, errors: &mut Errors) {
     if let Err(error) = parse_schedule(written, |zone| time_zones::is_known(zone).then_some(())) {
         errors.invalid(path, written, &error.to_string());
     }
@@ -73,12 +73,12 @@ fn job_template(spec: &Value, old: Option<&Value>, path: &Path, errors: &mut Err
     }
 }
 
-/// A new one.
+/// Validates a CronJob on create.
 pub(crate) fn create(cron: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(cron, None, errors))
 }
 
-/// One that replaces another.
+/// Validates a CronJob update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(new, Some(old), errors))
 }

@@ -1,4 +1,4 @@
-//! Sets of indexes of pods, written as intervals: `1,3-5,7`.
+//! Parsing of the index lists of Indexed Jobs, such as `1,3-5,7`.
 
 use engenho_apimachinery::quote::go_quoted;
 
@@ -30,7 +30,7 @@ fn interval(text: &str, completions: i64) -> Result<(i64, i64), String> {
     }
 }
 
-/// How many indexes there are.
+/// Validates an index list and returns the number of indexes in it.
 pub(crate) fn count(text: &str, completions: i64) -> Result<i64, String> {
     let (mut total, mut previous) = (0_i64, None);
     for part in text.split(',').filter(|_| !text.is_empty()) {
@@ -44,7 +44,7 @@ pub(crate) fn count(text: &str, completions: i64) -> Result<i64, String> {
     Ok(total)
 }
 
-/// The first index in both sets; malformed intervals are passed over.
+/// Returns the first index that is in both lists. Malformed intervals are skipped.
 pub(crate) fn overlap(completed: &str, failed: &str, completions: i64) -> Option<i64> {
     let intervals = |text: &str| -> Vec<(i64, i64)> {
         text.split(',')

@@ -1,4 +1,4 @@
-//! Jobs.
+//! Job validation.
 
 use engenho_apimachinery::json::{flag, given, int, is_nothing, optional_int, optional_text, put, same, text};
 use engenho_apimachinery::json_selector;
@@ -17,7 +17,7 @@ const INDEXED_MAX: i64 = 100_000;
 const MANY_COMPLETIONS: i64 = 100_000;
 const OF_MANY_MAX: i64 = 10_000;
 const MANAGED_BY_BYTES_MAX: usize = 63;
-/// Labels of a job's pods: each with the field of the metadata it repeats.
+/// Labels generated for a Job's pods, each with the metadata field that it copies.
 const GENERATED: [(&str, &str); 4] = [
     ("controller-uid", "uid"),
     ("job-name", "name"),
@@ -29,7 +29,7 @@ fn is_indexed(spec: &Value) -> bool {
     text(&spec["completionMode"]) == "Indexed"
 }
 
-/// The selector and labels the server made must be those it makes.
+/// Checks that the generated selector and labels have the values the API server would generate.
 fn generated(job: &Value, prefixed_labels: bool, errors: &mut Errors) {
     let (spec, metadata) = (&job["spec"], &job["metadata"]);
     if flag(&spec["manualSelector"]) || !given(&spec["selector"]) {
@@ -64,7 +64,7 @@ fn generated(job: &Value, prefixed_labels: bool, errors: &mut Errors) {
     }
 }
 
-/// A spec with its selector.
+/// Validates a Job spec, including its selector.
 fn spec(job: &Value, options: Options, errors: &mut Errors) {
     let (spec, path) = (&job["spec"], Path::Root.child("spec"));
     without_selector(spec, options, &path, errors);
@@ -86,7 +86,7 @@ fn spec(job: &Value, options: Options, errors: &mut Errors) {
     }
 }
 
-/// A spec of a job or of a template of jobs, but for the selector.
+/// Validates the spec of a Job or job template, except for the selector.
 pub(super) fn without_selector(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     const COUNTS: [&str; 7] = [
         "parallelism",
@@ -207,13 +207,13 @@ fn restart_policy(spec: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A job with its name.
+/// Validates a whole Job, including the pod hostnames derived from its name.
 fn whole(job: &Value, prefixed_labels: bool, options: Options, errors: &mut Errors) {
     generated(job, prefixed_labels, errors);
     spec(job, options, errors);
     let completions = int(&job["spec"]["completions"]);
     if is_indexed(&job["spec"]) && completions > 0 {
-        // The name of a pod is the job's with the index behind.
+        // A pod's hostname is the Job's name followed by the index.
         let name = text(&job["metadata"]["name"]);
         let host = format!("{name}-{}", completions - 1);
         if !dns_label(&host).is_empty() {
@@ -223,14 +223,14 @@ fn whole(job: &Value, prefixed_labels: bool, options: Options, errors: &mut Erro
     }
 }
 
-/// A new job.
+/// Validates a Job on create.
 pub(crate) fn create(job: &Value) -> Vec<FieldError> {
     Errors::of(|errors| whole(job, true, Options::new(false), errors))
 }
 
-/// A job that replaces another one: little but its parallelism may change.
+/// Validates a Job update. The selector, the template and most policies are immutable.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    const KEPT: [(&str, &str); 5] = [
+    const IMMUTABLE_FIELDS: [(&str, &str); 5] = [
         ("completionMode", ""),
         ("podFailurePolicy", "PodFailurePolicy"),
         ("backoffLimitPerIndex", ""),
@@ -238,23 +238,23 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         ("successPolicy", "SuccessPolicy"),
     ];
     let path = Path::Root.child("spec");
-    // Jobs of old versions have no prefixed labels.
+    // Jobs created by older versions lack the prefixed labels.
     let labels = &old["spec"]["template"]["metadata"]["labels"];
     let prefixed_labels = ["job-name", "controller-uid"]
         .iter()
         .all(|label| labels.get(format!("batch.kubernetes.io/{label}")).is_some());
     let options = template_options(Some(&old["spec"]["template"]));
     Errors::of(|errors| {
-        // The spec is checked as that of a new job and once more as that of a changed one: both are reported.
+        // As upstream, the spec is validated for create and again for update, and both sets of errors are reported.
         whole(new, prefixed_labels, options, errors);
         spec(new, options, errors);
-        completions_kept(&new["spec"], &old["spec"], &path.child("completions"), errors);
+        completions_unchanged(&new["spec"], &old["spec"], &path.child("completions"), errors);
         let (selector, old_selector) = (&new["spec"]["selector"], &old["spec"]["selector"]);
         if !same(selector, old_selector) {
             errors.invalid_selector(path.child("selector"), selector, "field is immutable");
         }
-        template_kept(new, old, &path.child("template"), errors);
-        for (field, shape) in KEPT {
+        template_unchanged(new, old, &path.child("template"), errors);
+        for (field, shape) in IMMUTABLE_FIELDS {
             let (now, before) = (&new["spec"][field], &old["spec"][field]);
             if shape.is_empty() {
                 errors.immutable(now, before, &path.child(field));
@@ -270,8 +270,9 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A job of indexed pods may grow and shrink if its parallelism does with it.
-fn completions_kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+/// Checks that `completions` is unchanged. An Indexed Job may change it together with `parallelism` (elastic Indexed
+/// Job).
+fn completions_unchanged(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let (now, before) = (&new["completions"], &old["completions"]);
     if !is_indexed(new) {
         errors.immutable(now, before, path);
@@ -281,14 +282,14 @@ fn completions_kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) 
     }
 }
 
-/// While a job is suspended and has never run, its pods may be sent elsewhere.
-fn may_be_sent_elsewhere(old: &Value) -> bool {
+/// Returns true if the Job is suspended and has never started, so that its scheduling directives may change.
+fn has_mutable_scheduling_directives(old: &Value) -> bool {
     flag(&old["spec"]["suspend"]) && !given(&old["status"]["startTime"])
 }
 
-fn template_kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+fn template_unchanged(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let (now, mut before) = (&new["spec"]["template"], old["spec"]["template"].clone());
-    if may_be_sent_elsewhere(old) {
+    if has_mutable_scheduling_directives(old) {
         let pods = &now["spec"];
         if let Some(spec) = before.get_mut("spec") {
             let affinity = &pods["affinity"];
@@ -349,7 +350,7 @@ mod tests {
     }
 
     #[test]
-    fn indexed_jobs_say_how_many() {
+    fn indexed_job_requires_completions_and_max_failed_indexes() {
         assert!(create(&job(json!({}))).is_empty());
         assert_eq!(
             fields(create(&job(json!({"completionMode": "Indexed"})))),
@@ -360,7 +361,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_of_a_suspended_job_may_be_sent_elsewhere() {
+    fn suspended_job_may_change_scheduling_directives() {
         let (old, mut new) = (job(json!({"suspend": true})), job(json!({"suspend": true})));
         new["spec"]["template"]["spec"]["nodeSelector"] = json!({"a": "b"});
         assert!(update(&new, &old).is_empty());

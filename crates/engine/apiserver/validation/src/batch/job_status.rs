@@ -1,4 +1,4 @@
-//! The status of jobs.
+//! Validation of Job status updates.
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, same, text};
 use serde_json::Value;
@@ -13,13 +13,13 @@ fn is_true(job: &Value, condition: &str) -> bool {
         .any(|c| text(&c["type"]) == condition && text(&c["status"]) == "True")
 }
 
-/// What a new status is compared with.
-struct Change<'a> {
+/// The new and the old Job of a status update.
+struct StatusUpdate<'a> {
     job: &'a Value,
     old: &'a Value,
 }
 
-impl Change<'_> {
+impl StatusUpdate<'_> {
     fn is(&self, condition: &str) -> bool {
         is_true(self.job, condition)
     }
@@ -32,7 +32,8 @@ impl Change<'_> {
         !same(&self.job["status"][field], &self.old["status"][field])
     }
 
-    /// Returns whether a condition has just changed: rules that came later spare jobs that broke them before.
+    /// Returns true if a condition changed in this update. Newer rules apply only then, so that Jobs that already
+    /// violate them can be updated.
     fn flipped(&self, condition: &str) -> bool {
         self.is(condition) != is_true(self.old, condition)
     }
@@ -43,10 +44,10 @@ impl Change<'_> {
     }
 }
 
-/// A status that replaces another one.
+/// Validates a status update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let path = Path::Root.child("status");
-    let change = Change { job: new, old };
+    let change = StatusUpdate { job: new, old };
     Errors::of(|errors| {
         counts(&new["status"], &path, errors);
         finished(&change, &path, errors);
@@ -77,8 +78,8 @@ fn condition(path: &Path, detail: &str, errors: &mut Errors) {
     errors.push(FieldError::invalid_unprinted(path.child("conditions"), detail));
 }
 
-/// What holds for jobs that are over.
-fn finished(change: &Change, path: &Path, errors: &mut Errors) {
+/// Validates the terminal conditions and the fields of a finished Job.
+fn finished(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
     let status = &change.job["status"];
     let (complete, failed) = (change.is("Complete"), change.is("Failed"));
     if (change.flipped("Complete") || change.flipped("Failed")) && complete && failed {
@@ -145,7 +146,7 @@ fn finished(change: &Change, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn index_lists(change: &Change, path: &Path, errors: &mut Errors) {
+fn index_lists(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
     let (spec, status) = (&change.job["spec"], &change.job["status"]);
     let completions = optional_int(&spec["completions"]);
     let (completed, failed) = (
@@ -191,7 +192,7 @@ fn index_lists(change: &Change, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn running(change: &Change, path: &Path, errors: &mut Errors) {
+fn running(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
     let status = &change.job["status"];
     let (ready, active) = (int(&status["ready"]), int(&status["active"]));
     if change.finished_with("terminating") && int(&status["terminating"]) > 0 {
@@ -203,7 +204,7 @@ fn running(change: &Change, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn criteria(change: &Change, path: &Path, errors: &mut Errors) {
+fn criteria(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
     let met = change.is("SuccessCriteriaMet");
     if met && change.is("Failed") {
         condition(
@@ -222,7 +223,7 @@ fn criteria(change: &Change, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn against_old(change: &Change, path: &Path, errors: &mut Errors) {
+fn against_old(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
     let (new, old) = (&change.job["status"], &change.old["status"]);
     for terminal in ["Failed", "Complete", "FailureTarget"] {
         if is_true(change.old, terminal) && !change.is(terminal) {
@@ -233,7 +234,7 @@ fn against_old(change: &Change, path: &Path, errors: &mut Errors) {
             );
         }
     }
-    // An indexed Job that runs all of its indexes at once may be made smaller, and what is cut off counts no longer.
+    // An elastic Indexed Job can be scaled down, and the removed indexes no longer count as succeeded.
     let spec = &change.job["spec"];
     let is_elastic = spec["completionMode"] == "Indexed" && spec["completions"] == spec["parallelism"];
     for counter in ["failed", "succeeded"] {

@@ -1,4 +1,4 @@
-//! Kinds of the group `batch`.
+//! Validation of the kinds in the `batch` group.
 
 pub(crate) mod cron_job;
 pub(crate) mod indexes;

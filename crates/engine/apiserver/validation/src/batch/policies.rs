@@ -1,4 +1,4 @@
-//! When a job has failed, and when it has succeeded.
+//! Validation of a Job's `podFailurePolicy` and `successPolicy`.
 
 use std::collections::HashSet;
 
@@ -19,7 +19,7 @@ const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const STATUSES: [&str; 3] = ["False", "True", "Unknown"];
 
-/// A text that must be given and be one of a set, which the message tells.
+/// Checks that a string is set and is one of `supported`. The `Required value` error also lists the valid values.
 fn required_one_of(value: &str, supported: &[&str], path: &Path, errors: &mut Errors) {
     if value.is_empty() {
         let list: Vec<String> = supported.iter().map(|s| go_quoted(s)).collect();
@@ -35,7 +35,7 @@ fn at_most(list: &Value, max: usize, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// When pods that fail count.
+/// Validates `podFailurePolicy`.
 pub(super) fn failure(spec: &Value, path: &Path, errors: &mut Errors) {
     let (rules, field) = (&spec["podFailurePolicy"]["rules"], path.child("rules"));
     at_most(rules, RULES_MAX, &field, errors);
@@ -108,7 +108,7 @@ fn pod_conditions(conditions: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// When a job of indexed pods is done before all are.
+/// Validates `successPolicy`.
 pub(super) fn success(spec: &Value, path: &Path, errors: &mut Errors) {
     let (rules, field) = (&spec["successPolicy"]["rules"], path.child("rules"));
     if items(rules).is_empty() {

@@ -1,4 +1,4 @@
-//! Claims of persistent volumes.
+//! PersistentVolumeClaim validation.
 
 use engenho_apimachinery::json::{entries, given, items, optional_text, same, text};
 use serde_json::Value;
@@ -13,7 +13,7 @@ use engenho_apimachinery::quantity::Quantity;
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 const NOT_POSITIVE: &str = "must be greater than zero";
 
-/// What is let pass because the claim had it before.
+/// Checks that an update relaxes because the old claim already failed them.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Options {
     lenient_selector: bool,
@@ -30,7 +30,7 @@ impl Options {
     }
 }
 
-/// The spec of a claim, or of a template of claims.
+/// Validates the spec of a claim or claim template.
 pub(crate) fn spec(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     if items(&spec["accessModes"]).is_empty() {
         errors.required(path.child("accessModes"), "at least 1 access mode is required");
@@ -66,7 +66,7 @@ pub(crate) fn spec(spec: &Value, options: Options, path: &Path, errors: &mut Err
     }
 }
 
-/// Upstream gives the path itself for the value, which prints as an empty structure.
+/// Returns an error as upstream does here: it passes the field path as the value, which prints as an empty struct.
 fn path_as_value(path: &Path, detail: &str) -> FieldError {
     FieldError::invalid_printed(path, "{}", detail)
 }
@@ -106,7 +106,7 @@ fn data_source(source: &Value, options: Options, path: &Path, errors: &mut Error
     }
 }
 
-/// A new claim.
+/// Validates a PersistentVolumeClaim on create.
 pub(crate) fn create(claim: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(&claim["spec"], Options::default(), &Path::Root.child("spec"), errors))
 }
@@ -121,8 +121,8 @@ fn annotation(claim: &Value) -> Option<&str> {
     optional_text(&claim["metadata"]["annotations"][BETA_CLASS])
 }
 
-/// A claim that replaces another one: little of its spec may change. It is checked as a new one and as a changed one, and
-/// both is reported.
+/// Validates a PersistentVolumeClaim update. Most of the spec is immutable. As upstream, the spec is validated for
+/// create and again for update, and both sets of errors are reported.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let path = Path::Root.child("spec");
     Errors::of(|errors| {
@@ -162,7 +162,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// The class may move from an annotation of old into its field, or be set if there was none.
+/// Allows the storage class to move from the beta annotation to `storageClassName`, or to be set if it was unset.
 fn class(new: &Value, old: &Value, kept: &mut Value, errors: &mut Errors) {
     let (had, has) = (
         &old["spec"]["storageClassName"],
@@ -193,7 +193,7 @@ fn class(new: &Value, old: &Value, kept: &mut Value, errors: &mut Errors) {
 fn size(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let requested = |claim: &Value| Quantity::of(&claim["spec"]["resources"]["requests"]["storage"]);
     let capacity = Quantity::of(&old["status"]["capacity"]["storage"]);
-    // What could not be grown may be asked for smaller again, but not below what there is.
+    // After a failed expansion the request may be reduced again, but it must stay above the current capacity.
     if requested(new) < requested(old) && requested(new) <= capacity {
         let resources = path.child("resources");
         let field = resources.child("requests");
@@ -223,7 +223,7 @@ fn attributes_class(new: &Value, old: &Value, path: &Path, errors: &mut Errors) 
     }
 }
 
-/// The status of a claim.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     const RESIZE: [&str; 5] = [
         "ControllerResizeInProgress",
@@ -261,7 +261,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// An amount that is not negative; whether it is not.
+/// Checks that a quantity is not negative. Returns true if it is valid.
 pub(crate) fn basic_amount(amount: &Value, path: &Path, errors: &mut Errors) -> bool {
     let value = Quantity::of(amount).value();
     if value < 0 {
@@ -278,7 +278,7 @@ fn resource_key(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Whether two lists of templates of claims mean the same.
+/// Returns true if two lists of claim templates are semantically equal.
 pub(crate) fn same_templates(new: &Value, old: &Value) -> bool {
     let (new, old) = (items(new), items(old));
     new.len() == old.len()

@@ -1,5 +1,7 @@
-//! ConfigMaps and Secrets.
+//! ConfigMap and Secret validation.
 
+use base64::Engine as _;
+use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use engenho_apimachinery::json::{entries, flag, given, same, text};
 use serde_json::Value;
 
@@ -9,32 +11,28 @@ use crate::scalars::json_syntax::not_a_map;
 use crate::{FieldError, Path};
 
 const BYTES_MAX: usize = 1024 * 1024;
-const KEPT: &str = "field is immutable when `immutable` is set";
+const IMMUTABLE: &str = "field is immutable when `immutable` is set";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
-/// Bytes of a text in base 64; what is no such text gives those before it.
+const UNPADDED: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::RequireNone),
+);
+
+/// Decodes base64 up to the padding or the first invalid character. White space is ignored.
 fn decoded(text: &str) -> Vec<u8> {
-    let digit = |b: u8| -> Option<u32> {
-        Some(u32::from(match b {
-            b'A'..=b'Z' => b - b'A',
-            b'a'..=b'z' => b - b'a' + 26,
-            b'0'..=b'9' => b - b'0' + 52,
-            b'+' => 62,
-            b'/' => 63,
-            _ => return None,
-        }))
-    };
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3);
-    let (mut buffer, mut bits) = (0_u32, 0_u32);
-    for digit in text.bytes().filter(|b| !b.is_ascii_whitespace()).map_while(digit) {
-        buffer = (buffer << 6 | digit) & 0xffff;
-        bits += 6;
-        if bits >= 8 {
-            bits -= 8;
-            bytes.push((buffer >> bits & 0xff) as u8);
-        }
+    let mut digits: Vec<u8> = text
+        .bytes()
+        .filter(|b| !b.is_ascii_whitespace())
+        .take_while(|b| b.is_ascii_alphanumeric() || b"+/".contains(b))
+        .collect();
+    // A single digit holds less than a byte.
+    if digits.len() % 4 == 1 {
+        digits.pop();
     }
-    bytes
+    UNPADDED.decode(digits).unwrap_or_default()
 }
 
 fn keys(map: &Value, path: &Path, errors: &mut Errors) {
@@ -47,7 +45,7 @@ fn decoded_bytes(map: &Value) -> usize {
     entries(map).iter().map(|(_, value)| decoded(text(value)).len()).sum()
 }
 
-/// A new ConfigMap.
+/// Validates a ConfigMap on create.
 pub(crate) fn create_config_map(map: &Value) -> Vec<FieldError> {
     let (data, binary) = (&map["data"], &map["binaryData"]);
     Errors::of(|errors| {
@@ -66,29 +64,29 @@ pub(crate) fn create_config_map(map: &Value) -> Vec<FieldError> {
     })
 }
 
-fn kept(new: &Value, old: &Value, fields: &[&str], errors: &mut Errors) {
+fn check_immutable(new: &Value, old: &Value, fields: &[&str], errors: &mut Errors) {
     if !flag(&old["immutable"]) {
         return;
     }
     if !flag(&new["immutable"]) {
-        errors.forbidden("immutable", KEPT);
+        errors.forbidden("immutable", IMMUTABLE);
     }
     for field in fields {
         if !same(&new[*field], &old[*field]) {
-            errors.forbidden(*field, KEPT);
+            errors.forbidden(*field, IMMUTABLE);
         }
     }
 }
 
-/// A ConfigMap that replaces another one.
+/// Validates a ConfigMap update.
 pub(crate) fn update_config_map(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
-        kept(new, old, &["data", "binaryData"], errors);
+        check_immutable(new, old, &["data", "binaryData"], errors);
         errors.extend(create_config_map(new));
     })
 }
 
-/// A new Secret.
+/// Validates a Secret on create.
 pub(crate) fn create_secret(secret: &Value) -> Vec<FieldError> {
     let (data, path) = (&secret["data"], Path::Root.child("data"));
     Errors::of(|errors| {
@@ -138,13 +136,13 @@ fn registries(data: &Value, key: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A Secret that replaces another one.
+/// Validates a Secret update.
 pub(crate) fn update_secret(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         if given(&new["type"]) || given(&old["type"]) {
             errors.immutable(&new["type"], &old["type"], &Path::Root.child("type"));
         }
-        kept(new, old, &["data"], errors);
+        check_immutable(new, old, &["data"], errors);
         errors.extend(create_secret(new));
     })
 }
@@ -155,14 +153,14 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn base_64_is_decoded() {
+    fn base64_is_decoded_leniently() {
         assert_eq!(decoded("eHg="), b"xx");
         assert_eq!(decoded("TWFu\nTQ=="), b"ManM");
         assert_eq!(decoded("*"), b"");
     }
 
     #[test]
-    fn secrets_have_what_their_type_needs() {
+    fn secret_type_determines_required_keys() {
         let fields = |secret: Value| -> Vec<String> { create_secret(&secret).into_iter().map(|e| e.field).collect() };
         assert_eq!(
             fields(json!({"type": "kubernetes.io/tls"})),
@@ -178,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_immutable_stays() {
+    fn immutable_config_map_cannot_change() {
         let old = json!({"immutable": true, "data": {"a": "b"}});
         let new = json!({"data": {"a": "c"}});
         assert_eq!(update_config_map(&new, &old).len(), 2);

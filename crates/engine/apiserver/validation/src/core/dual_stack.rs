@@ -1,8 +1,8 @@
-//! Lists that hold addresses or networks of both versions of IP.
+//! Dual-stack checks for lists of IP addresses and CIDRs.
 
 use crate::scalars::addresses::{is_ipv6, parse_legacy_cidr, parse_legacy_ip};
 
-/// Whether addresses of both versions are among these; the error is upstream's text.
+/// Returns true if the list has both an IPv4 and an IPv6 address. Fails with upstream's message.
 pub(crate) fn of_addresses(addresses: &[&str]) -> Result<bool, String> {
     let mut versions = Vec::new();
     for (i, text) in addresses.iter().enumerate() {
@@ -12,7 +12,7 @@ pub(crate) fn of_addresses(addresses: &[&str]) -> Result<bool, String> {
     Ok(versions.contains(&true) && versions.contains(&false))
 }
 
-/// Whether networks of both versions are among these; the error is upstream's text.
+/// Returns true if the list has both an IPv4 and an IPv6 CIDR. Fails with upstream's message.
 pub(crate) fn of_networks(networks: &[&str]) -> Result<bool, String> {
     let mut versions = Vec::new();
     for (i, text) in networks.iter().enumerate() {
@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_versions() {
+    fn dual_stack_requires_both_families() {
         assert_eq!(of_addresses(&["10.0.0.1", "fd00::1"]), Ok(true));
         assert_eq!(of_addresses(&["10.0.0.1", "10.0.0.2"]), Ok(false));
         assert!(of_addresses(&["x"]).is_err());

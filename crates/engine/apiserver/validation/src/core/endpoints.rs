@@ -1,4 +1,4 @@
-//! Endpoints, and addresses that must lead somewhere.
+//! Endpoints validation, and the check for special IP addresses.
 
 use std::net::IpAddr;
 
@@ -12,7 +12,7 @@ use crate::scalars::addresses::{legacy_ip, parse_legacy_ip};
 use crate::scalars::formats::port_number;
 use crate::{FieldError, Path};
 
-/// New endpoints.
+/// Validates Endpoints on create.
 pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
     let path = Path::Root.child("subsets");
     Errors::of(|errors| {
@@ -22,7 +22,7 @@ pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
     })
 }
 
-/// Endpoints that replace others.
+/// Validates an Endpoints update. Unchanged subsets are not checked again.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     if same(&new["subsets"], &old["subsets"]) {
         return Vec::new();
@@ -73,7 +73,7 @@ fn port(port: &Value, named: bool, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// An address that is neither of this machine nor of its link only.
+/// Rejects unspecified, loopback and link-local addresses (upstream `ValidateNonSpecialIP`).
 pub(crate) fn not_special(text: &str, path: &Path, errors: &mut Errors) {
     let Some(ip) = parse_legacy_ip(text).map(|ip| ip.to_canonical()) else {
         errors.invalid(path, text, "must be a valid IP address");
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn special_addresses_are_refused() {
+    fn special_addresses_are_rejected() {
         let path = Path::Root.child("ip");
         for ip in [
             "0.0.0.0",

@@ -1,4 +1,4 @@
-//! Events of the core group.
+//! Validation of core (`v1`) Events.
 
 use engenho_apimachinery::json::{given, text};
 use serde_json::Value;
@@ -53,12 +53,12 @@ fn whole(event: &Value, errors: &mut Errors) {
     errors.check(dns_subdomain, namespace, &Path::Root.child("namespace"));
 }
 
-/// A new event of the core group.
+/// Validates an Event on create.
 pub(crate) fn create(event: &Value) -> Vec<FieldError> {
     Errors::of(|errors| whole(event, errors))
 }
 
-/// An event of the core group that replaces another one.
+/// Validates an Event update.
 pub(crate) fn update(new: &Value, _old: &Value) -> Vec<FieldError> {
     create(new)
 }

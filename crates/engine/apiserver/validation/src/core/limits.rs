@@ -1,4 +1,4 @@
-//! Ranges of limits, and quotas.
+//! LimitRange and ResourceQuota validation.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -13,7 +13,7 @@ use engenho_apimachinery::quantity::Quantity;
 
 type Amounts<'a> = BTreeMap<&'a str, Quantity>;
 
-/// A range of limits, new.
+/// Validates a LimitRange on create.
 pub(crate) fn create_range(range: &Value) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     let path = spec.child("limits");
@@ -30,7 +30,7 @@ pub(crate) fn create_range(range: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A range of limits that replaces another one.
+/// Validates a LimitRange update.
 pub(crate) fn update_range(new: &Value, _old: &Value) -> Vec<FieldError> {
     create_range(new)
 }
@@ -96,9 +96,9 @@ fn one_limit(limit: &Value, kind: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The least, the most and the defaults of a resource must be in order.
+/// Checks that `min <= defaultRequest <= default <= max` for a resource.
 fn ordered(name: &str, [min, max, default, request]: [Option<Quantity>; 4], path: &Path, errors: &mut Errors) {
-    /// The field complained about, whether its value is the greater one, both names.
+    /// For each pair: the field to report, true to print the lower bound as the value, and the names of both bounds.
     const RULES: [(&str, bool, &str, &str); 6] = [
         ("min", true, "min", "max"),
         ("defaultRequest", false, "min", "default request"),
@@ -276,7 +276,7 @@ fn quota_status(status: &Value, errors: &mut Errors) {
     }
 }
 
-/// A new quota.
+/// Validates a ResourceQuota on create.
 pub(crate) fn create_quota(quota: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         quota_spec(&quota["spec"], errors);
@@ -284,7 +284,7 @@ pub(crate) fn create_quota(quota: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A quota that replaces another one.
+/// Validates a ResourceQuota update.
 pub(crate) fn update_quota(new: &Value, old: &Value) -> Vec<FieldError> {
     let scopes = |quota: &Value| -> BTreeSet<String> { texts(&quota["spec"]["scopes"]).map(str::to_owned).collect() };
     Errors::of(|errors| {
@@ -300,7 +300,7 @@ pub(crate) fn update_quota(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// The status of a quota.
+/// Validates a status update of a ResourceQuota.
 pub(crate) fn update_quota_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| quota_status(&new["status"], errors))
 }
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_in_order() {
+    fn limit_range_bounds_must_be_ordered() {
         let limit = json!({"type": "Container", "min": {"cpu": "2"}, "max": {"cpu": "1"}});
         assert_eq!(
             messages(limit),

@@ -1,4 +1,4 @@
-//! Kinds of the core group.
+//! Validation of the kinds in the core API group.
 
 pub(crate) mod claim;
 pub(crate) mod config;
@@ -25,18 +25,18 @@ use crate::{FieldError, Path};
 const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
-/// A binding of a pod to a node.
+/// Validates a Binding created through the `bindings` resource.
 pub(crate) fn create_binding(binding: &Value) -> Vec<FieldError> {
     bind(binding, &Value::Null)
 }
 
-/// A number of replicas; the body is the scale.
+/// Validates a Scale sent to the `scale` subresource.
 pub(crate) fn scale(scale: &Value, _old: &Value) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     Errors::of(|errors| errors.non_negative(&scale["spec"]["replicas"], &spec.child("replicas")))
 }
 
-/// A token for a service account; the body is the request.
+/// Validates a TokenRequest sent to a ServiceAccount's `token` subresource.
 pub(crate) fn token(request: &Value, _old: &Value) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     Errors::of(|errors| {
@@ -48,7 +48,7 @@ pub(crate) fn token(request: &Value, _old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// How long a token may last.
+/// Validates the `expirationSeconds` of a service account token.
 pub(crate) fn token_seconds(seconds: &Value, path: &Path, errors: &mut Errors) {
     let seconds = int(seconds);
     if seconds < TOKEN_SECONDS_MIN {
@@ -59,7 +59,7 @@ pub(crate) fn token_seconds(seconds: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A pod bound to a node; the body is the binding.
+/// Validates a Binding sent to a pod's `binding` subresource.
 pub(crate) fn bind(binding: &Value, _old: &Value) -> Vec<FieldError> {
     let target = &binding["target"];
     Errors::of(|errors| {

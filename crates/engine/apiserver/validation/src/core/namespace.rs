@@ -1,4 +1,4 @@
-//! Namespaces.
+//! Namespace validation.
 
 use engenho_apimachinery::json::{given, text, texts};
 use serde_json::Value;
@@ -17,7 +17,7 @@ fn finalizer(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A new namespace.
+/// Validates a Namespace on create.
 pub(crate) fn create(namespace: &Value) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     Errors::of(|errors| {
@@ -27,7 +27,7 @@ pub(crate) fn create(namespace: &Value) -> Vec<FieldError> {
     })
 }
 
-/// The status of a namespace.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     let phase = text(&new["status"]["phase"]);
     let (expected, detail) = match given(&new["metadata"]["deletionTimestamp"]) {
@@ -43,7 +43,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     }
 }
 
-/// The finalizers of a namespace.
+/// Validates an update through the `finalize` subresource.
 pub(crate) fn finalize(new: &Value, _old: &Value) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     let path = spec.child("finalizers");

@@ -1,4 +1,4 @@
-//! Nodes.
+//! Node validation.
 
 use std::collections::HashSet;
 
@@ -17,7 +17,7 @@ use crate::{FieldError, Path, shapes};
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 const AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
-/// A new node.
+/// Validates a Node on create.
 pub(crate) fn create(node: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         let metadata = Path::Root.child("metadata");
@@ -34,14 +34,15 @@ pub(crate) fn create(node: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A node that replaces another one: it is checked as a new one and as a changed one, and both is reported.
+/// Validates a Node update. As upstream, the node is validated for create and again for update, and both sets of errors
+/// are reported.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = create(new);
     errors.extend(update_status(new, old));
     errors
 }
 
-/// A node whose status replaces another one.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
     let (metadata, spec, status) = (
         Path::Root.child("metadata"),
@@ -52,7 +53,7 @@ pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
         annotations(&new["metadata"]["annotations"], &metadata.child("annotations"), errors);
         amounts(new, errors);
         addresses(&new["status"]["addresses"], &status.child("addresses"), errors);
-        kept(new, old, &spec, errors);
+        immutable_once_set(new, old, &spec, errors);
         config_source(&new["spec"]["configSource"], false, &spec.child("configSource"), errors);
         for which in ["assigned", "active", "lastKnownGood"] {
             let path = status.child("config");
@@ -161,8 +162,8 @@ fn addresses(addresses: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Networks and the provider's name of the node stay once they are given.
-fn kept(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+/// Checks that `podCIDRs` and `providerID` do not change once they are set.
+fn immutable_once_set(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let list = |node: &Value| -> Vec<String> { texts(&node["spec"]["podCIDRs"]).map(str::to_owned).collect() };
     let (has, had) = (list(new), list(old));
     let changes = match has.len() == had.len() {

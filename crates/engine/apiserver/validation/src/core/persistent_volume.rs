@@ -1,4 +1,4 @@
-//! Persistent volumes.
+//! PersistentVolume validation.
 
 use engenho_apimachinery::json::{count, entries, given, items, optional_text, same, text, texts};
 use serde_json::Value;
@@ -14,8 +14,8 @@ use crate::{FieldError, Path, shapes};
 use engenho_apimachinery::quantity::Quantity;
 
 const ACCESS_MODES: [&str; 4] = ["ReadOnlyMany", "ReadWriteMany", "ReadWriteOnce", "ReadWriteOncePod"];
-/// What a volume may be, in the order in which it is looked for: the field, how errors within call it, how the error
-/// calls it that refuses a second one.
+/// Volume sources in upstream's order: the field, its name in errors about its content, and its name in the error about
+/// a second source.
 const SOURCES: [(&str, &str, &str); 22] = [
     ("hostPath", "hostPath", "hostPath"),
     ("gcePersistentDisk", "persistentDisk", "gcePersistentDisk"),
@@ -41,7 +41,7 @@ const SOURCES: [(&str, &str, &str); 22] = [
     ("csi", "csi", "csi"),
 ];
 
-/// How a volume may be used.
+/// Validates a list of access modes.
 pub(crate) fn access_modes(modes: &Value, path: &Path, errors: &mut Errors) {
     let (mut alone, mut with_others) = (false, false);
     for mode in texts(modes) {
@@ -54,9 +54,9 @@ pub(crate) fn access_modes(modes: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A spec for use outside a persistent volume, as attachments have it.
+/// Validates the `inlineVolumeSpec` of a VolumeAttachment.
 pub(crate) fn inline_spec(spec: &Value, path: &Path, errors: &mut Errors) {
-    Checker {
+    SpecValidator {
         name: "",
         inline: true,
         lenient_affinity: false,
@@ -64,18 +64,18 @@ pub(crate) fn inline_spec(spec: &Value, path: &Path, errors: &mut Errors) {
     .spec(spec, path, errors);
 }
 
-/// A new volume.
+/// Validates a PersistentVolume on create.
 pub(crate) fn create(volume: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
-        Checker::of(volume, &Value::Null).spec(&volume["spec"], &Path::Root.child("spec"), errors);
+        SpecValidator::of(volume, &Value::Null).spec(&volume["spec"], &Path::Root.child("spec"), errors);
         mount_options(volume, errors);
     })
 }
 
-/// Options of mounting, in the annotation of old, only some kinds of volumes take.
+/// Rejects the beta mount options annotation for volume types that do not support it.
 fn mount_options(volume: &Value, errors: &mut Errors) {
     const ANNOTATION: &str = "volume.beta.kubernetes.io/mount-options";
-    const TAKING: [&str; 13] = [
+    const SUPPORTED: [&str; 13] = [
         "gcePersistentDisk",
         "awsElasticBlockStore",
         "glusterfs",
@@ -91,7 +91,7 @@ fn mount_options(volume: &Value, errors: &mut Errors) {
         "photonPersistentDisk",
     ];
     let annotated = given(&volume["metadata"]["annotations"][ANNOTATION]);
-    if annotated && !TAKING.iter().any(|kind| given(&volume["spec"][*kind])) {
+    if annotated && !SUPPORTED.iter().any(|kind| given(&volume["spec"][*kind])) {
         let metadata = Path::Root.child("metadata");
         let field = metadata.child("annotations");
         errors.forbidden(
@@ -101,11 +101,11 @@ fn mount_options(volume: &Value, errors: &mut Errors) {
     }
 }
 
-/// A volume that replaces another one: what it is made of may not change. It is checked as a new one and as a changed
-/// one, and both is reported.
+/// Validates a PersistentVolume update. The volume source is immutable. As upstream, the spec is validated for create
+/// and again for update, and both sets of errors are reported.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
-        let checker = Checker::of(new, old);
+        let checker = SpecValidator::of(new, old);
         let path = Path::Root.child("spec");
         checker.spec(&new["spec"], &path, errors);
         mount_options(new, errors);
@@ -141,7 +141,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// Nodes may be selected by other labels only if these took the place of those.
+/// Checks that the node affinity is unchanged, except for beta label keys that are replaced by their GA keys.
 fn affinity_unchanged(new: &Value, old: &Value, errors: &mut Errors) {
     const RENAMED: [(&str, &str); 5] = [
         ("failure-domain.beta.kubernetes.io/zone", "topology.kubernetes.io/zone"),
@@ -177,13 +177,13 @@ fn affinity_unchanged(new: &Value, old: &Value, errors: &mut Errors) {
     }
 }
 
-struct Checker<'a> {
+struct SpecValidator<'a> {
     name: &'a str,
     inline: bool,
     lenient_affinity: bool,
 }
 
-impl<'a> Checker<'a> {
+impl<'a> SpecValidator<'a> {
     fn of(volume: &'a Value, old: &Value) -> Self {
         Self {
             name: text(&volume["metadata"]["name"]),
@@ -341,7 +341,7 @@ fn capacity(capacity: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Whether a path is that of the root, whichever way it is written.
+/// Returns true if a path is `/` after cleaning.
 fn is_root(path: &str) -> bool {
     let mut depth = 0_usize;
     for part in path.split('/').filter(|part| !part.is_empty() && *part != ".") {
@@ -389,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn roots() {
+    fn is_root_cleans_the_path() {
         assert!(is_root("/") && is_root("//a/..") && is_root("/./"));
         assert!(!is_root("/a") && !is_root("a/.."));
     }

@@ -1,4 +1,4 @@
-//! Replication controllers.
+//! ReplicationController validation.
 
 use engenho_apimachinery::json::{count, entries, given, int, text};
 use serde_json::Value;
@@ -31,12 +31,13 @@ fn spec(controller: &Value, old: Option<&Value>, errors: &mut Errors) {
     running_template(template, "ReplicationController", options, &field, errors);
 }
 
-/// A new controller.
+/// Validates a ReplicationController on create.
 pub(crate) fn create(controller: &Value) -> Vec<FieldError> {
     Errors::of(|errors| spec(controller, None, errors))
 }
 
-/// A controller that replaces another one: it is checked as a new one and as a changed one, and both is reported.
+/// Validates a ReplicationController update. As upstream, the spec is validated for create and again for update, and
+/// both sets of errors are reported.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         spec(new, Some(old), errors);
@@ -44,7 +45,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// The status of a controller or of a set of replicas.
+/// Validates a status update of a ReplicationController or ReplicaSet.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     const COUNTS: [&str; 5] = [
         "replicas",
@@ -69,7 +70,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// Counts that cannot be greater than another one.
+/// Checks that none of `counts` exceeds the field `most`, which messages call `shown`.
 pub(crate) fn not_more_than(
     status: &Value,
     counts: &[&str],

@@ -1,4 +1,4 @@
-//! Names of resources, which ones are whole numbers, which ones may be promised twice.
+//! Validation and classification of resource names: native, extended, huge pages, integer-valued and overcommittable.
 
 use serde_json::Value;
 
@@ -29,7 +29,7 @@ const QUOTA: [&str; 19] = [
     "services.nodeports",
     "services.loadbalancers",
 ];
-const WHOLE: [&str; 9] = [
+const INTEGER_RESOURCES: [&str; 9] = [
     "pods",
     "resourcequotas",
     "services",
@@ -41,7 +41,7 @@ const WHOLE: [&str; 9] = [
     "services.loadbalancers",
 ];
 
-/// Huge pages of some size.
+/// Returns true for `hugepages-<size>`.
 pub(crate) fn is_huge_page(name: &str) -> bool {
     name.starts_with("hugepages-")
 }
@@ -50,7 +50,7 @@ fn is_huge_page_of_quota(name: &str) -> bool {
     is_huge_page(name) || name.starts_with("requests.hugepages-")
 }
 
-/// A resource of Kubernetes itself.
+/// Returns true for a resource without a domain or in the `kubernetes.io` domain.
 pub(crate) fn is_native(name: &str) -> bool {
     !name.contains('/') || name.contains("kubernetes.io/")
 }
@@ -59,22 +59,22 @@ fn is_extended(name: &str) -> bool {
     !is_native(name) && !name.starts_with("requests.") && qualified(&format!("requests.{name}")).is_empty()
 }
 
-/// Whether more may be promised than there is.
+/// Returns true if the resource may be overcommitted, that is, its request may be below its limit.
 pub(crate) fn is_overcommit_allowed(name: &str) -> bool {
     is_native(name) && !is_huge_page(name)
 }
 
-/// Whether a quota knows the resource.
+/// Returns true for a standard ResourceQuota resource.
 pub(crate) fn is_quota(name: &str) -> bool {
     QUOTA.contains(&name) || is_huge_page_of_quota(name)
 }
 
-/// Whether resources of whole pods may name it.
+/// Returns true if the resource is allowed in pod-level resources.
 pub(crate) fn supported_for_pods(name: &str) -> bool {
     name == "cpu" || name == "memory" || is_huge_page(name)
 }
 
-/// A name of any resource.
+/// Validates a resource name.
 pub(crate) fn resource_name(name: &str, path: &Path, errors: &mut Errors) {
     let before = errors.count();
     errors.check(qualified, name, path);
@@ -83,7 +83,7 @@ pub(crate) fn resource_name(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A name of a resource containers can have.
+/// Validates the name of a container resource.
 pub(crate) fn container_name(name: &str, path: &Path, errors: &mut Errors) {
     resource_name(name, path, errors);
     if name.split('/').count() == 1 {
@@ -95,7 +95,7 @@ pub(crate) fn container_name(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A name of a resource quotas can limit.
+/// Validates a resource name in a ResourceQuota.
 pub(crate) fn quota_name(name: &str, path: &Path, errors: &mut Errors) {
     resource_name(name, path, errors);
     if name.split('/').count() == 1 && !is_quota(name) {
@@ -103,13 +103,13 @@ pub(crate) fn quota_name(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// An amount of a resource: not negative, whole if the resource is counted.
+/// Checks that a quantity is not negative, and is an integer for countable resources.
 pub(crate) fn quantity(name: &str, value: &Value, path: &Path, errors: &mut Errors) {
     let amount = Quantity::of(value);
     if amount < Quantity::ZERO {
         errors.invalid(path, amount.to_string(), NEGATIVE);
     }
-    if (WHOLE.contains(&name) || is_extended(name)) && amount.milli_value() % 1000 != 0 {
+    if (INTEGER_RESOURCES.contains(&name) || is_extended(name)) && amount.milli_value() % 1000 != 0 {
         errors.invalid(path, amount.to_string(), "must be an integer");
     }
 }
@@ -120,7 +120,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_and_amounts() {
+    fn resource_names_and_quantities_are_validated() {
         let path = Path::Root.child("r");
         assert_eq!(Errors::of(|e| container_name("gpus", &path, e)).len(), 2);
         assert_eq!(Errors::of(|e| container_name("storage", &path, e)).len(), 1);

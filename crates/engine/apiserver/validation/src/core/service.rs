@@ -1,4 +1,4 @@
-//! Services.
+//! Service validation.
 
 use std::collections::HashSet;
 
@@ -21,7 +21,7 @@ const AFFINITY_SECONDS_MAX: i64 = 86400;
 const ONLY_LOAD_BALANCER: &str = "may only be used when `type` is 'LoadBalancer'";
 const TYPES: [&str; 4] = ["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"];
 
-/// Whether a service has no address of its own.
+/// Returns true if the Service's cluster IP is `None`.
 pub(crate) fn is_headless(service: &Value) -> bool {
     let addresses = items(&service["spec"]["clusterIPs"]);
     addresses.len() == 1 && text(&addresses[0]) == "None"
@@ -31,16 +31,16 @@ fn is_load_balancer(service: &Value) -> bool {
     text(&service["spec"]["type"]) == "LoadBalancer"
 }
 
-/// A new service.
+/// Validates a Service on create.
 pub(crate) fn create(service: &Value) -> Vec<FieldError> {
     Errors::of(|errors| whole(service, errors))
 }
 
-/// A service that replaces another one.
+/// Validates a Service update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
-        service_ips::addresses_kept(new, old, errors);
-        service_ips::families_kept(new, old, errors);
+        service_ips::cluster_ips_unchanged(new, old, errors);
+        service_ips::families_unchanged(new, old, errors);
         let path = Path::Root.child("spec");
         let class = "loadBalancerClass";
         if is_load_balancer(old) && is_load_balancer(new) && new["spec"][class] != old["spec"][class] {
@@ -239,7 +239,7 @@ fn load_balancer_class(service: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Whether the service can be reached from outside the cluster.
+/// Returns true if the Service is reachable from outside the cluster.
 fn is_external(service: &Value) -> bool {
     let spec = &service["spec"];
     let kind = text(&spec["type"]);
@@ -283,7 +283,7 @@ fn internal_traffic(spec: &Value, kind: &str, path: &Path, errors: &mut Errors) 
     }
 }
 
-/// The status of a service.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     let status = Path::Root.child("status");
     let load_balancer = status.child("loadBalancer");
@@ -298,7 +298,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     })
 }
 
-/// Where a load balancer takes requests.
+/// Validates `status.loadBalancer.ingress`.
 fn ingress(list: &Value, path: &Path, errors: &mut Errors) {
     for (i, ingress) in items(list).iter().enumerate() {
         let item = path.index(i);
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn types_go_with_their_fields() {
+    fn service_type_restricts_fields() {
         assert!(create(&service(json!({}))).is_empty());
         let external = service(json!({"type": "ExternalName", "externalName": "a.b."}));
         assert_eq!(fields(create(&external)), ["spec.clusterIPs"]);
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_stay() {
+    fn cluster_ip_is_immutable() {
         let moved = service(json!({"clusterIP": "10.0.0.2", "clusterIPs": ["10.0.0.2"]}));
         let errors = update(&moved, &service(json!({})));
         assert_eq!(fields(errors), ["spec.clusterIPs[0]"]);

@@ -1,4 +1,4 @@
-//! Addresses of services and their versions.
+//! Validation of a Service's cluster IPs and IP families (dual-stack).
 
 use std::collections::HashSet;
 
@@ -22,12 +22,12 @@ fn list<'a>(service: &'a Value, field: &str) -> Vec<&'a str> {
     texts(&service["spec"][field]).collect()
 }
 
-/// A list as messages print it: null if it is not there.
+/// Returns a list as errors print it, null if it is missing.
 fn printed(service: &Value, field: &str) -> Value {
     service["spec"][field].clone()
 }
 
-/// Addresses, versions and their policy must go together.
+/// Checks that `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent.
 pub(crate) fn related(service: &Value, errors: &mut Errors) {
     if is_external_name(service) {
         return;
@@ -64,7 +64,7 @@ pub(crate) fn related(service: &Value, errors: &mut Errors) {
         errors.one_of(policy, &POLICIES, &path.child("ipFamilyPolicy"));
     }
     if valid_addresses(service, &addresses, &field, errors) {
-        both_versions(service, &addresses, &families, &field, errors);
+        match_families(service, &addresses, &families, &field, errors);
     }
 }
 
@@ -89,7 +89,7 @@ fn valid_addresses(service: &Value, addresses: &[&str], path: &Path, errors: &mu
     valid
 }
 
-fn both_versions(service: &Value, addresses: &[&str], families: &[&str], path: &Path, errors: &mut Errors) {
+fn match_families(service: &Value, addresses: &[&str], families: &[&str], path: &Path, errors: &mut Errors) {
     if addresses.len() > 1 {
         let dual = dual_stack::of_addresses(addresses).unwrap_or_else(|detail| {
             let detail = format!("failed to check for dual stack with error:{detail}");
@@ -113,8 +113,8 @@ fn both_versions(service: &Value, addresses: &[&str], families: &[&str], path: &
     }
 }
 
-/// Addresses stay once they are given; a second one may come and go.
-pub(crate) fn addresses_kept(new: &Value, old: &Value, errors: &mut Errors) {
+/// Checks that cluster IPs do not change once set. A secondary IP may be added or removed.
+pub(crate) fn cluster_ips_unchanged(new: &Value, old: &Value, errors: &mut Errors) {
     if is_external_name(new) || is_external_name(old) || (is_headless(new) && is_headless(old)) {
         return;
     }
@@ -149,8 +149,8 @@ fn single_stack(service: &Value, what: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The same for versions.
-pub(crate) fn families_kept(new: &Value, old: &Value, errors: &mut Errors) {
+/// Checks that IP families do not change once set. A secondary family may be added or removed.
+pub(crate) fn families_unchanged(new: &Value, old: &Value, errors: &mut Errors) {
     if is_external_name(new) || is_external_name(old) || is_headless(new) || is_headless(old) {
         return;
     }

@@ -1,4 +1,4 @@
-//! IPAddress and ServiceCIDR.
+//! IPAddress and ServiceCIDR validation.
 
 use engenho_apimachinery::json;
 use engenho_apimachinery::json::{given, items, text, texts};
@@ -20,7 +20,7 @@ const PARENT: Shape = Shape::Struct(&[
 ]);
 const SERVICE_CIDR_SPEC: Shape = Shape::Struct(&[("CIDRs", "cidrs", Shape::Same)]);
 
-/// What is wrong with a new IPAddress.
+/// Validates an IPAddress on create.
 pub(crate) fn create_ip_address(object: &Value) -> Errors {
     let parent = &object["spec"]["parentRef"];
     let spec = Path::Root.child("spec");
@@ -44,7 +44,7 @@ pub(crate) fn create_ip_address(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with an IPAddress that replaces another.
+/// Validates an IPAddress update.
 pub(crate) fn update_ip_address(new: &Value, old: &Value) -> Errors {
     let mut errors = create_ip_address(new);
     let parent = &new["spec"]["parentRef"];
@@ -55,7 +55,7 @@ pub(crate) fn update_ip_address(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a new ServiceCIDR.
+/// Validates a ServiceCIDR on create.
 pub(crate) fn create_service_cidr(object: &Value) -> Errors {
     let spec = Path::Root.child("spec");
     let path = spec.child("cidrs");
@@ -82,7 +82,7 @@ pub(crate) fn create_service_cidr(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a ServiceCIDR that replaces another: a second family may be added.
+/// Validates a ServiceCIDR update. The only allowed change is adding a CIDR of the other IP family.
 pub(crate) fn update_service_cidr(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     let spec = Path::Root.child("spec");
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_network_a_family() {
+    fn service_cidr_allows_one_cidr_per_family() {
         assert!(create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"])).is_empty());
         assert_eq!(create_service_cidr(&cidrs(&["10.0.0.0/16", "10.1.0.0/16"])).len(), 1);
         let three = create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64", "fd01::/64"]));
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_second_family_may_come() {
+    fn service_cidr_update_may_only_add_second_family() {
         let one = cidrs(&["10.0.0.0/16"]);
         assert!(update_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), &one).is_empty());
         assert_eq!(
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_keeps_its_parent() {
+    fn ip_address_parent_ref_is_immutable() {
         let address = |name: &str| json!({"spec": {"parentRef": {"resource": "services", "name": name}}});
         assert!(create_ip_address(&address("a")).is_empty());
         let errors = update_ip_address(&address("b"), &address("a"));

@@ -1,4 +1,4 @@
-//! Ingress.
+//! Ingress validation.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,18 +16,18 @@ use crate::{FieldError, Path};
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const PATH_TYPES: [&str; 3] = ["Exact", "ImplementationSpecific", "Prefix"];
 
-/// What is tolerated since the old object had it too.
+/// Checks that an update relaxes because the old object already failed them.
 #[derive(Debug, Clone, Copy, Default)]
-struct Lenient {
+struct ValidationOptions {
     secret_names: bool,
     wildcard_rules: bool,
-    /// Names of services as DNS labels, beside those of RFC 1035.
+    /// Allows Service names that are DNS-1123 labels but not DNS-1035 labels.
     service_names: bool,
 }
 
-/// What is wrong with a new Ingress.
+/// Validates an Ingress on create.
 pub(crate) fn create(object: &Value) -> Errors {
-    let mut errors = spec(&object["spec"], Lenient::default());
+    let mut errors = spec(&object["spec"], ValidationOptions::default());
     let annotation = optional_text(&object["metadata"]["annotations"][CLASS_ANNOTATION]);
     let class = optional_text(&object["spec"]["ingressClassName"]);
     if let (Some(annotation), Some(class)) = (annotation, class)
@@ -40,22 +40,22 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with an Ingress that replaces another.
+/// Validates an Ingress update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let old_spec = &old["spec"];
-    let lenient = Lenient {
+    let lenient = ValidationOptions {
         secret_names: items(&old_spec["tls"])
             .iter()
-            .any(|tls| !secret_name_faults(text(&tls["secretName"])).is_empty()),
+            .any(|tls| !secret_name_errors(text(&tls["secretName"])).is_empty()),
         wildcard_rules: items(&old_spec["rules"]).iter().any(|rule| {
-            text(&rule["host"]).contains('*') && !rule_value(rule, Lenient::default(), &Path::Root).is_empty()
+            text(&rule["host"]).contains('*') && !rule_value(rule, ValidationOptions::default(), &Path::Root).is_empty()
         }),
         service_names: services(old_spec).any(|name| dns_label(name).is_empty() && !dns_1035_label(name).is_empty()),
     };
     spec(&new["spec"], lenient)
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     let status = Path::Root.child("status");
@@ -86,7 +86,7 @@ fn services(spec: &Value) -> impl Iterator<Item = &str> {
         .map(|backend| text(&backend["service"]["name"]))
 }
 
-fn spec(spec: &Value, lenient: Lenient) -> Errors {
+fn spec(spec: &Value, lenient: ValidationOptions) -> Errors {
     let mut errors = Errors::new();
     let path = Path::Root.child("spec");
     let rules = items(&spec["rules"]);
@@ -111,14 +111,14 @@ fn spec(spec: &Value, lenient: Lenient) -> Errors {
     errors
 }
 
-fn secret_name_faults(name: &str) -> Vec<String> {
+fn secret_name_errors(name: &str) -> Vec<String> {
     match name {
         "" => Vec::new(),
         name => dns_subdomain(name),
     }
 }
 
-fn tls(tls: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
+fn tls(tls: &Value, lenient: ValidationOptions, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let hosts = path.child("hosts");
     for (i, host) in texts(&tls["hosts"]).enumerate() {
@@ -126,7 +126,7 @@ fn tls(tls: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
     }
     if !lenient.secret_names {
         errors.extend(check(
-            secret_name_faults,
+            secret_name_errors,
             text(&tls["secretName"]),
             &path.child("secretName"),
         ));
@@ -150,7 +150,7 @@ fn address_as_host(host: &str, path: &Path<'_>) -> Errors {
         .collect()
 }
 
-fn rule(rule: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
+fn rule(rule: &Value, lenient: ValidationOptions, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let host = text(&rule["host"]);
     if !host.is_empty() {
@@ -163,7 +163,7 @@ fn rule(rule: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn rule_value(rule: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
+fn rule_value(rule: &Value, lenient: ValidationOptions, path: &Path<'_>) -> Errors {
     if !given(&rule["http"]) {
         return Errors::new();
     }
@@ -180,7 +180,7 @@ fn rule_value(rule: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn http_path(http_path: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
+fn http_path(http_path: &Value, lenient: ValidationOptions, path: &Path<'_>) -> Errors {
     let Some(kind) = optional_text(&http_path["pathType"]) else {
         return vec![FieldError::required(
             path.child("pathType"),
@@ -217,7 +217,7 @@ fn http_path(http_path: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn backend(backend: &Value, lenient: Lenient, path: &Path<'_>) -> Errors {
+fn backend(backend: &Value, lenient: ValidationOptions, path: &Path<'_>) -> Errors {
     let service = &backend["service"];
     match (given(&backend["resource"]), given(service)) {
         (true, true) => {
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plain_one_is_valid() {
+    fn minimal_ingress_is_valid() {
         assert!(create(&ingress("a.example.com", "/x", "Prefix", "s")).is_empty());
         assert!(create(&ingress("*.example.com", "", "ImplementationSpecific", "s")).is_empty());
     }
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_services_that_were_tolerated_stay_so() {
+    fn update_tolerates_existing_relaxed_service_name() {
         let old = ingress("a.b", "/", "Prefix", "1a");
         assert!(update(&old, &old).is_empty());
         assert_eq!(create(&old).len(), 1);

@@ -1,4 +1,4 @@
-//! IngressClass.
+//! IngressClass validation.
 
 use engenho_apimachinery::json::{given, optional_text, text};
 use serde_json::Value;
@@ -11,7 +11,7 @@ use crate::{FieldError, Path};
 
 const CONTROLLER_BYTES_MAX: usize = 250;
 
-/// What is wrong with a new IngressClass.
+/// Validates an IngressClass on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
@@ -37,7 +37,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with an IngressClass that replaces another.
+/// Validates an IngressClass update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let spec = Path::Root.child("spec");
     let controller = |class: &Value| Value::from(text(&class["spec"]["controller"]));
@@ -77,7 +77,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_controller_is_a_path_with_a_domain_and_stays() {
+    fn controller_is_domain_prefixed_and_immutable() {
         let class = |controller: &str| json!({"spec": {"controller": controller}});
         assert!(create(&class("example.com/ingress")).is_empty());
         assert_eq!(create(&class("plain")).len(), 1);
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_are_in_a_namespace_only_if_they_say_so() {
+    fn parameters_namespace_must_match_scope() {
         let parameters = |extra: Value| {
             let mut parameters = json!({"kind": "K", "name": "n"});
             parameters

@@ -1,4 +1,4 @@
-//! Kinds of `networking.k8s.io`.
+//! Validation of the kinds in `networking.k8s.io`.
 
 pub(crate) mod addresses;
 pub(crate) mod ingress;

@@ -1,37 +1,38 @@
-//! NetworkPolicy.
+//! NetworkPolicy validation.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text, texts};
+use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::labels::{check, selector};
-use crate::scalars::addresses::{legacy_cidr, masked, parse_legacy_cidr};
+use crate::scalars::addresses::{legacy_cidr, parse_legacy_cidr};
 use crate::scalars::formats::{port_name, port_number};
 use crate::shared::{Errors, one_of};
 use crate::{FieldError, Path};
 
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
 
-/// What is tolerated since the old object had it too.
+/// Checks that an update relaxes because the old object already failed them.
 #[derive(Debug, Clone, Default)]
-struct Lenient<'a> {
+struct ValidationOptions<'a> {
     label_values: bool,
     networks: BTreeSet<&'a str>,
 }
 
-/// What is wrong with a new NetworkPolicy.
+/// Validates a NetworkPolicy on create.
 pub(crate) fn create(object: &Value) -> Errors {
-    spec(&object["spec"], &Lenient::default())
+    spec(&object["spec"], &ValidationOptions::default())
 }
 
-/// What is wrong with a NetworkPolicy that replaces another; upstream checks it twice, more leniently at the end.
+/// Validates a NetworkPolicy update. As upstream, it checks the spec twice and allows the old CIDRs the second time.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let path = Path::Root.child("podSelector");
-    let mut lenient = Lenient {
+    let mut lenient = ValidationOptions {
         label_values: !selector(&old["spec"]["podSelector"], false, &path).is_empty(),
-        ..Lenient::default()
+        ..ValidationOptions::default()
     };
     let mut errors = spec(&new["spec"], &lenient);
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
@@ -45,7 +46,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn spec(spec: &Value, lenient: &Lenient<'_>) -> Errors {
+fn spec(spec: &Value, lenient: &ValidationOptions<'_>) -> Errors {
     let path = Path::Root.child("spec");
     let mut errors = selector(&spec["podSelector"], lenient.label_values, &path.child("podSelector"));
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
@@ -88,7 +89,7 @@ fn port(port: &Value, path: &Path<'_>) -> Errors {
             }
             if let Some(last) = last {
                 if last < int(first) {
-                    // What is printed is the first port, upstream too.
+                    // As upstream, the error prints `port` instead of `endPort`.
                     wrong("endPort", first, "must be greater than or equal to `port`");
                 }
                 for fault in port_number(last) {
@@ -120,7 +121,7 @@ fn port(port: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn peer(peer: &Value, lenient: &Lenient<'_>, path: &Path<'_>) -> Errors {
+fn peer(peer: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let mut kinds = 0;
     for key in ["podSelector", "namespaceSelector"] {
@@ -145,14 +146,14 @@ fn peer(peer: &Value, lenient: &Lenient<'_>, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn network(text: &str, lenient: &Lenient<'_>, path: &Path<'_>) -> Errors {
+fn network(text: &str, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
     match lenient.networks.contains(text) {
         true => Errors::new(),
         false => check(legacy_cidr, text, path),
     }
 }
 
-fn ip_block(block: &Value, lenient: &Lenient<'_>, path: &Path<'_>) -> Errors {
+fn ip_block(block: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
     let cidr = text(&block["cidr"]);
     if cidr.is_empty() {
         return vec![FieldError::required(path.child("cidr"), "")];
@@ -175,9 +176,12 @@ fn ip_block(block: &Value, lenient: &Lenient<'_>, path: &Path<'_>) -> Errors {
     errors
 }
 
+/// Returns true if the CIDR `part` is a strict subset of `whole`.
 fn is_within(part: (IpAddr, u8), whole: (IpAddr, u8)) -> bool {
-    let family = part.0.is_ipv4() == whole.0.is_ipv4();
-    family && part.1 > whole.1 && masked(part.0, whole.1) == masked(whole.0, whole.1)
+    let (Ok(part), Ok(whole)) = (IpNet::new(part.0, part.1), IpNet::new(whole.0, whole.1)) else {
+        return false;
+    };
+    part.prefix_len() > whole.prefix_len() && whole.contains(&part)
 }
 
 #[cfg(test)]
@@ -190,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_excepted_lies_within() {
+    fn except_must_be_strict_subset_of_cidr() {
         assert!(create(&with_block("10.0.0.0/8", "10.1.0.0/16")).is_empty());
         for except in ["10.0.0.0/8", "11.0.0.0/16", "fd00::/64"] {
             assert_eq!(create(&with_block("10.0.0.0/8", except)).len(), 1, "{except}");
@@ -198,14 +202,14 @@ mod tests {
     }
 
     #[test]
-    fn an_update_reports_twice_but_tolerates_old_networks() {
+    fn update_reports_new_invalid_cidr_twice_and_old_one_once() {
         let bad = with_block("10.0.0.0/99", "10.0.0.0/16");
         assert_eq!(update(&bad, &json!({})).len(), 2);
         assert_eq!(update(&bad, &bad).len(), 1);
     }
 
     #[test]
-    fn ranges_of_ports() {
+    fn end_port_requires_lower_numeric_port() {
         let ports = |port: Value| create(&json!({"spec": {"egress": [{"ports": [port]}]}})).len();
         assert_eq!(ports(json!({"port": 80, "endPort": 90})), 0);
         assert_eq!(ports(json!({"port": 80, "endPort": 70})), 1);

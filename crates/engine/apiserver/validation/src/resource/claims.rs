@@ -1,4 +1,4 @@
-//! ResourceClaim and ResourceClaimTemplate.
+//! ResourceClaim and ResourceClaimTemplate validation.
 
 use engenho_apimachinery::json::{given, int, items, optional_text, same, text};
 use serde_json::Value;
@@ -19,38 +19,38 @@ use crate::{FieldError, Path};
 const CONSTRAINTS_MAX: usize = 32;
 const ALTERNATIVES_MAX: usize = 8;
 
-/// What is wrong with a new ResourceClaim.
+/// Validates a ResourceClaim on create.
 pub(crate) fn create(object: &Value) -> Errors {
     spec(&object["spec"], false, &Path::Root.child("spec"))
 }
 
-/// What is wrong with a ResourceClaim that replaces another.
+/// Validates a ResourceClaim update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = create(new);
-    errors.extend(fixed(new, old, &CLAIM_SPEC));
+    errors.extend(immutable_spec(new, old, &CLAIM_SPEC));
     errors.extend(spec(&new["spec"], true, &Path::Root.child("spec")));
     errors
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
     status::update(new, old)
 }
 
-/// What is wrong with a new ResourceClaimTemplate.
+/// Validates a ResourceClaimTemplate on create.
 pub(crate) fn create_template(object: &Value) -> Errors {
     template(&object["spec"], false)
 }
 
-/// What is wrong with a ResourceClaimTemplate that replaces another.
+/// Validates a ResourceClaimTemplate update.
 pub(crate) fn update_template(new: &Value, old: &Value) -> Errors {
     let mut errors = create_template(new);
-    errors.extend(fixed(new, old, &TEMPLATE_SPEC));
+    errors.extend(immutable_spec(new, old, &TEMPLATE_SPEC));
     errors.extend(template(&new["spec"], true));
     errors
 }
 
-fn fixed(new: &Value, old: &Value, shape: &Shape) -> Errors {
+fn immutable_spec(new: &Value, old: &Value, shape: &Shape) -> Errors {
     match same(&new["spec"], &old["spec"]) {
         true => Errors::new(),
         false => vec![gojson::invalid("spec", shape, &new["spec"], "field is immutable")],
@@ -110,11 +110,11 @@ fn request(request: &Value, stored: bool, path: &Path<'_>) -> Errors {
     let at = path.child("firstAvailable");
     errors.extend(each_once(alternatives, ALTERNATIVES_MAX, "name", &at, |one, at| {
         let mut errors = check(dns_label, text(&one["name"]), &at.child("name"));
-        errors.extend(wanted(one, stored, at));
+        errors.extend(device_request(one, stored, at));
         errors
     }));
     if given(exactly) {
-        errors.extend(wanted(exactly, stored, &path.child("exactly")));
+        errors.extend(device_request(exactly, stored, &path.child("exactly")));
     }
     match (given(exactly), items(alternatives).is_empty()) {
         (false, true) => errors.push(FieldError::required(path, rule)),
@@ -127,13 +127,13 @@ fn request(request: &Value, stored: bool, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// Which devices, and how many.
-fn wanted(wanted: &Value, stored: bool, path: &Path<'_>) -> Errors {
-    let mut errors = class_name(&wanted["deviceClassName"], &path.child("deviceClassName"));
-    errors.extend(selectors(&wanted["selectors"], stored, &path.child("selectors")));
-    let count = int(&wanted["count"]);
+/// Validates the fields that `exactly` and the subrequests in `firstAvailable` share.
+fn device_request(request: &Value, stored: bool, path: &Path<'_>) -> Errors {
+    let mut errors = class_name(&request["deviceClassName"], &path.child("deviceClassName"));
+    errors.extend(selectors(&request["selectors"], stored, &path.child("selectors")));
+    let count = int(&request["count"]);
     let field = path.child("count");
-    match text(&wanted["allocationMode"]) {
+    match text(&request["allocationMode"]) {
         "All" if count != 0 => {
             let detail = "must not be specified when allocationMode is 'All'";
             errors.push(FieldError::invalid(field, count, detail));
@@ -146,7 +146,7 @@ fn wanted(wanted: &Value, stored: bool, path: &Path<'_>) -> Errors {
         }
     }
     let at = path.child("tolerations");
-    for (i, one) in items(&wanted["tolerations"]).iter().enumerate() {
+    for (i, one) in items(&request["tolerations"]).iter().enumerate() {
         errors.extend(toleration(one, &at.index(i)));
     }
     errors
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_say_what_they_want() {
+    fn device_request_fields_are_validated() {
         assert_eq!(create(&exactly(json!({}))), []);
         for bad in [
             json!({"deviceClassName": ""}),
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_stays() {
+    fn spec_is_immutable() {
         let (old, new) = (exactly(json!({})), exactly(json!({"count": 2})));
         assert!(update(&old, &old).is_empty());
         let message = &update(&new, &old)[0].message;
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn templates_have_labels_of_their_own() {
+    fn template_labels_are_validated() {
         let template = json!({"spec": {"metadata": {"labels": {"a": "b c"}}, "spec": exactly(json!({}))["spec"]}});
         assert_eq!(create_template(&template)[0].field, "spec.metadata.labels");
     }

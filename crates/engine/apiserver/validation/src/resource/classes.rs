@@ -1,4 +1,4 @@
-//! DeviceClass.
+//! DeviceClass validation.
 
 use engenho_apimachinery::json::{optional_text, same};
 use serde_json::Value;
@@ -8,12 +8,12 @@ use crate::names::qualified;
 use crate::shared::Errors;
 use crate::{FieldError, Path};
 
-/// What is wrong with a new DeviceClass.
+/// Validates a DeviceClass on create.
 pub(crate) fn create(object: &Value) -> Errors {
     spec(&object["spec"], false, false)
 }
 
-/// What is wrong with a DeviceClass that replaces another; upstream checks it twice.
+/// Validates a DeviceClass update. As upstream, it checks the spec twice.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let stored = |field: &str| same(&new["spec"][field], &old["spec"][field]);
     let mut errors = spec(&new["spec"], stored("selectors"), false);
@@ -39,7 +39,7 @@ fn spec(spec: &Value, stored_selectors: bool, stored_config: bool) -> Errors {
     errors
 }
 
-/// Whether a name is one of a resource that others than Kubernetes define.
+/// Returns true for a valid extended resource name.
 fn is_extended(name: &str) -> bool {
     name.contains('/')
         && !name.contains("kubernetes.io/")
@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn classes_configure_drivers() {
+    fn opaque_config_and_extended_resource_name_are_validated() {
         let config = json!([{"opaque": {"driver": "d.example.com", "parameters": {}}}]);
         let class = json!({"spec": {"config": config, "extendedResourceName": "example.com/gpu"}});
         assert_eq!(create(&class), []);

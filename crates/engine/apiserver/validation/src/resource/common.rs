@@ -1,4 +1,4 @@
-//! What claims, classes and slices share.
+//! Validation helpers shared by ResourceClaims, DeviceClasses and ResourceSlices.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ const ID_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 pub(super) const TAINT_EFFECTS: [&str; 2] = ["NoExecute", "NoSchedule"];
 
-/// Checks the items of a list, then how many there are.
+/// Validates each item of a list, then the list's length.
 pub(super) fn each(list: &Value, max: usize, path: &Path<'_>, item: impl Fn(&Value, &Path<'_>) -> Errors) -> Errors {
     let list = items(list);
     let mut errors = Errors::new();
@@ -35,7 +35,8 @@ pub(super) fn each(list: &Value, max: usize, path: &Path<'_>, item: impl Fn(&Val
     errors
 }
 
-/// Like `each`, for items of which each has a key of its own, in the field `key` or, if that is empty, itself.
+/// Like `each`, and also checks that the items have unique values in the field `key`. If `key` is empty, the item is
+/// its own key.
 pub(super) fn each_once(
     list: &Value,
     max: usize,
@@ -58,7 +59,7 @@ pub(super) fn each_once(
     errors
 }
 
-/// The names of a claim's requests with those of their alternatives.
+/// Returns the names of a claim's requests, each with the names of its subrequests.
 pub(super) fn request_names(devices: &Value) -> BTreeMap<&str, BTreeSet<&str>> {
     let requests = items(&devices["requests"]).iter();
     requests
@@ -70,7 +71,7 @@ fn names(list: &Value) -> BTreeSet<&str> {
     items(list).iter().map(|one| text(&one["name"])).collect()
 }
 
-/// A reference to a request or one of its alternatives.
+/// Validates a reference to a request or subrequest.
 pub(super) fn request_reference(name: &str, requests: &BTreeMap<&str, BTreeSet<&str>>, path: &Path<'_>) -> Errors {
     let detail =
         "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
@@ -90,14 +91,14 @@ pub(super) fn request_reference(name: &str, requests: &BTreeMap<&str, BTreeSet<&
     errors
 }
 
-/// References to requests, each once.
+/// Validates a list of unique request references.
 pub(super) fn request_references(names: &Value, requests: &BTreeMap<&str, BTreeSet<&str>>, path: &Path<'_>) -> Errors {
     each_once(names, REQUESTS_MAX, "", path, |name, at| {
         request_reference(text(name), requests, at)
     })
 }
 
-/// The name of a class of devices.
+/// Validates a DeviceClass name.
 pub(super) fn class_name(value: &Value, path: &Path<'_>) -> Errors {
     match text(value) {
         "" => vec![FieldError::required(path, "")],
@@ -105,10 +106,10 @@ pub(super) fn class_name(value: &Value, path: &Path<'_>) -> Errors {
     }
 }
 
-/// Selectors of devices. Stored expressions are not compiled again: earlier releases stored them unchecked, and an
-/// object that has one must remain updatable, if only to remove its finalizer.
+/// Validates CEL device selectors. Stored expressions are not compiled again: earlier releases stored them unchecked,
+/// and such an object must remain updatable, if only to remove its finalizer.
 pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>) -> Errors {
-    // A list that is too long is refused anyway, so do not spend time on compiling it.
+    // A list that is too long is rejected anyway, so do not spend time on compiling it.
     let compile = !stored && items(list).len() <= SELECTORS_MAX;
     each(list, SELECTORS_MAX, path, |selector, at| {
         let above = at.child("cel");
@@ -129,7 +130,7 @@ pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>) -> Errors {
     })
 }
 
-/// What a driver is told; what was stored before is not measured again.
+/// Validates an opaque driver configuration. The size limit does not apply to a stored one.
 pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>) -> Errors {
     let opaque = path.child("opaque");
     if !given(&config["opaque"]) {
@@ -145,7 +146,7 @@ pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>) -> Er
     errors
 }
 
-/// An object of any form, of so many bytes at most.
+/// Validates an arbitrary JSON object of at most `max` bytes.
 pub(super) fn raw_object(value: &Value, max: usize, path: &Path<'_>) -> Errors {
     if !given(value) {
         return vec![FieldError::required(path, "")];
@@ -163,7 +164,7 @@ pub(super) fn raw_object(value: &Value, max: usize, path: &Path<'_>) -> Errors {
     }
 }
 
-/// The name of a pool of devices.
+/// Validates a resource pool name.
 pub(super) fn pool_name(name: &str, path: &Path<'_>) -> Errors {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -178,7 +179,7 @@ pub(super) fn pool_name(name: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// The name of an attribute, with a domain or without.
+/// Validates an attribute name with an optional domain.
 pub(super) fn attribute_name(name: &str, path: &Path<'_>) -> Errors {
     if name.is_empty() {
         return vec![FieldError::required(path, "name required")];
@@ -201,7 +202,7 @@ pub(super) fn attribute_name(name: &str, path: &Path<'_>) -> Errors {
     }
 }
 
-/// The name of an attribute, with a domain.
+/// Validates an attribute name that must have a domain.
 pub(super) fn full_attribute_name(name: &str, path: &Path<'_>) -> Errors {
     let mut errors = attribute_name(name, path);
     if !name.is_empty() && !name.contains('/') {
@@ -220,7 +221,7 @@ fn identifier(id: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A taint on a device.
+/// Validates a device taint.
 pub(super) fn taint(taint: &Value, path: &Path<'_>) -> Errors {
     let mut errors = check(qualified, text(&taint["key"]), &path.child("key"));
     errors.extend(check(label_value, text(&taint["value"]), &path.child("value")));
@@ -234,7 +235,8 @@ pub(super) fn taint(taint: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// Conditions that bind a device, or fail to: both or none, and none twice.
+/// Validates `bindingConditions` and `bindingFailureConditions`: both or neither are set, and no condition occurs
+/// twice.
 pub(super) fn binding_conditions(device: &Value, path: &Path<'_>) -> Errors {
     let keys = ["bindingConditions", "bindingFailureConditions"];
     let mut errors = Errors::new();
@@ -273,7 +275,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn references_name_requests() {
+    fn reference_must_name_request_or_subrequest() {
         let devices = json!({"requests": [{"name": "a"}, {"name": "b", "firstAvailable": [{"name": "x"}]}]});
         let names = request_names(&devices);
         let path = Path::Root.child("r");
@@ -291,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn attributes_have_names() {
+    fn attribute_names_are_validated() {
         let path = Path::Root.child("a");
         assert!(full_attribute_name("a.b/model", &path).is_empty());
         assert_eq!(
@@ -303,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_come_in_both_kinds() {
+    fn binding_conditions_require_distinct_failure_conditions() {
         let path = Path::Root.child("d");
         assert_eq!(binding_conditions(&json!({"bindingConditions": ["a"]}), &path).len(), 1);
         let both = json!({"bindingConditions": ["a", "a"], "bindingFailureConditions": ["a"]});

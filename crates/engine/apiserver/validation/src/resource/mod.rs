@@ -1,4 +1,4 @@
-//! Kinds of `resource.k8s.io`. Whether selectors compile is not looked at here.
+//! Validation of the Dynamic Resource Allocation (DRA) kinds in `resource.k8s.io`.
 
 pub(crate) mod claims;
 pub(crate) mod classes;

@@ -1,4 +1,4 @@
-//! How the structures of claims print.
+//! Layouts of upstream's internal ResourceClaim types, for error messages.
 
 use engenho_apimachinery::json::entries;
 
@@ -73,9 +73,9 @@ const RESULT_CONFIG: Shape = Shape::Struct(&[
     ("Opaque", "opaque", OPAQUE),
 ]);
 
-/// The spec of a claim.
+/// Layout of `ResourceClaimSpec`.
 pub(super) const CLAIM_SPEC: Shape = Shape::Struct(&[("Devices", "devices", DEVICES)]);
-/// The spec of a template of claims.
+/// Layout of `ResourceClaimTemplateSpec`.
 pub(super) const TEMPLATE_SPEC: Shape = Shape::By(|template, out| {
     // The metadata is an embedded struct: its fields are printed next to `Spec`.
     out.push('{');
@@ -87,7 +87,7 @@ pub(super) const TEMPLATE_SPEC: Shape = Shape::By(|template, out| {
         crate::gojson::text(&CLAIM_SPEC, &template["spec"])
     ));
 });
-/// What was allocated to a claim.
+/// Layout of `AllocationResult`.
 pub(super) const ALLOCATION: Shape = Shape::Struct(&[
     (
         "Devices",

@@ -1,4 +1,4 @@
-//! ResourceSlice.
+//! ResourceSlice validation.
 
 use engenho_apimachinery::json::{count, entries, flag, given, int, items, optional_text, text};
 use serde_json::Value;
@@ -17,7 +17,7 @@ const COUNTERS_MAX: usize = 32;
 const PROPERTIES_MAX: usize = 32;
 const TAINTS_MAX: usize = 4;
 const VALUE_BYTES_MAX: usize = 64;
-/// Bytes of a key in a path: a domain, a slash and an identifier.
+/// Maximum length of a map key in an error path: a domain, a slash and an identifier.
 const KEY_BYTES_MAX: usize = 63 + 1 + 32;
 const NOT_TRUE: &str = "must be either unset or set to true";
 const ATTRIBUTE: Shape = Shape::Struct(&[
@@ -27,12 +27,12 @@ const ATTRIBUTE: Shape = Shape::Struct(&[
     ("VersionValue", "version", Shape::Same),
 ]);
 
-/// What is wrong with a new ResourceSlice.
+/// Validates a ResourceSlice on create.
 pub(crate) fn create(object: &Value) -> Errors {
     spec(&object["spec"], None)
 }
 
-/// What is wrong with a ResourceSlice that replaces another.
+/// Validates a ResourceSlice update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     spec(&new["spec"], Some(&old["spec"]))
 }
@@ -86,7 +86,7 @@ fn spec(spec: &Value, old: Option<&Value>) -> Errors {
     errors
 }
 
-/// Where the devices are: exactly one way to say it.
+/// Checks that exactly one of the node selection fields is set.
 fn nodes(spec: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let mut set = Vec::new();
@@ -136,7 +136,7 @@ fn nodes(spec: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A key as it stands in a path: a long one loses its middle.
+/// Shortens a long map key for an error path by eliding its middle.
 fn shown(key: &str) -> String {
     if key.len() <= KEY_BYTES_MAX {
         return key.to_owned();
@@ -266,7 +266,7 @@ fn is_semantic_version(version: &str) -> bool {
         && build.is_none_or(|b| b.split('.').all(word))
 }
 
-/// A set of counters under the name in `key`.
+/// Validates a counter set whose name is in the field `key`.
 fn counters(set: &Value, key: &str, path: &Path<'_>) -> Errors {
     let mut errors = match text(&set[key]) {
         "" => vec![FieldError::required(path.child(key), "")],
@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_have_typed_attributes() {
+    fn attribute_requires_exactly_one_valid_value() {
         let device = |attribute: Value| slice(json!({"devices": [{"name": "a", "attributes": {"x": attribute}}]}));
         assert_eq!(create(&device(json!({"int": 1}))), []);
         for bad in [json!({}), json!({"int": 1, "bool": true}), json!({"version": "1.02.3"})] {
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn devices_are_in_one_place() {
+    fn exactly_one_node_selection_is_required_and_driver_is_immutable() {
         assert_eq!(create(&slice(json!({"nodeName": "n"}))).len(), 1);
         assert_eq!(create(&slice(json!({"allNodes": false}))).len(), 2);
         assert_eq!(
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn versions() {
+    fn version_attribute_must_be_semver() {
         for (version, fine) in [
             ("1.2.3", true),
             ("1.2.3-a.1+b", true),
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn long_keys_lose_their_middle() {
+    fn long_key_is_elided_in_the_middle() {
         let key = "é".repeat(100);
         assert!(shown(&key).contains("..."));
         assert_eq!(shown("a"), "a");

@@ -1,4 +1,5 @@
-//! The status of a ResourceClaim: what was allocated, for whom, and what drivers tell.
+//! Validation of ResourceClaim status updates: the allocation, its consumers, and the device status that drivers
+//! report.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,7 @@ const HARDWARE_BYTES_MAX: usize = 128;
 
 type Names<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(super) fn update(new: &Value, old: &Value) -> Errors {
     let (status, before) = (&new["status"], &old["status"]);
     let path = Path::Root.child("status");
@@ -112,7 +113,7 @@ fn device_name(device: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// A device in all the world: driver, pool, name.
+/// Returns the cluster-wide ID of a device: driver, pool and name.
 fn identity(device: &Value) -> [&str; 3] {
     ["driver", "pool", "device"].map(|key| text(&device[key]))
 }
@@ -129,7 +130,7 @@ fn devices(status: &Value, path: &Path<'_>) -> Errors {
             let detail = "must be an allocated device in the claim";
             errors.push(FieldError::invalid(at, id.join("/"), detail));
         }
-        errors.extend(told(device, at));
+        errors.extend(device_status(device, at));
         errors
     });
     let mut seen = BTreeSet::new();
@@ -142,8 +143,8 @@ fn devices(status: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// What a driver tells of a device.
-fn told(device: &Value, path: &Path<'_>) -> Errors {
+/// Validates the status that a driver reports for a device.
+fn device_status(device: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let conditions = path.child("conditions");
     let count = items(&device["conditions"]).len();
@@ -174,7 +175,7 @@ fn told(device: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// An address with the length of its network's prefix, in canonical form.
+/// Validates an interface address in canonical CIDR notation.
 fn interface_address(text: &str, path: &Path<'_>) -> Errors {
     let Some((address, length)) = parse_legacy_cidr(text) else {
         let detail = "must be a valid address in CIDR form, (e.g. 10.9.8.7/24 or 2001:db8::1/64)";
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_stays() {
+    fn allocation_is_immutable() {
         let none = claim(json!({}));
         let one = claim(json!({"allocation": allocation("a")}));
         assert_eq!(update(&one, &none), []);
@@ -212,11 +213,11 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_allocated_is_reserved_and_told_of() {
+    fn reservation_and_device_status_require_allocation() {
         let consumer = json!({"resource": "pods", "name": "n", "uid": "u"});
         assert_eq!(update(&claim(json!({"reservedFor": [consumer]})), &json!({})).len(), 1);
         let device = json!({"driver": "d.example.com", "pool": "p", "device": "z"});
-        let told = claim(json!({"allocation": allocation("a"), "devices": [device]}));
-        assert_eq!(update(&told, &told).len(), 1);
+        let reported = claim(json!({"allocation": allocation("a"), "devices": [device]}));
+        assert_eq!(update(&reported, &reported).len(), 1);
     }
 }

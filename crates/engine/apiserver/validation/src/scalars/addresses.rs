@@ -1,11 +1,15 @@
-//! IP addresses and networks.
+//! Validation of IP addresses and CIDRs.
+//!
+//! CIDRs are not parsed by `ipnet`: upstream's legacy fields accept any number of leading zeros, and it does not.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
+
+use ipnet::IpNet;
 
 const NOT_AN_ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const NOT_A_NETWORK: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
-/// An address, also with leading zeros in the parts of an IPv4 address, as fields of old take it.
+/// Parses an IP address and allows leading zeros in IPv4 octets, as legacy fields do (upstream `ParseIPSloppy`).
 pub fn parse_legacy_ip(text: &str) -> Option<IpAddr> {
     text.parse().ok().or_else(|| without_leading_zeros(text)?.parse().ok())
 }
@@ -20,12 +24,12 @@ fn without_leading_zeros(text: &str) -> Option<String> {
     (parts.len() == 4 && digits).then(|| parts.join("."))
 }
 
-/// Whether an address is of version 6 as Go sees it: a mapped one is of version 4.
+/// Returns true for an IPv6 address. As in Go, an IPv4-mapped address counts as IPv4.
 pub fn is_ipv6(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V6(six) if six.to_ipv4_mapped().is_none())
 }
 
-/// What is wrong with an address of a field of old.
+/// Validates an IP address in a legacy field (upstream `IsValidIPForLegacyField`).
 pub fn legacy_ip(text: &str) -> Vec<String> {
     match parse_legacy_ip(text) {
         Some(_) => Vec::new(),
@@ -33,7 +37,7 @@ pub fn legacy_ip(text: &str) -> Vec<String> {
     }
 }
 
-/// What is wrong with an address that must be in canonical form.
+/// Validates an IP address that must be in canonical form (upstream `IsValidIP`).
 pub fn ip(text: &str) -> Vec<String> {
     let Some(address) = parse_legacy_ip(text) else {
         return vec![NOT_AN_ADDRESS.to_owned()];
@@ -50,7 +54,7 @@ pub fn ip(text: &str) -> Vec<String> {
     }
 }
 
-/// A network: its address as written and the length of its prefix.
+/// Parses a CIDR with optional leading zeros. Returns the unmasked address and the prefix length.
 pub fn parse_legacy_cidr(text: &str) -> Option<(IpAddr, u8)> {
     let (address, length) = text.split_once('/')?;
     let address = parse_legacy_ip(address)?;
@@ -62,21 +66,12 @@ pub fn parse_legacy_cidr(text: &str) -> Option<(IpAddr, u8)> {
     (length <= bits).then_some((address, length))
 }
 
-/// An address with all bits after the prefix cleared.
+/// Returns the network address: `address` with all bits after the prefix cleared.
 pub fn masked(address: IpAddr, length: u8) -> IpAddr {
-    match address {
-        IpAddr::V4(four) => {
-            let mask = u32::MAX.checked_shl(32 - u32::from(length.min(32))).unwrap_or(0);
-            IpAddr::V4((u32::from(four) & mask).into())
-        }
-        IpAddr::V6(six) => {
-            let mask = u128::MAX.checked_shl(128 - u32::from(length.min(128))).unwrap_or(0);
-            IpAddr::V6(Ipv6Addr::from(u128::from(six) & mask))
-        }
-    }
+    IpNet::new(address, length).map_or(address, |net| net.network())
 }
 
-/// What is wrong with a network of a field of old.
+/// Validates a CIDR in a legacy field (upstream `IsValidCIDRForLegacyField`).
 pub fn legacy_cidr(text: &str) -> Vec<String> {
     match parse_legacy_cidr(text) {
         Some(_) => Vec::new(),
@@ -84,7 +79,7 @@ pub fn legacy_cidr(text: &str) -> Vec<String> {
     }
 }
 
-/// What is wrong with a network that must be in canonical form.
+/// Validates a CIDR that must be in canonical form (upstream `IsValidCIDR`).
 pub fn cidr(text: &str) -> Vec<String> {
     let Some((address, length)) = parse_legacy_cidr(text) else {
         return vec![NOT_A_NETWORK.to_owned()];
@@ -110,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn canonical_and_legacy_forms() {
+    fn strict_checks_reject_forms_that_legacy_checks_allow() {
         assert!(legacy_ip("010.1.2.3").is_empty() && ip("fd00::1").is_empty() && cidr("10.0.0.0/8").is_empty());
         assert_eq!(ip("010.1.2.3"), ["must not have leading 0s"]);
         assert_eq!(ip("FD00::1"), ["must be in canonical form (\"fd00::1\")"]);

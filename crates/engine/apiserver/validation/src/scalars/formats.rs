@@ -1,13 +1,13 @@
-//! Short texts with a fixed alphabet, and numbers with a range.
+//! Validation of short strings with a fixed alphabet and of numbers with a range.
 
 use crate::names::{dns_subdomain, pattern_text, qualified, too_many_characters};
 
-/// "between": upstream's text for a range.
+/// Returns upstream's message for a value outside an inclusive range.
 pub fn range_text(low: i64, high: i64) -> String {
     format!("must be between {low} and {high}, inclusive")
 }
 
-/// What is wrong with a number that must lie in a range.
+/// Checks that a number is in an inclusive range.
 pub fn in_range(value: i64, low: i64, high: i64) -> Vec<String> {
     match (low..=high).contains(&value) {
         true => Vec::new(),
@@ -15,17 +15,17 @@ pub fn in_range(value: i64, low: i64, high: i64) -> Vec<String> {
     }
 }
 
-/// A port: 1 to 65535.
+/// Validates a port number: 1 to 65535.
 pub fn port_number(port: i64) -> Vec<String> {
     in_range(port, 1, 65535)
 }
 
-/// A user or a group: 0 to 2^31 - 1.
+/// Validates a user or group ID: 0 to 2^31 - 1.
 pub fn user_or_group(id: i64) -> Vec<String> {
     in_range(id, 0, i64::from(i32::MAX))
 }
 
-/// The name of a port (IANA service name).
+/// Validates a port name (IANA service name).
 pub fn port_name(name: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if name.len() > 15 {
@@ -47,7 +47,7 @@ pub fn port_name(name: &str) -> Vec<String> {
     wrong
 }
 
-/// `93%`.
+/// Validates a percentage such as `93%`.
 pub fn percent(text: &str) -> Vec<String> {
     let digits = text.strip_suffix('%').unwrap_or_default();
     if !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()) {
@@ -57,7 +57,7 @@ pub fn percent(text: &str) -> Vec<String> {
     vec![pattern_text(rule, "[0-9]+%", &["1%", "93%"])]
 }
 
-/// The name of a header of HTTP.
+/// Validates an HTTP header name.
 pub fn http_header_name(name: &str) -> Vec<String> {
     if !name.is_empty() && name.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-') {
         return Vec::new();
@@ -66,7 +66,7 @@ pub fn http_header_name(name: &str) -> Vec<String> {
     vec![pattern_text(rule, "[-A-Za-z0-9]+", &["X-Header-Name"])]
 }
 
-/// The name of an environment variable: printable ASCII but '='.
+/// Validates an environment variable name: printable ASCII except `=`.
 pub fn env_name(name: &str) -> Vec<String> {
     if name.is_empty() {
         return vec!["environment variable name must be non-empty".to_owned()];
@@ -80,7 +80,7 @@ pub fn env_name(name: &str) -> Vec<String> {
     }
 }
 
-/// A key of a ConfigMap or of a Secret.
+/// Validates a ConfigMap or Secret key.
 pub fn config_key(key: &str) -> Vec<String> {
     let mut wrong = Vec::new();
     if key.len() > 253 {
@@ -103,7 +103,7 @@ pub fn config_key(key: &str) -> Vec<String> {
     wrong
 }
 
-/// An identifier as C knows it.
+/// Validates a C identifier.
 pub fn c_identifier(name: &str) -> Vec<String> {
     let first = |b: u8| b.is_ascii_alphabetic() || b == b'_';
     if name.bytes().next().is_some_and(first) && name.bytes().all(|b| first(b) || b.is_ascii_digit()) {
@@ -116,7 +116,7 @@ pub fn c_identifier(name: &str) -> Vec<String> {
 
 const HTTP_PATH_FORMAT: &str = r"[A-Za-z0-9/\-._~%!$&'()*+,;=:]+";
 
-/// Whether a text holds only what a path of HTTP may hold, and something.
+/// Returns true if a string is not empty and has only characters allowed in an HTTP path.
 pub fn is_http_path(text: &str) -> bool {
     !text.is_empty()
         && text
@@ -124,7 +124,7 @@ pub fn is_http_path(text: &str) -> bool {
             .all(|b| b.is_ascii_alphanumeric() || b"/-._~%!$&'()*+,;=:".contains(&b))
 }
 
-/// `domain/path`: gives the part that is wrong and why; an empty text is the caller's to refuse.
+/// Validates `domain/path` and returns each invalid part with its message. The caller checks for an empty string.
 pub fn domain_prefixed_path(text: &str) -> Vec<(String, String)> {
     let Some((host, path)) = text.split_once('/').filter(|(h, p)| !h.is_empty() && !p.is_empty()) else {
         let why = "must be a domain-prefixed path (such as \"acme.io/foo\")";
@@ -137,7 +137,7 @@ pub fn domain_prefixed_path(text: &str) -> Vec<(String, String)> {
     wrong
 }
 
-/// `domain/key`: an empty text is the caller's to refuse.
+/// Validates `domain/key`. The caller checks for an empty string.
 pub fn domain_prefixed_key(text: &str) -> Vec<String> {
     let wrong = qualified(text);
     match wrong.is_empty() && !text.contains('/') {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_and_variables() {
+    fn keys_env_names_and_percentages_are_validated() {
         assert!(config_key("a.b_C-1").is_empty() && env_name("a b").is_empty() && percent("10%").is_empty());
         assert_eq!(config_key(".."), ["must not be '..'"]);
         assert_eq!(env_name("a=b").len(), 1);

@@ -1,8 +1,8 @@
-//! What is wrong with a JSON document, in the words of Go's decoder.
+//! JSON syntax check that produces the error messages of Go's `encoding/json`.
 
 use engenho_apimachinery::quote::go_quoted;
 
-/// How deep documents may nest.
+/// Maximum nesting depth.
 const DEPTH_MAX: usize = 10_000;
 const END: &str = "unexpected end of JSON input";
 
@@ -41,7 +41,8 @@ impl Scanner<'_> {
         found
     }
 
-    /// What is open is kept on a stack, so that depth costs no frames.
+    /// Scans a whole document. Open containers are kept on an explicit stack, so that nesting cannot overflow the call
+    /// stack.
     fn document(&mut self) -> Scan {
         let mut open: Vec<u8> = Vec::new();
         loop {
@@ -80,7 +81,7 @@ impl Scanner<'_> {
         }
     }
 
-    /// After a value: ends what ends, steps to the next value; whether the document is over.
+    /// Consumes the closing brackets and the separator after a value. Returns true at the end of the document.
     fn close(&mut self, open: &mut Vec<u8>) -> Result<bool, String> {
         loop {
             self.space();
@@ -205,7 +206,7 @@ impl Scanner<'_> {
     }
 }
 
-/// Why a document cannot be read as a map, if it cannot.
+/// Returns Go's error for decoding `document` into a map, if there is one.
 pub fn not_a_map(document: &[u8]) -> Option<String> {
     let mut scanner = Scanner { rest: document };
     if let Err(wrong) = scanner.document() {
@@ -229,7 +230,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn words_are_those_of_go() {
+    fn error_messages_match_go() {
         let cases = [
             ("x", "invalid character 'x' looking for beginning of value"),
             ("", END),
@@ -259,7 +260,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_another_decoder(text in "[\\[\\]{}:,\"a1 ntrue-]{0,12}") {
+        fn accepts_the_same_documents_as_serde_json(text in "[\\[\\]{}:,\"a1 ntrue-]{0,12}") {
             let object = serde_json::from_str::<serde_json::Map<String, serde_json::Value>>(&text).is_ok();
             let null = text.trim() == "null";
             prop_assert_eq!(not_a_map(text.as_bytes()).is_none(), object || null);

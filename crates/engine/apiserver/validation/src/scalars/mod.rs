@@ -1,4 +1,4 @@
-//! Values that have a syntax of their own: quantities, percentages, addresses, ports, paths, names of keys and variables.
+//! Validation of scalar values with their own syntax: percentages, IP addresses, ports, paths, keys and variable names.
 
 pub mod addresses;
 pub mod formats;

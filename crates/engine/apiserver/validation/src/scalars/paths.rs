@@ -1,8 +1,8 @@
-//! Paths of files.
+//! Validation of file paths.
 
 use crate::{FieldError, Path};
 
-/// A path none of whose parts is `..`.
+/// Checks that no path component is `..`.
 pub fn no_backsteps(target: &str, field: &Path) -> Vec<FieldError> {
     match target.split('/').any(|part| part == "..") {
         true => vec![FieldError::invalid(field, target, "must not contain '..'")],
@@ -10,7 +10,7 @@ pub fn no_backsteps(target: &str, field: &Path) -> Vec<FieldError> {
     }
 }
 
-/// A relative path that stays below where it starts.
+/// Checks that a path is relative and has no `..` component.
 pub fn local_descending(target: &str, field: &Path) -> Vec<FieldError> {
     let mut errors = Vec::new();
     if target.starts_with('/') {
@@ -20,7 +20,8 @@ pub fn local_descending(target: &str, field: &Path) -> Vec<FieldError> {
     errors
 }
 
-/// A relative path that stays below and does not begin as hidden data of volumes do.
+/// Like [`local_descending`], and also rejects the prefix `..`, which volumes reserve for internal entries such as
+/// `..data`.
 pub fn local_non_reserved(target: &str, field: &Path) -> Vec<FieldError> {
     let mut errors = local_descending(target, field);
     if target.starts_with("..") && !target.starts_with("../") {
@@ -34,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn relative_paths_stay_below() {
+    fn path_must_be_relative_without_backsteps_or_reserved_prefix() {
         let field = Path::Root.child("path");
         assert!(local_non_reserved("a/b..c", &field).is_empty());
         assert_eq!(local_non_reserved("/a", &field).len(), 1);

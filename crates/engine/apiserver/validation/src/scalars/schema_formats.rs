@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use super::addresses::{parse_legacy_cidr, parse_legacy_ip};
 
-/// Returns whether a string has a format. Every string has an unknown one. Dashes in the name are ignored.
+/// Returns true if a string has the format `name`. An unknown format accepts every string. Dashes in the name are
+/// ignored.
 pub fn holds(name: &str, text: &str) -> bool {
     match name.replace('-', "").as_str() {
         "bsonobjectid" => text.len() == 24 && text.bytes().all(|b| b.is_ascii_hexdigit()),
@@ -47,7 +48,7 @@ fn is_label(text: &str) -> bool {
         && bytes.iter().all(|b| alphanumeric(*b) || *b == b'-')
 }
 
-/// An address of a mailbox, perhaps with a display name: `a@b`, `A <a@b>`.
+/// Returns true for a mailbox address with an optional display name: `a@b` or `A <a@b>`.
 fn is_email(text: &str) -> bool {
     let text = text.trim_matches([' ', '\t']);
     let address = match text.strip_suffix('>') {
@@ -97,7 +98,7 @@ fn is_hostname(text: &str) -> bool {
     let is_body =
         |label: &str| label.starts_with(body) && label.ends_with(body) && label.chars().all(|c| body(c) || c == '-');
     match labels.as_slice() {
-        // One label alone has a dash after its first character only.
+        // A single label may have a dash only as its second character.
         [only] => {
             let mut characters = only.chars();
             let first = characters.next().is_some_and(body);
@@ -119,7 +120,8 @@ fn is_ipv6(text: &str) -> bool {
     text.contains(':') && text.parse::<Ipv6Addr>().is_ok()
 }
 
-/// 6, 8 or 20 bytes, in pairs with colons or dashes or in fours with dots.
+/// Returns true for a MAC address of 6, 8 or 20 bytes: pairs of digits separated by colons or dashes, or groups of four
+/// separated by dots.
 fn is_mac(text: &str) -> bool {
     let groups = |separator: char, length: usize, counts: [usize; 3]| {
         let groups: Vec<&str> = text.split(separator).collect();
@@ -253,7 +255,7 @@ fn number(text: &str, length: usize) -> Option<u32> {
     (text.len() == length && text.bytes().all(|b| b.is_ascii_digit())).then(|| text.parse().ok())?
 }
 
-/// `2006-01-02`
+/// Returns true for a date such as `2006-01-02`.
 fn is_date(text: &str) -> bool {
     let parts: Vec<&str> = text.split('-').collect();
     let [year, month, day] = parts.as_slice() else {
@@ -262,18 +264,10 @@ fn is_date(text: &str) -> bool {
     let (Some(year), Some(month), Some(day)) = (number(year, 4), number(month, 2), number(day, 2)) else {
         return false;
     };
-    let leap = year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400));
-    let days = match month {
-        4 | 6 | 9 | 11 => 30,
-        2 if leap => 29,
-        2 => 28,
-        1..=12 => 31,
-        _ => return false,
-    };
-    (1..=days).contains(&day)
+    jiff::civil::Date::new(year as i16, month as i8, day as i8).is_ok()
 }
 
-/// `2006-01-02T15:04:05.999Z`, `2006-01-02t15:04:05+01:00`
+/// Returns true for a timestamp such as `2006-01-02T15:04:05.999Z` or `2006-01-02t15:04:05+01:00`.
 fn is_date_time(text: &str) -> bool {
     let text = text.to_lowercase();
     let mut parts = text.split('t');
@@ -295,7 +289,7 @@ fn is_date_time(text: &str) -> bool {
             zone.split_once(':')
                 .is_some_and(|(h, m)| number(h, 2).is_some() && number(m, 2).is_some())
         });
-    // Any character may stand before the fraction.
+    // As upstream, any character may separate the fraction.
     let fraction = fraction.is_empty() || fraction.len() > 1 && fraction.bytes().skip(1).all(|b| b.is_ascii_digit());
     *hour <= 23 && *minute <= 59 && *second <= 59 && zone && fraction
 }
@@ -305,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn texts_are_of_their_format() {
+    fn formats_accept_valid_and_reject_invalid_strings() {
         for (format, good, bad) in [
             (
                 "date-time",

@@ -1,4 +1,4 @@
-//! Names of signers of certificates, and of the bundles of trust they keep.
+//! Validation of certificate signer names and ClusterTrustBundle names.
 
 use engenho_apimachinery::quote::go_quoted;
 
@@ -6,10 +6,10 @@ use crate::names::{dns_label, dns_subdomain};
 use crate::{FieldError, Path};
 
 const DOMAIN_LENGTH_MAX: usize = 253;
-/// A domain, a slash, a namespace, a dot and a name.
+/// Maximum length of a signer name: a domain, a slash, a namespace, a dot and a name.
 const LENGTH_MAX: usize = 253 + 253 + 63 + 1 + 1;
 
-/// The name of a signer: `example.com/name`.
+/// Validates a signer name such as `example.com/name`.
 pub fn signer_name(name: &str, path: &Path) -> Vec<FieldError> {
     if name.is_empty() {
         return vec![FieldError::required(path, "")];
@@ -22,19 +22,19 @@ pub fn signer_name(name: &str, path: &Path) -> Vec<FieldError> {
     if domain.len() > DOMAIN_LENGTH_MAX {
         errors.push(FieldError::too_long(path, DOMAIN_LENGTH_MAX));
     }
-    errors.extend(first_wrong(domain, dns_label, path));
+    errors.extend(first_invalid_label(domain, dns_label, path));
     if !domain.contains('.') {
         let detail = "should be a domain with at least two segments separated by dots";
         errors.push(FieldError::invalid(path, domain, detail));
     }
-    errors.extend(first_wrong(rest, dns_subdomain, path));
+    errors.extend(first_invalid_label(rest, dns_subdomain, path));
     if name.len() > LENGTH_MAX {
         errors.push(FieldError::too_long(path, LENGTH_MAX));
     }
     errors
 }
 
-fn first_wrong(segment: &str, check: fn(&str) -> Vec<String>, path: &Path) -> Vec<FieldError> {
+fn first_invalid_label(segment: &str, check: fn(&str) -> Vec<String>, path: &Path) -> Vec<FieldError> {
     segment
         .split('.')
         .map(|label| (label, check(label)))
@@ -45,7 +45,7 @@ fn first_wrong(segment: &str, check: fn(&str) -> Vec<String>, path: &Path) -> Ve
         .collect()
 }
 
-/// What is wrong with the name of a bundle; one of a signer is named after it.
+/// Validates a ClusterTrustBundle name. A bundle with a signer must have the signer's name as its prefix.
 pub fn trust_bundle_name(name: &str, signer: &str) -> Vec<String> {
     if signer.is_empty() {
         return match name.contains(':') {
@@ -62,7 +62,7 @@ pub fn trust_bundle_name(name: &str, signer: &str) -> Vec<String> {
     }
 }
 
-/// The signer a bundle's name speaks of.
+/// Returns the signer name encoded in a bundle's name, or an empty string.
 pub fn signer_of_bundle(name: &str) -> String {
     name.rsplit_once(':')
         .map_or_else(String::new, |(signer, _)| signer.replace(':', "/"))
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn signers_and_bundles() {
+    fn signer_and_bundle_names_are_validated() {
         let path = Path::Root.child("signerName");
         assert!(signer_name("example.com/a.b", &path).is_empty());
         assert_eq!(signer_name("example", &path).len(), 1);

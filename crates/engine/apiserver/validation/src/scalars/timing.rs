@@ -6,10 +6,10 @@ use serde_json::Value;
 use super::formats::percent;
 use crate::{FieldError, Path};
 
-/// "non-negative": upstream's text.
+/// Upstream's message for a negative value.
 pub const NEGATIVE: &str = "must be greater than or equal to 0";
 
-/// What is wrong with a number that must not be negative.
+/// Checks that a number, if set, is not negative.
 pub fn non_negative(value: &Value, field: &Path) -> Vec<FieldError> {
     match json::optional_int(value) {
         Some(number) if number < 0 => vec![FieldError::invalid(field, number, NEGATIVE)],
@@ -17,7 +17,7 @@ pub fn non_negative(value: &Value, field: &Path) -> Vec<FieldError> {
     }
 }
 
-/// What is wrong with a number or a percentage, neither of them negative.
+/// Checks that an IntOrString is a non-negative integer or a percentage.
 pub fn non_negative_int_or_percent(value: &Value, field: &Path) -> Vec<FieldError> {
     match value {
         Value::String(text) => percent(text)
@@ -33,7 +33,7 @@ pub fn non_negative_int_or_percent(value: &Value, field: &Path) -> Vec<FieldErro
     }
 }
 
-/// The number before the sign of a percentage.
+/// Returns the number of a percentage such as `30%`.
 pub fn percentage(value: &Value) -> Option<i64> {
     let text = json::optional_text(value)?;
     if !percent(text).is_empty() {
@@ -42,7 +42,7 @@ pub fn percentage(value: &Value) -> Option<i64> {
     text.trim_end_matches('%').parse().ok()
 }
 
-/// What is wrong with a percentage above a hundred.
+/// Checks that a percentage is at most 100%.
 pub fn not_more_than_hundred_percent(value: &Value, field: &Path) -> Vec<FieldError> {
     match percentage(value) {
         Some(number) if number > 100 => vec![FieldError::invalid(
@@ -54,7 +54,7 @@ pub fn not_more_than_hundred_percent(value: &Value, field: &Path) -> Vec<FieldEr
     }
 }
 
-/// The number meant by a number or a percentage, without what it is a percentage of.
+/// Returns the integer, or the number of the percentage without scaling it.
 pub fn int_or_percent_value(value: &Value) -> i64 {
     percentage(value).unwrap_or_else(|| json::int(value))
 }
@@ -65,7 +65,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn percentages() {
+    fn int_or_percent_is_validated() {
         let field = Path::Root.child("x");
         assert!(non_negative_int_or_percent(&json!("30%"), &field).is_empty());
         assert_eq!(non_negative_int_or_percent(&json!("30"), &field).len(), 1);

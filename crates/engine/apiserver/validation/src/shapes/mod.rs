@@ -1,5 +1,5 @@
-//! Structures as upstream's own types print: fields by their names in Go, in the order of their declaration, absent ones
-//! with their zero value. Upstream prints them so where a message quotes a structure or shows a difference.
+//! Formatting of values as upstream's internal Go types: Go field names, declaration order, and zero values for missing
+//! fields. Upstream uses this form where a message quotes a struct or shows a diff.
 
 mod tables;
 
@@ -10,25 +10,25 @@ use serde_json::Value;
 use engenho_apimachinery::quantity::Quantity;
 use tables::SHAPES;
 
-/// How deep structures nest at most.
+/// Maximum nesting depth of structs.
 const DEPTH_MAX: usize = 24;
 
-/// How a field prints.
+/// The type of a field, which determines how it is printed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind<'a> {
     Text,
     Number,
     Flag,
-    /// As it is; null when absent.
+    /// Printed as received, null when missing.
     Any,
-    /// An amount or a map of amounts; null when absent.
+    /// A quantity or a map of quantities, null when missing.
     Amounts,
-    /// An amount that is zero when absent.
+    /// A quantity that is zero when missing.
     Amount,
     Structure(&'a str),
     Pointer(&'a str),
     List(&'a str),
-    /// The fields of another structure, among one's own.
+    /// An embedded struct, whose fields are printed inline.
     Inline(&'a str),
 }
 
@@ -47,7 +47,7 @@ fn fields(shape: &str) -> impl Iterator<Item = Field<'_>> {
     body.split_whitespace().map(field)
 }
 
-/// Reads `Name`, `Name=json`, and after these how it prints.
+/// Parses a field of the table: `Name` or `Name=json`, followed by a type marker.
 fn field(word: &str) -> Field<'_> {
     let (word, omit_empty) = match word.strip_suffix('-') {
         Some(word) => (word, true),
@@ -83,7 +83,7 @@ fn field(word: &str) -> Field<'_> {
     }
 }
 
-/// The name in JSON of a field named as Go does: its leading capitals lowered but the one that begins the next word.
+/// Derives a JSON name from a Go field name. Leading capitals are lowercased, except the one that starts the next word.
 fn camel(name: &str) -> String {
     let run = name.chars().take_while(char::is_ascii_uppercase).count();
     let lowered = match run {
@@ -94,7 +94,7 @@ fn camel(name: &str) -> String {
     name[..lowered].to_ascii_lowercase() + &name[lowered..]
 }
 
-/// A value of a shape, whose text is compact JSON or indented by one space.
+/// Writes a value as compact JSON, or as JSON indented by one space per level.
 #[derive(Debug)]
 struct Printer {
     indent: bool,
@@ -224,23 +224,23 @@ fn printed(shape: &str, value: &Value, indent: bool) -> String {
     printer.text
 }
 
-/// The structure on one line; `[]Shape` prints a list.
+/// Formats a value on one line. The shape `[]Name` prints a list.
 pub fn compact(shape: &str, value: &Value) -> String {
     printed(shape, value, false)
 }
 
-/// The difference between two structures, line by line.
+/// Returns the unified diff of two values of a shape.
 pub fn difference(shape: &str, old: &Value, new: &Value) -> String {
     let (old, new) = (printed(shape, old, true), printed(shape, new, true));
     crate::diff::unified(&html_safe(&old), &html_safe(&new))
 }
 
-/// Whether two structures mean the same, whichever way their amounts and empty fields are written.
+/// Returns true if two values are semantically equal, ignoring how quantities and empty fields are written.
 pub fn same(shape: &str, a: &Value, b: &Value) -> bool {
     json::same(a, b) || compact(shape, a) == compact(shape, b)
 }
 
-/// A pod's spec as upstream keeps it: what concerns the host's namespaces stands in the security context.
+/// Converts a pod spec to upstream's internal form, in which the host namespace fields are in the security context.
 pub fn pod_spec(spec: &Value) -> Value {
     const MOVED: [&str; 5] = [
         "hostNetwork",
@@ -265,7 +265,7 @@ pub fn pod_spec(spec: &Value) -> Value {
     spec
 }
 
-/// A pod template as upstream keeps it: the metadata's fields beside the spec.
+/// Converts a pod template to upstream's internal form, in which the metadata fields are inline.
 pub fn pod_template(template: &Value) -> Value {
     let mut kept = match &template["metadata"] {
         Value::Object(metadata) => metadata.clone(),
@@ -281,7 +281,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_in_json() {
+    fn json_name_is_derived_from_go_name() {
         let cases = [
             ("Name", "name"),
             ("DNSPolicy", "dnsPolicy"),
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn every_shape_named_is_there() {
+    fn every_referenced_shape_is_defined() {
         for (name, _) in SHAPES {
             for field in fields(name) {
                 if let Kind::Structure(s) | Kind::Pointer(s) | Kind::List(s) | Kind::Inline(s) = field.kind {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn absent_fields_print_their_zero() {
+    fn missing_fields_print_zero_values() {
         let taint = json!({"key": "a", "effect": "NoSchedule"});
         assert_eq!(
             compact("Taint", &taint),
@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn amounts_are_canonical() {
+    fn quantities_are_compared_in_canonical_form() {
         let (a, b) = (json!({"requests": {"cpu": "1000m"}}), json!({"requests": {"cpu": 1}}));
         assert!(same("ResourceRequirements", &a, &b));
     }

@@ -1,9 +1,23 @@
-//! The structures, by the names of their fields. `=` gives the name in JSON where it is not the same in lower camel
-//! case. Then how it prints: nothing a text, `#` a number, `!` a flag, `?` as it is, `$` an amount, `?$` amounts, `{X}` a
-//! structure, `?{X}` one that may be absent, `[X]` a list of them, `@X` its fields in place. `-` at the end leaves an
-//! empty field out.
+//! Field tables of upstream's internal Go types.
+//!
+//! A field is its Go name, then `=name` if the JSON name is not the Go name in lower camel case, then a type marker:
+//!
+//! | marker | type |
+//! |---|---|
+//! | none | string |
+//! | `#` | number |
+//! | `!` | boolean |
+//! | `?` | printed as received |
+//! | `$` | quantity |
+//! | `?$` | optional quantity, or map of quantities |
+//! | `{X}` | struct |
+//! | `?{X}` | pointer to a struct |
+//! | `[X]` | list of structs |
+//! | `@X@` | embedded struct |
+//!
+//! A trailing `-` omits the field when it is empty.
 
-/// Name and fields of each structure.
+/// The name and fields of each struct.
 pub(super) const SHAPES: &[(&str, &str)] = &[
     (
         "PodTemplateSpec",

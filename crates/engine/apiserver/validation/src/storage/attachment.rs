@@ -1,4 +1,4 @@
-//! VolumeAttachment.
+//! VolumeAttachment validation.
 
 use engenho_apimachinery::json::{entries, given, int, optional_int, optional_text, same, text};
 use serde_json::Value;
@@ -23,7 +23,7 @@ const SPEC: Shape = Shape::Struct(&[
     ("NodeName", "nodeName", Shape::Text),
 ]);
 
-/// What is wrong with a new VolumeAttachment.
+/// Validates a VolumeAttachment on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let mut errors = validate(object);
     let spec = Path::Root.child("spec");
@@ -35,7 +35,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a VolumeAttachment that replaces another, also by its status; upstream checks it twice.
+/// Validates an update of a VolumeAttachment or its status. As upstream, it checks the object twice.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new);
     errors.extend(errors.clone());
@@ -45,7 +45,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a status that replaces another.
+/// Validates a status update.
 pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
     update(new, old)
 }
@@ -95,7 +95,7 @@ fn status(status: &Value) -> Errors {
     for key in ["attachError", "detachError"] {
         let at = path.child(key);
         if text(&status[key]["message"]).len() > MESSAGE_BYTES_MAX {
-            // The limit in the text is not the limit, upstream too.
+            // As upstream, the message names a different limit than the one that is checked.
             errors.push(FieldError::too_long(at.child("message"), METADATA_BYTES_MAX));
         }
         if optional_int(&status[key]["errorCode"]).is_some_and(|code| code < 0) {
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_stays() {
+    fn spec_is_immutable() {
         assert!(create(&attachment("n")).is_empty());
         assert_eq!(
             update(&attachment("z"), &attachment("n"))[0].message,
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn one_source() {
+    fn exactly_one_valid_source_is_required() {
         let mut both = attachment("n");
         both["spec"]["source"]["inlineVolumeSpec"] = json!({});
         assert_eq!(create(&both).len(), 1);

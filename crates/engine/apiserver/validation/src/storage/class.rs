@@ -1,4 +1,4 @@
-//! StorageClass and VolumeAttributesClass.
+//! StorageClass and VolumeAttributesClass validation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,10 @@ use crate::{FieldError, Path};
 
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
 const PARAMETERS_MAX: usize = 512;
-/// How often a term is reported to repeat earlier ones: upstream does so for each of these.
+/// Maximum number of errors for one duplicate topology term. Upstream reports one for each earlier equal term.
 const REPEATS_MAX: usize = 64;
 
-/// What is wrong with a new StorageClass.
+/// Validates a StorageClass on create.
 pub(crate) fn create(object: &Value) -> Errors {
     let root = Path::Root;
     let mut errors = provisioner(&object["provisioner"], &root.child("provisioner"));
@@ -36,7 +36,7 @@ pub(crate) fn create(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a StorageClass that replaces another.
+/// Validates a StorageClass update.
 pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     let mut errors = create(new);
     errors.extend(unchanged(new, old, &["parameters", "provisioner", "reclaimPolicy"]));
@@ -45,7 +45,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a new VolumeAttributesClass.
+/// Validates a VolumeAttributesClass on create.
 pub(crate) fn create_attributes(object: &Value) -> Errors {
     let root = Path::Root;
     let mut errors = provisioner(&object["driverName"], &root.child("driverName"));
@@ -53,7 +53,7 @@ pub(crate) fn create_attributes(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a VolumeAttributesClass that replaces another.
+/// Validates a VolumeAttributesClass update.
 pub(crate) fn update_attributes(new: &Value, old: &Value) -> Errors {
     let mut errors = create_attributes(new);
     errors.extend(unchanged(new, old, &["driverName", "parameters"]));
@@ -101,7 +101,7 @@ fn topologies(topologies: &Value) -> Errors {
     let path = Path::Root.child("allowedTopologies");
     let terms = items(topologies);
     let mut seen: BTreeMap<BTreeMap<&str, BTreeSet<&str>>, usize> = BTreeMap::new();
-    // An empty term equals what upstream's list of earlier terms begins with: one for each term.
+    // Upstream's list of earlier terms starts with one empty entry per term, and an empty term equals each of them.
     seen.insert(BTreeMap::new(), terms.len());
     for (i, term) in terms.iter().enumerate() {
         let at = path.index(i);
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_does_not_change() {
+    fn provisioner_and_binding_mode_are_immutable() {
         assert!(create(&class()).is_empty());
         let mut new = class();
         new["provisioner"] = json!("b");
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn terms_of_topologies_differ() {
+    fn duplicate_topology_terms_are_rejected() {
         let term = json!({"matchLabelExpressions": [{"key": "z", "values": ["a"]}]});
         assert!(topologies(&json!([term])).is_empty());
         assert_eq!(topologies(&json!([term, term])).len(), 1);

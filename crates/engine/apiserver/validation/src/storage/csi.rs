@@ -1,4 +1,4 @@
-//! CSIDriver, CSINode and CSIStorageCapacity.
+//! CSIDriver, CSINode and CSIStorageCapacity validation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +27,7 @@ const NODE_DRIVER: Shape = Shape::Struct(&[
     ),
 ]);
 
-/// What is wrong with a new CSIDriver.
+/// Validates a CSIDriver on create.
 pub(crate) fn create_driver(object: &Value) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
@@ -58,7 +58,7 @@ pub(crate) fn create_driver(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a CSIDriver that replaces another.
+/// Validates a CSIDriver update.
 pub(crate) fn update_driver(new: &Value, old: &Value) -> Errors {
     let mut errors = create_driver(new);
     let path = Path::Root.child("spec");
@@ -95,7 +95,7 @@ fn token_requests(requests: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-/// What is wrong with a new CSINode.
+/// Validates a CSINode on create.
 pub(crate) fn create_node(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let spec = Path::Root.child("spec");
@@ -134,7 +134,7 @@ pub(crate) fn create_node(object: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a CSINode that replaces another; upstream checks it twice.
+/// Validates a CSINode update. As upstream, it checks the object twice.
 pub(crate) fn update_node(new: &Value, old: &Value) -> Errors {
     let mut errors = create_node(new);
     errors.extend(errors.clone());
@@ -158,12 +158,12 @@ pub(crate) fn update_node(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// What is wrong with a new CSIStorageCapacity.
+/// Validates a CSIStorageCapacity on create.
 pub(crate) fn create_capacity(object: &Value) -> Errors {
     capacity(object, false)
 }
 
-/// What is wrong with a CSIStorageCapacity that replaces another.
+/// Validates a CSIStorageCapacity update.
 pub(crate) fn update_capacity(new: &Value, old: &Value) -> Errors {
     let mut errors = capacity(new, has_invalid_value(&old["nodeTopology"]));
     if !same(&new["nodeTopology"], &old["nodeTopology"]) {
@@ -199,7 +199,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_driver_says_what_it_needs() {
+    fn driver_flags_are_required_and_attach_required_is_immutable() {
         let spec =
             json!({"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "seLinuxMount": false});
         let driver = json!({"spec": spec});
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_keeps_its_identity() {
+    fn csi_node_driver_entry_is_immutable() {
         let node = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
         assert!(update_node(&node("a"), &node("a")).is_empty());
         assert_eq!(
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn capacities_are_not_negative() {
+    fn negative_capacity_is_rejected() {
         let capacity = json!({"storageClassName": "a", "capacity": "-1"});
         assert_eq!(create_capacity(&capacity).len(), 1);
     }

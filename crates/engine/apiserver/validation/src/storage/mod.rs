@@ -1,4 +1,4 @@
-//! Kinds of `storage.k8s.io`.
+//! Validation of the kinds in `storage.k8s.io`.
 
 pub(crate) mod attachment;
 pub(crate) mod class;

@@ -1,4 +1,4 @@
-//! Annotations of pods and templates that mean something, and the fields that took their place.
+//! Validation of well-known pod annotations, and of their consistency with the fields that replaced them.
 
 use engenho_apimachinery::json::{entries, given, optional_text, text};
 use engenho_apimachinery::quote::go_quoted;
@@ -11,14 +11,14 @@ use crate::Path;
 use crate::errors::Errors;
 use crate::scalars::paths::local_descending;
 
-/// On pods that stand for a file of a node.
+/// Marks the mirror pod of a static pod.
 pub(super) const MIRROR: &str = "kubernetes.io/config.mirror";
 const TOLERATIONS: &str = "scheduler.alpha.kubernetes.io/tolerations";
 const SECCOMP_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 
-/// Annotations of a pod or a template with this spec.
+/// Validates the annotations of a pod or pod template against its spec.
 pub(super) fn all(annotations: &Value, spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     if let Some(value) = optional_text(&annotations[MIRROR])
         && text(&spec["nodeName"]).is_empty()
@@ -77,7 +77,7 @@ fn seccomp(profile: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Annotations that may not change with a pod.
+/// Checks that the AppArmor and mirror pod annotations are unchanged.
 pub(super) fn update(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     for (key, value) in entries(old) {
         if new.get(key).is_some_and(|n| n == value) {
@@ -103,7 +103,7 @@ pub(super) fn update(new: &Value, old: &Value, path: &Path, errors: &mut Errors)
     }
 }
 
-/// Annotations of old must say what the fields say that took their place; `path` is that of the spec.
+/// Checks that the deprecated seccomp and AppArmor annotations match their fields. `path` is the path of the spec.
 pub(super) fn match_fields(annotations: &Value, spec: &Value, path: &Path, errors: &mut Errors) {
     let context = path.child("securityContext");
     if let Some(annotation) = optional_text(&annotations[SECCOMP_POD]) {

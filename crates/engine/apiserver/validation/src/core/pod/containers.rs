@@ -1,4 +1,4 @@
-//! Containers of all three kinds.
+//! Validation of regular, init and ephemeral containers.
 
 use std::collections::HashSet;
 
@@ -14,12 +14,12 @@ use crate::scalars::formats::{port_name, port_number};
 use crate::{Path, shapes};
 
 const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
-/// Protocols of ports.
+/// Supported port protocols.
 pub(crate) const PROTOCOLS: [&str; 3] = ["SCTP", "TCP", "UDP"];
 
-/// What the containers of a pod are checked against.
+/// The parts of a pod that its containers are validated against.
 #[derive(Debug)]
-pub(super) struct Pod<'a> {
+pub(super) struct PodContext<'a> {
     pub spec: &'a Value,
     pub volumes: Volumes<'a>,
     pub claims: Vec<&'a str>,
@@ -38,17 +38,17 @@ pub(crate) fn visit<'a>(spec: &'a Value, path: &Path, mut visitor: impl FnMut(&'
     }
 }
 
-/// A policy of pulling images.
+/// Validates an image pull policy.
 pub(crate) fn pull_policy(policy: &Value, path: &Path, errors: &mut Errors) {
     errors.required_one_of(text(policy), &PULL_POLICIES, path);
 }
 
-/// Whether an init container runs as long as the pod.
-pub(super) fn is_restarting(container: &Value) -> bool {
+/// Returns true for a sidecar: an init container with `restartPolicy: Always`.
+pub(super) fn is_sidecar(container: &Value) -> bool {
     text(&container["restartPolicy"]) == "Always"
 }
 
-impl<'a> Pod<'a> {
+impl<'a> PodContext<'a> {
     fn list(&self, name: &str) -> &'a [Value] {
         items(&self.spec[name])
     }
@@ -106,7 +106,7 @@ impl<'a> Pod<'a> {
         probes::all(container, self.grace, path, errors);
     }
 
-    /// Regular containers.
+    /// Validates the regular containers.
     pub fn containers(&self, path: &Path, errors: &mut Errors) {
         let containers = self.list("containers");
         if containers.is_empty() {
@@ -128,7 +128,7 @@ impl<'a> Pod<'a> {
         host_ports(containers, path, errors);
     }
 
-    /// Containers that run before.
+    /// Validates the init containers.
     pub fn init_containers(&self, path: &Path, errors: &mut Errors) {
         let mut names: HashSet<&str> = self.list("containers").iter().map(|c| text(&c["name"])).collect();
         for (i, container) in self.list("initContainers").iter().enumerate() {
@@ -142,9 +142,9 @@ impl<'a> Pod<'a> {
             } else if !name.is_empty() {
                 names.insert(name);
             }
-            // Init containers run one after the other: each may use the ports of the others.
+            // Init containers run sequentially, so their host ports do not conflict with each other.
             host_ports(std::slice::from_ref(container), path, errors);
-            if is_restarting(container) {
+            if is_sidecar(container) {
                 self.handlers(container, &item, errors);
                 continue;
             }
@@ -157,7 +157,7 @@ impl<'a> Pod<'a> {
         }
     }
 
-    /// Containers put in later, to look at the others.
+    /// Validates the ephemeral containers.
     pub fn ephemeral_containers(&self, path: &Path, errors: &mut Errors) {
         let others: HashSet<&str> = ["containers", "initContainers"]
             .iter()
@@ -168,7 +168,7 @@ impl<'a> Pod<'a> {
         for (i, container) in self.list("ephemeralContainers").iter().enumerate() {
             let (item, name) = (path.index(i), text(&container["name"]));
             self.common(container, &item, errors);
-            only_of_pods(container, &item, errors);
+            pod_only_checks(container, &item, errors);
             if !names.insert(name) {
                 errors.duplicate(item.child("name"), name);
             }
@@ -182,7 +182,7 @@ impl<'a> Pod<'a> {
 }
 
 fn ephemeral_fields(container: &Value, path: &Path, errors: &mut Errors) {
-    const REFUSED: [&str; 8] = [
+    const FORBIDDEN: [&str; 8] = [
         "ports",
         "resources",
         "resizePolicy",
@@ -193,7 +193,7 @@ fn ephemeral_fields(container: &Value, path: &Path, errors: &mut Errors) {
         "lifecycle",
     ];
     let detail = "cannot be set for an Ephemeral Container";
-    for field in REFUSED {
+    for field in FORBIDDEN {
         let value = &container[field];
         let set = match field {
             "ports" | "resources" | "resizePolicy" => !is_nothing(value),
@@ -213,8 +213,8 @@ fn ephemeral_fields(container: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// What holds for containers of pods and not for those of templates.
-pub(super) fn only_of_pods(container: &Value, path: &Path, errors: &mut Errors) {
+/// Applies the checks for containers in pods that do not apply to templates.
+pub(super) fn pod_only_checks(container: &Value, path: &Path, errors: &mut Errors) {
     let image = text(&container["image"]);
     if image.trim() != image {
         errors.invalid(
@@ -268,7 +268,7 @@ fn host_ports(containers: &[Value], path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Claims of devices of a pod.
+/// Validates a pod's `resourceClaims`.
 pub(super) fn resource_claims(claims: &Value, path: &Path, errors: &mut Errors) {
     use crate::names::dns_subdomain;
     let mut names = HashSet::new();

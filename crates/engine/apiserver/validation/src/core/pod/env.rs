@@ -1,4 +1,4 @@
-//! Environment variables and the references to fields and resources they and volumes make.
+//! Validation of environment variables, and of the downward API references in variables and volumes.
 
 use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
@@ -20,7 +20,7 @@ const ENV_FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// Fields of a pod that files of a volume may hold.
+/// Pod fields that a downward API volume may expose.
 pub(crate) const VOLUME_FIELDS: [&str; 5] = [
     "metadata.annotations",
     "metadata.labels",
@@ -57,7 +57,7 @@ const BYTE_DIVISORS: [&str; 13] = [
     "1", "1k", "1M", "1G", "1T", "1P", "1E", "1Ki", "1Mi", "1Gi", "1Ti", "1Pi", "1Ei",
 ];
 
-/// Variables of a container.
+/// Validates a container's `env`.
 pub(super) fn variables(variables: &Value, path: &Path, errors: &mut Errors) {
     for (i, variable) in items(variables).iter().enumerate() {
         let path = path.index(i);
@@ -111,13 +111,13 @@ fn key_reference(reference: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// `path['subscript']`.
+/// Splits `path['subscript']` into its two parts.
 fn subscripted(label: &str) -> Option<(&str, &str)> {
     let (path, subscript) = label.strip_suffix("']")?.split_once("['")?;
     (!path.is_empty()).then_some((path, subscript))
 }
 
-/// Why upstream knows no such field of a pod.
+/// Returns upstream's error if `label` is not a pod field of the downward API.
 fn unknown_field(version: &str, label: &str) -> Option<String> {
     if version != "v1" {
         return Some(format!("unsupported pod version: {version}"));
@@ -130,7 +130,7 @@ fn unknown_field(version: &str, label: &str) -> Option<String> {
     }
 }
 
-/// A reference to a field of the pod.
+/// Validates a `fieldRef`.
 pub(crate) fn field_reference(reference: &Value, allowed: &[&str], path: &Path, errors: &mut Errors) {
     let (version, label) = (text(&reference["apiVersion"]), text(&reference["fieldPath"]));
     if version.is_empty() {
@@ -159,7 +159,7 @@ pub(crate) fn field_reference(reference: &Value, allowed: &[&str], path: &Path, 
     }
 }
 
-/// A reference to a resource of a container.
+/// Validates a `resourceFieldRef`.
 pub(crate) fn resource_reference(reference: &Value, in_volume: bool, path: &Path, errors: &mut Errors) {
     let resource = text(&reference["resource"]);
     let huge_pages = HUGE_PAGES.iter().any(|prefix| resource.starts_with(prefix));
@@ -202,7 +202,7 @@ fn divisor(resource: &str, huge_pages: bool, divisor: &Value, path: &Path, error
     }
 }
 
-/// Whole ConfigMaps and Secrets that become variables.
+/// Validates a container's `envFrom`.
 pub(super) fn sources(sources: &Value, path: &Path, errors: &mut Errors) {
     for (i, source) in items(sources).iter().enumerate() {
         let item = path.index(i);
@@ -230,7 +230,7 @@ pub(super) fn sources(sources: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Names are checked as prefixes here, which may end with a dash.
+/// Validates a name as a prefix, which may end with a dash. Upstream does so for `envFrom`.
 fn dns_subdomain_prefix(name: &str) -> Vec<String> {
     match name.strip_suffix('-') {
         Some(head) if name.len() > 1 => dns_subdomain(&format!("{head}a")),
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_of_pods() {
+    fn field_ref_accepts_only_supported_pod_fields() {
         assert!(found(json!({"apiVersion": "v1", "fieldPath": "metadata.labels['a']"})).is_empty());
         assert!(found(json!({"apiVersion": "v1", "fieldPath": "spec.host"})).is_empty());
         assert_eq!(
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn divisors_fit_their_resource() {
+    fn divisor_must_suit_resource() {
         let path = Path::Root.child("r");
         let wrong = json!({"resource": "limits.cpu", "divisor": "2"});
         assert_eq!(Errors::of(|e| resource_reference(&wrong, false, &path, e)).len(), 1);

@@ -1,4 +1,4 @@
-//! Pods and pod templates.
+//! Pod and PodTemplate validation.
 
 pub(crate) mod annotations;
 pub(crate) mod containers;
@@ -22,7 +22,7 @@ use crate::errors::Errors;
 use crate::{FieldError, Path, labels};
 use options::Options;
 
-/// A pod's annotations and spec, new or updated.
+/// Validates a pod's annotations and spec, on create and on update.
 fn metadata_and_spec(pod: &Value, options: Options, errors: &mut Errors) {
     let metadata = Path::Root.child("metadata");
     let path = Path::Root.child("spec");
@@ -40,7 +40,7 @@ fn metadata_and_spec(pod: &Value, options: Options, errors: &mut Errors) {
     for list in ["containers", "initContainers"] {
         let path = path.child(list);
         for (i, container) in items(&spec[list]).iter().enumerate() {
-            containers::only_of_pods(container, &path.index(i), errors);
+            containers::pod_only_checks(container, &path.index(i), errors);
         }
     }
 }
@@ -59,12 +59,12 @@ fn tokens_without_account(spec: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// How to check annotations of a pod that replaces another one.
+/// Returns the options for validating the annotations of a pod update.
 fn annotation_options(old: &Value) -> Options {
     Options::replacing(true, &old["metadata"], &old["spec"])
 }
 
-/// A new pod.
+/// Validates a Pod on create.
 pub(crate) fn create(pod: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         metadata_and_spec(pod, Options::new(true), errors);
@@ -81,7 +81,7 @@ pub(crate) fn create(pod: &Value) -> Vec<FieldError> {
     })
 }
 
-/// How to check a template that replaces another one, or none.
+/// Returns the options for validating a pod template. `old` is the old template on update.
 pub(crate) fn template_options(old: Option<&Value>) -> Options {
     match old {
         Some(old) => Options::replacing(false, &old["metadata"], &old["spec"]),
@@ -89,7 +89,7 @@ pub(crate) fn template_options(old: Option<&Value>) -> Options {
     }
 }
 
-/// A template of pods.
+/// Validates a PodTemplateSpec.
 pub(crate) fn template(template: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let (metadata, spec, path_spec) = (&template["metadata"], &template["spec"], path.child("spec"));
     template_metadata(template, options, path, errors);
@@ -101,13 +101,13 @@ pub(crate) fn template(template: &Value, options: Options, path: &Path, errors: 
     }
 }
 
-/// Templates of controllers that keep pods running: their labels are selected, their containers restart always.
+/// Validates the pod template of a workload that keeps its pods running.
 pub(crate) fn running_template(template_value: &Value, kind: &str, options: Options, path: &Path, errors: &mut Errors) {
     template(template_value, options, path, errors);
     restarting_always(template_value, kind, path, errors);
 }
 
-/// Containers must restart always and without a deadline.
+/// Checks that `restartPolicy` is `Always` and that `activeDeadlineSeconds` is unset.
 pub(crate) fn restarting_always(template: &Value, kind: &str, path: &Path, errors: &mut Errors) {
     let spec = path.child("spec");
     errors.one_of(
@@ -121,7 +121,7 @@ pub(crate) fn restarting_always(template: &Value, kind: &str, path: &Path, error
     }
 }
 
-/// Labels of a template as messages print them.
+/// Returns a template's labels as errors print them.
 pub(crate) fn printed_labels(template: &Value) -> Value {
     match &template["metadata"]["labels"] {
         nothing if is_nothing(nothing) => Value::Null,
@@ -129,7 +129,7 @@ pub(crate) fn printed_labels(template: &Value) -> Value {
     }
 }
 
-/// A template of its own.
+/// Validates a PodTemplate on create.
 pub(crate) fn create_template(object: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         template(
@@ -141,13 +141,13 @@ pub(crate) fn create_template(object: &Value) -> Vec<FieldError> {
     })
 }
 
-/// A template of its own that replaces another one.
+/// Validates a PodTemplate update.
 pub(crate) fn update_template(new: &Value, old: &Value) -> Vec<FieldError> {
     let options = template_options(Some(&old["template"]));
     Errors::of(|errors| template(&new["template"], options, &Path::Root.child("template"), errors))
 }
 
-/// The labels and annotations of a pod template.
+/// Validates the labels and annotations of a pod template.
 pub(crate) fn template_metadata(template: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let (metadata, annotations) = (&template["metadata"], path.child("annotations"));
     errors.extend(labels::labels(&metadata["labels"], &path.child("labels")));

@@ -1,4 +1,4 @@
-//! Mounts of volumes and block devices in containers.
+//! Validation of a container's `volumeMounts` and `volumeDevices`.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -9,7 +9,7 @@ use crate::Path;
 use crate::errors::Errors;
 use crate::scalars::paths::{local_descending, no_backsteps};
 
-/// The volumes of a pod that are valid, by name.
+/// The valid volumes of a pod, by name.
 pub(crate) type Volumes<'a> = BTreeMap<&'a str, &'a Value>;
 
 fn by_name<'a>(list: &'a Value, path: &str) -> BTreeMap<&'a str, &'a str> {
@@ -19,7 +19,7 @@ fn by_name<'a>(list: &'a Value, path: &str) -> BTreeMap<&'a str, &'a str> {
         .collect()
 }
 
-/// Mounts of a container.
+/// Validates a container's `volumeMounts`.
 pub(super) fn mounts(container: &Value, volumes: &Volumes, path: &Path, errors: &mut Errors) {
     let devices = by_name(&container["volumeDevices"], "devicePath");
     let mut seen = HashSet::new();
@@ -93,7 +93,7 @@ fn recursive_read_only(mount: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Block devices of a container.
+/// Validates a container's `volumeDevices`.
 pub(super) fn devices(container: &Value, volumes: &Volumes, path: &Path, errors: &mut Errors) {
     let mounts = by_name(&container["volumeMounts"], "mountPath");
     let (mut names, mut targets) = (HashSet::new(), HashSet::new());
@@ -145,7 +145,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn mounts_name_volumes_and_stay_below() {
+    fn mount_requires_known_volume_unique_path_and_relative_sub_path() {
         let container = json!({"volumeMounts": [
             {"name": "v", "mountPath": "/a", "subPath": "/x"},
             {"name": "nope", "mountPath": "/a"},

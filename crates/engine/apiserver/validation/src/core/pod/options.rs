@@ -1,4 +1,4 @@
-//! What is let pass because the object had it before (upstream `PodValidationOptions`).
+//! Checks that an update relaxes because the old object already failed them (upstream `PodValidationOptions`).
 
 use engenho_apimachinery::json::{flag, given, items, optional_text, text};
 use serde_json::Value;
@@ -7,35 +7,35 @@ use super::{resources, security};
 use crate::scalars::paths;
 use crate::{Path, labels};
 
-/// How leniently a pod's spec is checked.
+/// Options for validating a pod spec.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Options {
-    /// The spec is that of a pod and not of a template.
+    /// True for the spec of a pod, false for that of a template.
     pub is_pod: bool,
-    /// Selectors of affinities may hold values that labels cannot have.
+    /// Allows invalid label values in pod affinity selectors.
     pub lenient_selectors: bool,
-    /// Required node affinities may hold values that labels cannot have.
+    /// Allows invalid label values in the required node affinity.
     pub lenient_node_affinity: bool,
-    /// Spread constraints may have invalid selectors.
+    /// Allows invalid selectors in topology spread constraints.
     pub lenient_spread_selectors: bool,
-    /// Amounts of huge pages need not be multiples of the page.
+    /// Allows huge page quantities that are not multiples of the page size.
     pub indivisible_huge_pages: bool,
-    /// Paths of projected tokens may leave the volume.
+    /// Allows paths of projected tokens that leave the volume.
     pub non_local_token_paths: bool,
-    /// Sysctls of a namespace may be set though the pod uses the host's.
+    /// Allows namespaced sysctls although the pod shares that namespace with the host.
     pub host_sysctls: bool,
-    /// Any policy of changing SELinux labels will do.
+    /// Allows every `seLinuxChangePolicy`.
     pub any_selinux_change_policy: bool,
-    /// The deletion cost may be no number.
+    /// Allows a deletion cost that is not an integer.
     pub invalid_deletion_cost: bool,
-    /// Block devices are allowed in a pod with its own user namespace.
+    /// Allows block devices in a pod with its own user namespace.
     pub user_namespace_devices: bool,
-    /// The pod mirrors a static pod.
+    /// True for the mirror pod of a static pod.
     pub is_mirror: bool,
 }
 
 impl Options {
-    /// For an object that is new.
+    /// Returns the options for a create.
     pub fn new(is_pod: bool) -> Self {
         Self {
             is_pod,
@@ -43,7 +43,7 @@ impl Options {
         }
     }
 
-    /// For an object that replaces one with this metadata and pod spec.
+    /// Returns the options for an update of an object with this metadata and pod spec.
     pub fn replacing(is_pod: bool, old_metadata: &Value, old: &Value) -> Self {
         let cost = optional_text(&old_metadata["annotations"][DELETION_COST]);
         Self {
@@ -74,16 +74,16 @@ impl Options {
     }
 }
 
-/// The annotation that says how much it costs to delete a pod.
+/// The annotation that ranks pods for deletion when a ReplicaSet scales down.
 pub(crate) const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// A number of 32 bits written without a sign of plus or leading zeros.
+/// Returns true for a 32-bit integer without a plus sign or leading zeros.
 pub(crate) fn is_deletion_cost(cost: &str) -> bool {
     let padded = cost.starts_with('+') || (cost.starts_with('0') && cost != "0");
     !padded && cost.parse::<i32>().is_ok()
 }
 
-/// All containers of a pod's spec, of all three kinds.
+/// Iterates over the init, regular and ephemeral containers of a pod spec.
 pub(crate) fn containers(spec: &Value) -> impl Iterator<Item = &Value> {
     ["initContainers", "containers", "ephemeralContainers"]
         .into_iter()
@@ -99,7 +99,7 @@ fn affinity_terms(spec: &Value) -> impl Iterator<Item = &Value> {
     })
 }
 
-/// Whether a node selector holds values that labels cannot have.
+/// Returns true if a node selector contains an invalid label value.
 pub(crate) fn has_invalid_value(selector: &Value) -> bool {
     items(&selector["nodeSelectorTerms"])
         .iter()

@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks.
+//! Validation of probes and lifecycle hooks.
 
 use engenho_apimachinery::json::{given, int, items, optional_int, text};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::Path;
 use crate::errors::Errors;
 use crate::scalars::formats::{http_header_name, port_name, port_number};
 
-/// A port by number or by name.
+/// Validates a port number or port name.
 pub(crate) fn port(port: &Value, path: &Path, errors: &mut Errors) {
     match port {
         Value::String(name) => errors.check(port_name, name, path),
@@ -15,7 +15,8 @@ pub(crate) fn port(port: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Probes of a container: those named here may succeed at once only, the readiness probe may not set a grace period.
+/// Validates a container's probes. Liveness and startup probes need a `successThreshold` of 1, and a readiness probe
+/// may not set a grace period.
 pub(super) fn all(container: &Value, grace: Option<i64>, path: &Path, errors: &mut Errors) {
     for kind in ["livenessProbe", "readinessProbe", "startupProbe"] {
         let probe = &container[kind];
@@ -56,7 +57,7 @@ fn common(probe: &Value, grace: Option<i64>, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Hooks of a container.
+/// Validates a container's lifecycle hooks.
 pub(super) fn lifecycle(lifecycle: &Value, grace: Option<i64>, path: &Path, errors: &mut Errors) {
     for hook in ["postStart", "preStop"] {
         if given(&lifecycle[hook]) {
@@ -118,7 +119,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_probe_needs_one_handler() {
+    fn probe_requires_exactly_one_handler() {
         let path = Path::Root.child("c");
         let container = json!({"livenessProbe": {"successThreshold": 2, "exec": {}, "grpc": {"port": 1}}});
         let fields: Vec<String> = Errors::of(|e| all(&container, None, &path, e))

@@ -1,16 +1,16 @@
-//! Resizing of a pod in place: processor and memory of its containers may change, nothing else.
+//! Validation of in-place pod resize. Only the CPU and memory of containers may change.
 
 use engenho_apimachinery::json::{count, entries, given, items, text};
 use serde_json::Value;
 
 use super::annotations::MIRROR;
-use super::containers::is_restarting;
+use super::containers::is_sidecar;
 use super::update::common;
 use crate::errors::Errors;
 use crate::{FieldError, Path, shapes};
 use engenho_apimachinery::quantity::Quantity;
 
-/// A pod with other resources.
+/// Validates an update through the `resize` subresource.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     let whole = |pod: &Value| {
         let resources = &pod["spec"]["resources"];
@@ -56,7 +56,7 @@ fn changes(new: &Value, old: &Value, errors: &mut Errors) {
     for (list, all) in [("initContainers", false), ("containers", true)] {
         let path = path.child(list);
         let pairs = items(&new["spec"][list]).iter().zip(items(&old["spec"][list]));
-        for (i, (new, old)) in pairs.enumerate().filter(|(_, (_, old))| all || is_restarting(old)) {
+        for (i, (new, old)) in pairs.enumerate().filter(|(_, (_, old))| all || is_sidecar(old)) {
             let item = path.index(i);
             removed(&new["resources"], &old["resources"], &item.child("resources"), errors);
         }
@@ -78,7 +78,7 @@ fn removed(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The container with the processor and memory it had.
+/// Returns the new container with its old CPU and memory.
 fn with_old_resources(new: &Value, old: &Value) -> Value {
     let mut resources = serde_json::Map::new();
     for list in ["limits", "requests"] {
@@ -108,7 +108,7 @@ fn only_resources(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
         let mut containers = Vec::new();
         for (new, old) in added.iter().zip(had) {
             let regular = list == "containers";
-            let mutable = regular || is_restarting(new);
+            let mutable = regular || is_sidecar(new);
             let container = if mutable {
                 with_old_resources(new, old)
             } else {
@@ -136,7 +136,8 @@ fn only_resources(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The class of service of a pod: guaranteed if each container's requests are its limits, best effort if there are none.
+/// Returns the QoS class of a pod: Guaranteed if every container's requests equal its limits, BestEffort if there are
+/// none, otherwise Burstable.
 fn quality_of_service(spec: &Value) -> &'static str {
     let containers = ["containers", "initContainers"]
         .into_iter()
@@ -157,7 +158,7 @@ fn quality_of_service(spec: &Value) -> &'static str {
     }
 }
 
-/// Returns whether no container was added, removed, renamed or reordered.
+/// Checks that no container was added, removed, renamed or reordered. Returns true if so.
 fn same_containers(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool {
     let before = errors.count();
     for list in ["containers", "initContainers"] {
@@ -185,7 +186,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn classes_of_service() {
+    fn qos_class_follows_requests_and_limits() {
         let of = |resources: Value| quality_of_service(&json!({"containers": [{"resources": resources}]}));
         assert_eq!(of(json!({})), "BestEffort");
         assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");

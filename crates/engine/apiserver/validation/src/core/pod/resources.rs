@@ -1,4 +1,4 @@
-//! Requests and limits, of containers and of whole pods.
+//! Validation of resource requests and limits, at container and at pod level.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ fn pod_name(name: &str, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// What a container asks for and may use; `claims` are the names of the pod's claims.
+/// Validates a container's `resources`. `claims` are the names of the pod's resource claims.
 pub(crate) fn container(resources: &Value, claims: &[&str], options: Options, path: &Path, errors: &mut Errors) {
     requirements(resources, container_name, claims, options, path, errors);
 }
@@ -80,7 +80,7 @@ fn requirements(
     claim_names(&resources["claims"], claims, &path.child("claims"), errors);
 }
 
-/// Checks names of claims; `claims` are those of the pod, sorted.
+/// Validates `resources.claims`. `claims` are the names of the pod's resource claims, sorted.
 fn claim_names(used: &Value, claims: &[&str], path: &Path, errors: &mut Errors) {
     let mut names: BTreeSet<String> = BTreeSet::new();
     for (i, claim) in items(used).iter().enumerate() {
@@ -127,7 +127,7 @@ fn unknown_claim(name: &str, claims: &[&str], path: &Path) -> FieldError {
     error
 }
 
-/// Whether an amount of huge pages is a whole number of them.
+/// Returns true if a huge page quantity is a multiple of the page size.
 fn is_divisible(name: &str, value: &Value) -> bool {
     let size = name.strip_prefix("hugepages-").map(Quantity::parse);
     let (Some(Ok(size)), amount) = (size, Quantity::of(value)) else {
@@ -136,7 +136,7 @@ fn is_divisible(name: &str, value: &Value) -> bool {
     size > Quantity::ZERO && amount.is_multiple_of(size)
 }
 
-/// Whether a container has an amount of huge pages that is no multiple of the page.
+/// Returns true if a container has a huge page quantity that is not a multiple of the page size.
 pub(super) fn has_indivisible_huge_pages(resources: &Value) -> bool {
     ["limits", "requests"]
         .iter()
@@ -144,7 +144,7 @@ pub(super) fn has_indivisible_huge_pages(resources: &Value) -> bool {
         .any(|(name, value)| is_huge_page(name) && !is_divisible(name, value))
 }
 
-/// Resources of the whole pod, which no container may exceed.
+/// Validates pod-level resources, which the containers may not exceed.
 pub(super) fn pod(spec: &Value, claims: &[&str], options: Options, path: &Path, errors: &mut Errors) {
     let resources = &spec["resources"];
     if !given(resources) {
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_fit_into_limits() {
+    fn request_must_not_exceed_limit() {
         assert_eq!(
             messages(json!({"requests": {"cpu": "2"}, "limits": {"cpu": "1"}})),
             ["r.requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1"]
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn init_containers_count_at_their_peak() {
+    fn aggregate_uses_peak_of_init_containers_and_sidecars() {
         let spec = json!({
             "containers": [{"resources": {"requests": {"cpu": "1"}}}],
             "initContainers": [

@@ -1,4 +1,4 @@
-//! Where a pod may run: affinities, tolerations, spreading, gates.
+//! Validation of a pod's scheduling constraints: affinity, tolerations, topology spread and scheduling gates.
 
 use std::collections::{BTreeMap, HashSet};
 
@@ -15,12 +15,12 @@ const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 const NOT_POSITIVE: &str = "must be greater than zero";
 
-/// The effect of a taint.
+/// Validates a taint effect.
 pub(crate) fn effect(effect: &str, path: &Path, errors: &mut Errors) {
     errors.one_of(effect, &EFFECTS, path);
 }
 
-/// Tolerations of taints.
+/// Validates a list of tolerations.
 pub(crate) fn tolerations(tolerations: &Value, path: &Path, errors: &mut Errors) {
     for (i, toleration) in items(tolerations).iter().enumerate() {
         let path = path.index(i);
@@ -54,7 +54,7 @@ pub(crate) fn tolerations(tolerations: &Value, path: &Path, errors: &mut Errors)
     }
 }
 
-/// All affinities of a pod.
+/// Validates node affinity, pod affinity and pod anti-affinity.
 pub(super) fn affinity(affinity: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let (node, path_node) = (&affinity["nodeAffinity"], path.child("nodeAffinity"));
     if given(&node[REQUIRED]) {
@@ -93,7 +93,7 @@ fn weight(weight: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// A selector of nodes; `lenient` lets values pass that labels cannot have.
+/// Validates a node selector. `lenient` allows invalid label values.
 pub(crate) fn node_selector(selector: &Value, lenient: bool, path: &Path, errors: &mut Errors) {
     let terms = path.child("nodeSelectorTerms");
     if items(&selector["nodeSelectorTerms"]).is_empty() {
@@ -206,8 +206,8 @@ fn label_keys(keys: &Value, selector: &Value, path: &Path, errors: &mut Errors) 
     }
 }
 
-/// A key of `matchLabelKeys` becomes an expression of the selector, where it may stand only once. Errors stand at the
-/// key's index below `path`.
+/// Checks that each key of `matchLabelKeys` occurs only once in the selector, into which it has been merged. Errors are
+/// reported at the key's index below `path`.
 fn twice_selected(term: &Value, path: &Path, errors: &mut Errors) {
     let selector = &term["labelSelector"];
     let keys: Vec<&str> = texts(&term["matchLabelKeys"]).collect();
@@ -223,7 +223,7 @@ fn twice_selected(term: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Gates that keep a pod from being scheduled.
+/// Validates `schedulingGates`.
 pub(super) fn gates(gates: &Value, path: &Path, errors: &mut Errors) {
     let mut seen = HashSet::new();
     for (i, gate) in items(gates).iter().enumerate() {
@@ -235,7 +235,7 @@ pub(super) fn gates(gates: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// How pods are spread over nodes.
+/// Validates `topologySpreadConstraints`.
 pub(super) fn spread(constraints: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let constraints = items(constraints);
     let pair = |constraint: &Value| ["topologyKey", "whenUnsatisfiable"].map(|key| text(&constraint[key]).to_owned());
@@ -298,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_may_be_merged_into_the_selector_once() {
+    fn match_label_key_may_occur_once_in_selector() {
         let merged = json!([{
             "maxSkew": 1, "topologyKey": "zone", "whenUnsatisfiable": "DoNotSchedule", "matchLabelKeys": ["v"],
             "labelSelector": {"matchLabels": {"a": "b"}, "matchExpressions": [{"key": "v", "operator": "In", "values": ["1"]}]},
@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations_have_an_operator_and_an_effect() {
+    fn toleration_operator_and_effect_are_validated() {
         let list = json!([{"operator": "Equal", "value": "a"}, {"key": "k", "operator": "Exists", "value": "v", "effect": "X"}]);
         let path = Path::Root.child("t");
         let fields = found(|e| tolerations(&list, &path, e));
@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_selected_by_labels_and_by_name() {
+    fn node_selector_expressions_and_fields_are_validated() {
         let selector = json!({"nodeSelectorTerms": [{
             "matchExpressions": [{"key": "k", "operator": "Gt", "values": ["1", "2"]}],
             "matchFields": [{"key": "metadata.uid", "operator": "In", "values": ["a"]}],

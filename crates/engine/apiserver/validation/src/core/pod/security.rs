@@ -1,4 +1,4 @@
-//! Security contexts of pods and containers.
+//! Validation of pod and container security contexts.
 
 use std::collections::BTreeSet;
 
@@ -16,21 +16,21 @@ const SECCOMP_TYPES: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
 const SYSCTL_LENGTH_MAX: usize = 253;
 const PROFILE_LENGTH_MAX: usize = 4095;
 
-/// A user or a group that may be given.
+/// Validates an optional user or group ID.
 fn identity(context: &Value, field: &str, path: &Path, errors: &mut Errors) {
     if let Some(id) = optional_int(&context[field]) {
         errors.all(user_or_group(id), id, &path.child(field));
     }
 }
 
-/// A text that may be given and is then one of a set.
+/// Checks that an optional string is one of `supported`.
 fn choice(context: &Value, field: &str, supported: &[&str], path: &Path, errors: &mut Errors) {
     if let Some(value) = optional_text(&context[field]) {
         errors.one_of(value, supported, &path.child(field));
     }
 }
 
-/// The security context of a pod.
+/// Validates a pod's security context.
 pub(super) fn pod(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let context = &spec["securityContext"];
     for field in ["fsGroup", "runAsUser", "runAsGroup"] {
@@ -63,7 +63,7 @@ pub(super) fn pod(spec: &Value, options: Options, path: &Path, errors: &mut Erro
     choice(context, "seLinuxChangePolicy", policies, path, errors);
 }
 
-/// The security context of a container.
+/// Validates a container's security context.
 pub(super) fn container(context: &Value, host_users: bool, path: &Path, errors: &mut Errors) {
     if !given(context) {
         return;
@@ -185,7 +185,7 @@ fn sysctls(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Why a sysctl would change the host: it belongs to a namespace the pod shares with it.
+/// Returns an error message if a sysctl belongs to a namespace that the pod shares with the host.
 pub(super) fn host_sysctl(name: &str, network: bool, ipc: bool) -> Option<&'static str> {
     let dotted: String = match name.find(['.', '/']) {
         Some(first) if name[first..].starts_with('/') => name
@@ -214,7 +214,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn sysctls_of_the_host_are_refused() {
+    fn sysctl_in_host_namespace_is_rejected() {
         assert!(host_sysctl("net/ipv4/ip_forward", true, false).is_some());
         assert!(host_sysctl("kernel.shm_rmid_forced", false, true).is_some());
         assert!(host_sysctl("kernel.shm_rmid_forced", true, false).is_none());
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_print_the_whole_context() {
+    fn privilege_escalation_conflict_prints_whole_context() {
         let context = json!({"privileged": true, "allowPrivilegeEscalation": false});
         let path = Path::Root.child("sc");
         let errors = Errors::of(|e| container(&context, true, &path, e));

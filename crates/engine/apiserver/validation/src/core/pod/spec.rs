@@ -1,11 +1,11 @@
-//! A pod's spec, in a pod or in a template.
+//! PodSpec validation, for pods and pod templates.
 
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
 
-use super::containers::{Pod, resource_claims, visit};
+use super::containers::{PodContext, resource_claims, visit};
 use super::options::Options;
 use super::{resources, scheduling, security, windows};
 use crate::core::volumes;
@@ -19,7 +19,7 @@ const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_CHARACTERS_MAX: usize = 2048;
 
-/// Checks a spec; `name` is that of the pod, if there is one already.
+/// Validates a pod spec. `name` is the pod's name, or `None` for a template.
 pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Path, errors: &mut Errors) {
     let grace = optional_int(&spec["terminationGracePeriodSeconds"]);
     if grace.is_none() {
@@ -35,7 +35,7 @@ pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Pa
     }
     let claims = items(&spec["resourceClaims"]).iter().map(|c| text(&c["name"]));
     let claims: BTreeSet<&str> = claims.filter(|name| !name.is_empty()).collect();
-    let pod = Pod {
+    let pod = PodContext {
         spec,
         volumes,
         claims: claims.into_iter().collect(),
@@ -83,7 +83,7 @@ fn host_network(spec: &Value, options: Options, path: &Path, errors: &mut Errors
         let ports = item.child("ports");
         for (j, port) in items(&container["ports"]).iter().enumerate() {
             let (host, own) = (int(&port["hostPort"]), int(&port["containerPort"]));
-            // In a template the port of the host may be left to the pod.
+            // A template may omit the host port, which is defaulted in the pod.
             if (options.is_pod || host != 0) && host != own {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
                 errors.invalid(ports.index(j).child("hostPort"), host, detail);

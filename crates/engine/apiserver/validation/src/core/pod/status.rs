@@ -1,4 +1,4 @@
-//! What a pod's status may say.
+//! Validation of pod status updates.
 
 use std::collections::HashSet;
 
@@ -14,7 +14,7 @@ use crate::scalars::addresses::legacy_ip;
 use crate::scalars::formats::user_or_group;
 use crate::{FieldError, Path, shapes};
 
-/// A status that replaces another one.
+/// Validates a status update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         annotation_changes(new, old, annotation_options(old), errors);
@@ -78,12 +78,12 @@ fn conditions(conditions: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// What ended may not run again, unless its pod's policy says so.
+/// Checks that terminated containers stay terminated, unless the restart policy allows a restart.
 fn transitions(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let policy = text(&old["spec"]["restartPolicy"]);
     let sidecars: HashSet<&str> = items(&old["spec"]["initContainers"])
         .iter()
-        .filter(|c| super::containers::is_restarting(c))
+        .filter(|c| super::containers::is_sidecar(c))
         .map(|c| text(&c["name"]))
         .collect();
     let none = HashSet::new();

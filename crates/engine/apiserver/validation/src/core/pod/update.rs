@@ -1,4 +1,4 @@
-//! What may change with a pod.
+//! Validation of pod updates, including the `ephemeralcontainers` subresource.
 
 use std::collections::HashSet;
 
@@ -14,19 +14,19 @@ use crate::errors::Errors;
 use crate::scalars::formats::range_text;
 use crate::{FieldError, Path, shapes};
 
-const CHANGEABLE: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
+const MUTABLE_FIELDS: &str = "`spec.containers[*].image`,`spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,\
                           `spec.tolerations` (only additions to existing tolerations),\
                           `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 
-/// Annotations and spec of a pod that replaces another one.
+/// Validates the annotations and spec of an updated pod, and returns the options it used.
 pub(super) fn common(new: &Value, old: &Value, errors: &mut Errors) -> Options {
     let options = Options::replacing(true, &old["metadata"], &old["spec"]);
     metadata_and_spec(new, options, errors);
     options
 }
 
-/// Changed annotations, and all of them once more.
+/// Validates the changes to annotations, then all annotations again, as upstream does.
 pub(super) fn annotation_changes(new: &Value, old: &Value, options: Options, errors: &mut Errors) {
     let metadata = Path::Root.child("metadata");
     let path = metadata.child("annotations");
@@ -35,7 +35,7 @@ pub(super) fn annotation_changes(new: &Value, old: &Value, options: Options, err
     annotations::all(new_annotations, &new["spec"], options, &path, errors);
 }
 
-/// A pod that replaces another one.
+/// Validates a Pod update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
     Errors::of(|errors| {
         let options = common(new, old, errors);
@@ -71,12 +71,12 @@ fn changes(new: &Value, old: &Value, errors: &mut Errors) {
     let (kept, old) = (shapes::pod_spec(&kept), shapes::pod_spec(old));
     if !shapes::same("PodSpec", &kept, &old) {
         let difference = shapes::difference("PodSpec", &old, &kept);
-        let detail = format!("pod updates may not change fields other than {CHANGEABLE}\n{difference}");
+        let detail = format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{difference}");
         errors.forbidden(path, &detail);
     }
 }
 
-/// Whether there are as many containers as before.
+/// Validates the images of updated containers. Returns false if the number of containers changed.
 fn images(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool {
     if items(new).len() != items(old).len() {
         errors.forbidden(path, "pod updates may not add or remove containers");
@@ -87,12 +87,12 @@ fn images(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool {
         if text(&container["image"]).is_empty() {
             errors.required(item.child("image"), "");
         }
-        super::containers::only_of_pods(container, &item, errors);
+        super::containers::pod_only_checks(container, &item, errors);
     }
     true
 }
 
-/// A deadline may be set and brought nearer; whether to go on.
+/// Checks that `activeDeadlineSeconds` is only set or lowered. Returns false if validation must stop.
 fn deadline(new: &Value, old: &Value, path: &Path, errors: &mut Errors) -> bool {
     let old = optional_int(&old["activeDeadlineSeconds"]);
     match (optional_int(&new["activeDeadlineSeconds"]), old) {
@@ -139,7 +139,7 @@ fn removed_gates(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The new spec with the old values of all that may change.
+/// Returns the new spec with all mutable fields reset to their old values.
 fn with_old_values(new: &Value, old: &Value) -> Value {
     let mut kept = new.clone();
     for list in ["containers", "initContainers"] {
@@ -158,7 +158,7 @@ fn with_old_values(new: &Value, old: &Value) -> Value {
     kept
 }
 
-/// Where a pod may run may be narrowed while it is gated.
+/// Allows the node selector and node affinity of a pod with scheduling gates to be narrowed.
 fn gated(kept: &mut Value, old: &Value, path: &Path, errors: &mut Errors) {
     let (new_selector, old_selector) = (&kept["nodeSelector"], &old["nodeSelector"]);
     if !same(new_selector, old_selector) {
@@ -222,7 +222,7 @@ fn only_added(new: &Value, old: &Value) -> bool {
     })
 }
 
-/// Ephemeral containers may be added, and neither changed nor removed.
+/// Validates an update through `ephemeralcontainers`. Containers may be added, but not changed or removed.
 pub(crate) fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
     if !old["metadata"]["annotations"][MIRROR].is_null() {
         let detail = "static pods do not support ephemeral containers";
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn images_tolerations_and_nearer_deadlines_may_change() {
+    fn update_may_change_image_add_toleration_and_lower_deadline() {
         let old = pod(json!({"activeDeadlineSeconds": 9}));
         let mut new = pod(json!({"activeDeadlineSeconds": 3, "tolerations": [{"key": "k", "operator": "Exists"}]}));
         new["spec"]["containers"][0]["image"] = json!("other");
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn other_changes_are_told_line_by_line() {
+    fn forbidden_change_is_reported_as_diff() {
         let errors = update(&pod(json!({"restartPolicy": "Never"})), &pod(json!({})));
         assert_eq!(errors.len(), 1);
         assert!(
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gated_pod_may_be_narrowed() {
+    fn gated_pod_may_only_add_to_node_selector() {
         let old = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b"}}));
         let narrowed = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b", "c": "d"}}));
         assert!(update(&narrowed, &old).is_empty());

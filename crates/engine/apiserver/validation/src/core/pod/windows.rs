@@ -1,4 +1,4 @@
-//! What holds for pods and containers of Windows.
+//! Validation of Windows options and of OS-specific pod fields.
 
 use engenho_apimachinery::json::{flag, given, items, optional_text, text};
 use serde_json::Value;
@@ -12,7 +12,7 @@ const CREDENTIAL_KIB_MAX: usize = 64;
 const DOMAIN_LENGTH_MAX: usize = 256;
 const USER_LENGTH_MAX: usize = 104;
 
-/// Options of a security context that only Windows knows.
+/// Validates the `windowsOptions` of a security context.
 pub(super) fn options(options: &Value, path: &Path, errors: &mut Errors) {
     if let Some(name) = optional_text(&options["gmsaCredentialSpecName"]) {
         errors.check(dns_subdomain, name, &path.child("gmsaCredentialSpecName"));
@@ -88,7 +88,8 @@ fn is_dns(domain: &str) -> bool {
     })
 }
 
-/// Processes of the host are all or none of a pod's containers, and share its network.
+/// Checks that either all or none of a pod's containers are HostProcess containers, and that these use the host
+/// network.
 pub(super) fn host_processes(spec: &Value, path: &Path, errors: &mut Errors) {
     let of = |context: &Value| context["windowsOptions"]["hostProcess"].as_bool();
     let pod = of(&spec["securityContext"]);
@@ -118,7 +119,7 @@ pub(super) fn host_processes(spec: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// The operating system and what it does not know.
+/// Validates `spec.os` and rejects the fields that the OS does not support.
 pub(super) fn operating_system(spec: &Value, path: &Path, errors: &mut Errors) {
     if !given(&spec["os"]) {
         return;
@@ -144,7 +145,8 @@ fn linux(spec: &Value, path: &Path, errors: &mut Errors) {
 }
 
 fn windows(spec: &Value, path: &Path, errors: &mut Errors) {
-    /// Where the field stands: in the context, or beside it if so marked.
+    /// Pod fields forbidden on Windows. The flag is true for a field of the spec, false for one of the security
+    /// context.
     const OF_POD: [(&str, bool); 15] = [
         ("appArmorProfile", false),
         ("seLinuxOptions", false),
@@ -176,8 +178,8 @@ fn windows(spec: &Value, path: &Path, errors: &mut Errors) {
     ];
     let detail = "cannot be set for a windows pod";
     let context = path.child("securityContext");
-    for (name, beside) in OF_POD {
-        let value = if beside {
+    for (name, in_spec) in OF_POD {
+        let value = if in_spec {
             &spec[name]
         } else {
             &spec["securityContext"][name]
@@ -188,7 +190,7 @@ fn windows(spec: &Value, path: &Path, errors: &mut Errors) {
             _ => given(value),
         };
         if set {
-            errors.forbidden(if beside { path.child(name) } else { context.child(name) }, detail);
+            errors.forbidden(if in_spec { path.child(name) } else { context.child(name) }, detail);
         }
     }
     visit(spec, path, |container, path| {
@@ -205,7 +207,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn user_names() {
+    fn run_as_user_name_is_validated() {
         assert!(user_name("NT AUTHORITY\\SYSTEM").is_empty() && user_name("user").is_empty());
         assert_eq!(user_name("a\\b\\c").len(), 1);
         assert_eq!(user_name("...").len(), 1);

@@ -1,4 +1,4 @@
-//! Volumes of pods.
+//! Validation of a pod's volumes.
 
 mod projected;
 pub(crate) mod sources;
@@ -19,11 +19,11 @@ use crate::{FieldError, Path, labels};
 use engenho_apimachinery::quantity::Quantity;
 use sources::Source;
 
-/// "one kind": upstream's text for two of them.
+/// Upstream's message for a volume with more than one source.
 pub(crate) const TWO_SOURCES: &str = "may not specify more than 1 volume type";
 const PORTAL_LENGTH_MAX: usize = 64;
-/// What a volume of a pod may be, in the order in which it is looked for: the field, how errors within call it, how the
-/// error calls it that refuses a second one.
+/// Volume sources in upstream's order: the field, its name in errors about its content, and its name in the error about
+/// a second source.
 const SOURCES: [(&str, &str, &str); 29] = [
     ("hostPath", "hostPath", "hostPath"),
     ("gitRepo", "gitRepo", "gitRepo"),
@@ -60,7 +60,7 @@ const SOURCES: [(&str, &str, &str); 29] = [
     ("image", "image", "image"),
 ];
 
-/// Checks the volumes of a pod and gives the valid ones; `pod` is the pod's name if it has one.
+/// Validates the volumes of a pod and returns the valid ones. `pod` is the pod's name, if known.
 pub(crate) fn pod<'a>(
     volumes: &'a Value,
     pod: Option<&str>,
@@ -196,7 +196,7 @@ fn ephemeral(volume: &Value, pod: Option<&str>, volume_path: &Path, path: &Path,
     }
 }
 
-/// The template of a claim that is made with its pod.
+/// Validates the claim template of a generic ephemeral volume.
 fn claim_template(template: &Value, path: &Path, errors: &mut Errors) {
     template_metadata(&template["metadata"], &path.child("metadata"), errors);
     claim::spec(
@@ -207,9 +207,9 @@ fn claim_template(template: &Value, path: &Path, errors: &mut Errors) {
     );
 }
 
-/// The metadata of a claim template, which may have only labels and annotations.
+/// Validates the metadata of a claim template, which may have only labels and annotations.
 pub(crate) fn template_metadata(metadata: &Value, field: &Path, errors: &mut Errors) {
-    const REFUSED: [&str; 13] = [
+    const FORBIDDEN: [&str; 13] = [
         "name",
         "generateName",
         "namespace",
@@ -229,14 +229,14 @@ pub(crate) fn template_metadata(metadata: &Value, field: &Path, errors: &mut Err
         &field.child("annotations"),
     ));
     errors.extend(labels::labels(&metadata["labels"], &field.child("labels")));
-    for name in REFUSED {
+    for name in FORBIDDEN {
         if !is_nothing(&metadata[name]) {
             errors.push(FieldError::forbidden(field.child(name), "cannot be set"));
         }
     }
 }
 
-/// A mode of a file.
+/// Validates a file mode.
 pub(crate) fn file_mode(mode: &Value, path: &Path, errors: &mut Errors) {
     if let Some(mode) = mode.as_i64().filter(|mode| !(0..=0o777).contains(mode)) {
         errors.invalid(
@@ -247,7 +247,7 @@ pub(crate) fn file_mode(mode: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-/// Whether a volume of a pod or a persistent one names a secret without a name.
+/// Checks that a volume's `secretRef`, if set, has a name.
 pub(crate) fn secret_name(reference: &Value, path: &Path, errors: &mut Errors) {
     if given(reference) && optional_text(&reference["name"]).unwrap_or_default().is_empty() {
         errors.required(path.child("secretRef").child("name"), "");

@@ -1,4 +1,4 @@
-//! Volumes made of keys of ConfigMaps and Secrets, fields of the pod, tokens and bundles.
+//! Validation of ConfigMap, Secret, downward API and projected volumes.
 
 use std::collections::HashSet;
 
@@ -16,7 +16,7 @@ use crate::{Path, labels};
 
 const CONFLICT: &str = "conflicting duplicate paths";
 
-/// Keys of one ConfigMap or Secret, whose name stands in `name_field`.
+/// Validates a ConfigMap or Secret volume. `name_field` is the field that names the object.
 pub(super) fn keys(source: &Value, name_field: &str, path: &Path, errors: &mut Errors) {
     if text(&source[name_field]).is_empty() {
         errors.required(path.child(name_field), "");
@@ -37,7 +37,7 @@ fn key(item: &Value, path: &Path, errors: &mut Errors) {
     file_mode(&item["mode"], &path.child("mode"), errors);
 }
 
-/// Fields and resources of the pod.
+/// Validates a downward API volume.
 pub(super) fn downward(source: &Value, path: &Path, errors: &mut Errors) {
     file_mode(&source["defaultMode"], &path.child("defaultMode"), errors);
     for file in items(&source["items"]) {
@@ -66,7 +66,7 @@ fn downward_file(file: &Value, path: &Path, errors: &mut Errors) {
     file_mode(&file["mode"], &path.child("mode"), errors);
 }
 
-/// Several sources in one volume.
+/// Validates a projected volume.
 pub(super) fn projected(volume: &Value, options: Options, path: &Path, errors: &mut Errors) {
     file_mode(&volume["defaultMode"], &path.child("defaultMode"), errors);
     let mut paths: HashSet<&str> = HashSet::new();

@@ -1,4 +1,4 @@
-//! Kinds of volumes that pods and persistent volumes have in common.
+//! Validation of the volume sources that pods and PersistentVolumes share.
 
 use engenho_apimachinery::json::{entries, flag, given, int, items, optional_int, optional_text, text};
 use serde_json::Value;
@@ -10,7 +10,7 @@ use crate::names::{dns_label, dns_subdomain};
 use crate::scalars::formats::in_range;
 use crate::scalars::paths::{local_descending, no_backsteps};
 
-/// Upstream's text for an iSCSI volume whose name and portal are too long together.
+/// Upstream's message for an iSCSI volume whose name and portal are too long together.
 pub(crate) const PORTAL_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
 const HOST_PATH_TYPES: [&str; 8] = [
     "",
@@ -22,7 +22,7 @@ const HOST_PATH_TYPES: [&str; 8] = [
     "FileOrCreate",
     "Socket",
 ];
-/// Fields that must not be empty, by kind of volume.
+/// Required fields, by volume source.
 const REQUIRED: [(&str, &[&str]); 10] = [
     ("glusterfs", &["endpoints", "path"]),
     ("persistentVolumeClaim", &["claimName"]),
@@ -36,12 +36,12 @@ const REQUIRED: [(&str, &[&str]); 10] = [
     ("azureFile", &["secretName", "shareName"]),
 ];
 
-/// Whose volume it is.
+/// The object that a volume source belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Source<'a> {
-    /// A pod's.
+    /// A pod.
     OfPod,
-    /// A persistent volume's of this name.
+    /// The PersistentVolume with this name.
     Persistent(&'a str),
 }
 
@@ -55,7 +55,7 @@ fn is_empty(value: &Value) -> bool {
     text(value).is_empty() && items(value).is_empty()
 }
 
-/// Checks a volume of the kind its field says.
+/// Validates a volume source. `kind` is its field name, such as `hostPath`.
 pub(crate) fn check(kind: &str, of: Source, value: &Value, path: &Path, errors: &mut Errors) {
     let required = REQUIRED.iter().find(|(k, _)| *k == kind);
     for field in required.into_iter().flat_map(|(_, fields)| *fields) {
@@ -109,7 +109,7 @@ fn secret_namespace(reference: &Value, of: Source, path: &Path, errors: &mut Err
     }
 }
 
-/// A path on the node.
+/// Validates a `hostPath` source.
 fn host_path(value: &Value, path: &Path, errors: &mut Errors) {
     let target = text(&value["path"]);
     if target.is_empty() {
@@ -339,7 +339,7 @@ fn storage_os(value: &Value, of: Source, path: &Path, errors: &mut Errors) {
     secret_namespace(&value["secretRef"], of, path, errors);
 }
 
-/// The name of a driver of the container storage interface.
+/// Validates a CSI driver name.
 pub(crate) fn csi_driver_name(name: &str, path: &Path, errors: &mut Errors) {
     if name.is_empty() {
         errors.required(path, "");
@@ -355,14 +355,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn initiators() {
+    fn iscsi_initiator_names_are_validated() {
         assert!(is_initiator("iqn.2015-02.example.com:test") && is_initiator("eui.0123456789ABCDEF"));
         assert!(!is_initiator("iqn.2015-2.example.com:test") && !is_initiator("naa.1") && !is_initiator("eui"));
         assert!(!is_initiator("iqn.2015-02.example.com:"));
     }
 
     #[test]
-    fn hosts_and_ports() {
+    fn host_port_pairs_are_validated() {
         assert!(is_host_and_port("a:1") && is_host_and_port("[::1]:2"));
         assert!(!is_host_and_port("a") && !is_host_and_port("::1:2"));
     }
