@@ -1,15 +1,15 @@
-//! Admission webhooks and policies.
+//! Defaults of admission webhook configurations and policies.
 
 use serde_json::Map;
 
-use crate::fields::{Fields, items, object, set_if_missing, structure};
+use crate::fields::{Fields, items, object, object_or_insert, set_if_missing};
 
-/// How long a webhook may take.
+/// Default webhook timeout.
 const TIMEOUT_SECONDS: i64 = 10;
-/// The port of a service that is called.
+/// Default port of a Service reference.
 pub const SERVICE_PORT: i64 = 443;
 
-/// A MutatingWebhookConfiguration.
+/// Applies the defaults of a MutatingWebhookConfiguration.
 pub fn mutating_webhooks(configuration: &mut Fields) {
     for hook in items(configuration, "webhooks") {
         webhook(hook);
@@ -17,7 +17,7 @@ pub fn mutating_webhooks(configuration: &mut Fields) {
     }
 }
 
-/// A ValidatingWebhookConfiguration.
+/// Applies the defaults of a ValidatingWebhookConfiguration.
 pub fn validating_webhooks(configuration: &mut Fields) {
     items(configuration, "webhooks").for_each(webhook);
 }
@@ -32,7 +32,7 @@ fn webhook(hook: &mut Fields) {
     }
 }
 
-/// Without selectors every object is matched, by any version of its kind.
+/// Defaults the selectors and `matchPolicy` to match every object, in any API version.
 fn matches_all(matcher: &mut Fields) {
     set_if_missing(matcher, "matchPolicy", "Equivalent");
     set_if_missing(matcher, "namespaceSelector", Map::new());
@@ -45,15 +45,15 @@ fn rules(owner: &mut Fields, list: &str) {
     }
 }
 
-/// A ValidatingAdmissionPolicy.
+/// Applies the defaults of a ValidatingAdmissionPolicy.
 pub fn policy(policy: &mut Fields) {
-    if let Some(spec) = structure(policy, "spec") {
+    if let Some(spec) = object_or_insert(policy, "spec") {
         set_if_missing(spec, "failurePolicy", "Fail");
         match_resources(spec, "matchConstraints");
     }
 }
 
-/// A ValidatingAdmissionPolicyBinding.
+/// Applies the defaults of a ValidatingAdmissionPolicyBinding.
 pub fn policy_binding(binding: &mut Fields) {
     if let Some(spec) = object(binding, "spec") {
         match_resources(spec, "matchResources");
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn webhooks() {
+    fn webhook_defaults_are_applied() {
         let hook = json!({"clientConfig": {"service": {"name": "s"}}, "rules": [{"resources": ["pods"]}]});
         let configuration = json!({"webhooks": [hook]});
         let mut expected = json!({
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn policies() {
+    fn policy_and_binding_defaults_are_applied() {
         let object = applied(
             "validatingadmissionpolicies",
             json!({"spec": {"matchConstraints": {"resourceRules": [{}]}}}),

@@ -1,20 +1,20 @@
-//! Horizontal pod autoscalers, in both versions.
+//! Defaults of HorizontalPodAutoscalers, for `autoscaling/v1` and `autoscaling/v2`.
 
 use serde_json::{Value, json};
 
-use crate::fields::{Fields, is_missing, object, set_if_bare, set_if_missing, structure, text};
+use crate::fields::{Fields, is_missing, object, object_or_insert, set_if_empty_or_missing, set_if_missing, text};
 
-/// Share of the requested CPU that is aimed at, in percent.
+/// Default target CPU utilization, in percent of the request.
 const CPU_UTILIZATION: i64 = 80;
-/// Where the first version keeps metrics it has no fields for.
+/// The annotation in which v1 stores the metrics that it has no fields for.
 const METRICS_ANNOTATION: &str = "autoscaling.alpha.kubernetes.io/metrics";
 
-/// A HorizontalPodAutoscaler of version 1, which aims at CPU use unless an annotation says what else.
+/// Applies the v1 defaults. The target is CPU utilization unless the annotation lists other metrics.
 pub fn v1(autoscaler: &mut Fields) {
     let annotated = object(autoscaler, "metadata")
         .and_then(|meta| object(meta, "annotations"))
         .is_some_and(|annotations| is_list(text(annotations, METRICS_ANNOTATION)));
-    if let Some(spec) = structure(autoscaler, "spec") {
+    if let Some(spec) = object_or_insert(autoscaler, "spec") {
         set_if_missing(spec, "minReplicas", 1);
         if !annotated {
             set_if_missing(spec, "targetCPUUtilizationPercentage", CPU_UTILIZATION);
@@ -22,29 +22,29 @@ pub fn v1(autoscaler: &mut Fields) {
     }
 }
 
-/// Whether a text is a JSON list with something in it.
+/// Returns true if `text` is a non-empty JSON array.
 fn is_list(text: &str) -> bool {
     serde_json::from_str::<Vec<Value>>(text).is_ok_and(|list| !list.is_empty())
 }
 
-/// A HorizontalPodAutoscaler of version 2.
+/// Applies the v2 defaults.
 pub fn v2(autoscaler: &mut Fields) {
-    let Some(spec) = structure(autoscaler, "spec") else {
+    let Some(spec) = object_or_insert(autoscaler, "spec") else {
         return;
     };
     set_if_missing(spec, "minReplicas", 1);
     let target = json!({"type": "Utilization", "averageUtilization": CPU_UTILIZATION});
     let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
-    set_if_bare(spec, "metrics", vec![metric]);
+    set_if_empty_or_missing(spec, "metrics", vec![metric]);
     let Some(behavior) = object(spec, "behavior") else {
         return;
     };
-    if let Some(up) = structure(behavior, "scaleUp") {
+    if let Some(up) = object_or_insert(behavior, "scaleUp") {
         set_if_missing(up, "stabilizationWindowSeconds", 0);
         rules(up, json!([policy("Pods", 4), policy("Percent", 100)]));
     }
-    // How long scaling down waits is the controller's to say.
-    if let Some(down) = structure(behavior, "scaleDown") {
+    // The scale-down stabilization window stays unset, so that the controller's default applies.
+    if let Some(down) = object_or_insert(behavior, "scaleDown") {
         rules(down, json!([policy("Percent", 100)]));
     }
 }
@@ -71,7 +71,7 @@ mod tests {
     }
 
     #[test]
-    fn version_one() {
+    fn v1_defaults_to_cpu_target_unless_annotated() {
         let object = applied("v1", json!({"spec": {"maxReplicas": 2}}));
         let expected = json!({"maxReplicas": 2, "minReplicas": 1, "targetCPUUtilizationPercentage": 80});
         assert_eq!(object["spec"], expected);
@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn version_two() {
+    fn v2_defaults_to_cpu_metric() {
         let object = applied("v2", json!({"spec": {"minReplicas": 0}}));
         let target = json!({"type": "Utilization", "averageUtilization": 80});
         let metrics = json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn behavior_is_complete_or_absent() {
+    fn partial_behavior_is_completed() {
         let object = applied(
             "v2",
             json!({"spec": {"behavior": {"scaleUp": {"selectPolicy": "Disabled"}}}}),

@@ -1,22 +1,22 @@
-//! Jobs and cron jobs.
+//! Defaults of Jobs and CronJobs.
 
-use crate::fields::{Fields, is_missing, items, object, set_if_empty, set_if_missing, structure};
+use crate::fields::{Fields, is_missing, items, object, object_or_insert, set_if_empty, set_if_missing};
 use crate::pod;
-use crate::workloads::{label_as_template, template_labels};
+use crate::workloads::{default_labels, template_labels};
 
-/// How often a job's pods may fail.
+/// Default `backoffLimit`.
 const BACKOFF_LIMIT: i32 = 6;
 
-/// A Job.
+/// Applies the defaults of a Job.
 pub fn job(job: &mut Fields) {
     let labels = template_labels(job);
-    if let Some(spec) = structure(job, "spec") {
-        // With only the number of pods at a time given, any success ends the job.
+    if let Some(spec) = object_or_insert(job, "spec") {
+        // If only `parallelism` is set, `completions` stays unset and any successful pod completes the Job.
         if is_missing(spec, "parallelism") {
             set_if_missing(spec, "completions", 1);
         }
         set_if_missing(spec, "parallelism", 1);
-        // Failures are counted for each index instead.
+        // With `backoffLimitPerIndex`, failures are limited per index instead.
         let limit = if is_missing(spec, "backoffLimitPerIndex") {
             BACKOFF_LIMIT
         } else {
@@ -34,12 +34,12 @@ pub fn job(job: &mut Fields) {
         set_if_missing(spec, "podReplacementPolicy", replacement);
         job_spec(spec);
     }
-    label_as_template(job, labels);
+    default_labels(job, labels);
 }
 
-/// A CronJob. Its jobs get the defaults of jobs when they are made.
+/// Applies the defaults of a CronJob. Its Jobs get the Job defaults when they are created.
 pub fn cron_job(cron: &mut Fields) {
-    let Some(spec) = structure(cron, "spec") else {
+    let Some(spec) = object_or_insert(cron, "spec") else {
         return;
     };
     set_if_empty(spec, "concurrencyPolicy", "Allow");
@@ -51,7 +51,7 @@ pub fn cron_job(cron: &mut Fields) {
     }
 }
 
-/// What jobs and templates of jobs have in common.
+/// Applies the defaults shared by Jobs and job templates.
 fn job_spec(spec: &mut Fields) {
     if let Some(policy) = object(spec, "podFailurePolicy") {
         for rule in items(policy, "rules") {
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_runs_once() {
+    fn job_defaults_to_one_completion() {
         let expected = json!({
             "completions": 1, "parallelism": 1, "backoffLimit": 6, "completionMode": "NonIndexed", "suspend": false,
             "manualSelector": false, "podReplacementPolicy": "TerminatingOrFailed",
@@ -84,14 +84,14 @@ mod tests {
     }
 
     #[test]
-    fn counts_depend_on_each_other() {
+    fn job_count_defaults_depend_on_other_fields() {
         assert!(job(json!({"parallelism": 2})).get("completions").is_none());
         assert_eq!(job(json!({"completions": 2}))["parallelism"], 1);
         assert_eq!(job(json!({"backoffLimitPerIndex": 0}))["backoffLimit"], 2_147_483_647);
     }
 
     #[test]
-    fn failures() {
+    fn pod_failure_policy_sets_dependent_defaults() {
         let spec = job(json!({"podFailurePolicy": {"rules": [{"onPodConditions": [{"type": "t"}]}]}}));
         assert_eq!(spec["podReplacementPolicy"], "Failed");
         assert_eq!(
@@ -101,14 +101,14 @@ mod tests {
     }
 
     #[test]
-    fn a_job_is_labelled_as_its_pods() {
+    fn job_labels_default_to_template_labels() {
         let mut object = json!({"spec": {"template": {"metadata": {"labels": {"a": "b"}}}}});
         apply("batch", "v1", "jobs", &mut object);
         assert_eq!(object["metadata"]["labels"], json!({"a": "b"}));
     }
 
     #[test]
-    fn a_cron_job_leaves_its_jobs_open() {
+    fn cron_job_template_gets_no_job_defaults() {
         let mut object = json!({"spec": {"jobTemplate": {"spec": {"template": {"spec": {}}}}}});
         apply("batch", "v1", "cronjobs", &mut object);
         let spec = &object["spec"];

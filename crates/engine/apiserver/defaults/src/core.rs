@@ -1,37 +1,39 @@
-//! Namespaces, nodes, limits, quotas, secrets and the small kinds beside them.
+//! Defaults of Namespaces, Nodes, LimitRanges, ResourceQuotas, Secrets, PriorityClasses, RuntimeClasses and
+//! TokenRequests.
 
 use data_encoding::BASE64;
 use serde_json::Value;
 
 use crate::fields::{
-    Fields, add_missing, agree, is_missing, items, object, set_if_empty, set_if_missing, structure, text,
+    Fields, add_missing, is_missing, items, object, object_or_insert, set_if_empty, set_if_missing,
+    sync_singular_and_plural, text,
 };
 use crate::resources;
 
-/// Label that every Namespace carries.
+/// Label that holds a Namespace's name.
 const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
-/// How long a requested token is good for.
+/// Default lifetime of a requested service account token.
 const TOKEN_SECONDS: i64 = 3600;
 
-/// A Namespace: its name as a label, once it has one.
+/// Applies the defaults of a Namespace. The name label is set once the Namespace has a name.
 pub fn namespace(namespace: &mut Fields) {
     if let Some(meta) = object(namespace, "metadata") {
         let name = text(meta, "name").to_owned();
         if !name.is_empty()
-            && let Some(labels) = structure(meta, "labels")
+            && let Some(labels) = object_or_insert(meta, "labels")
         {
             labels.insert(NAMESPACE_LABEL.to_owned(), name.into());
         }
     }
-    if let Some(status) = structure(namespace, "status") {
+    if let Some(status) = object_or_insert(namespace, "status") {
         set_if_empty(status, "phase", "Active");
     }
 }
 
-/// A Node: all it has can be allocated, unless it says otherwise.
+/// Applies the defaults of a Node. `allocatable` defaults to `capacity`.
 pub fn node(node: &mut Fields) {
     if let Some(spec) = object(node, "spec") {
-        agree(spec, "podCIDR", "podCIDRs", |range| range.into(), Value::as_str);
+        sync_singular_and_plural(spec, "podCIDR", "podCIDRs", |range| range.into(), Value::as_str);
     }
     let Some(status) = object(node, "status") else {
         return;
@@ -44,7 +46,8 @@ pub fn node(node: &mut Fields) {
     resources::round(status, &["capacity", "allocatable"]);
 }
 
-/// A LimitRange: containers are limited to the maximum, and ask for their limit or the minimum.
+/// Applies the defaults of a LimitRange. For containers, `default` defaults to `max`, and `defaultRequest` to `default`
+/// or else `min`.
 pub fn limit_range(range: &mut Fields) {
     const LISTS: [&str; 5] = ["max", "min", "default", "defaultRequest", "maxLimitRequestRatio"];
     for limit in object(range, "spec").into_iter().flat_map(|spec| items(spec, "limits")) {
@@ -62,7 +65,7 @@ pub fn limit_range(range: &mut Fields) {
     }
 }
 
-/// A ResourceQuota.
+/// Applies the defaults of a ResourceQuota.
 pub fn resource_quota(quota: &mut Fields) {
     if let Some(spec) = object(quota, "spec") {
         resources::round(spec, &["hard"]);
@@ -72,7 +75,7 @@ pub fn resource_quota(quota: &mut Fields) {
     }
 }
 
-/// A Secret: plain texts are written only, and join the encoded data.
+/// Applies the defaults of a Secret, and merges the write-only `stringData` into `data`.
 pub fn secret(secret: &mut Fields) {
     set_if_empty(secret, "type", "Opaque");
     let Some(Value::Object(texts)) = secret.get("stringData") else {
@@ -89,26 +92,30 @@ pub fn secret(secret: &mut Fields) {
     let Some(encoded) = encoded else {
         return;
     };
-    if encoded.is_empty() || structure(secret, "data").map(|data| data.extend(encoded)).is_some() {
+    if encoded.is_empty()
+        || object_or_insert(secret, "data")
+            .map(|data| data.extend(encoded))
+            .is_some()
+    {
         secret.remove("stringData");
     }
 }
 
-/// A PriorityClass.
+/// Applies the defaults of a PriorityClass.
 pub fn priority_class(class: &mut Fields) {
     set_if_missing(class, "preemptionPolicy", "PreemptLowerPriority");
 }
 
-/// A RuntimeClass.
+/// Applies the defaults of a RuntimeClass.
 pub fn runtime_class(class: &mut Fields) {
     if let Some(overhead) = object(class, "overhead") {
         resources::round(overhead, &["podFixed"]);
     }
 }
 
-/// A TokenRequest.
+/// Applies the defaults of a TokenRequest.
 pub fn token_request(request: &mut Fields) {
-    if let Some(spec) = structure(request, "spec") {
+    if let Some(spec) = object_or_insert(request, "spec") {
         set_if_missing(spec, "expirationSeconds", TOKEN_SECONDS);
     }
 }
@@ -124,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_is_labelled_with_its_name() {
+    fn namespace_gets_name_label() {
         let object = applied("namespaces", json!({"metadata": {"name": "a", "labels": {"b": "c"}}}));
         let expected = json!({
             "metadata": {"name": "a", "labels": {"b": "c", "kubernetes.io/metadata.name": "a"}},
@@ -136,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_can_allocate_all_it_has() {
+    fn node_allocatable_defaults_to_capacity() {
         let object = applied("nodes", json!({"status": {"capacity": {"cpu": "4000m"}}}));
         assert_eq!(
             object["status"],
@@ -148,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_follow_from_each_other() {
+    fn limit_range_defaults_derive_from_max_and_min() {
         let limits = json!([
             {"type": "Container", "max": {"cpu": "2", "memory": "1Gi"}, "min": {"cpu": "1", "disk": "1k"}, "default": {"cpu": "1500m"}},
             {"type": "Pod", "max": {"cpu": "2"}},
@@ -168,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_of_a_secret_are_encoded() {
+    fn string_data_is_merged_into_data() {
         let given = json!({"type": "", "data": {"a": "dg==", "b": "dg=="}, "stringData": {"a": "é"}});
         let expected = json!({"type": "Opaque", "data": {"a": "w6k=", "b": "dg=="}});
         assert_eq!(applied("secrets", given), expected);

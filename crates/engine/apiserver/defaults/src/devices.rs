@@ -1,8 +1,8 @@
-//! Claims of devices.
+//! Defaults of ResourceClaims and ResourceClaimTemplates (Dynamic Resource Allocation).
 
 use crate::fields::{Fields, items, object, set_if_empty, set_if_zero, text};
 
-/// A ResourceClaim.
+/// Applies the defaults of a ResourceClaim.
 pub fn claim(claim: &mut Fields) {
     claim_spec(claim);
     let results = object(claim, "status")
@@ -13,7 +13,7 @@ pub fn claim(claim: &mut Fields) {
     }
 }
 
-/// A ResourceClaimTemplate.
+/// Applies the defaults of a ResourceClaimTemplate.
 pub fn claim_template(template: &mut Fields) {
     if let Some(claim) = object(template, "spec") {
         claim_spec(claim);
@@ -30,7 +30,7 @@ fn claim_spec(claim: &mut Fields) {
     }
 }
 
-/// One device is asked for, unless all of them are.
+/// Defaults a request to one device, unless its allocation mode is `All`.
 fn request(request: &mut Fields) {
     set_if_empty(request, "allocationMode", "ExactCount");
     if text(request, "allocationMode") == "ExactCount" {
@@ -51,7 +51,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn requests_are_for_one_device() {
+    fn request_defaults_to_one_device() {
         let requests = json!([
             {"exactly": {"tolerations": [{"operator": ""}]}}, {"exactly": {"allocationMode": "All"}},
             {"firstAvailable": [{"count": 2}]},

@@ -1,23 +1,24 @@
-//! Custom resource definitions and API services.
+//! Defaults of CustomResourceDefinitions and APIServices.
 
 use serde_json::{Value, json};
 
 use crate::admission::SERVICE_PORT;
-use crate::fields::{Fields, is_bare, object, set_if_empty, set_if_missing, structure, text};
+use crate::fields::{Fields, is_empty_or_missing, object, object_or_insert, set_if_empty, set_if_missing, text};
 
-/// An APIService.
+/// Applies the defaults of an APIService.
 pub fn api_service(service: &mut Fields) {
     if let Some(service) = object(service, "spec").and_then(|spec| object(spec, "service")) {
         set_if_missing(service, "port", SERVICE_PORT);
     }
 }
 
-/// A CustomResourceDefinition: names that follow from the kind, and the version that is stored first.
+/// Applies the defaults of a CRD: the names derived from the kind, the conversion strategy and the initial
+/// `storedVersions`.
 pub fn resource_definition(definition: &mut Fields) {
-    let Some(spec) = structure(definition, "spec") else {
+    let Some(spec) = object_or_insert(definition, "spec") else {
         return;
     };
-    if let Some(names) = structure(spec, "names") {
+    if let Some(names) = object_or_insert(spec, "names") {
         let kind = text(names, "kind").to_owned();
         if !kind.is_empty() {
             set_if_empty(names, "singular", &kind.to_lowercase());
@@ -34,8 +35,8 @@ pub fn resource_definition(definition: &mut Fields) {
     }
     let stored = stored_version(spec).map(Value::from);
     if let Some(stored) = stored
-        && let Some(status) = structure(definition, "status")
-        && is_bare(status, "storedVersions")
+        && let Some(status) = object_or_insert(definition, "status")
+        && is_empty_or_missing(status, "storedVersions")
     {
         status.insert("storedVersions".to_owned(), vec![stored].into());
     }
@@ -55,7 +56,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn names_follow_from_the_kind() {
+    fn crd_names_are_derived_from_kind() {
         let versions = json!([{"name": "v1"}, {"name": "v2", "storage": true}]);
         let mut object = json!({"spec": {"names": {"kind": "FooBar"}, "versions": versions}});
         apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);
@@ -68,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn services_have_a_port() {
+    fn service_reference_port_defaults_to_443() {
         let service = json!({"webhook": {"clientConfig": {"service": {"name": "s"}}}});
         let mut object = json!({"spec": {"conversion": service}});
         apply("apiextensions.k8s.io", "v1", "customresourcedefinitions", &mut object);

@@ -1,38 +1,38 @@
-//! Reading and setting fields of objects whose values may have any type.
+//! Helpers for reading and defaulting the fields of JSON objects. They tolerate values of any type.
 
 use serde_json::{Map, Value};
 
 /// The fields of a JSON object.
 pub type Fields = Map<String, Value>;
 
-/// Whether a field is absent. Null says the same as leaving it out.
+/// Returns true if a field is absent or null.
 pub fn is_missing(map: &Fields, field: &str) -> bool {
     map.get(field).is_none_or(Value::is_null)
 }
 
-/// Sets an optional field that was left out; an explicit zero value stays.
+/// Sets a field that is absent or null. An explicit zero value is kept.
 pub fn set_if_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
     if is_missing(map, field) {
         map.insert(field.to_owned(), value.into());
     }
 }
 
-/// Sets a text for which empty means that it was left out.
+/// Sets a string field that is missing or empty.
 pub fn set_if_empty(map: &mut Fields, field: &str, value: &str) {
     if is_missing(map, field) || map.get(field).and_then(Value::as_str) == Some("") {
         map.insert(field.to_owned(), value.into());
     }
 }
 
-/// Sets a number for which zero means that it was left out.
+/// Sets a numeric field that is missing or zero.
 pub fn set_if_zero(map: &mut Fields, field: &str, value: impl Into<Value>) {
     if is_missing(map, field) || map.get(field).and_then(Value::as_f64) == Some(0.0) {
         map.insert(field.to_owned(), value.into());
     }
 }
 
-/// Whether a list or map is missing or has nothing in it.
-pub fn is_bare(map: &Fields, field: &str) -> bool {
+/// Returns true if a list or map is missing or empty.
+pub fn is_empty_or_missing(map: &Fields, field: &str) -> bool {
     match map.get(field) {
         None | Some(Value::Null) => true,
         Some(Value::Array(list)) => list.is_empty(),
@@ -42,24 +42,25 @@ pub fn is_bare(map: &Fields, field: &str) -> bool {
 }
 
 /// Sets a list that is missing or empty.
-pub fn set_if_bare(map: &mut Fields, field: &str, value: impl Into<Value>) {
-    if is_bare(map, field) {
+pub fn set_if_empty_or_missing(map: &mut Fields, field: &str, value: impl Into<Value>) {
+    if is_empty_or_missing(map, field) {
         map.insert(field.to_owned(), value.into());
     }
 }
 
-/// The object in a field, if there is one.
+/// Returns the object in a field, if there is one.
 pub fn object<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
     map.get_mut(field).and_then(Value::as_object_mut)
 }
 
-/// The object in a field whose structure is always there; none if something else is in its place.
-pub fn structure<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
+/// Returns the object in a field, inserting an empty one if it is missing, like a non-pointer Go struct. Returns `None`
+/// for a value of another type.
+pub fn object_or_insert<'a>(map: &'a mut Fields, field: &str) -> Option<&'a mut Fields> {
     set_if_missing(map, field, Map::new());
     object(map, field)
 }
 
-/// The objects in a list.
+/// Iterates over the objects in a list field.
 pub fn items<'a>(map: &'a mut Fields, field: &str) -> impl Iterator<Item = &'a mut Fields> {
     map.get_mut(field)
         .and_then(Value::as_array_mut)
@@ -68,17 +69,17 @@ pub fn items<'a>(map: &'a mut Fields, field: &str) -> impl Iterator<Item = &'a m
         .filter_map(Value::as_object_mut)
 }
 
-/// A text, empty if there is none.
+/// Returns a string field, or an empty string.
 pub fn text<'a>(map: &'a Fields, field: &str) -> &'a str {
     map.get(field).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Copies what `source` has and `map` lacks, field by field, into the object at `map[field]`.
+/// Copies the entries of `source` into the object at `map[field]`, without overwriting.
 pub fn add_missing(map: &mut Fields, field: &str, source: Option<&Fields>) {
     let Some(source) = source.filter(|source| !source.is_empty()) else {
         return;
     };
-    if let Some(target) = structure(map, field) {
+    if let Some(target) = object_or_insert(map, field) {
         for (name, value) in source {
             if !target.contains_key(name) {
                 target.insert(name.clone(), value.clone());
@@ -87,9 +88,10 @@ pub fn add_missing(map: &mut Fields, field: &str, source: Option<&Fields>) {
     }
 }
 
-/// Keeps a field and a list of the same thing, whose first item it is, from differing. The single field wins, and the
-/// list's items are made of it by `item`; without a single field, `first` reads it from the list's first item.
-pub fn agree(
+/// Keeps a singular field equal to the first item of its plural field, such as `podCIDR` and `podCIDRs`. The singular
+/// field wins, and `item` converts it to a list item. If the singular field is empty, `first` reads it from the first
+/// item.
+pub fn sync_singular_and_plural(
     map: &mut Fields,
     single: &str,
     list: &str,
@@ -122,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_values_count_only_where_they_mean_nothing() {
+    fn setters_treat_zero_values_as_documented() {
         let mut map = fields(json!({"a": "", "b": 0, "c": "", "d": 0, "e": null, "f": false}));
         set_if_missing(&mut map, "a", "x");
         set_if_missing(&mut map, "b", 7);
@@ -135,19 +137,19 @@ mod tests {
     }
 
     #[test]
-    fn structures_are_made_only_where_nothing_else_is() {
+    fn structure_does_not_replace_other_types() {
         let mut map = fields(json!({"text": "x", "list": [1, {}, null]}));
-        assert!(structure(&mut map, "text").is_none());
-        assert!(structure(&mut map, "new").is_some());
+        assert!(object_or_insert(&mut map, "text").is_none());
+        assert!(object_or_insert(&mut map, "new").is_some());
         assert_eq!(items(&mut map, "list").count(), 1);
         assert_eq!(items(&mut map, "text").count(), 0);
     }
 
     #[test]
-    fn one_and_many_agree() {
+    fn singular_and_plural_fields_are_synced() {
         let agreed = |value: Value| {
             let mut map = fields(value);
-            agree(&mut map, "one", "many", |text| text.into(), Value::as_str);
+            sync_singular_and_plural(&mut map, "one", "many", |text| text.into(), Value::as_str);
             Value::Object(map)
         };
         let table = [

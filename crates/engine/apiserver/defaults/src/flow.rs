@@ -1,21 +1,21 @@
-//! Flow schemas and priority levels.
+//! Defaults of FlowSchemas and PriorityLevelConfigurations (API Priority and Fairness).
 
-use crate::fields::{Fields, object, set_if_missing, set_if_zero, structure};
+use crate::fields::{Fields, object, object_or_insert, set_if_missing, set_if_zero};
 
-/// Where a flow schema stands among others.
+/// Default `matchingPrecedence`.
 const PRECEDENCE: i64 = 1000;
-/// Share of the server's concurrency of a limited level.
+/// Default `nominalConcurrencyShares` of a limited priority level.
 const SHARES: i64 = 30;
 const QUEUING: [(&str, i64); 3] = [("handSize", 8), ("queues", 64), ("queueLengthLimit", 50)];
 
-/// A FlowSchema.
+/// Applies the defaults of a FlowSchema.
 pub fn flow_schema(schema: &mut Fields) {
-    if let Some(spec) = structure(schema, "spec") {
+    if let Some(spec) = object_or_insert(schema, "spec") {
         set_if_zero(spec, "matchingPrecedence", PRECEDENCE);
     }
 }
 
-/// A PriorityLevelConfiguration.
+/// Applies the defaults of a PriorityLevelConfiguration.
 pub fn priority_level(level: &mut Fields) {
     let Some(spec) = object(level, "spec") else {
         return;
@@ -42,7 +42,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn schemas_and_levels() {
+    fn flow_schema_and_priority_level_defaults_are_applied() {
         let mut schema = json!({"spec": {"matchingPrecedence": 0}});
         apply("flowcontrol.apiserver.k8s.io", "v1", "flowschemas", &mut schema);
         assert_eq!(schema["spec"]["matchingPrecedence"], 1000);

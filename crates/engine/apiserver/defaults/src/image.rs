@@ -1,18 +1,19 @@
-//! Image references, as far as the pull policy depends on them.
+//! Parsing of image references, as far as the default `imagePullPolicy` depends on it.
 
-/// Longest path of a repository, without its registry.
+/// Maximum length of a repository path, without the registry.
 const MAX_NAME: usize = 255;
-/// Longest tag.
+/// Maximum length of a tag.
 const MAX_TAG: usize = 128;
 
-/// The policy for an image: one whose tag moves is pulled each time. A reference that is none is not called latest.
+/// Returns the default pull policy: `Always` for the tag `latest`, otherwise `IfNotPresent`. An invalid reference does
+/// not count as `latest`.
 pub fn pull_policy(reference: &str) -> &'static str {
     if is_latest(reference) { "Always" } else { "IfNotPresent" }
 }
 
-/// Whether a reference names the tag `latest`, or neither a tag nor a digest.
+/// Returns true if a valid reference has the tag `latest`, or has neither a tag nor a digest.
 fn is_latest(reference: &str) -> bool {
-    // A bare content identifier could be taken for a name.
+    // A bare image ID would otherwise parse as a name.
     if reference.len() == 64 && reference.bytes().all(is_lower_hex) {
         return false;
     }
@@ -42,7 +43,7 @@ fn is_latest(reference: &str) -> bool {
         }
 }
 
-/// Whether the first part of a name is a registry rather than a folder of the default one.
+/// Returns true if the first component of a name is a registry host and not a path on Docker Hub.
 fn is_domain_like(part: &str) -> bool {
     part.contains(['.', ':']) || part == "localhost" || part.bytes().any(|b| b.is_ascii_uppercase())
 }
@@ -77,7 +78,7 @@ fn is_label(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-')
 }
 
-/// Lower-case letters and digits, with single separators between them: a dot, one or two underscores, dashes.
+/// Returns true for lowercase letters and digits, separated by a dot, one or two underscores, or any number of dashes.
 fn is_path_component(text: &str) -> bool {
     let alphanumeric = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit();
     let bytes = text.as_bytes();
@@ -116,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_that_move() {
+    fn only_latest_or_untagged_image_is_always_pulled() {
         let digest = format!("sha256:{}", "0a".repeat(32));
         let table = [
             ("nginx".to_owned(), true),
@@ -130,7 +131,7 @@ mod tests {
             ("nginx:1".to_owned(), false),
             ("registry.example:5000/a:1".to_owned(), false),
             ("x".repeat(247), true),
-            // None of these is a reference.
+            // Invalid references.
             ("x".repeat(248), false),
             (String::new(), false),
             (" nginx".to_owned(), false),

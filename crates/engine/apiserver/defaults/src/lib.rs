@@ -1,9 +1,9 @@
-//! Defaults of objects of built-in kinds that a schema cannot express: pure functions over JSON, one module a group of
-//! kinds (Kubernetes 1.34).
+//! Defaulting of built-in kinds, for the defaults that a schema cannot express (Kubernetes 1.34). Pure functions over
+//! JSON, with one module per group of kinds.
 //!
-//! [`apply`] runs after the schema's own defaults and changes nothing the second time. What a client wrote stays, and a
-//! field of a wrong type is left alone: refusing it is another's work. Server-made values (names, addresses, times) are
-//! not defaults and not set here.
+//! [`apply`] runs after schema defaulting and is idempotent. It keeps the values that a client set, and leaves a field
+//! of the wrong type for decoding or validation to reject. Server-generated values (names, IP addresses, timestamps)
+//! are not set here.
 
 mod admission;
 mod autoscaling;
@@ -29,8 +29,8 @@ mod properties;
 use fields::Fields;
 use serde_json::Value;
 
-/// Fills in what `object`, of the kind served as `plural` in `group`/`version`, leaves open. Kinds without rules stay
-/// as they are.
+/// Applies the defaults to `object`, which is served as `plural` in `group`/`version`. Kinds without defaults are
+/// unchanged.
 pub fn apply(group: &str, version: &str, plural: &str, object: &mut Value) {
     let Value::Object(map) = object else { return };
     if let Some(rules) = rules(group, version, plural) {
@@ -38,14 +38,14 @@ pub fn apply(group: &str, version: &str, plural: &str, object: &mut Value) {
     }
 }
 
-/// Completes an object whose fields have been booked to their managers: what this adds is nobody's.
+/// Applies the defaults that come after the update of `managedFields`, so that no field manager owns them.
 pub fn finish(group: &str, plural: &str, object: &mut Value) {
     if let (Value::Object(map), ("", "persistentvolumeclaims")) = (object, (group, plural)) {
         storage::data_sources(map);
     }
 }
 
-/// The function that fills in objects of a kind.
+/// Returns the defaulting function of a kind.
 fn rules(group: &str, version: &str, plural: &str) -> Option<fn(&mut Fields)> {
     Some(match (group, version, plural) {
         ("", "v1", "pods") => pod::pod,

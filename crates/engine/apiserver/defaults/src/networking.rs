@@ -1,15 +1,15 @@
-//! Network policies, ingress classes and endpoint slices.
+//! Defaults of NetworkPolicies, IngressClasses and EndpointSlices.
 
-use crate::fields::{Fields, is_bare, items, object, set_if_missing, structure};
+use crate::fields::{Fields, is_empty_or_missing, items, object, object_or_insert, set_if_missing};
 
-/// A NetworkPolicy: it is about what comes in, and about what goes out if it says anything of that.
+/// Applies the defaults of a NetworkPolicy. `policyTypes` defaults to Ingress, plus Egress if there are egress rules.
 pub fn network_policy(policy: &mut Fields) {
-    let Some(spec) = structure(policy, "spec") else {
+    let Some(spec) = object_or_insert(policy, "spec") else {
         return;
     };
-    if is_bare(spec, "policyTypes") {
+    if is_empty_or_missing(spec, "policyTypes") {
         let mut types = vec!["Ingress"];
-        if !is_bare(spec, "egress") {
+        if !is_empty_or_missing(spec, "egress") {
             types.push("Egress");
         }
         spec.insert("policyTypes".to_owned(), types.into());
@@ -23,14 +23,14 @@ pub fn network_policy(policy: &mut Fields) {
     }
 }
 
-/// An IngressClass.
+/// Applies the defaults of an IngressClass.
 pub fn ingress_class(class: &mut Fields) {
     if let Some(parameters) = object(class, "spec").and_then(|spec| object(spec, "parameters")) {
         set_if_missing(parameters, "scope", "Cluster");
     }
 }
 
-/// An EndpointSlice.
+/// Applies the defaults of an EndpointSlice.
 pub fn endpoint_slice(slice: &mut Fields) {
     for port in items(slice, "ports") {
         set_if_missing(port, "name", "");
@@ -50,7 +50,7 @@ mod tests {
     }
 
     #[test]
-    fn policies_know_their_directions() {
+    fn policy_types_are_derived_from_rules() {
         assert_eq!(policy(json!({})), json!({"policyTypes": ["Ingress"]}));
         let both = policy(json!({"egress": [{"ports": [{"port": 53}]}]}));
         let expected =
@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_slices() {
+    fn ingress_class_and_endpoint_slice_defaults_are_applied() {
         let mut class = json!({"spec": {"parameters": {"kind": "K"}}});
         apply("networking.k8s.io", "v1", "ingressclasses", &mut class);
         assert_eq!(class["spec"]["parameters"]["scope"], "Cluster");

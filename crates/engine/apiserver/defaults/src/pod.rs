@@ -1,19 +1,20 @@
-//! Pods and what is made of the same spec: pod templates, containers, probes.
+//! Defaults of pods and pod templates, with their containers and probes.
 
 use serde_json::{Map, json};
 
 use crate::fields::{
-    Fields, agree, is_missing, items, object, set_if_empty, set_if_missing, set_if_zero, structure, text,
+    Fields, is_missing, items, object, object_or_insert, set_if_empty, set_if_missing, set_if_zero,
+    sync_singular_and_plural, text,
 };
 use crate::image;
 use crate::resources;
 use crate::volumes;
 
-/// Containers that a pod has from the start.
-const RUN: [&str; 2] = ["containers", "initContainers"];
-/// All containers of a pod.
+/// The container lists that are set when a pod is created.
+const INITIAL_CONTAINERS: [&str; 2] = ["containers", "initContainers"];
+/// All container lists of a pod.
 const CONTAINERS: [&str; 3] = ["containers", "initContainers", "ephemeralContainers"];
-/// Statuses of all containers of a pod.
+/// All container status lists of a pod.
 const STATUSES: [&str; 3] = [
     "containerStatuses",
     "initContainerStatuses",
@@ -22,7 +23,7 @@ const STATUSES: [&str; 3] = [
 const PROBES: [&str; 3] = ["livenessProbe", "readinessProbe", "startupProbe"];
 const HOOKS: [&str; 2] = ["postStart", "preStop"];
 
-/// Numbers of a probe, for which zero is no value.
+/// Numeric probe fields and their defaults. Zero means unset.
 const PROBE_NUMBERS: [(&str, i64); 4] = [
     ("timeoutSeconds", 1),
     ("periodSeconds", 10),
@@ -30,30 +31,30 @@ const PROBE_NUMBERS: [(&str, i64); 4] = [
     ("failureThreshold", 3),
 ];
 
-/// A Pod.
+/// Applies the defaults of a Pod.
 pub fn pod(object: &mut Fields) {
     drop_init_container_annotations(object);
-    if let Some(spec) = structure(object, "spec") {
+    if let Some(spec) = object_or_insert(object, "spec") {
         if let Some(seconds) = spec.get_mut("terminationGracePeriodSeconds")
             && seconds.as_i64().is_some_and(i64::is_negative)
         {
             *seconds = 1.into();
         }
-        // These hold for a pod only, not for a template it is made of.
-        for list in RUN {
+        // These defaults apply only to pods, not to pod templates.
+        for list in INITIAL_CONTAINERS {
             items(spec, list).for_each(resources::requests_from_limits);
         }
         resources::pod_level(spec);
         set_if_missing(spec, "enableServiceLinks", true);
         if spec.get("hostNetwork").is_some_and(|on| on == true) {
-            for list in RUN {
+            for list in INITIAL_CONTAINERS {
                 items(spec, list).for_each(host_ports);
             }
         }
         self::spec(spec);
     }
     if let Some(status) = self::object(object, "status") {
-        agree(
+        sync_singular_and_plural(
             status,
             "podIP",
             "podIPs",
@@ -69,18 +70,18 @@ pub fn pod(object: &mut Fields) {
     }
 }
 
-/// A PodTemplate.
+/// Applies the defaults of a PodTemplate.
 pub fn pod_template(object: &mut Fields) {
     template(object);
 }
 
-/// The `template` of a workload.
+/// Applies the defaults of a workload's `template`.
 pub fn template(owner: &mut Fields) {
     let Some(template) = object(owner, "template") else {
         return;
     };
     drop_init_container_annotations(template);
-    if let Some(spec) = structure(template, "spec") {
+    if let Some(spec) = object_or_insert(template, "spec") {
         self::spec(spec);
     }
 }
@@ -104,7 +105,7 @@ fn drop_init_container_annotations(pod: &mut Fields) {
     }
 }
 
-/// On the host's network a container's ports are the host's.
+/// Defaults `hostPort` to `containerPort`, for pods on the host network.
 fn host_ports(container: &mut Fields) {
     for port in items(container, "ports") {
         if let Some(number) = port.get("containerPort").filter(|p| p.is_number()).cloned() {
@@ -113,7 +114,7 @@ fn host_ports(container: &mut Fields) {
     }
 }
 
-/// The spec of a pod or of a template.
+/// Applies the PodSpec defaults shared by pods and templates.
 fn spec(spec: &mut Fields) {
     set_if_empty(spec, "dnsPolicy", "ClusterFirst");
     set_if_empty(spec, "restartPolicy", "Always");
@@ -129,7 +130,7 @@ fn spec(spec: &mut Fields) {
     }
 }
 
-/// Two fields name the service account. The older one counts only where the newer one is missing.
+/// Syncs `serviceAccountName` and the deprecated `serviceAccount`. The former wins if both are set.
 fn service_account(spec: &mut Fields) {
     const FIELDS: [&str; 2] = ["serviceAccountName", "serviceAccount"];
     let readable = FIELDS
@@ -172,7 +173,7 @@ fn container(container: &mut Fields) {
     }
 }
 
-/// References to fields of the pod and to resources of its containers.
+/// Applies the defaults of `fieldRef` and `resourceFieldRef`.
 pub fn field_references(source: &mut Fields) {
     if let Some(reference) = object(source, "fieldRef") {
         set_if_empty(reference, "apiVersion", "v1");
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_has_what_every_pod_has() {
+    fn minimal_pod_gets_defaults() {
         let spec = pod(json!({"containers": [{"name": "c", "image": "a:1"}]}));
         let container = json!({
             "name": "c", "image": "a:1", "imagePullPolicy": "IfNotPresent",
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_stays() {
+    fn explicit_values_are_kept() {
         let written = json!({
             "dnsPolicy": "None", "restartPolicy": "Never", "schedulerName": "s", "enableServiceLinks": false,
             "securityContext": {"runAsUser": 0}, "terminationGracePeriodSeconds": 0,
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_takes_requests_from_limits_and_ports_from_containers() {
+    fn requests_and_host_ports_are_defaulted_in_pods_but_not_templates() {
         let spec = json!({"hostNetwork": true, "containers": [{
             "resources": {"limits": {"cpu": "2000m"}}, "ports": [{"containerPort": 80}],
         }]});
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn probes_hooks_and_references() {
+    fn probe_hook_and_field_ref_defaults_are_applied() {
         let spec = pod(json!({"initContainers": [{
             "livenessProbe": {"httpGet": {"port": 1}, "periodSeconds": 0, "timeoutSeconds": 7},
             "startupProbe": {"grpc": {"port": 1}},
@@ -287,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_agree_and_amounts_are_rounded() {
+    fn status_ips_are_synced_and_quantities_rounded() {
         let container = json!({"allocatedResources": {"cpu": "1000m"}, "resources": {"requests": {"cpu": "1000m"}}});
         let mut object = json!({"status": {"podIP": "192.0.2.1", "containerStatuses": [container]}});
         apply("", "v1", "pods", &mut object);
@@ -299,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn both_names_of_the_service_account_agree() {
+    fn service_account_fields_are_synced() {
         for given in [
             json!({"serviceAccount": "a"}),
             json!({"serviceAccountName": "a", "serviceAccount": "b"}),

@@ -1,11 +1,11 @@
-//! What holds for every kind and any JSON.
+//! Property tests: defaulting is idempotent for every kind and any JSON.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use crate::apply;
 
-/// Every kind with rules.
+/// All kinds that have defaults.
 const KINDS: [(&str, &str, &str); 41] = [
     ("", "v1", "pods"),
     ("", "v1", "podtemplates"),
@@ -54,7 +54,7 @@ const KINDS: [(&str, &str, &str); 41] = [
     ("resource.k8s.io", "v1", "resourceclaimtemplates"),
 ];
 
-/// Names the rules look for.
+/// Field names that defaulting reads.
 const NAMES: [&str; 56] = [
     "metadata",
     "name",
@@ -114,7 +114,7 @@ const NAMES: [&str; 56] = [
     "capacity",
 ];
 
-/// Values the rules look for, and some they do not.
+/// Strings that defaulting compares with, and some others.
 const TEXTS: [&str; 14] = [
     "",
     "None",
@@ -152,7 +152,7 @@ fn any_json() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn a_second_time_changes_nothing(kind in prop::sample::select(&KINDS[..]), mut once in any_json()) {
+    fn defaulting_is_idempotent(kind in prop::sample::select(&KINDS[..]), mut once in any_json()) {
         let (group, version, plural) = kind;
         apply(group, version, plural, &mut once);
         let mut twice = once.clone();
@@ -161,7 +161,7 @@ proptest! {
     }
 
     #[test]
-    fn pods_of_all_shapes(container in any_json(), volume in any_json(), resources in any_json()) {
+    fn pod_defaulting_is_idempotent(container in any_json(), volume in any_json(), resources in any_json()) {
         let containers = json!([container.clone(), {"resources": resources}]);
         let mut once = json!({"spec": {
             "containers": containers, "initContainers": [container], "volumes": [volume], "resources": resources,
@@ -174,7 +174,7 @@ proptest! {
 }
 
 #[test]
-fn every_kind_has_rules_and_no_other() {
+fn only_listed_kinds_have_defaults() {
     for (group, version, plural) in KINDS {
         assert!(
             crate::rules(group, version, plural).is_some(),

@@ -1,10 +1,10 @@
-//! Bindings of roles.
+//! Defaults of RoleBindings and ClusterRoleBindings.
 
 use crate::fields::{Fields, items, object, set_if_empty, text};
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
-/// A RoleBinding or ClusterRoleBinding: users and groups belong to the RBAC group, as does the role that is bound.
+/// Defaults the `apiGroup` of the `roleRef` and of User and Group subjects to the RBAC group.
 pub fn binding(binding: &mut Fields) {
     if let Some(role) = object(binding, "roleRef") {
         set_if_empty(role, "apiGroup", GROUP);
@@ -22,7 +22,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn users_and_roles_have_a_group() {
+    fn role_ref_and_user_default_to_rbac_group() {
         let subjects = json!([{"kind": "User"}, {"kind": "ServiceAccount"}, {"kind": "Group", "apiGroup": "g"}]);
         let mut object = json!({"roleRef": {"kind": "Role", "apiGroup": ""}, "subjects": subjects});
         apply("rbac.authorization.k8s.io", "v1", "rolebindings", &mut object);

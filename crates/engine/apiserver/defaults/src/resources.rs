@@ -1,17 +1,17 @@
-//! Resource lists: rounding, requests that follow from limits, and what a pod as a whole asks for.
+//! Defaults of resource lists: rounding, requests derived from limits, and pod-level resources.
 
 use serde_json::Value;
 
-use crate::fields::{Fields, add_missing, is_bare, object};
+use crate::fields::{Fields, add_missing, is_empty_or_missing, object};
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{Amounts, of_containers, read, written};
 
-/// The lists of a container's or a claim's `resources`.
+/// The resource lists in the `resources` of a container or claim.
 const REQUIREMENTS: [&str; 2] = ["limits", "requests"];
-/// Prefix of the names of huge pages, by size.
+/// Prefix of huge page resource names.
 const HUGE_PAGES: &str = "hugepages-";
 
-/// Rounds the amounts of each of these lists up to thousandths. What is no amount is left for validation.
+/// Rounds the quantities in each of `lists` up to milli-units. Invalid quantities are left for validation.
 pub fn round(map: &mut Fields, lists: &[&str]) {
     for list in lists {
         for value in object(map, list).into_iter().flat_map(Fields::values_mut) {
@@ -37,7 +37,7 @@ pub fn round_requirements(map: &mut Fields) {
     }
 }
 
-/// A container of a pod asks for what it is limited to, unless it says otherwise.
+/// Defaults a container's missing requests to its limits.
 pub fn requests_from_limits(container: &mut Fields) {
     if let Some(resources) = object(container, "resources") {
         let limits = resources.get("limits").and_then(Value::as_object).cloned();
@@ -45,11 +45,12 @@ pub fn requests_from_limits(container: &mut Fields) {
     }
 }
 
-/// Completes a pod's own limits and requests from each other and from its containers'.
+/// Defaults pod-level limits and requests from each other and from the containers.
 ///
-/// Runs after [`requests_from_limits`] of every container.
+/// Must run after [`requests_from_limits`] for every container.
 pub fn pod_level(spec: &mut Fields) {
-    let partly_set = object(spec, "resources").is_some_and(|r| REQUIREMENTS.iter().any(|list| !is_bare(r, list)));
+    let partly_set =
+        object(spec, "resources").is_some_and(|r| REQUIREMENTS.iter().any(|list| !is_empty_or_missing(r, list)));
     if !partly_set {
         return;
     }
@@ -68,27 +69,27 @@ pub fn pod_level(spec: &mut Fields) {
     huge.retain(|name, _| name.starts_with(HUGE_PAGES) && !requested(name));
     add_missing(resources, "limits", Some(&written(&huge)));
 
-    if is_bare(resources, "limits") {
+    if is_empty_or_missing(resources, "limits") {
         return;
     }
     let mut shared = requests;
-    shared.retain(|name, _| is_shared(name));
+    shared.retain(|name, _| is_overcommittable(name));
     add_missing(resources, "requests", Some(&written(&shared)));
     let limits: Option<Fields> = resources.get("limits").and_then(Value::as_object).map(|limits| {
         let known = limits
             .iter()
-            .filter(|(name, _)| is_shared(name) || name.starts_with(HUGE_PAGES));
+            .filter(|(name, _)| is_overcommittable(name) || name.starts_with(HUGE_PAGES));
         known.map(|(name, amount)| (name.clone(), amount.clone())).collect()
     });
     add_missing(resources, "requests", limits.as_ref());
 }
 
-/// Resources of a pod as a whole that containers can use more of than they asked for.
-fn is_shared(name: &str) -> bool {
+/// Returns true for the pod-level resources that can be overcommitted.
+fn is_overcommittable(name: &str) -> bool {
     matches!(name, "cpu" | "memory")
 }
 
-/// What the containers of a pod need at once, of the given list.
+/// Returns the aggregate `requests` or `limits` of a pod's containers.
 fn aggregate(spec: &Fields, list: &str) -> Amounts {
     let containers = |field: &str| spec.get(field).and_then(Value::as_array).map_or(&[][..], Vec::as_slice);
     of_containers(
@@ -110,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_for_what_it_is_limited_to() {
+    fn pod_requests_default_to_pod_limits() {
         let limits = json!({"cpu": "1", "memory": "1Gi", "example.com/x": "1"});
         let resources = completed(json!({"containers": [{}], "resources": {"limits": limits}}));
         assert_eq!(
@@ -120,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_asks_for_what_its_containers_do() {
+    fn pod_requests_default_to_container_aggregate() {
         let of = |cpu: &str| json!({"requests": {"cpu": cpu}});
         let resources = completed(json!({
             "containers": [{"resources": of("100m")}, {"resources": of("200m")}],
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_are_limited_to_what_containers_are() {
+    fn pod_huge_page_limits_default_to_container_aggregate() {
         let container = json!({"resources": {"limits": {"hugepages-2Mi": "4Mi", "cpu": "1"}}});
         let resources = completed(json!({
             "containers": [container, container],
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_follows_from_nothing() {
+    fn pod_resources_without_limits_are_unchanged() {
         assert_eq!(completed(json!({"containers": [{}]})), Value::Null);
         assert_eq!(completed(json!({"resources": {}})), json!({}));
         assert_eq!(completed(json!({"resources": "x"})), json!("x"));
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_are_rounded_where_they_can_be() {
+    fn valid_quantities_are_rounded_and_invalid_ones_kept() {
         let mut map = json!({"resources": {"limits": {"cpu": "0.0001", "memory": 1024, "x": "?"}, "requests": []}});
         round_requirements(map.as_object_mut().unwrap());
         let expected = json!({"limits": {"cpu": "1m", "memory": "1024", "x": "?"}, "requests": []});

@@ -1,15 +1,17 @@
-//! Services and Endpoints.
+//! Defaults of Services and Endpoints.
 
 use serde_json::{Value, json};
 
-use crate::fields::{Fields, is_bare, is_missing, items, object, set_if_empty, set_if_missing, structure, text};
+use crate::fields::{
+    Fields, is_empty_or_missing, is_missing, items, object, object_or_insert, set_if_empty, set_if_missing, text,
+};
 
-/// How long a client stays with its endpoint: three hours.
+/// Default timeout of `ClientIP` session affinity: three hours.
 const AFFINITY_SECONDS: i64 = 10_800;
 
-/// A Service.
+/// Applies the defaults of a Service.
 pub fn service(service: &mut Fields) {
-    let Some(spec) = structure(service, "spec") else {
+    let Some(spec) = object_or_insert(service, "spec") else {
         return;
     };
     affinity(spec);
@@ -18,7 +20,7 @@ pub fn service(service: &mut Fields) {
     let kind = text(spec, "type").to_owned();
     let external = match kind.as_str() {
         "NodePort" | "LoadBalancer" => true,
-        "ClusterIP" => !is_bare(spec, "externalIPs"),
+        "ClusterIP" => !is_empty_or_missing(spec, "externalIPs"),
         _ => false,
     };
     if external {
@@ -38,7 +40,7 @@ pub fn service(service: &mut Fields) {
     }
 }
 
-/// Affinity to a client's address has a time limit, and no affinity has no settings.
+/// Defaults the timeout of `ClientIP` session affinity, and drops `sessionAffinityConfig` if the affinity is `None`.
 fn affinity(spec: &mut Fields) {
     set_if_empty(spec, "sessionAffinity", "None");
     match text(spec, "sessionAffinity") {
@@ -64,7 +66,7 @@ fn affinity(spec: &mut Fields) {
     }
 }
 
-/// A port leads to the same port of the pods, unless it says otherwise.
+/// Defaults `protocol` to TCP and `targetPort` to `port`.
 fn port(port: &mut Fields) {
     set_if_empty(port, "protocol", "TCP");
     let open = match port.get("targetPort") {
@@ -78,7 +80,7 @@ fn port(port: &mut Fields) {
     }
 }
 
-/// An Endpoints.
+/// Applies the defaults of Endpoints.
 pub fn endpoints(endpoints: &mut Fields) {
     for subset in items(endpoints, "subsets") {
         for port in items(subset, "ports") {
@@ -99,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn by_type() {
+    fn service_defaults_depend_on_type() {
         let plain = json!({"type": "ClusterIP", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster"});
         assert_eq!(service(json!({})), plain);
         let named = json!({"type": "ExternalName", "sessionAffinity": "None"});
@@ -117,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_lead_to_themselves() {
+    fn target_port_defaults_to_port() {
         let given =
             json!([{"port": 80}, {"port": 80, "targetPort": "http", "protocol": "UDP"}, {"port": 80, "targetPort": 0}]);
         let expected = json!([
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn affinity_has_a_limit() {
+    fn client_ip_affinity_gets_default_timeout() {
         let limited = service(json!({"sessionAffinity": "ClientIP"}));
         assert_eq!(
             limited["sessionAffinityConfig"],
@@ -146,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_a_balancer_have_a_mode() {
+    fn load_balancer_ip_mode_defaults_to_vip() {
         let mut object = json!({
             "spec": {"type": "LoadBalancer"},
             "status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}, {"hostname": "h"}]}},
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn endpoints_use_tcp() {
+    fn endpoint_protocol_defaults_to_tcp() {
         let mut object = json!({"subsets": [{"ports": [{"port": 1}, {"port": 2, "protocol": "UDP"}]}, 3]});
         apply("", "v1", "endpoints", &mut object);
         let ports = json!([{"port": 1, "protocol": "TCP"}, {"port": 2, "protocol": "UDP"}]);

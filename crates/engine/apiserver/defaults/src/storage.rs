@@ -1,17 +1,19 @@
-//! Persistent volumes, claims, and the kinds of `storage.k8s.io`.
+//! Defaults of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io`.
 
 use serde_json::Value;
 
-use crate::fields::{Fields, is_missing, object, set_if_bare, set_if_empty, set_if_missing, structure};
+use crate::fields::{
+    Fields, is_missing, object, object_or_insert, set_if_empty, set_if_empty_or_missing, set_if_missing,
+};
 use crate::resources;
 use crate::volumes;
 
-/// A PersistentVolume.
+/// Applies the defaults of a PersistentVolume.
 pub fn persistent_volume(volume: &mut Fields) {
-    if let Some(status) = structure(volume, "status") {
+    if let Some(status) = object_or_insert(volume, "status") {
         set_if_empty(status, "phase", "Pending");
     }
-    if let Some(spec) = structure(volume, "spec") {
+    if let Some(spec) = object_or_insert(volume, "spec") {
         set_if_empty(spec, "persistentVolumeReclaimPolicy", "Retain");
         set_if_missing(spec, "volumeMode", "Filesystem");
         volume_sources(spec);
@@ -23,19 +25,19 @@ fn volume_sources(spec: &mut Fields) {
     volumes::shared_sources(spec);
 }
 
-/// A claim, or the template of one.
+/// Applies the defaults of a PersistentVolumeClaim or claim template.
 pub fn claim(claim: &mut Fields) {
-    if let Some(status) = structure(claim, "status") {
+    if let Some(status) = object_or_insert(claim, "status") {
         set_if_empty(status, "phase", "Pending");
         resources::round(status, &["capacity", "allocatedResources"]);
     }
-    if let Some(spec) = structure(claim, "spec") {
+    if let Some(spec) = object_or_insert(claim, "spec") {
         volumes::claim_spec(spec);
     }
 }
 
-/// Two fields of a claim say where its content comes from, the newer one also from another namespace. Where both can,
-/// both do.
+/// Copies `dataSource` to `dataSourceRef` or the reverse, whichever is missing. A `dataSourceRef` with a namespace is
+/// not copied.
 pub fn data_sources(claim: &mut Fields) {
     let Some(spec) = object(claim, "spec") else { return };
     const FIELDS: [&str; 3] = ["apiGroup", "kind", "name"];
@@ -57,13 +59,13 @@ pub fn data_sources(claim: &mut Fields) {
     }
 }
 
-/// A StorageClass.
+/// Applies the defaults of a StorageClass.
 pub fn storage_class(class: &mut Fields) {
     set_if_missing(class, "reclaimPolicy", "Delete");
     set_if_missing(class, "volumeBindingMode", "Immediate");
 }
 
-/// A CSIDriver.
+/// Applies the defaults of a CSIDriver.
 pub fn csi_driver(driver: &mut Fields) {
     const SWITCHES: [(&str, bool); 5] = [
         ("attachRequired", true),
@@ -72,16 +74,16 @@ pub fn csi_driver(driver: &mut Fields) {
         ("seLinuxMount", false),
         ("storageCapacity", false),
     ];
-    if let Some(spec) = structure(driver, "spec") {
+    if let Some(spec) = object_or_insert(driver, "spec") {
         for (field, value) in SWITCHES {
             set_if_missing(spec, field, value);
         }
         set_if_missing(spec, "fsGroupPolicy", "ReadWriteOnceWithFSType");
-        set_if_bare(spec, "volumeLifecycleModes", vec!["Persistent"]);
+        set_if_empty_or_missing(spec, "volumeLifecycleModes", vec!["Persistent"]);
     }
 }
 
-/// A VolumeAttachment: a volume written into it is completed as one of its own would be.
+/// Applies the volume source defaults to the `inlineVolumeSpec` of a VolumeAttachment.
 pub fn volume_attachment(attachment: &mut Fields) {
     if let Some(spec) = object(attachment, "spec")
         .and_then(|spec| object(spec, "source"))
@@ -102,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes() {
+    fn persistent_volume_defaults_are_applied() {
         let spec = json!({"capacity": {"storage": "1024Mi"}, "hostPath": {"path": "/"}});
         let object = applied("", "persistentvolumes", json!({"spec": spec}));
         let expected = json!({
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn claims() {
+    fn claim_phase_defaults_to_pending() {
         let object = applied("", "persistentvolumeclaims", json!({"spec": {"volumeMode": "Block"}}));
         assert_eq!(
             object,
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sources_of_a_claim_agree() {
+    fn data_source_and_data_source_ref_are_synced() {
         let finished = |mut object: Value| {
             crate::finish("", "persistentvolumeclaims", &mut object);
             object
@@ -144,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_drivers() {
+    fn storage_class_and_csi_driver_defaults_are_applied() {
         let class = applied("storage.k8s.io", "storageclasses", json!({"provisioner": "p"}));
         let expected = json!({"provisioner": "p", "reclaimPolicy": "Delete", "volumeBindingMode": "Immediate"});
         assert_eq!(class, expected);
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn attachments() {
+    fn inline_volume_spec_is_defaulted() {
         let source = json!({"inlineVolumeSpec": {"rbd": {"image": "i"}}});
         let object = applied(
             "storage.k8s.io",

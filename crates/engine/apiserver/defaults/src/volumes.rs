@@ -1,12 +1,12 @@
-//! Volumes: what a pod mounts, and the sources they share with persistent volumes.
+//! Defaults of pod volumes, and of the volume sources shared with PersistentVolumes.
 
 use serde_json::{Map, Value};
 
-use crate::fields::{Fields, is_missing, items, object, set_if_empty, set_if_missing, structure, text};
+use crate::fields::{Fields, is_missing, items, object, object_or_insert, set_if_empty, set_if_missing, text};
 use crate::pod::field_references;
 use crate::resources;
 
-/// Where the content of a pod's volume can come from.
+/// All volume sources of a pod.
 const SOURCES: [&str; 30] = [
     "awsElasticBlockStore",
     "azureDisk",
@@ -40,14 +40,14 @@ const SOURCES: [&str; 30] = [
     "vsphereVolume",
 ];
 
-/// Sources whose files have a mode.
+/// Volume sources that have a `defaultMode`.
 const WITH_MODE: [&str; 4] = ["configMap", "downwardAPI", "projected", "secret"];
-/// The mode of such files: 0644.
+/// Default `defaultMode`.
 const FILE_MODE: i64 = 0o644;
-/// How long a projected token is good for.
+/// Default lifetime of a projected service account token.
 const TOKEN_SECONDS: i64 = 3600;
 
-/// Texts of sources that pods and persistent volumes share; an empty one is none.
+/// Source, field and default of string fields for which empty means unset.
 const TEXTS: [(&str, &str, &str); 6] = [
     ("iscsi", "iscsiInterface", "default"),
     ("rbd", "keyring", "/etc/ceph/keyring"),
@@ -57,7 +57,7 @@ const TEXTS: [(&str, &str, &str); 6] = [
     ("scaleIO", "storageMode", "ThinProvisioned"),
 ];
 
-/// Texts for which empty is a value.
+/// Source, field and default of optional string fields, for which an empty string is kept.
 const OPTIONAL_TEXTS: [(&str, &str, &str); 4] = [
     ("azureDisk", "cachingMode", "ReadWrite"),
     ("azureDisk", "fsType", "ext4"),
@@ -65,7 +65,7 @@ const OPTIONAL_TEXTS: [(&str, &str, &str); 4] = [
     ("hostPath", "type", ""),
 ];
 
-/// A volume of a pod.
+/// Applies the defaults of a pod volume.
 pub fn volume(volume: &mut Fields) {
     if SOURCES.iter().all(|source| is_missing(volume, source)) {
         volume.insert("emptyDir".to_owned(), Map::new().into());
@@ -95,13 +95,13 @@ pub fn volume(volume: &mut Fields) {
         }
     }
     if let Some(claim) = object(volume, "ephemeral").and_then(|e| object(e, "volumeClaimTemplate"))
-        && let Some(spec) = structure(claim, "spec")
+        && let Some(spec) = object_or_insert(claim, "spec")
     {
         claim_spec(spec);
     }
 }
 
-/// Sources that pods and persistent volumes have in common.
+/// Applies the defaults of the sources that pods and PersistentVolumes share.
 pub fn shared_sources(owner: &mut Fields) {
     for (source, field, value) in TEXTS {
         if let Some(source) = object(owner, source) {
@@ -118,7 +118,7 @@ pub fn shared_sources(owner: &mut Fields) {
     }
 }
 
-/// The spec of a claim.
+/// Applies the defaults of a PersistentVolumeClaim spec.
 pub fn claim_spec(spec: &mut Fields) {
     set_if_missing(spec, "volumeMode", "Filesystem");
     resources::round_requirements(spec);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn sources() {
+    fn volume_source_defaults_are_applied() {
         let table = [
             (json!({"name": "v"}), json!({"name": "v", "emptyDir": {}})),
             (json!({"configMap": null}), json!({"configMap": null, "emptyDir": {}})),
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn projections() {
+    fn projected_source_defaults_are_applied() {
         let given = json!({"projected": {"sources": [
             {"serviceAccountToken": {"path": "t"}},
             {"downwardAPI": {"items": [{"fieldRef": {"fieldPath": "p"}}, {"resourceFieldRef": {}}]}},

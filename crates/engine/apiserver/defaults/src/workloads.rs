@@ -1,120 +1,120 @@
-//! Workloads: replication controllers, replica sets, deployments, stateful sets, daemon sets.
+//! Defaults of ReplicationControllers, ReplicaSets, Deployments, StatefulSets and DaemonSets.
 
 use serde_json::{Map, Value};
 
-use crate::fields::{Fields, is_bare, items, object, set_if_empty, set_if_missing, structure, text};
+use crate::fields::{Fields, is_empty_or_missing, items, object, object_or_insert, set_if_empty, set_if_missing, text};
 use crate::pod;
 use crate::storage;
 
-/// How many old revisions are kept.
+/// Default `revisionHistoryLimit`.
 const REVISIONS: i64 = 10;
-/// How long a deployment may go without progress.
+/// Default `progressDeadlineSeconds`.
 const PROGRESS_SECONDS: i64 = 600;
 const ROLLING: &str = "RollingUpdate";
 
-/// A ReplicationController: it selects, and is labelled as, the pods it makes.
+/// Applies the defaults of a ReplicationController. Its selector and labels default to the template's labels.
 pub fn replication_controller(controller: &mut Fields) {
     let labels = template_labels(controller);
-    if let Some(spec) = structure(controller, "spec") {
+    if let Some(spec) = object_or_insert(controller, "spec") {
         set_if_missing(spec, "replicas", 1);
-        // The schema names zero as a default, but zero is never written out.
+        // The schema's default is zero, but zero is never serialised.
         if spec.get("minReadySeconds").is_some_and(|seconds| seconds == 0) {
             spec.remove("minReadySeconds");
         }
         if let Some(labels) = &labels
-            && is_bare(spec, "selector")
+            && is_empty_or_missing(spec, "selector")
         {
             spec.insert("selector".to_owned(), labels.clone());
         }
         pod::template(spec);
     }
-    label_as_template(controller, labels);
+    default_labels(controller, labels);
 }
 
-/// The labels of the pods a workload makes, if they have any.
+/// Returns the labels of a workload's pod template, unless they are empty.
 pub fn template_labels(workload: &Fields) -> Option<Value> {
     let labels = workload.get("spec")?.get("template")?.get("metadata")?.get("labels")?;
     labels.as_object().filter(|labels| !labels.is_empty())?;
     Some(labels.clone())
 }
 
-/// A workload without labels takes those of its pods.
-pub fn label_as_template(workload: &mut Fields, labels: Option<Value>) {
+/// Defaults a workload's labels to those of its pod template.
+pub fn default_labels(workload: &mut Fields, labels: Option<Value>) {
     if let Some(labels) = labels
-        && let Some(meta) = structure(workload, "metadata")
-        && is_bare(meta, "labels")
+        && let Some(meta) = object_or_insert(workload, "metadata")
+        && is_empty_or_missing(meta, "labels")
     {
         meta.insert("labels".to_owned(), labels);
     }
 }
 
-/// A ReplicaSet.
+/// Applies the defaults of a ReplicaSet.
 pub fn replica_set(set: &mut Fields) {
-    if let Some(spec) = structure(set, "spec") {
+    if let Some(spec) = object_or_insert(set, "spec") {
         set_if_missing(spec, "replicas", 1);
         pod::template(spec);
     }
 }
 
-/// A Deployment.
+/// Applies the defaults of a Deployment.
 pub fn deployment(deployment: &mut Fields) {
-    let Some(spec) = structure(deployment, "spec") else {
+    let Some(spec) = object_or_insert(deployment, "spec") else {
         return;
     };
     set_if_missing(spec, "replicas", 1);
     set_if_missing(spec, "revisionHistoryLimit", REVISIONS);
     set_if_missing(spec, "progressDeadlineSeconds", PROGRESS_SECONDS);
-    if let Some(rolling) = structure(spec, "strategy").and_then(rolling_update) {
+    if let Some(rolling) = object_or_insert(spec, "strategy").and_then(rolling_update) {
         set_if_missing(rolling, "maxUnavailable", "25%");
         set_if_missing(rolling, "maxSurge", "25%");
     }
     pod::template(spec);
 }
 
-/// A DaemonSet.
+/// Applies the defaults of a DaemonSet.
 pub fn daemon_set(set: &mut Fields) {
-    let Some(spec) = structure(set, "spec") else {
+    let Some(spec) = object_or_insert(set, "spec") else {
         return;
     };
     set_if_missing(spec, "revisionHistoryLimit", REVISIONS);
-    if let Some(rolling) = structure(spec, "updateStrategy").and_then(rolling_update) {
+    if let Some(rolling) = object_or_insert(spec, "updateStrategy").and_then(rolling_update) {
         set_if_missing(rolling, "maxUnavailable", 1);
         set_if_missing(rolling, "maxSurge", 0);
     }
     pod::template(spec);
 }
 
-/// The settings of a strategy that replaces pods step by step, which is what happens unless something else is said.
+/// Defaults the strategy type to `RollingUpdate`. Returns the `rollingUpdate` settings if that is the type.
 fn rolling_update(strategy: &mut Fields) -> Option<&mut Fields> {
     set_if_empty(strategy, "type", ROLLING);
     if text(strategy, "type") == ROLLING {
-        structure(strategy, "rollingUpdate")
+        object_or_insert(strategy, "rollingUpdate")
     } else {
         None
     }
 }
 
-/// A StatefulSet.
+/// Applies the defaults of a StatefulSet.
 pub fn stateful_set(set: &mut Fields) {
-    let Some(spec) = structure(set, "spec") else {
+    let Some(spec) = object_or_insert(set, "spec") else {
         return;
     };
     set_if_empty(spec, "podManagementPolicy", "OrderedReady");
     set_if_missing(spec, "replicas", 1);
     set_if_missing(spec, "revisionHistoryLimit", REVISIONS);
-    if let Some(strategy) = structure(spec, "updateStrategy") {
+    if let Some(strategy) = object_or_insert(spec, "updateStrategy") {
         if text(strategy, "type").is_empty() {
             set_if_missing(strategy, "rollingUpdate", Map::new());
             set_if_empty(strategy, "type", ROLLING);
         }
-        // A strategy that was named, but not set up, has no partition.
+        // An explicit `RollingUpdate` type without `rollingUpdate` gets no partition.
         if text(strategy, "type") == ROLLING
             && let Some(rolling) = object(strategy, "rollingUpdate")
         {
             set_if_missing(rolling, "partition", 0);
         }
     }
-    if let Some(policy) = structure(spec, "persistentVolumeClaimRetentionPolicy") {
+    if let Some(policy) = object_or_insert(spec, "persistentVolumeClaimRetentionPolicy") {
         set_if_empty(policy, "whenDeleted", "Retain");
         set_if_empty(policy, "whenScaled", "Retain");
     }
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn deployments() {
+    fn deployment_defaults_are_applied() {
         let object = applied(
             "apps",
             "deployments",
@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn daemon_sets() {
+    fn daemon_set_defaults_are_applied() {
         let object = applied("apps", "daemonsets", json!({}));
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxSurge": 0, "maxUnavailable": 1}});
         assert_eq!(
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn stateful_sets() {
+    fn stateful_set_defaults_are_applied() {
         let claim = json!({"metadata": {"name": "c"}, "spec": {}});
         let object = applied(
             "apps",
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replication_controller_is_what_its_pods_are() {
+    fn replication_controller_selector_and_labels_default_to_template() {
         let template = json!({"metadata": {"labels": {"a": "b"}}});
         let object = applied("", "replicationcontrollers", json!({"spec": {"template": template}}));
         assert_eq!(object["spec"]["selector"], json!({"a": "b"}));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn replica_sets() {
+    fn replica_set_keeps_explicit_and_malformed_values() {
         assert_eq!(
             applied("apps", "replicasets", json!({"spec": {"replicas": 0}})),
             json!({"spec": {"replicas": 0}})
