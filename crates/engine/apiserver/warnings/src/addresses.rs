@@ -1,4 +1,4 @@
-//! Addresses and networks in forms that are taken, but not the standard ones (upstream `GetWarningsForIP`,
+//! Warnings for IP addresses and CIDRs in accepted but non-standard forms (upstream `GetWarningsForIP`,
 //! `GetWarningsForCIDR`).
 
 use std::fmt::Display;
@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use engenho_apimachinery::quote::go_quoted;
 use engenho_validation::scalars::addresses::{masked, parse_legacy_cidr, parse_legacy_ip};
 
-/// What is odd about an address. What is no address at all is validation's to refuse.
+/// Adds the warning for a non-standard IP address. An unparsable one is left to validation.
 pub(crate) fn ip(at: impl Display, text: &str, warnings: &mut Vec<String>) {
     let Some(address) = parse_legacy_ip(text) else {
         return;
@@ -25,7 +25,7 @@ pub(crate) fn ip(at: impl Display, text: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// What is odd about a network.
+/// Adds the warnings for an ambiguous or non-standard CIDR.
 pub(crate) fn cidr(at: impl Display, text: &str, warnings: &mut Vec<String>) {
     let Some((address, length)) = parse_legacy_cidr(text) else {
         return;
@@ -57,7 +57,7 @@ fn is_mapped(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(six) if six.to_ipv4_mapped().is_some())
 }
 
-/// An address as Go prints it: a mapped one as the address of version 4 that it is.
+/// Converts an IPv4-mapped address to IPv4, as Go prints it.
 fn plain(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V6(six) => six.to_ipv4_mapped().map_or(address, IpAddr::V4),
@@ -66,7 +66,7 @@ fn plain(address: IpAddr) -> IpAddr {
 }
 
 fn network_text(network: IpAddr, length: u8) -> String {
-    // The 96 bits that say that an address is a mapped one are no part of its network of version 4.
+    // The 96-bit prefix of an IPv4-mapped address is not part of the IPv4 prefix length.
     let length = if is_mapped(network) {
         length.saturating_sub(96)
     } else {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses() {
+    fn non_standard_ip_is_warned_about() {
         let future = "will be considered invalid in a future Kubernetes release";
         let table = [
             ("10.1.2.3", None),
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn networks() {
+    fn ambiguous_or_non_standard_cidr_is_warned_about() {
         let future = "will be considered invalid in a future Kubernetes release";
         let table: [(&str, Vec<String>); 7] = [
             ("10.0.0.0/8", vec![]),

@@ -1,11 +1,11 @@
-//! Amounts of bytes that are no whole number of bytes.
+//! Warnings for quantities that are a fractional number of bytes.
 
 use std::fmt::Display;
 
 use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-/// Warns of a fraction of a byte; an amount that is not given is none.
+/// Adds a warning if a quantity is set and is not a whole number of bytes.
 pub(crate) fn bytes(amount: &Value, at: impl Display, warnings: &mut Vec<String>) {
     let Ok(quantity) = Quantity::read(amount) else {
         return;
@@ -17,7 +17,7 @@ pub(crate) fn bytes(amount: &Value, at: impl Display, warnings: &mut Vec<String>
     }
 }
 
-/// Fractions of a byte in the spec of a claim.
+/// Adds the warnings for fractional storage quantities in a PersistentVolumeClaim spec.
 pub(crate) fn of_claim(spec: &Value, at: impl Display, warnings: &mut Vec<String>) {
     for list in ["requests", "limits"] {
         bytes(
@@ -34,7 +34,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn fractions() {
+    fn only_fractional_bytes_are_warned_about() {
         let of = |amount: Value| {
             let mut warnings = Vec::new();
             bytes(&amount, "f", &mut warnings);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn claims() {
+    fn claim_storage_requests_and_limits_are_checked() {
         let mut warnings = Vec::new();
         let spec = json!({"resources": {"limits": {"storage": "1500m"}, "requests": {"storage": "500m", "cpu": "1m"}}});
         of_claim(&spec, "spec", &mut warnings);

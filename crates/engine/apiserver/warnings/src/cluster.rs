@@ -1,4 +1,4 @@
-//! Nodes, classes of runtimes and service accounts.
+//! Warnings for Nodes, RuntimeClasses and ServiceAccounts.
 
 use engenho_apimachinery::json::{given, is_empty, texts};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use crate::{addresses, labels};
 
 const ENFORCE_SECRETS: &str = "kubernetes.io/enforce-mountable-secrets";
 
-/// A Node.
+/// Returns the warnings for a Node.
 pub(crate) fn node(node: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let spec = &node["spec"];
@@ -23,19 +23,19 @@ pub(crate) fn node(node: &Value) -> Vec<String> {
     warnings
 }
 
-/// A RuntimeClass.
+/// Returns the warnings for a RuntimeClass.
 pub(crate) fn runtime_class(class: &Value) -> Vec<String> {
     labels::in_keys(&class["scheduling"]["nodeSelector"])
         .map(|(_, message)| format!("scheduling.nodeSelector: {message}"))
         .collect()
 }
 
-/// A new ServiceAccount.
+/// Returns the warnings for a ServiceAccount on create.
 pub(crate) fn create_account(account: &Value) -> Vec<String> {
     update_account(account, &Value::Null)
 }
 
-/// A ServiceAccount that replaces an old one: what was there already is not warned of.
+/// Returns the warnings for a ServiceAccount update. An annotation that the old object already had is not reported.
 pub(crate) fn update_account(new: &Value, old: &Value) -> Vec<String> {
     let enforces = |account: &Value| given(&account["metadata"]["annotations"][ENFORCE_SECRETS]);
     if enforces(new) && !enforces(old) {
@@ -53,7 +53,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn nodes() {
+    fn node_warns_about_deprecated_fields_and_ambiguous_cidr() {
         let object =
             json!({"spec": {"configSource": {}, "externalID": "x", "podCIDRs": ["10.0.0.0/24", "10.0.1.9/24"]}});
         assert_eq!(
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn classes_and_accounts() {
+    fn runtime_class_and_service_account_warn_about_deprecations() {
         let class = json!({"scheduling": {"nodeSelector": {"a": "b", "beta.kubernetes.io/arch": "x"}}});
         assert_eq!(
             runtime_class(&class),

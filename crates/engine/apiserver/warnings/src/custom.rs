@@ -1,4 +1,4 @@
-//! Definitions of custom resources, and custom resources themselves.
+//! Warnings for CRDs and custom resources.
 
 use std::collections::BTreeSet;
 
@@ -7,10 +7,10 @@ use engenho_apimachinery::quote::go_quoted;
 use engenho_validation::names::qualified;
 use serde_json::Value;
 
-/// How deep schemas are looked into; the API cannot carry deeper ones.
+/// Maximum depth to which schemas are traversed. The API cannot decode deeper ones.
 const DEPTH_MAX: usize = 400;
-/// Formats of strings that are checked. The newest are left out: a format counts from the version after the one that
-/// brought it, so that servers of both can run together.
+/// Recognised string formats. The newest are left out: a format counts from the release after the one that added it, so
+/// that servers of both releases can run together.
 const FORMATS: [&str; 24] = [
     "bsonobjectid",
     "byte",
@@ -37,15 +37,15 @@ const FORMATS: [&str; 24] = [
     "uuid4",
     "uuid5",
 ];
-/// Finalizers of Kubernetes that need no domain.
+/// Built-in finalizers, which need no domain.
 const FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
 
-/// A new CustomResourceDefinition.
+/// Returns the warnings for a CRD on create.
 pub(crate) fn create_definition(definition: &Value) -> Vec<String> {
     update_definition(definition, &Value::Null)
 }
 
-/// A CustomResourceDefinition that replaces an old one: formats of the old one are not warned of.
+/// Returns the warnings for a CRD update. Formats that the old CRD already used are not reported.
 pub(crate) fn update_definition(new: &Value, old: &Value) -> Vec<String> {
     let known: BTreeSet<&str> = unrecognized(old).into_iter().collect();
     unrecognized(new)
@@ -87,7 +87,7 @@ fn schema<'a>(value: &'a Value, depth: usize, formats: &mut Vec<&'a str>) {
     below(&value["additionalItems"]);
 }
 
-/// A custom resource: finalizers it did not have before and whose names may meet those of others.
+/// Returns the warnings for newly added finalizers of a custom resource that are not domain-qualified.
 pub(crate) fn resource(new: &Value, old: &Value) -> Vec<String> {
     let before: BTreeSet<&str> = texts(&old["metadata"]["finalizers"]).collect();
     let added: BTreeSet<&str> = texts(&new["metadata"]["finalizers"]).collect();
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn formats() {
+    fn new_unrecognized_format_is_warned_about() {
         let plain = definition(json!({
             "a": {"type": "string", "format": "date-time"}, "b": {"type": "integer", "format": "int32"},
             "c": {"type": "string", "format": "ipv4"}, "d": {"format": "anything"}, "e": {"type": "string"},
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn finalizers() {
+    fn new_unqualified_finalizer_is_warned_about() {
         let object = |finalizers: Value| json!({"metadata": {"finalizers": finalizers}});
         let none = Value::Null;
         assert!(resource(&object(json!(["example.com/clean", "orphan", "kubernetes"])), &none).is_empty());

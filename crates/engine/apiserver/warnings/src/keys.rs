@@ -1,4 +1,4 @@
-//! The public keys that certificates and private keys hold, read from DER: as much as tells whether two belong together.
+//! Extraction of public keys from DER certificates and private keys, to check that the two match.
 
 use engenho_validation::pem::element;
 use ring::signature::{Ed25519KeyPair, KeyPair};
@@ -8,7 +8,7 @@ const BIT_STRING: u8 = 0x03;
 const OCTET_STRING: u8 = 0x04;
 const OBJECT: u8 = 0x06;
 const SEQUENCE: u8 = 0x30;
-/// The field of that number, of a structure that has optional fields.
+/// Context-specific tags `[0]` and `[1]`, of optional fields.
 const FIELD_0: u8 = 0xa0;
 const FIELD_1: u8 = 0xa1;
 
@@ -16,24 +16,24 @@ const RSA: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01, 0x01];
 const CURVE: &[u8] = &[0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
 const EDWARDS: &[u8] = &[0x2b, 0x65, 0x70];
 
-/// A public key, or that of a private key.
+/// The public key in a certificate or private key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Key {
-    /// RSA: the modulus.
+    /// An RSA modulus.
     Rsa(Vec<u8>),
-    /// An elliptic curve: the point; private keys may come without.
+    /// An elliptic curve point. A private key may omit it.
     Curve(Option<Vec<u8>>),
-    /// Ed25519.
+    /// An Ed25519 public key.
     Edwards(Vec<u8>),
-    /// Anything else.
+    /// A key of another algorithm.
     Other,
 }
 
-/// Reads the elements of a structure in turn.
+/// Sequential reader of DER elements.
 struct Reader<'a>(&'a [u8]);
 
 impl<'a> Reader<'a> {
-    /// The content of the next element, if it has that tag.
+    /// Consumes the next element if it has this tag, and returns its content.
     fn take(&mut self, tag: u8) -> Option<&'a [u8]> {
         let (found, content, rest) = element(self.0)?;
         (found == tag).then(|| {
@@ -42,27 +42,27 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// A structure within.
+    /// Consumes a SEQUENCE and returns a reader of its content.
     fn sequence(&mut self) -> Option<Reader<'a>> {
         self.take(SEQUENCE).map(Reader)
     }
 
-    /// What a bit string holds, if it is whole bytes.
+    /// Consumes a BIT STRING of whole bytes and returns them.
     fn bits(&mut self) -> Option<&'a [u8]> {
         self.take(BIT_STRING)?.strip_prefix(&[0])
     }
 }
 
-/// A whole number without the zero that tells that it is not negative.
+/// Strips the leading zeros of an INTEGER, which only mark it as non-negative.
 fn number(digits: &[u8]) -> Vec<u8> {
     let zeros = digits.iter().take_while(|digit| **digit == 0).count();
     digits[zeros..].to_vec()
 }
 
-/// The key in a certificate.
+/// Returns the public key of a certificate.
 ///
 /// # Errors
-/// What Go's parser says of bytes that are no certificate, as far as the key.
+/// The message of Go's parser, if the certificate is malformed up to and including the key.
 pub(crate) fn of_certificate(der: &[u8]) -> Result<Key, String> {
     let malformed = |what: &str| format!("x509: malformed {what}");
     let mut outer = Reader(der);
@@ -99,10 +99,10 @@ pub(crate) fn of_certificate(der: &[u8]) -> Result<Key, String> {
     })
 }
 
-/// The public half of a private key in PKCS #1, PKCS #8 or SEC 1.
+/// Returns the public key of a PKCS #1, PKCS #8 or SEC 1 private key.
 ///
 /// # Errors
-/// What Go says of bytes that are none of them.
+/// Go's message, if the bytes are in none of these formats.
 pub(crate) fn private(der: &[u8]) -> Result<Key, String> {
     match rsa(der).or_else(|| wrapped(der)).or_else(|| curve(der)) {
         None => Err("tls: failed to parse private key".to_owned()),
@@ -115,7 +115,7 @@ fn rsa(der: &[u8]) -> Option<Key> {
     let mut key = Reader(der).sequence()?;
     key.take(INTEGER)?;
     let modulus = key.take(INTEGER)?;
-    // The exponents and the primes; a key without them is none.
+    // A valid key also has two exponents and two primes.
     for _ in 0..4 {
         key.take(INTEGER)?;
     }
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_certificates() {
+    fn public_key_is_read_from_certificate() {
         let public = der(SEQUENCE, &[int(&[0, 0x91]), int(&[3])]);
         assert_eq!(of_certificate(&certificate(RSA, &public)), Ok(Key::Rsa(vec![0x91])));
         assert_eq!(
@@ -196,20 +196,20 @@ mod tests {
         );
         assert_eq!(of_certificate(&certificate(EDWARDS, &[1])), Ok(Key::Edwards(vec![1])));
         assert_eq!(of_certificate(&certificate(&[0x2a], &[1])), Ok(Key::Other));
-        let said = |der: &[u8]| of_certificate(der).unwrap_err();
-        assert_eq!(said(&[1, 2]), "x509: malformed certificate");
+        let error = |der: &[u8]| of_certificate(der).unwrap_err();
+        assert_eq!(error(&[1, 2]), "x509: malformed certificate");
         assert_eq!(
-            said(&[certificate(RSA, &public), vec![0]].concat()),
+            error(&[certificate(RSA, &public), vec![0]].concat()),
             "x509: trailing data"
         );
-        assert_eq!(said(&der(SEQUENCE, &[])), "x509: malformed tbs certificate");
+        assert_eq!(error(&der(SEQUENCE, &[])), "x509: malformed tbs certificate");
         let empty = der(SEQUENCE, &[der(SEQUENCE, &[])]);
-        assert_eq!(said(&empty), "x509: malformed serial number");
-        assert_eq!(said(&certificate(RSA, &[])), "x509: invalid RSA public key");
+        assert_eq!(error(&empty), "x509: malformed serial number");
+        assert_eq!(error(&certificate(RSA, &[])), "x509: invalid RSA public key");
     }
 
     #[test]
-    fn private_keys() {
+    fn public_key_is_read_from_private_key() {
         let modulus = Ok(Key::Rsa(vec![0x91]));
         assert_eq!(private(&rsa_key(&[0, 0x91])), modulus);
         let wrap = |object: &[u8], inner: Vec<u8>| {
@@ -234,12 +234,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn nothing_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn random_bytes_do_not_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let _ = (of_certificate(&bytes), private(&bytes));
         }
 
         #[test]
-        fn nothing_panics_on_what_is_nearly_right(at in 0_usize..80, byte in any::<u8>()) {
+        fn corrupted_certificate_does_not_panic(at in 0_usize..80, byte in any::<u8>()) {
             let mut bytes = certificate(CURVE, &[4, 1]);
             if let Some(slot) = bytes.get_mut(at) {
                 *slot = byte;

@@ -1,4 +1,4 @@
-//! Labels of nodes that are deprecated, wherever nodes are selected by them (upstream `pkg/api/node`).
+//! Warnings for deprecated node labels in selectors (upstream `pkg/api/node`).
 
 use std::fmt::Display;
 
@@ -6,7 +6,7 @@ use engenho_apimachinery::json::{entries, items, text, texts};
 use engenho_validation::names::label_value;
 use serde_json::Value;
 
-/// What is said of a label of nodes that is deprecated.
+/// Returns the deprecation message of a node label.
 pub(crate) fn deprecated(label: &str) -> Option<&'static str> {
     Some(match label {
         "beta.kubernetes.io/arch" => "deprecated since v1.14; use \"kubernetes.io/arch\" instead",
@@ -27,14 +27,14 @@ pub(crate) fn deprecated(label: &str) -> Option<&'static str> {
     })
 }
 
-/// Deprecated labels among the keys of a map, which upstream goes through in no order: sorted.
+/// Returns the deprecated labels among a map's keys, with their messages. They are sorted; upstream's order is random.
 pub(crate) fn in_keys(map: &Value) -> impl Iterator<Item = (&str, &'static str)> {
     entries(map)
         .into_iter()
         .filter_map(|(key, _)| Some((key, deprecated(key)?)))
 }
 
-/// Deprecated labels in expressions over labels; `at` is the list of expressions.
+/// Adds warnings for deprecated keys in selector expressions. `at` is the path of the list.
 fn in_expressions(expressions: &Value, at: &str, also: fn(&Value, &str, &mut Vec<String>), warnings: &mut Vec<String>) {
     for (i, expression) in items(expressions).iter().enumerate() {
         let key = text(&expression["key"]);
@@ -45,13 +45,13 @@ fn in_expressions(expressions: &Value, at: &str, also: fn(&Value, &str, &mut Vec
     }
 }
 
-/// A term of a selector of nodes that must match.
+/// Adds the warnings for a required node selector term.
 pub(crate) fn in_required_term(term: &Value, at: impl Display, warnings: &mut Vec<String>) {
     let at = format!("{at}.matchExpressions");
     in_expressions(&term["matchExpressions"], &at, |_, _, _| {}, warnings);
 }
 
-/// A term of a selector of nodes that is a preference: values that no label can have are taken there.
+/// Adds the warnings for a preferred node selector term, in which validation accepts invalid label values.
 pub(crate) fn in_preferred_term(term: &Value, at: impl Display, warnings: &mut Vec<String>) {
     let at = format!("{at}.matchExpressions");
     in_expressions(&term["matchExpressions"], &at, values, warnings);
@@ -65,7 +65,7 @@ fn values(expression: &Value, at: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// A label selector over nodes.
+/// Adds the warnings for a label selector over nodes.
 pub(crate) fn in_selector(selector: &Value, at: &str, warnings: &mut Vec<String>) {
     let expressions = format!("{at}.matchExpressions");
     in_expressions(&selector["matchExpressions"], &expressions, |_, _, _| {}, warnings);

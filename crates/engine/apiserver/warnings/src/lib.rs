@@ -1,6 +1,6 @@
-//! Warnings: what the API server tells clients of in an object of a built-in kind that it takes nevertheless (`Warning`
-//! headers). Pure functions over JSON; texts and their order are those of Kubernetes 1.34. Deprecated kinds and versions
-//! are the server's to warn of.
+//! API warnings (`Warning` response headers) for objects that are accepted but deprecated or probably wrong. Pure
+//! functions over JSON. The messages and their order match Kubernetes 1.34. The API server itself warns about
+//! deprecated kinds and versions.
 
 mod addresses;
 mod amounts;
@@ -24,7 +24,7 @@ use serde_json::Value;
 
 pub use self::pod::apparmor::profile as apparmor_profile;
 
-/// What a client is told of a new object, as the object is after defaulting and admission.
+/// Returns the warnings for a create. The object must already be defaulted and admitted.
 pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<String> {
     let rules: fn(&Value) -> Vec<String> = match (group, plural) {
         ("", "endpoints") => network::endpoints,
@@ -51,11 +51,10 @@ pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<
         ("storage.k8s.io", "storageclasses") => storage::class,
         _ => return Vec::new(),
     };
-    once(rules(object))
+    unique(rules(object))
 }
 
-/// What a client is told of an object that replaces an old one. Where only changes are warned of, the generations of
-/// both tell whether there was one.
+/// Returns the warnings for an update. Kinds that warn only on a spec change detect it by comparing generations.
 pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
     let rules: fn(&Value, &Value) -> Vec<String> = match (group, plural) {
         ("", "endpoints") => |new, _| network::endpoints(new),
@@ -80,10 +79,10 @@ pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Valu
         ("storage.k8s.io", "storageclasses") => |new, _| storage::class(new),
         _ => return Vec::new(),
     };
-    once(rules(new, old))
+    unique(rules(new, old))
 }
 
-/// What a client is told of an object that replaces an old one through a subresource.
+/// Returns the warnings for an update through a subresource.
 pub fn update_subresource(
     group: &str,
     _version: &str,
@@ -97,23 +96,23 @@ pub fn update_subresource(
         ("", "services", "status") | ("networking.k8s.io", "ingresses", "status") => network::load_balancer_status,
         _ => return Vec::new(),
     };
-    once(rules(new))
+    unique(rules(new))
 }
 
-/// What a client is told of a custom resource that is new or replaces an old one.
+/// Returns the warnings for a create or update of a custom resource.
 pub fn custom_resource(new: &Value, old: Option<&Value>) -> Vec<String> {
-    once(custom::resource(new, old.unwrap_or(&Value::Null)))
+    unique(custom::resource(new, old.unwrap_or(&Value::Null)))
 }
 
-/// Takes repeated owner references out of an object of any kind, and gives what its client is to be told of them. The
-/// server does so to what is created or updated before and after mutating admission, to what is patched only after.
+/// Removes duplicate owner references from an object of any kind and returns the warning, if any. The API server calls
+/// this before and after mutating admission on create and update, and only after it on patch.
 pub fn dedup_owner_references(object: &mut Value, after_admission: bool) -> Option<String> {
     owners::dedup(object, after_admission)
 }
 
-/// Nothing is said twice.
-fn once(mut warnings: Vec<String>) -> Vec<String> {
-    let mut said = BTreeSet::new();
-    warnings.retain(|warning| said.insert(warning.clone()));
+/// Removes duplicate warnings, keeping the order.
+fn unique(mut warnings: Vec<String>) -> Vec<String> {
+    let mut seen = BTreeSet::new();
+    warnings.retain(|warning| seen.insert(warning.clone()));
     warnings
 }

@@ -1,4 +1,4 @@
-//! Services, endpoints, ingresses and policies of the network.
+//! Warnings for Services, Endpoints, EndpointSlices, Ingresses and NetworkPolicies.
 
 use engenho_apimachinery::json::{given, is_empty, items, text, texts};
 use serde_json::Value;
@@ -11,7 +11,7 @@ const INGRESS_CLASS: &str = "kubernetes.io/ingress.class";
 const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
-/// A Service.
+/// Returns the warnings for a Service.
 pub(crate) fn service(service: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let spec = &service["spec"];
@@ -56,7 +56,7 @@ fn list(spec: &Value, field: &str, check: fn(String, &str, &mut Vec<String>), wa
     }
 }
 
-/// The status of a Service or an Ingress.
+/// Returns the warnings for the status of a Service or Ingress.
 pub(crate) fn load_balancer_status(object: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let points = items(&object["status"]["loadBalancer"]["ingress"]);
@@ -67,7 +67,7 @@ pub(crate) fn load_balancer_status(object: &Value) -> Vec<String> {
     warnings
 }
 
-/// Endpoints, unless the controller wrote them, which takes care of what it writes.
+/// Returns the warnings for Endpoints. Those written by the endpoints controller are canonical and are skipped.
 pub(crate) fn endpoints(endpoints: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     if text(&endpoints["metadata"]["labels"][ENDPOINTS_MANAGED_BY]) == "endpoint-controller" {
@@ -84,7 +84,7 @@ pub(crate) fn endpoints(endpoints: &Value) -> Vec<String> {
     warnings
 }
 
-/// A new EndpointSlice.
+/// Returns the warnings for an EndpointSlice on create.
 pub(crate) fn create_slice(slice: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     if text(&slice["addressType"]) == "FQDN" {
@@ -94,7 +94,7 @@ pub(crate) fn create_slice(slice: &Value) -> Vec<String> {
     warnings
 }
 
-/// The addresses of an EndpointSlice, unless a controller wrote them.
+/// Returns the warnings for the addresses of an EndpointSlice, unless a built-in controller manages it.
 pub(crate) fn slice_addresses(slice: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     let manager = text(&slice["metadata"]["labels"][SLICE_MANAGED_BY]);
@@ -112,7 +112,7 @@ pub(crate) fn slice_addresses(slice: &Value) -> Vec<String> {
     warnings
 }
 
-/// A new Ingress.
+/// Returns the warnings for an Ingress on create.
 pub(crate) fn create_ingress(ingress: &Value) -> Vec<String> {
     let annotated = given(&ingress["metadata"]["annotations"][INGRESS_CLASS]);
     if annotated && !given(&ingress["spec"]["ingressClassName"]) {
@@ -124,7 +124,7 @@ pub(crate) fn create_ingress(ingress: &Value) -> Vec<String> {
     }
 }
 
-/// A NetworkPolicy.
+/// Returns the warnings for a NetworkPolicy.
 pub(crate) fn policy(policy: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
@@ -150,7 +150,7 @@ mod tests {
     const FUTURE: &str = "will be considered invalid in a future Kubernetes release";
 
     #[test]
-    fn services() {
+    fn service_warns_about_ignored_and_deprecated_fields() {
         let of = |spec: Value| service(&json!({"spec": spec}));
         assert!(of(json!({"type": "ClusterIP", "clusterIP": "None", "sessionAffinity": "None"})).is_empty());
         assert!(of(json!({"type": "ExternalName", "externalName": "a.example"})).is_empty());
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_backends() {
+    fn non_standard_endpoint_and_status_ips_are_warned_about() {
         let future = |at: &str| format!("{at}: non-standard IP address \"192.0.02.1\" {FUTURE}: use \"192.0.2.1\"");
         let address = json!([{"ip": "192.0.02.1"}]);
         let object = json!({"subsets": [{"addresses": address, "notReadyAddresses": address}]});
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn ingresses_and_policies() {
+    fn ingress_class_annotation_and_policy_cidrs_are_warned_about() {
         let ingress =
             |spec: Value| create_ingress(&json!({"metadata": {"annotations": {INGRESS_CLASS: "x"}}, "spec": spec}));
         assert_eq!(

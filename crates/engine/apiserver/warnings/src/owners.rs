@@ -1,30 +1,30 @@
-//! Owner references that are given twice.
+//! Removal of duplicate owner references.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{is_nothing, text};
 use serde_json::Value;
 
-/// How many repeated owners are told.
-const TOLD_MAX: usize = 100;
+/// Maximum number of duplicate UIDs listed in the warning.
+const REPORTED_MAX: usize = 100;
 
-/// What a reference says: fields that say nothing are as good as none.
-fn given(owner: &Value) -> String {
+/// Returns a comparison key for an owner reference. Fields with zero values count as unset.
+fn comparison_key(owner: &Value) -> String {
     let fields = owner.as_object().into_iter().flatten();
-    let says: BTreeMap<&String, &Value> = fields.filter(|(_, value)| !is_nothing(value)).collect();
-    format!("{says:?}")
+    let set: BTreeMap<&String, &Value> = fields.filter(|(_, value)| !is_nothing(value)).collect();
+    format!("{set:?}")
 }
 
-/// Takes repeated owner references out of an object, and gives what its client is to be told of them.
+/// Removes duplicate owner references from an object and returns the warning, if any.
 pub(crate) fn dedup(object: &mut Value, after_admission: bool) -> Option<String> {
     let owners = object.get_mut("metadata")?.get_mut("ownerReferences")?.as_array_mut()?;
     let mut seen = BTreeSet::new();
     let mut kept: Vec<Value> = Vec::with_capacity(owners.len());
     let mut repeated = Vec::new();
     for owner in owners.drain(..) {
-        if seen.insert(given(&owner)) {
+        if seen.insert(comparison_key(&owner)) {
             kept.push(owner);
-        } else if repeated.len() < TOLD_MAX {
+        } else if repeated.len() < REPORTED_MAX {
             repeated.push(text(&owner["uid"]).to_owned());
         }
     }
@@ -49,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn repeated_owners() {
+    fn duplicate_owner_references_are_removed_with_warning() {
         let owner =
             |uid: &str, controller: bool| json!({"kind": "A", "name": "a", "uid": uid, "controller": controller});
         let mut object = json!({"metadata": {"ownerReferences": [

@@ -1,4 +1,4 @@
-//! Nothing panics, whatever the objects are.
+//! Property tests: computing warnings never panics, on any input.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -46,7 +46,7 @@ fn every_rule(new: &Value, old: &Value) {
     dedup_owner_references(&mut new.clone(), true);
 }
 
-/// A pod, and most else, with a value that is no object where one belongs.
+/// Returns an object with the fields of most kinds, with `odd` in many places where a specific type is expected.
 fn full(odd: &Value) -> Value {
     let container = json!({
         "name": odd, "env": [{"name": "A", "value": "$(A)"}, {"name": "A", "valueFrom": odd}, odd],
@@ -105,7 +105,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(96))]
 
     #[test]
-    fn nothing_panics(odd in any_json(), other in any_json()) {
+    fn warnings_never_panic(odd in any_json(), other in any_json()) {
         every_rule(&odd, &other);
         every_rule(&full(&odd), &full(&other));
         every_rule(&full(&odd), &other);

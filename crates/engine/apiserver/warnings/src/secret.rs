@@ -1,4 +1,4 @@
-//! Secrets that are to hold a certificate and its key, but hold none that fit (Go's `tls.X509KeyPair`).
+//! Warnings for TLS Secrets whose certificate and key are malformed or do not match (Go's `tls.X509KeyPair`).
 
 use engenho_apimachinery::json::text;
 use engenho_validation::pem::{Block, base64, blocks};
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::keys::{self, Key};
 
-/// A Secret.
+/// Returns the warnings for a Secret.
 pub(crate) fn warnings(secret: &Value) -> Vec<String> {
     if text(&secret["type"]) != "kubernetes.io/tls" {
         return Vec::new();
@@ -23,7 +23,7 @@ fn labels(blocks: &[Block]) -> Vec<&str> {
     blocks.iter().map(|block| block.label.as_str()).collect()
 }
 
-/// Whether both are PEM, the first certificate can be read, and the key is the certificate's.
+/// Checks that both inputs are PEM, that the first certificate parses, and that the key matches it.
 fn pair(certificates: &[u8], key: &[u8]) -> Result<(), String> {
     let blocks_of_certificates = blocks(certificates);
     let Some(certificate) = blocks_of_certificates.iter().find(|block| block.label == "CERTIFICATE") else {
@@ -52,7 +52,7 @@ fn pair(certificates: &[u8], key: &[u8]) -> Result<(), String> {
     match (public, private) {
         (Key::Other, _) => Err("tls: unknown public key algorithm".to_owned()),
         (Key::Rsa(of_certificate), Key::Rsa(own)) => same(of_certificate == own),
-        // A key of an elliptic curve may come without its public half.
+        // An elliptic curve private key may omit its public key.
         (Key::Curve(Some(of_certificate)), Key::Curve(own)) => same(own.is_none_or(|own| own == of_certificate)),
         (Key::Edwards(of_certificate), Key::Edwards(own)) => same(of_certificate == own),
         _ => Err("tls: private key type does not match public key type".to_owned()),
@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_pem() {
+    fn missing_or_malformed_pem_gets_go_message() {
         let block = |label: &str| format!("-----BEGIN {label}-----\nAAEC\n-----END {label}-----\n");
         let certificate = block("CERTIFICATE");
         let table = [
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn pairs() {
+    fn key_must_match_first_certificate() {
         let (one, one_key) = signed(&PKCS_ECDSA_P256_SHA256);
         let (two, two_key) = signed(&PKCS_ECDSA_P256_SHA256);
         let (edwards, edwards_key) = signed(&PKCS_ED25519);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn other_secrets_are_not_looked_into() {
+    fn non_tls_secret_has_no_warnings() {
         assert!(warnings(&json!({"type": "Opaque", "data": {"tls.crt": ""}})).is_empty());
     }
 }

@@ -1,4 +1,4 @@
-//! Volumes, claims, and where storage can be had.
+//! Warnings for PersistentVolumes, PersistentVolumeClaims, StorageClasses and CSIStorageCapacities.
 
 use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
@@ -38,7 +38,7 @@ fn class_annotation(object: &Value) -> Vec<String> {
     }
 }
 
-/// A PersistentVolume.
+/// Returns the warnings for a PersistentVolume.
 pub(crate) fn volume(volume: &Value) -> Vec<String> {
     let mut warnings = class_annotation(volume);
     if given(&volume["metadata"]["annotations"][MOUNT_OPTIONS]) {
@@ -66,14 +66,14 @@ pub(crate) fn volume(volume: &Value) -> Vec<String> {
     warnings
 }
 
-/// A PersistentVolumeClaim.
+/// Returns the warnings for a PersistentVolumeClaim.
 pub(crate) fn claim(claim: &Value) -> Vec<String> {
     let mut warnings = class_annotation(claim);
     amounts::of_claim(&claim["spec"], "spec", &mut warnings);
     warnings
 }
 
-/// A StorageClass.
+/// Returns the warnings for a StorageClass.
 pub(crate) fn class(class: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for (i, topology) in items(&class["allowedTopologies"]).iter().enumerate() {
@@ -88,7 +88,7 @@ pub(crate) fn class(class: &Value) -> Vec<String> {
     warnings
 }
 
-/// A CSIStorageCapacity.
+/// Returns the warnings for a CSIStorageCapacity.
 pub(crate) fn capacity(capacity: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     labels::in_selector(&capacity["nodeTopology"], "nodeTopology", &mut warnings);
@@ -103,7 +103,7 @@ mod tests {
     const OS: &str = "deprecated since v1.14; use \"kubernetes.io/os\" instead";
 
     #[test]
-    fn volumes_and_claims() {
+    fn volume_and_claim_warn_about_deprecations() {
         let annotation = "metadata.annotations[volume.beta.kubernetes.io/storage-class]: deprecated since v1.8; use \"storageClassName\" attribute instead";
         let metadata = json!({"annotations": {CLASS_ANNOTATION: "fast"}});
         let terms = json!([{}, {"matchExpressions": [{"key": "a"}, {"key": "beta.kubernetes.io/os"}]}]);
@@ -135,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn topologies() {
+    fn deprecated_topology_label_is_warned_about() {
         let expressions = json!([{"key": "beta.kubernetes.io/os"}]);
         assert_eq!(
             class(&json!({"allowedTopologies": [{"matchLabelExpressions": expressions}]})),

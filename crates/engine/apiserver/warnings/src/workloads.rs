@@ -1,4 +1,4 @@
-//! What runs pods: what their templates would be warned of, and names that make poor hostnames.
+//! Warnings for workloads: those of their pod templates, and names that are not valid hostnames.
 
 use engenho_apimachinery::json::{int, items, optional_int, same, text};
 use engenho_validation::names::dns_label;
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::{amounts, pod};
 
-/// Above these numbers, which indexes of an indexed Job failed may not fit into its status.
+/// Above these limits, the failed indexes of an Indexed Job may not fit into its status.
 const COMPLETIONS_SOFT_MAX: i64 = 100_000;
 const PARALLELISM_SOFT_MAX: i64 = 10_000;
 
@@ -21,7 +21,7 @@ fn name(object: &Value) -> Vec<String> {
     )]
 }
 
-/// Whether an update changed what the generation counts.
+/// Returns true if an update changed the generation.
 fn changed(new: &Value, old: &Value) -> bool {
     int(&new["metadata"]["generation"]) != int(&old["metadata"]["generation"])
 }
@@ -30,29 +30,30 @@ fn template(object: &Value) -> Vec<String> {
     pod::template(&object["spec"]["template"], "spec.template")
 }
 
-/// Deployments, ReplicaSets and ReplicationControllers.
+/// Returns the warnings for a Deployment, ReplicaSet or ReplicationController on create.
 pub(crate) fn create(object: &Value) -> Vec<String> {
     let mut warnings = name(object);
     warnings.extend(template(object));
     warnings
 }
 
-/// Deployments and ReplicaSets.
+/// Returns the warnings for a Deployment or ReplicaSet update.
 pub(crate) fn update(new: &Value, old: &Value) -> Vec<String> {
     if changed(new, old) { template(new) } else { Vec::new() }
 }
 
-/// ReplicationControllers: upstream mistakes the old template for the new one, and clients see that.
+/// Returns the warnings for a ReplicationController update. Upstream checks the old template by mistake, and so does
+/// this.
 pub(crate) fn update_replication_controller(new: &Value, old: &Value) -> Vec<String> {
     if changed(new, old) { template(old) } else { Vec::new() }
 }
 
-/// A DaemonSet, whose name is in no hostname.
+/// Returns the warnings for a DaemonSet on create. Its name is not used in hostnames.
 pub(crate) fn create_daemon_set(object: &Value) -> Vec<String> {
     template(object)
 }
 
-/// A DaemonSet has a generation of the template of its own.
+/// Returns the warnings for a DaemonSet update. Only a template change counts, as with upstream's template generation.
 pub(crate) fn update_daemon_set(new: &Value, old: &Value) -> Vec<String> {
     if same(&new["spec"]["template"], &old["spec"]["template"]) {
         Vec::new()
@@ -61,15 +62,15 @@ pub(crate) fn update_daemon_set(new: &Value, old: &Value) -> Vec<String> {
     }
 }
 
-/// A StatefulSet.
+/// Returns the warnings for a StatefulSet on create.
 pub(crate) fn create_stateful_set(object: &Value) -> Vec<String> {
     let mut warnings = template(object);
-    // The paths of both verbs are upstream's.
+    // As upstream, the field path differs between create and update.
     claims(object, "", &mut warnings);
     warnings
 }
 
-/// A StatefulSet that replaces an old one.
+/// Returns the warnings for a StatefulSet update.
 pub(crate) fn update_stateful_set(new: &Value, old: &Value) -> Vec<String> {
     let mut warnings = update(new, old);
     claims(new, ".Spec", &mut warnings);
@@ -90,12 +91,12 @@ fn claims(object: &Value, below: &str, warnings: &mut Vec<String>) {
     }
 }
 
-/// A PodTemplate.
+/// Returns the warnings for a PodTemplate on create.
 pub(crate) fn create_pod_template(object: &Value) -> Vec<String> {
     pod::template(&object["template"], "template")
 }
 
-/// A PodTemplate that replaces an old one.
+/// Returns the warnings for a PodTemplate update.
 pub(crate) fn update_pod_template(new: &Value, old: &Value) -> Vec<String> {
     if changed(new, old) {
         create_pod_template(new)
@@ -118,14 +119,14 @@ fn job_spec(spec: &Value, at: &str) -> Vec<String> {
     warnings
 }
 
-/// A Job.
+/// Returns the warnings for a Job on create.
 pub(crate) fn create_job(object: &Value) -> Vec<String> {
     let mut warnings = name(object);
     warnings.extend(job_spec(&object["spec"], "spec"));
     warnings
 }
 
-/// A Job that replaces an old one.
+/// Returns the warnings for a Job update.
 pub(crate) fn update_job(new: &Value, old: &Value) -> Vec<String> {
     if changed(new, old) {
         job_spec(&new["spec"], "spec")
@@ -138,14 +139,14 @@ fn cron_job_spec(object: &Value) -> Vec<String> {
     job_spec(&object["spec"]["jobTemplate"]["spec"], "spec.jobTemplate.spec")
 }
 
-/// A CronJob.
+/// Returns the warnings for a CronJob on create.
 pub(crate) fn create_cron_job(object: &Value) -> Vec<String> {
     let mut warnings = name(object);
     warnings.extend(cron_job_spec(object));
     warnings
 }
 
-/// A CronJob that replaces an old one. A time zone in the schedule is refused at creation.
+/// Returns the warnings for a CronJob update. On create, validation rejects a time zone in the schedule instead.
 pub(crate) fn update_cron_job(new: &Value, old: &Value) -> Vec<String> {
     let mut warnings = if changed(new, old) {
         cron_job_spec(new)
@@ -178,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_templates() {
+    fn create_warns_about_name_and_template() {
         let of_template = format!("spec.template.spec.{GRACE}");
         assert_eq!(create(&object(1, -1)), [NAME, &of_template]);
         assert_eq!(create_job(&object(1, -1)), [NAME, &of_template]);
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn updates_that_change_something() {
+    fn update_warns_only_on_change() {
         let of_template = format!("spec.template.spec.{GRACE}");
         for of in [update, update_job, update_stateful_set] {
             assert_eq!(of(&object(2, -1), &object(1, 3)), [of_template.as_str()]);
@@ -207,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn stateful_sets() {
+    fn stateful_set_warns_about_claims_and_negative_history_limit() {
         let set = |generation: i64| {
             json!({
                 "metadata": {"generation": generation},
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn huge_indexed_jobs() {
+    fn very_large_indexed_job_is_warned_about() {
         let job = |completions: i64, parallelism: i64| {
             let spec = json!({"completionMode": "Indexed", "completions": completions, "parallelism": parallelism});
             create_job(&json!({"metadata": {"name": "a"}, "spec": spec}))
@@ -239,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn zones_in_schedules() {
+    fn time_zone_in_schedule_is_warned_about() {
         let cron = json!({"spec": {"schedule": "CRON_TZ=UTC 1 * * * *"}});
         let warnings = update_cron_job(&cron, &cron);
         assert_eq!(warnings.len(), 1);

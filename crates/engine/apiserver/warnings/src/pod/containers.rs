@@ -1,4 +1,4 @@
-//! What is odd about a container by itself.
+//! Warnings for a single container.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,13 @@ use engenho_apimachinery::json::{given, items, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::{Target, apparmor};
+use super::{PodInfo, apparmor};
 use crate::amounts;
 
 const SECCOMP: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-/// One container at a path.
-pub(super) fn check(target: &Target<'_>, container: &Value, at: &str, warnings: &mut Vec<String>) {
+/// Adds the warnings for the container at the path `at`.
+pub(super) fn check(target: &PodInfo<'_>, container: &Value, at: &str, warnings: &mut Vec<String>) {
     let key = format!("{SECCOMP}{}", text(&container["name"]));
     if !given(&container["securityContext"]["seccompProfile"]) && target.has_annotation(&key) {
         warnings.push(seccomp(target, &key));
@@ -29,15 +29,15 @@ pub(super) fn check(target: &Target<'_>, container: &Value, at: &str, warnings: 
     environment(items(&container["env"]), at, warnings);
 }
 
-/// An annotation in the place of a field.
-pub(super) fn seccomp(target: &Target<'_>, key: &str) -> String {
+/// Returns the warning for a seccomp annotation that is used instead of the field.
+pub(super) fn seccomp(target: &PodInfo<'_>, key: &str) -> String {
     format!(
         "{}: non-functional in v1.27+; use the \"seccompProfile\" field instead",
         target.annotation(key)
     )
 }
 
-/// Variables that take the place of earlier ones, unless they build on them.
+/// Adds a warning for each environment variable that hides an earlier one, unless it extends the earlier value.
 fn environment(variables: &[Value], at: &str, warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (i, variable) in variables.iter().enumerate() {

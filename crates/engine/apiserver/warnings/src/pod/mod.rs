@@ -1,4 +1,4 @@
-//! What is odd about pods and templates of pods (upstream `pkg/api/pod/warnings.go`), in upstream's order.
+//! Warnings for pods and pod templates, in upstream's order (`pkg/api/pod/warnings.go`).
 
 pub(crate) mod apparmor;
 mod containers;
@@ -18,7 +18,7 @@ use serde_json::Value;
 
 use crate::{addresses, amounts};
 
-/// Annotations that do nothing any more.
+/// Annotations that no longer have any effect, with their messages.
 const DEAD_ANNOTATIONS: [(&str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
@@ -35,16 +35,16 @@ const DEAD_ANNOTATIONS: [(&str, &str); 3] = [
 ];
 const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 
-/// A pod or a template of pods, and where it stands.
-pub(super) struct Target<'a> {
-    /// What paths begin with: empty for a pod, else the template's path and a dot.
+/// A pod or pod template, with its field path.
+pub(super) struct PodInfo<'a> {
+    /// Prefix of field paths: empty for a pod, otherwise the template's path and a dot.
     prefix: String,
     is_template: bool,
     spec: &'a Value,
     annotations: &'a Value,
 }
 
-impl<'a> Target<'a> {
+impl<'a> PodInfo<'a> {
     fn new(prefix: String, is_template: bool, pod: &'a Value) -> Self {
         Self {
             prefix,
@@ -54,12 +54,12 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// The path of a field of the spec.
+    /// Returns the path of a spec field.
     fn at(&self, field: &str) -> String {
         format!("{}spec.{field}", self.prefix)
     }
 
-    /// The path of an annotation.
+    /// Returns the path of an annotation.
     fn annotation(&self, key: &str) -> String {
         format!("{}metadata.annotations[{key}]", self.prefix)
     }
@@ -68,7 +68,7 @@ impl<'a> Target<'a> {
         given(&self.annotations[key])
     }
 
-    /// Containers of all kinds with their paths.
+    /// Iterates over the init, regular and ephemeral containers with their paths.
     fn containers(&self) -> impl Iterator<Item = (&'a Value, String)> {
         ["initContainers", "containers", "ephemeralContainers"]
             .into_iter()
@@ -80,9 +80,9 @@ impl<'a> Target<'a> {
     }
 }
 
-/// A new pod.
+/// Returns the warnings for a Pod on create.
 pub(crate) fn create(pod: &Value) -> Vec<String> {
-    let target = Target::new(String::new(), false, pod);
+    let target = PodInfo::new(String::new(), false, pod);
     let mut warnings = Vec::new();
     apparmor::of_pod(&target, &mut warnings);
     let wrong = dns_label(text(&pod["metadata"]["name"]));
@@ -96,7 +96,7 @@ pub(crate) fn create(pod: &Value) -> Vec<String> {
     warnings
 }
 
-/// The addresses in a pod's status.
+/// Returns the warnings for the IP addresses in a pod's status.
 pub(crate) fn update_status(pod: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     for list in ["podIPs", "hostIPs"] {
@@ -108,16 +108,16 @@ pub(crate) fn update_status(pod: &Value) -> Vec<String> {
     warnings
 }
 
-/// A template of pods at a path.
+/// Returns the warnings for the pod template at the path `at`.
 pub(crate) fn template(template: &Value, at: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     if template.is_object() {
-        check(&Target::new(format!("{at}."), true, template), &mut warnings);
+        check(&PodInfo::new(format!("{at}."), true, template), &mut warnings);
     }
     warnings
 }
 
-fn check(target: &Target<'_>, warnings: &mut Vec<String>) {
+fn check(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     scheduling::nodes(target, warnings);
     scheduling::spread(target, warnings);
     for (key, message) in DEAD_ANNOTATIONS {
@@ -164,8 +164,8 @@ fn check(target: &Target<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// Items of a list that repeat what an earlier one is known by.
-fn duplicates(target: &Target<'_>, list: &str, key: &str, warnings: &mut Vec<String>) {
+/// Adds a warning for each list item whose `key` repeats that of an earlier item.
+fn duplicates(target: &PodInfo<'_>, list: &str, key: &str, warnings: &mut Vec<String>) {
     let mut seen = BTreeSet::new();
     for (i, item) in items(&target.spec[list]).iter().enumerate() {
         let value = text(&item[key]);

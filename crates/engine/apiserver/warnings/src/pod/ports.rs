@@ -1,4 +1,4 @@
-//! Ports that repeat each other, across all containers.
+//! Warnings for duplicate ports across the containers of a pod.
 
 use std::collections::BTreeMap;
 
@@ -6,17 +6,17 @@ use engenho_apimachinery::json::{int, items, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::Target;
+use super::PodInfo;
 
-fn all<'a>(target: &Target<'a>) -> impl Iterator<Item = (&'a Value, String)> {
+fn all<'a>(target: &PodInfo<'a>) -> impl Iterator<Item = (&'a Value, String)> {
     target.containers().flat_map(|(container, at)| {
         let ports = items(&container["ports"]).iter().enumerate();
         ports.map(move |(i, port)| (port, format!("{at}.ports[{i}]")))
     })
 }
 
-/// Ports of the same number and protocol.
-pub(super) fn definitions(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for ports with the same number and protocol.
+pub(super) fn definitions(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     let mut earlier: BTreeMap<(i64, &str), Vec<(&Value, String)>> = BTreeMap::new();
     for (port, at) in all(target) {
         let (host_port, host_ip) = (int(&port["hostPort"]), text(&port["hostIP"]));
@@ -45,8 +45,8 @@ pub(super) fn definitions(target: &Target<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// Ports of the same name.
-pub(super) fn names(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for ports with the same name.
+pub(super) fn names(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     let mut first: BTreeMap<&str, String> = BTreeMap::new();
     for (port, at) in all(target) {
         let name = text(&port["name"]);

@@ -1,16 +1,16 @@
-//! Where pods are to run: deprecated labels of nodes, and selectors of pods that match none.
+//! Warnings for scheduling constraints: deprecated node labels, and null selectors that match no pod.
 
 use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
 
-use super::Target;
+use super::PodInfo;
 use crate::labels;
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-/// The nodes that are selected and preferred.
-pub(super) fn nodes(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for `nodeSelector` and node affinity.
+pub(super) fn nodes(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     for (label, message) in labels::in_keys(&target.spec["nodeSelector"]) {
         warnings.push(format!("{}[{label}]: {message}", target.at("nodeSelector")));
     }
@@ -25,8 +25,8 @@ pub(super) fn nodes(target: &Target<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// How pods are to be spread.
-pub(super) fn spread(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for topology spread constraints.
+pub(super) fn spread(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     let at = target.at("topologySpreadConstraints");
     for (i, constraint) in items(&target.spec["topologySpreadConstraints"]).iter().enumerate() {
         let key = text(&constraint["topologyKey"]);
@@ -37,8 +37,8 @@ pub(super) fn spread(target: &Target<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// The pods to be near to, and far from.
-pub(super) fn pods(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for pod affinity and anti-affinity.
+pub(super) fn pods(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     for kind in ["podAffinity", "podAntiAffinity"] {
         let affinity = &target.spec["affinity"][kind];
         let at = target.at(&format!("affinity.{kind}"));

@@ -1,4 +1,4 @@
-//! What is said of pods.
+//! Tests of pod warnings.
 
 use serde_json::{Value, json};
 
@@ -13,7 +13,7 @@ fn annotated(annotations: Value, spec: Value) -> Value {
 }
 
 #[test]
-fn plain_pods_are_fine() {
+fn ordinary_pod_has_no_warnings() {
     let container = json!({
         "name": "c", "ports": [{"name": "a", "containerPort": 80, "protocol": "TCP"}, {"name": "b", "containerPort": 80, "protocol": "UDP"}],
         "env": [{"name": "A", "value": "1"}, {"name": "B", "value": "$(A)"}, {"name": "A", "value": "$(A)2"}],
@@ -29,7 +29,7 @@ fn plain_pods_are_fine() {
 }
 
 #[test]
-fn names() {
+fn name_that_is_no_dns_label_is_warned_about() {
     let named = |name: &str| create(&json!({"metadata": {"name": name}}));
     assert_eq!(
         named("a.b"),
@@ -46,7 +46,7 @@ fn names() {
 }
 
 #[test]
-fn where_to_run() {
+fn deprecated_node_labels_and_null_selectors_are_warned_about() {
     let null = "a null labelSelector results in matching no pod";
     let term = json!({"topologyKey": "a"});
     let spec = json!({
@@ -82,7 +82,7 @@ fn where_to_run() {
 }
 
 #[test]
-fn plugins() {
+fn deprecated_volume_plugins_are_warned_about() {
     let claim = json!({"spec": {"resources": {"requests": {"storage": "100m"}}}});
     let spec = json!({"volumes": [
         {"name": "a", "gitRepo": {}}, {"name": "b", "storageos": {}}, {"name": "c", "rbd": {}}, {"name": "d", "nfs": {}},
@@ -101,7 +101,7 @@ fn plugins() {
 }
 
 #[test]
-fn files_in_the_way() {
+fn overlapping_volume_paths_are_warned_about() {
     let files = |paths: &[&str]| paths.iter().map(|path| json!({"path": path})).collect::<Value>();
     let spec = json!({"volumes": [
         {"name": "a", "configMap": {"name": "m", "items": files(&["x", "x/y", "xy", "x/"])}},
@@ -132,7 +132,7 @@ fn files_in_the_way() {
 }
 
 #[test]
-fn lists_of_the_pod() {
+fn duplicate_and_non_standard_list_entries_are_warned_about() {
     let future = "will be considered invalid in a future Kubernetes release";
     let spec = json!({
         "hostAliases": [{"ip": "192.0.2.1"}, {"ip": "192.0.2.1"}, {"ip": "192.0.02.2"}],
@@ -156,7 +156,7 @@ fn lists_of_the_pod() {
 }
 
 #[test]
-fn containers() {
+fn fractional_bytes_and_hidden_env_vars_are_warned_about() {
     let container = json!({
         "name": "c",
         "resources": {"limits": {"memory": "100m", "ephemeral-storage": "1"}, "requests": {"memory": "200m"}},
@@ -175,7 +175,7 @@ fn containers() {
 }
 
 #[test]
-fn ports() {
+fn duplicate_ports_are_warned_about() {
     let port = |number: i64, host: i64, ip: &str, name: &str| json!({"containerPort": number, "hostPort": host, "hostIP": ip, "protocol": "TCP", "name": name});
     let spec = json!({"containers": [
         {"name": "a", "ports": [port(80, 0, "", "web"), port(81, 8081, "192.0.2.1", ""), port(82, 0, "192.0.2.1", "x")]},
@@ -195,7 +195,7 @@ fn ports() {
 }
 
 #[test]
-fn annotations_in_the_place_of_fields() {
+fn non_functional_annotations_are_warned_about() {
     let annotations = json!({
         "scheduler.alpha.kubernetes.io/critical-pod": "", "security.alpha.kubernetes.io/sysctls": "a=b",
         "seccomp.security.alpha.kubernetes.io/pod": "x", "container.seccomp.security.alpha.kubernetes.io/c": "x",
@@ -219,7 +219,7 @@ fn annotations_in_the_place_of_fields() {
 }
 
 #[test]
-fn apparmor() {
+fn apparmor_annotation_is_warned_about_unless_field_matches() {
     let key = "container.apparmor.security.beta.kubernetes.io/c";
     let text =
         format!("metadata.annotations[{key}]: deprecated since v1.30; use the \"appArmorProfile\" field instead");
@@ -252,7 +252,7 @@ fn apparmor() {
 }
 
 #[test]
-fn statuses() {
+fn non_canonical_status_ips_are_warned_about() {
     let status = json!({"status": {"podIPs": [{"ip": "10.0.0.1"}, {"ip": "FD00::1"}], "hostIPs": [{"ip": "FD00::2"}]}});
     assert_eq!(
         update_status(&status),

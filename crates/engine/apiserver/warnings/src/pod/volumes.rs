@@ -1,13 +1,13 @@
-//! Volumes: plugins that are gone or going, and files that take each other's place.
+//! Warnings for pod volumes: deprecated or removed plugins, and overlapping file paths.
 
 use engenho_apimachinery::json::{given, is_empty, items, optional_text, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::Target;
+use super::PodInfo;
 use crate::amounts;
 
-/// Sources of volumes that are deprecated. The claim of an ephemeral volume is judged among them.
+/// Deprecated volume sources and their messages. `ephemeral` marks the position at which its claim template is checked.
 const PLUGINS: [(&str, &str); 10] = [
     ("photonPersistentDisk", "deprecated in v1.11, non-functional in v1.16+"),
     ("gitRepo", "deprecated in v1.11, and disabled by default in v1.33+"),
@@ -21,7 +21,7 @@ const PLUGINS: [(&str, &str); 10] = [
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// What upstream calls a source in a warning.
+/// Returns upstream's name for a source in warnings.
 fn source_name(field: &str) -> &str {
     match field {
         "storageos" => "storageOS",
@@ -29,8 +29,8 @@ fn source_name(field: &str) -> &str {
     }
 }
 
-/// Volumes of deprecated sources.
-pub(super) fn plugins(target: &Target<'_>, warnings: &mut Vec<String>) {
+/// Adds the warnings for deprecated volume sources.
+pub(super) fn plugins(target: &PodInfo<'_>, warnings: &mut Vec<String>) {
     for (i, volume) in items(&target.spec["volumes"]).iter().enumerate() {
         let at = format!("{}[{i}]", target.at("volumes"));
         for (field, message) in PLUGINS.into_iter().filter(|(field, _)| given(&volume[*field])) {
@@ -45,7 +45,7 @@ pub(super) fn plugins(target: &Target<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-/// A file of a volume, and the source it comes from where there are several.
+/// A file in a volume. In a projected volume, `source` names the source it comes from.
 #[derive(Debug, Clone)]
 struct File<'a> {
     path: &'a str,
@@ -67,7 +67,7 @@ impl<'a> File<'a> {
         }
     }
 
-    /// Whether both are one file, or one is a directory of the other.
+    /// Returns true if the paths are equal or one is a parent directory of the other.
     fn overlaps(&self, other: &Self) -> bool {
         let within = |path: &str, above: &str| {
             path.strip_prefix(above)
@@ -89,13 +89,13 @@ impl std::fmt::Display for File<'_> {
     }
 }
 
-/// The files that a source lists; none if it has no list, and so takes them all.
+/// Returns the files in a source's `items`, or `None` if it has no `items` and so projects all keys.
 fn listed<'a>(source: &'a Value, name: &str) -> Option<Vec<File<'a>>> {
     let list = source["items"].as_array()?;
     Some(list.iter().map(|item| File::new(&item["path"], name)).collect())
 }
 
-/// Files of one volume that take each other's place.
+/// Adds the warnings for overlapping paths within each volume.
 pub(super) fn overlaps(volumes: &[Value], warnings: &mut Vec<String>) {
     for volume in volumes {
         let name = go_quoted(text(&volume["name"]));
@@ -125,7 +125,7 @@ fn projected(sources: &[Value], name: &str, warnings: &mut Vec<String>) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
             continue;
         }
-        // A source that lists no files is judged, as upstream does, by those of the source before it.
+        // As upstream, a source without `items` is checked with the files of the previous source.
         if let Some(of_source) = files_of(source) {
             files = of_source;
         }
@@ -157,17 +157,17 @@ fn files_of(source: &Value) -> Option<Vec<File<'_>>> {
     })
 }
 
-/// How many files of a volume are compared with each other: each with all.
+/// Maximum number of files compared per volume. The comparison is quadratic.
 const FILES_MAX: usize = 3000;
-/// How many warnings there may be before files are not looked at any more.
-const TOLD_MAX: usize = 100;
+/// Paths are no longer checked once there are this many warnings.
+const WARNINGS_MAX: usize = 100;
 
-/// Adds files to those there are, and warns of those that are in the way of earlier ones.
+/// Adds `files` to `all`, with a warning for each earlier file that one of them overlaps.
 fn collide<'a>(files: &[File<'a>], all: &mut Vec<File<'a>>, volume: &str, warnings: &mut Vec<String>) {
     let room = FILES_MAX.saturating_sub(all.len());
     for file in files.iter().take(room).map(File::trimmed) {
         for other in all.iter().filter(|other| other.overlaps(&file)) {
-            if warnings.len() >= TOLD_MAX {
+            if warnings.len() >= WARNINGS_MAX {
                 return;
             }
             warnings.push(format!("volume {volume}: overlapping paths: {file} with {other}"));
