@@ -15,7 +15,7 @@ pub fn validate(binding: &Value) -> Vec<FieldError> {
 /// Assigns a pod to the Binding's node, copies the Binding's annotations and sets `PodScheduled`.
 ///
 /// # Errors
-/// The message of the Conflict, if a precondition fails or the pod is terminating, assigned or gated.
+/// The message for a 409 Conflict, if a precondition fails or the pod is terminating, already assigned or gated.
 pub fn bind(pod: &mut Value, binding: &Value, now: &str) -> Result<(), String> {
     for (label, field) in [("UID", "uid"), ("ResourceVersion", "resourceVersion")] {
         let (wanted, actual) = (text(&binding["metadata"][field]), text(&pod["metadata"][field]));
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn gated_assigned_and_replaced_pods_are_refused() {
+    fn gated_assigned_and_replaced_pods_are_rejected() {
         let refusal = |spec: Value, metadata: Value| {
             bind(
                 &mut pod(spec),

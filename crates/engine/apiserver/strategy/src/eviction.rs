@@ -4,37 +4,39 @@ use engenho_apimachinery::json::{count, int, items};
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
+#[allow(deprecated)]
+pub use crate::compat::Refusal;
 use crate::json;
 
-/// Evictions that the disruption controller has not confirmed, above which a budget takes no more.
+/// Maximum number of evictions that the disruption controller has not yet confirmed. Above it, evictions are rejected.
 const DISRUPTED_PODS_MAX: usize = 2000;
 
-/// The message of [`Refusal::MultipleBudgets`].
+/// The message of [`EvictionError::MultipleBudgets`].
 pub const MULTIPLE_BUDGETS: &str =
     "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
 
-/// Reason for refusing an eviction.
+/// The reason why an eviction is rejected.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal {
+pub enum EvictionError {
     /// The budget allows no disruption now (429).
     TooManyRequests {
         /// Message of the `DisruptionBudget` cause.
         cause: String,
-        /// Seconds after which to retry; 0 for no advice.
+        /// The `Retry-After` value in seconds, or 0 for none.
         retry_after_s: u32,
     },
     /// The budget's status cannot be used (403).
     Forbidden {
         /// Name of the budget.
         budget: String,
-        /// The reason.
+        /// The error message.
         message: String,
     },
     /// More than one budget selects the pod (500).
     MultipleBudgets,
 }
 
-/// Returns whether a pod is evicted whatever its budgets say: it is pending, finished or terminating.
+/// Returns true if a pod can be evicted regardless of its budgets, because it is pending, finished or terminating.
 pub fn ignores_budgets(pod: &Value) -> bool {
     matches!(
         pod["status"]["phase"].as_str(),
@@ -46,12 +48,12 @@ pub fn ignores_budgets(pod: &Value) -> bool {
 ///
 /// # Errors
 /// If the budgets do not allow the eviction.
-pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value>, Refusal> {
+pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value>, EvictionError> {
     let budget = match budgets {
         _ if ignores_budgets(pod) => return Ok(None),
         [] => return Ok(None),
         [budget] => *budget,
-        _ => return Err(Refusal::MultipleBudgets),
+        _ => return Err(EvictionError::MultipleBudgets),
     };
     let (name, status) = (meta::name(budget), &budget["status"]);
     let (healthy, desired) = (int(&status["currentHealthy"]), int(&status["desiredHealthy"]));
@@ -61,13 +63,13 @@ pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value
     }
     let observed = int(&status["observedGeneration"]);
     if observed < meta::generation(budget) {
-        return Err(Refusal::TooManyRequests {
+        return Err(EvictionError::TooManyRequests {
             cause: format!("The disruption budget {name} is still being processed by the server."),
             retry_after_s: 10,
         });
     }
     let forbidden = |message: &str| {
-        Err(Refusal::Forbidden {
+        Err(EvictionError::Forbidden {
             budget: name.to_owned(),
             message: message.to_owned(),
         })
@@ -80,7 +82,7 @@ pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value
         return forbidden("DisruptedPods map too big - too many evictions not confirmed by PDB controller");
     }
     if allowed == 0 {
-        return Err(Refusal::TooManyRequests {
+        return Err(EvictionError::TooManyRequests {
             cause: format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"),
             retry_after_s: 0,
         });
@@ -142,26 +144,29 @@ mod tests {
         assert_eq!(charged["status"]["disruptedPods"], json!({"a.b": "t"}));
         assert_eq!(charged["status"]["conditions"][0]["reason"], "InsufficientPods");
         let again = charge(&pod("True"), &[&charged], "t");
-        assert!(matches!(again, Err(Refusal::TooManyRequests { retry_after_s: 0, .. })));
+        assert!(matches!(
+            again,
+            Err(EvictionError::TooManyRequests { retry_after_s: 0, .. })
+        ));
     }
 
     #[test]
-    fn unready_pod_is_free_while_the_budget_is_met() {
+    fn unready_pod_is_not_charged_while_budget_is_met() {
         assert_eq!(charge(&pod("False"), &[&budget(0, 2)], "t"), Ok(None));
         assert!(charge(&pod("False"), &[&budget(0, 1)], "t").is_err());
     }
 
     #[test]
-    fn unusable_budgets_refuse() {
+    fn stale_negative_or_multiple_budgets_reject_eviction() {
         let (ready, mut stale) = (pod("True"), budget(1, 3));
         stale["metadata"]["generation"] = 2.into();
         let refusal = |budgets: &[&Value]| charge(&ready, budgets, "t").unwrap_err();
         assert!(matches!(
             refusal(&[&stale]),
-            Refusal::TooManyRequests { retry_after_s: 10, .. }
+            EvictionError::TooManyRequests { retry_after_s: 10, .. }
         ));
-        assert!(matches!(refusal(&[&budget(-1, 3)]), Refusal::Forbidden { .. }));
-        assert_eq!(refusal(&[&stale, &stale]), Refusal::MultipleBudgets);
+        assert!(matches!(refusal(&[&budget(-1, 3)]), EvictionError::Forbidden { .. }));
+        assert_eq!(refusal(&[&stale, &stale]), EvictionError::MultipleBudgets);
     }
 
     #[test]

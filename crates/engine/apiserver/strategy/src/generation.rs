@@ -9,21 +9,21 @@ use crate::json;
 /// Fields whose values, or whose maps' values, are quantities.
 const QUANTITIES: [&str; 4] = ["limits", "requests", "overhead", "sizeLimit"];
 
-/// The changes that raise a kind's generation.
+/// The changes that increment a kind's generation.
 #[derive(Clone, Copy)]
 pub(crate) enum Generation {
-    /// None. A generation sent on create is kept.
+    /// No change does. A generation sent on create is kept.
     Untracked,
-    /// 1 on create, then raised by a change at any of these paths.
+    /// Starts at 1 and is incremented by a change at any of these paths.
     Tracks(&'static [&'static str]),
-    /// As `Tracks`, but not set on create.
+    /// Like `Tracks`, but not set on create.
     TracksUpdates(&'static [&'static str]),
-    /// 1 on create, then raised by any change outside `metadata`.
+    /// Starts at 1 and is incremented by any change outside `metadata`.
     AllButMetadata,
 }
 
 impl Generation {
-    /// The usual rule.
+    /// The common case: a change to `spec` increments the generation.
     pub const SPEC: Self = Self::Tracks(&["spec"]);
 
     /// Sets the generation of a new object.
@@ -53,7 +53,8 @@ impl Generation {
     }
 }
 
-/// Upstream's semantic equality: an empty list equals none, and quantities are compared by amount.
+/// Compares values with upstream's semantic equality: an empty list equals a missing one, and quantities are compared
+/// by value.
 pub(crate) fn equal(a: &Value, b: &Value, quantities: bool) -> bool {
     match (a, b) {
         (Value::Object(x), Value::Object(y)) => {

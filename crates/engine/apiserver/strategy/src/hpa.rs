@@ -1,7 +1,7 @@
 //! Conversion of HorizontalPodAutoscalers between `autoscaling/v1` and the stored `autoscaling/v2`.
 //!
-//! Version 1 has a field for CPU utilization only. It carries other metrics, behavior and conditions as JSON in
-//! annotations, in structures of its own. An annotation that does not decode is ignored, as upstream.
+//! v1 has a field for CPU utilization only. It carries other metrics, behavior and conditions as JSON in annotations,
+//! using v1-specific types. As upstream, an annotation that does not decode is ignored.
 
 use engenho_apimachinery::quote::html_safe;
 use engenho_catalog::schema::definitions::builtin;
@@ -51,7 +51,7 @@ const STATUS: Sources = {
     ]
 };
 
-/// The order in which Go writes the members of the annotations' structures; others follow by name.
+/// The order in which Go serialises the fields in the annotations. Other fields follow, sorted by name.
 #[rustfmt::skip]
 const ORDER: [&str; 30] = [
     "type", "status", "lastTransitionTime", "reason", "message", "kind", "name", "apiVersion", "target", "metricName",
@@ -61,7 +61,7 @@ const ORDER: [&str; 30] = [
     "PeriodSeconds",
 ];
 
-/// Converts an object of version 2 to version 1. The caller sets `apiVersion`.
+/// Converts an object from v2 to v1. The caller sets `apiVersion`.
 pub fn v2_to_v1(object: &mut Value) {
     drop_annotations(object);
     let (cpu, others): (Vec<_>, Vec<_>) = take_list(object, "spec", "metrics")
@@ -96,7 +96,7 @@ pub fn v2_to_v1(object: &mut Value) {
     }
 }
 
-/// Converts an object of version 1 to version 2. The caller sets `apiVersion`.
+/// Converts an object from v1 to v2. The caller sets `apiVersion`.
 pub fn v1_to_v2(object: &mut Value) {
     let annotated = |key: &str| serde_json::from_str::<Value>(meta::annotation(object, key)?).ok();
     let metrics = annotated(METRICS).and_then(|list| metrics_to_v2(&list, &SPEC, "MetricSpec"));
@@ -135,7 +135,7 @@ pub fn v1_to_v2(object: &mut Value) {
     }
 }
 
-/// Removes the annotations of version 1, which are never stored.
+/// Removes the v1 annotations, which are never stored.
 pub fn drop_annotations(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
@@ -169,7 +169,7 @@ fn non_empty(list: Vec<Value>) -> Option<Value> {
     (!list.is_empty()).then(|| list.into())
 }
 
-/// Returns the percentage in the `target` or `current` of a metric of CPU utilization.
+/// Returns the percentage in the `target` or `current` of a CPU utilization metric.
 fn cpu_utilization(metric: &Value, part: &str) -> Option<Value> {
     let is_cpu = metric["type"] == "Resource" && metric["resource"]["name"] == "cpu";
     metric["resource"][part]
@@ -212,7 +212,7 @@ fn metrics_to_v2(list: &Value, sources: &Sources, definition: &str) -> Option<Ve
     list.as_array()?.iter().map(convert).collect()
 }
 
-/// Version 1 tells the type of a target only by the fields that are set.
+/// Infers the type of a metric target from the fields that are set, because v1 has no type field.
 fn set_target_type(source: &str, target: &mut Map<String, Value>) {
     let has = |field: &str| target.get(field).is_some_and(|value| !value.is_null());
     let kind = match source {
@@ -221,14 +221,14 @@ fn set_target_type(source: &str, target: &mut Map<String, Value>) {
         _ if has("averageUtilization") => "Utilization",
         _ => "AverageValue",
     };
-    // The zero that version 1 writes for an unset value would make the target invalid.
+    // The zero that v1 writes for an unset value would make the target invalid.
     if kind == "AverageValue" && target.get("value").is_some_and(|value| value == "0") {
         target.remove("value");
     }
     target.insert("type".to_owned(), kind.into());
 }
 
-/// Returns a value in the stored form of a definition of `autoscaling/v2`; `None` if it does not decode.
+/// Converts a value to the stored form of an `autoscaling/v2` type. Returns `None` if it does not decode.
 fn decode(mut value: Value, definition: &str) -> Option<Value> {
     let schema = builtin().get(&format!("io.k8s.api.autoscaling.v2.{definition}"))?;
     typecheck::check(&value, &schema).ok().filter(|()| value.is_object())?;
@@ -238,7 +238,8 @@ fn decode(mut value: Value, definition: &str) -> Option<Value> {
     Some(value)
 }
 
-/// Upstream writes its internal structure, which has no JSON tags: names are capitalized and nothing is left out.
+/// Converts `behavior` for the annotation. Upstream serialises its internal struct, which has no JSON tags, so names
+/// are capitalized and no field is omitted.
 fn behavior_to_v1(behavior: &Value) -> Value {
     let policy = |policy: &Value| json!({"Type": policy["type"], "Value": policy["value"], "PeriodSeconds": policy["periodSeconds"]});
     let rules = |rules: &Value| {
@@ -278,7 +279,7 @@ fn annotate(object: &mut Value, key: &str, value: Value) {
     }
 }
 
-/// Writes JSON with the members in Go's order.
+/// Serialises JSON with the fields in Go's order.
 fn go_json(value: &Value) -> String {
     match value {
         Value::Object(members) => {
@@ -300,7 +301,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn annotations_have_the_form_of_version_1_and_convert_back() {
+    fn v1_annotations_match_upstream_and_round_trip() {
         let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
         let average = json!({"type": "AverageValue", "averageValue": "4"});
         let stored = json!({

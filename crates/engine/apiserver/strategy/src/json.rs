@@ -1,7 +1,7 @@
-//! Path-based access to JSON objects. Values of an unexpected type are left alone for validation to refuse.
+//! Path-based access to JSON objects. Values of an unexpected type are left for validation to reject.
 //!
-//! A path is field names joined by dots. In a pattern, `*` also stands for every item of a list or value of a map, and
-//! `a|b` for both fields.
+//! A path is field names joined by dots. In a pattern, `*` also matches every list item or map value, and `a|b` matches
+//! both fields.
 
 pub(crate) use engenho_apimachinery::json::at;
 use serde_json::{Map, Value};
@@ -33,7 +33,7 @@ pub(crate) fn put(value: &mut Value, path: &str, to: Value) {
     }
 }
 
-/// Gives `new` the value that `old` has at a path.
+/// Copies the value at a path from `old` to `new`.
 pub(crate) fn restore(new: &mut Value, old: &Value, path: &str) {
     put(new, path, at(old, path).clone());
 }

@@ -8,30 +8,30 @@ use crate::gate::Gate;
 use crate::generation::Generation;
 use crate::selectable::Selectable;
 
-/// A step on create. Returns warnings for the client.
+/// A hook that runs on create. Returns warnings for the client.
 pub(crate) type OnCreate = fn(&mut Value, &Request<'_>) -> Vec<String>;
-/// A step on update: the new object, then the stored one.
+/// A hook that runs on update. Takes the new object, then the stored one.
 pub(crate) type OnUpdate = fn(&mut Value, &Value, &Request<'_>);
 
-/// The policy for dependents when a deletion names no propagation policy.
+/// The garbage collection policy for dependents when a delete request has no propagation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GcPolicy {
-    /// They are deleted in the background.
+    /// Dependents are deleted in the background.
     DeleteDependents,
-    /// They are orphaned.
+    /// Dependents are orphaned.
     OrphanDependents,
-    /// The kind takes no part in garbage collection: a deletion never adds the collector's finalizers.
+    /// The kind is not garbage collected: a deletion never adds the garbage collector's finalizers.
     Unsupported,
 }
 
 /// Treatment of `status` on the main resource.
 #[derive(Clone, Copy)]
 pub(crate) enum Status {
-    /// Like any other field.
+    /// Writable like any other field.
     Writable,
-    /// Taken on create, ignored on update.
+    /// Accepted on create, ignored on update.
     WritableOnCreate,
-    /// Replaced on create by the function's result (null: removed), ignored on update.
+    /// Replaced on create by the function's result, or removed if that is null. Ignored on update.
     Reset(fn() -> Value),
 }
 
@@ -60,7 +60,7 @@ pub(crate) struct Kind {
     pub for_validation: Option<fn(&mut Value)>,
     /// Returns the label that the object's namespace needs for this write, and the error if it lacks it.
     pub namespace_label: Option<fn(&Value, &Value) -> Option<(&'static str, FieldError)>>,
-    /// Fields that no manager owns through the main resource, besides a `status` that is not writable.
+    /// Fields that no field manager can own through the main resource, in addition to a `status` that is not writable.
     pub reset_fields: &'static [&'static str],
     pub subresources: &'static [Subresource],
     pub selectable: Selectable,
@@ -101,7 +101,7 @@ impl Kind {
 /// Deletion rules of a kind.
 pub(crate) struct Deletion {
     pub gc_policy: GcPolicy,
-    /// Sent when the request names no propagation policy.
+    /// The warning for a delete request without a propagation policy.
     pub warning: Option<&'static str>,
     /// Returns the grace period in seconds, given the requested one.
     pub grace_period: Option<fn(&Value, Option<i64>) -> i64>,

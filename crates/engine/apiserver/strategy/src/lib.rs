@@ -1,12 +1,14 @@
-//! One strategy for each kind and subresource, as in the registry of Kubernetes 1.34.
+//! Per-kind and per-subresource strategies, as in the registry of Kubernetes 1.34.
 //!
-//! The API server's handlers are generic. They look up a [`Strategy`] for the resource and subresource of a request, and
-//! it decides which fields the request may change, what the server fills in, when the generation rises, which fields are
-//! dropped because their feature gate is off, and how the object is deleted. The per-kind tables are in `kinds/`.
+//! The API server's handlers are generic. They look up the [`Strategy`] for the resource and subresource of a request.
+//! The strategy decides which fields the request may change, which fields the server sets, when the generation is
+//! incremented, which fields are dropped because their feature gate is off, and how the object is deleted. The per-kind
+//! tables are in `kinds/`.
 //!
-//! Objects are JSON in the version of the request. Nothing here reads a clock or the store.
+//! Objects are JSON in the API version of the request. This crate reads neither a clock nor the store.
 
 pub mod binding;
+mod compat;
 pub mod eviction;
 mod gate;
 mod generation;

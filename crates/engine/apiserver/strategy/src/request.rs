@@ -1,11 +1,11 @@
-//! The facts of a request that strategies write into objects.
+//! Request data that strategies write into objects.
 
 use std::collections::BTreeMap;
 
 /// The time and the user of a request.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Request<'a> {
-    /// RFC 3339 in UTC, whole seconds.
+    /// The current time as RFC 3339 in UTC, in whole seconds.
     pub now: &'a str,
     /// The authenticated user.
     pub user: User<'a>,
@@ -16,7 +16,7 @@ pub struct Request<'a> {
 pub struct User<'a> {
     /// User name.
     pub name: &'a str,
-    /// Unique id, empty if the authenticator gave none.
+    /// UID, or empty if the authenticator provided none.
     pub uid: &'a str,
     /// Groups.
     pub groups: &'a [String],

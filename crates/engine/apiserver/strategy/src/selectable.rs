@@ -10,34 +10,34 @@ use crate::json;
 /// The field labels of a kind in one API version.
 #[derive(Clone, Copy)]
 pub(crate) struct Selectable {
-    /// Labels besides `metadata.name`.
+    /// Supported labels other than `metadata.name`.
     pub labels: &'static [&'static str],
     /// Old names of labels, each with its current name.
     pub aliases: &'static [(&'static str, &'static str)],
-    /// Words the refusal of another label, which upstream does differently by kind.
-    pub refusal: fn(&Resource, &str) -> String,
+    /// Formats the error for an unsupported label. Upstream's message differs by kind.
+    pub unsupported: fn(&Resource, &str) -> String,
 }
 
 impl Selectable {
-    /// Name and namespace only.
+    /// Supports only `metadata.name` and `metadata.namespace`.
     pub const METADATA: Self = Self {
         labels: &["metadata.namespace"],
         aliases: &[],
-        refusal: |_, label| {
+        unsupported: |_, label| {
             format!("{label:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\"")
         },
     };
 
-    /// `metadata.name` and these labels.
+    /// Supports `metadata.name` and these labels.
     pub const fn of(labels: &'static [&'static str]) -> Self {
         Self {
             labels,
             aliases: &[],
-            refusal: |_, label| format!("field label not supported: {label}"),
+            unsupported: |_, label| format!("field label not supported: {label}"),
         }
     }
 
-    /// Returns the current name of a label, or the refusal.
+    /// Returns the current name of a label, or the error message if it is unsupported.
     pub fn convert(&self, resource: &Resource, label: &str) -> Result<&'static str, String> {
         let known = ["metadata.name"].iter().chain(self.labels).map(|name| (*name, *name));
         let found = known
@@ -45,7 +45,7 @@ impl Selectable {
             .find(|(name, _)| *name == label);
         found
             .map(|(_, name)| name)
-            .ok_or_else(|| (self.refusal)(resource, label))
+            .ok_or_else(|| (self.unsupported)(resource, label))
     }
 }
 

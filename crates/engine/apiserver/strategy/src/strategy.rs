@@ -1,4 +1,4 @@
-//! [`Strategy`]: applies the description of a kind to one request.
+//! [`Strategy`]: applies the per-kind rules to one request.
 
 use std::borrow::Cow;
 
@@ -24,7 +24,7 @@ const USER_METADATA: [&str; 5] = [
 #[derive(Clone, Copy)]
 enum Endpoint {
     Main,
-    /// Updates the object by the rules of the main resource; managed fields are kept by the handler.
+    /// Updates the object by the rules of the main resource. The handler maintains the managed fields.
     Scale,
     Subresource(&'static Subresource),
     /// A subresource whose handler makes the change itself (`binding`) or makes none.
@@ -58,7 +58,7 @@ impl<'a> Strategy<'a> {
         }
     }
 
-    /// Drops zero values and fills in defaults. Does nothing to a custom resource, which its definition defaults.
+    /// Drops zero values and applies defaults. Does nothing to a custom resource, whose defaults come from its CRD.
     pub fn default(&self, object: &mut Value) {
         let resource = self.resource;
         let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
@@ -76,7 +76,7 @@ impl<'a> Strategy<'a> {
         }
     }
 
-    /// Gives an object the form in which it is stored and served. Idempotent.
+    /// Converts an object to the form in which it is stored and served. Idempotent.
     pub fn canonicalize(&self, object: &mut Value) {
         let resource = self.resource;
         let Some(schema) = resource.schema().filter(|_| !resource.is_custom()) else {
@@ -135,7 +135,7 @@ impl<'a> Strategy<'a> {
     }
 
     /// Prepares `new` to replace `old`: restores the fields that this endpoint may not change, drops disabled fields
-    /// and sets the generation. Immutable metadata such as the uid is left for validation to refuse.
+    /// and sets the generation. Changes to immutable metadata such as the UID are left for validation to reject.
     pub fn prepare_for_update(&self, new: &mut Value, old: &Value, request: &Request<'_>) {
         let kind = self.kind;
         match self.endpoint {
@@ -172,11 +172,11 @@ impl<'a> Strategy<'a> {
         }
     }
 
-    /// Validates a prepared object against its namespace: admin access to devices needs a label there. `namespace` reads
+    /// Validates a prepared object against its namespace: DRA admin access requires a label there. `namespace` reads
     /// the Namespace, and is called only if the write depends on it.
     ///
     /// # Errors
-    /// That of `namespace`.
+    /// The error of `namespace`.
     pub fn validate_against_namespace<E>(
         &self,
         new: &Value,
@@ -228,17 +228,17 @@ impl<'a> Strategy<'a> {
         self.kind.unconditional_update
     }
 
-    /// Returns whether DELETE answers with the deleted object instead of a Status.
+    /// Returns whether DELETE responds with the deleted object instead of a Status.
     pub fn returns_deleted_object(&self) -> bool {
         self.resource.returns_deleted
     }
 
-    /// Returns the policy for dependents when a deletion names none.
+    /// Returns the garbage collection policy for a delete request without a propagation policy.
     pub fn default_gc_policy(&self) -> GcPolicy {
         self.kind.deletion.gc_policy
     }
 
-    /// Returns the warning for a deletion that names no propagation policy.
+    /// Returns the warning for a delete request without a propagation policy.
     pub fn delete_warning(&self) -> Option<&'static str> {
         self.kind.deletion.warning
     }
@@ -262,8 +262,8 @@ impl<'a> Strategy<'a> {
             .is_some_and(|is_blocked| is_blocked(object))
     }
 
-    /// Marks an object as terminating, if this is its first deletion and its kind does that in its own way. Returns
-    /// whether it did; the object is then stored as it is.
+    /// Marks an object as terminating on its first deletion, if its kind has a custom way to do so. Returns true if it
+    /// did; the caller then stores the object as it is.
     pub fn begin_deletion(&self, object: &mut Value, now: &str) -> bool {
         match self.kind.deletion.begin {
             Some(begin) if meta::deletion_timestamp(object).is_none() => {
@@ -274,11 +274,11 @@ impl<'a> Strategy<'a> {
         }
     }
 
-    /// Converts a label of a field selector to the field that [`crate::field_value`] reads. The selectable fields of a
-    /// custom resource are its definition's to tell.
+    /// Converts a field selector label to the field that [`crate::field_value`] reads. The selectable fields of a
+    /// custom resource come from its CRD and are not handled here.
     ///
     /// # Errors
-    /// The message of the Bad Request, if the kind has no such label in this API version.
+    /// The message for a 400 Bad Request, if the kind has no such label in this API version.
     pub fn field_label(&self, label: &str) -> Result<&'static str, String> {
         self.kind.selectable.convert(self.resource, label)
     }

@@ -76,7 +76,7 @@ fn every_status_subresource_ignores_spec_and_generation() {
 }
 
 #[test]
-fn status_leaves_a_wrong_uid_for_validation() {
+fn status_update_leaves_changed_uid_for_validation() {
     let new = updated(
         "/v1/pods/status",
         with(&pod(), &[("metadata.uid", json!("other"))]),
@@ -215,7 +215,7 @@ fn disabled_fields_of_other_kinds_are_dropped() {
 }
 
 #[test]
-fn generation_follows_the_kind() {
+fn generation_rule_depends_on_kind_and_subresource() {
     let old = json!({"metadata": {"generation": 1}, "spec": {"resources": {"limits": {"memory": "1Ki"}}}});
     let cases = [
         ("apps/v1/deployments", "metadata.annotations.a", "b", 2),
@@ -315,7 +315,7 @@ fn namespace_deletion_begins_once_and_waits_for_finalizers() {
 }
 
 #[test]
-fn update_and_deletion_policies() {
+fn update_and_deletion_policies_match_upstream() {
     assert!(strategy("node.k8s.io/v1/runtimeclasses").allow_create_on_update());
     assert!(!strategy("/v1/podtemplates").allow_create_on_update());
     assert!(!strategy("/v1/services/status").allow_create_on_update());

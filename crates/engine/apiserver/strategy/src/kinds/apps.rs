@@ -1,4 +1,4 @@
-//! Workloads of `apps/v1`, ReplicationControllers and PodTemplates.
+//! Strategies of the `apps/v1` workloads, ReplicationControllers and PodTemplates.
 
 use engenho_patch::meta;
 use serde_json::{Value, json};
@@ -8,9 +8,9 @@ use crate::generation::{self, Generation};
 use crate::kind::{Deletion, GcPolicy, Kind, Status, Subresource};
 use crate::selectable::Selectable;
 
-/// The annotation in which `apps/v1` carries the number of a DaemonSet's current template.
+/// The annotation in which `apps/v1` carries a DaemonSet's template generation.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-/// DeploymentReplicaSetTerminatingReplicas.
+/// The DeploymentReplicaSetTerminatingReplicas feature gate.
 const TERMINATING_REPLICAS: Gate = Gate(&["status.terminatingReplicas"]);
 
 /// A kind with `spec.template` and a status.

@@ -1,4 +1,4 @@
-//! HorizontalPodAutoscalers. `autoscaling/v1` carries parts of spec and status in annotations.
+//! Strategies of HorizontalPodAutoscalers. `autoscaling/v1` carries parts of spec and status in annotations.
 
 use engenho_patch::meta;
 use serde_json::{Value, json};
@@ -40,7 +40,7 @@ pub(super) const V1: Kind = Kind {
     ..Kind::DEFAULT
 };
 
-/// Gives an object of version 1 the form in which it is read back from storage.
+/// Converts a v1 object to the form in which it is read back from storage.
 fn round_trip(autoscaler: &mut Value) {
     hpa::v1_to_v2(autoscaler);
     hpa::v2_to_v1(autoscaler);

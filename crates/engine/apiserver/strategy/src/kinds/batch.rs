@@ -1,4 +1,4 @@
-//! Jobs and CronJobs.
+//! Strategies of Jobs and CronJobs.
 
 use engenho_patch::meta;
 use serde_json::Value;
@@ -23,7 +23,7 @@ pub(super) const JOB: Kind = Kind {
         Vec::new()
     }),
     selectable: Selectable {
-        refusal: |_, label| format!("field label {label:?} not supported for Job"),
+        unsupported: |_, label| format!("field label {label:?} not supported for Job"),
         ..Selectable::of(&["metadata.namespace", "status.successful"])
     },
     deletion: Deletion {
@@ -36,7 +36,8 @@ pub(super) const JOB: Kind = Kind {
     ..WORKLOAD
 };
 
-/// Makes a Job select its pods by its uid. Labels that the client set are kept: validation refuses wrong ones.
+/// Generates a Job's selector and pod labels from its UID. Labels that the client set are kept, and validation rejects
+/// wrong ones.
 fn generate_selector(job: &mut Value) {
     let (uid, name) = (meta::uid(job).to_owned(), meta::name(job).to_owned());
     let labels = [

@@ -1,4 +1,5 @@
-//! CertificateSigningRequests: the requesting user, and what `/status` and `/approval` may change.
+//! Strategy of CertificateSigningRequests (CSRs): the requesting user, and the fields that `/status` and `/approval`
+//! may change.
 
 use engenho_apimachinery::json::items;
 use serde_json::{Value, json};
@@ -35,7 +36,7 @@ pub(super) const SIGNING_REQUEST: Kind = Kind {
     ..Kind::WITH_STATUS
 };
 
-/// Records the authenticated user, whatever the client wrote.
+/// Records the authenticated user in the spec, overwriting the client's values.
 fn record_user(csr: &mut Value, request: &Request<'_>) -> Vec<String> {
     let user = request.user;
     json::remove(csr, "spec.username|uid|groups|extra");
@@ -53,7 +54,7 @@ fn record_user(csr: &mut Value, request: &Request<'_>) -> Vec<String> {
     Vec::new()
 }
 
-/// Restores Approved and Denied conditions. If one was added or removed, validation refuses the update.
+/// Restores the Approved and Denied conditions. If one was added or removed, validation rejects the update.
 fn keep_approval_conditions(new: &mut Value, old: &Value) {
     let Some(Value::Array(conditions)) = json::at_mut(new, "status.conditions") else {
         return;
@@ -101,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn approval_fills_times_and_takes_annotations() {
+    fn approval_fills_times_and_accepts_annotations() {
         let old = with(json!([{"type": "Approved", "status": "True", "lastTransitionTime": "t1"}]));
         let mut new = with(json!([
             {"type": "Approved", "status": "True"},

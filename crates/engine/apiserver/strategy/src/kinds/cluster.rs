@@ -1,4 +1,4 @@
-//! Leases, RBAC, PodDisruptionBudgets, PriorityClasses, RuntimeClasses and API Priority and Fairness.
+//! Strategies of Leases, RBAC, PodDisruptionBudgets, PriorityClasses, RuntimeClasses and API Priority and Fairness.
 
 use serde_json::json;
 

@@ -1,4 +1,4 @@
-//! Namespaces, Nodes, Events, Secrets, ServiceAccounts and LimitRanges.
+//! Strategies of Namespaces, Nodes, Events, Secrets, ServiceAccounts and LimitRanges.
 
 use engenho_apimachinery::json::items;
 use engenho_patch::meta;

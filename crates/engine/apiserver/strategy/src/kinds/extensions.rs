@@ -1,4 +1,4 @@
-//! Kinds that extend the API: custom resources and their definitions, APIServices, admission webhooks and policies.
+//! Strategies of the kinds that extend the API: CRDs, custom resources, APIServices, admission webhooks and policies.
 
 use engenho_crd::conditions;
 use engenho_patch::meta;
@@ -48,7 +48,7 @@ pub(super) const CUSTOM_RESOURCE_DEFINITION: Kind = Kind {
     }],
     unconditional_update: false,
     deletion: Deletion {
-        // The cleanup finalizer keeps a definition until its custom resources are gone.
+        // The cleanup finalizer keeps a CRD until its custom resources are deleted.
         begin: Some(|crd, now| {
             if let Some(marked) = conditions::mark_deleted(crd, now) {
                 *crd = marked;

@@ -1,4 +1,4 @@
-//! The registry: the description of every kind, by group and resource.
+//! Registry of the strategies of all kinds, by group and resource.
 
 mod apps;
 mod autoscaling;

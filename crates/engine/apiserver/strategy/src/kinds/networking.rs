@@ -1,4 +1,4 @@
-//! Services, Endpoints, EndpointSlices and the kinds of `networking.k8s.io`.
+//! Strategies of Services, Endpoints, EndpointSlices and the kinds in `networking.k8s.io`.
 
 use serde_json::{Value, json};
 

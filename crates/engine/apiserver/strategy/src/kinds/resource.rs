@@ -1,4 +1,4 @@
-//! The kinds of dynamic resource allocation (`resource.k8s.io`).
+//! Strategies of the Dynamic Resource Allocation (DRA) kinds in `resource.k8s.io`.
 
 use engenho_apimachinery::json::items;
 use engenho_validation::FieldError;
@@ -96,7 +96,7 @@ const SLICE_GATES: [Gate; 4] = [
     ]),
 ];
 
-/// Disabled fields are dropped after the generation is set, so they raise it, as in Kubernetes 1.34.
+/// Disabled fields are dropped after the generation is set, so they increment it, as in Kubernetes 1.34.
 pub(super) const RESOURCE_SLICE: Kind = Kind {
     generation: Generation::SPEC,
     on_create: Some(|slice, _| {
@@ -105,7 +105,7 @@ pub(super) const RESOURCE_SLICE: Kind = Kind {
     }),
     on_update: Some(|new, old, _| gate::apply_all(&SLICE_GATES, new, old)),
     selectable: Selectable {
-        refusal: |resource, label| {
+        unsupported: |resource, label| {
             let version = resource.api_version();
             format!("field label not supported for {version}, Kind=ResourceSlice: {label}")
         },

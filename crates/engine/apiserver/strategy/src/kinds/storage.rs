@@ -1,4 +1,4 @@
-//! PersistentVolumes, PersistentVolumeClaims and the kinds of `storage.k8s.io`.
+//! Strategies of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io`.
 
 use engenho_apimachinery::json::{given, text};
 use serde_json::{Value, json};
@@ -53,7 +53,7 @@ fn prepare_data_sources(claim: &mut Value, old: &Value) {
     if !had_reference && !text(&claim["spec"]["dataSourceRef"]["namespace"]).is_empty() {
         json::remove(claim, "spec.dataSourceRef");
     }
-    // On its own, the older field names only claims and snapshots; anything else is ignored.
+    // Without `dataSourceRef`, `dataSource` may refer only to a claim or a snapshot. Anything else is dropped.
     let source = &claim["spec"]["dataSource"];
     let is_known = matches!(
         (text(&source["apiGroup"]), text(&source["kind"])),

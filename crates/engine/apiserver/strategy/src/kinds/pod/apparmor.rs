@@ -9,7 +9,7 @@ use crate::json;
 const ANNOTATION_PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
 const PROFILE_FIELD: &str = "securityContext.appArmorProfile";
 
-/// Sets the field of each container that has only the annotation, unless the pod's own field says the same. Returns a
+/// Sets the field of each container that has only the annotation, unless the pod-level profile is the same. Returns a
 /// deprecation warning for each.
 pub(super) fn copy_annotations_to_fields(pod: &mut Value) -> Vec<String> {
     let mut warnings = Vec::new();

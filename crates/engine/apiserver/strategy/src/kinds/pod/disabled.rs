@@ -1,4 +1,4 @@
-//! Fields of a pod spec whose feature gates are off. Image volumes are kept, unlike upstream: the kubelet supports them.
+//! Pod spec fields whose feature gates are off. Unlike upstream, image volumes are kept: the kubelet supports them.
 
 use serde_json::{Map, Value};
 
@@ -17,9 +17,9 @@ const GATES: [Gate; 4] = [
     // EnvFiles.
     Gate(&["containers|initContainers|ephemeralContainers.*.env.*.valueFrom.fileKeyRef"]),
 ];
-/// ContainerStopSignals.
+/// The ContainerStopSignals feature gate.
 const STOP_SIGNALS: Gate = Gate(&["containers|initContainers|ephemeralContainers.*.lifecycle.stopSignal"]);
-/// ContainerRestartRules. It also covers the restart policies of init containers other than `Always`.
+/// The ContainerRestartRules feature gate. It also covers init container restart policies other than `Always`.
 const RESTART_RULES: Gate = Gate(&[
     "containers|ephemeralContainers.*.restartPolicy",
     "containers|initContainers|ephemeralContainers.*.restartPolicyRules",

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn selectors_follow_labels() {
+    fn label_keys_are_merged_into_selectors() {
         let mut pod = json!({"metadata": {"labels": {"v": "1"}}, "spec": {
             "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
                 {"labelSelector": {}, "matchLabelKeys": ["v", "w"], "mismatchLabelKeys": ["v"]}]}},

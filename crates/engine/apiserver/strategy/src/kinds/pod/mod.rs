@@ -1,4 +1,4 @@
-//! Pods and their subresources `status`, `ephemeralcontainers` and `resize`.
+//! Strategy of pods and their subresources `status`, `ephemeralcontainers` and `resize`.
 
 mod apparmor;
 mod disabled;
@@ -20,7 +20,7 @@ const RESIZABLE_LISTS: &[&str] = &["containers", "initContainers"];
 const RESIZABLE_FIELDS: &[&str] = &["resources", "resizePolicy"];
 
 pub(super) const POD: Kind = Kind {
-    // `prepare_for_create` replaces it.
+    // `prepare_for_create` replaces the status.
     status: Status::WritableOnCreate,
     generation: Generation::SPEC,
     pod_spec: Some("spec"),
@@ -79,7 +79,7 @@ pub(super) const POD: Kind = Kind {
 };
 
 fn prepare_for_create(pod: &mut Value, request: &Request<'_>) -> Vec<String> {
-    // As upstream, a class that the client sent is believed.
+    // As upstream, a QoS class that the client sent is kept.
     let class = match text(&pod["status"]["qosClass"]) {
         "" => qos::class(&pod["spec"]),
         sent => sent,
@@ -126,7 +126,8 @@ fn keep_all_but_ephemeral_containers(new: &mut Value, old: &Value, _: &Request<'
     json::put(new, "spec.ephemeralContainers", sent);
 }
 
-/// Containers that were added, removed, renamed or reordered are left as sent, for validation to refuse.
+/// Keeps only the changes to container resources. Containers that were added, removed, renamed or reordered are left as
+/// sent, for validation to reject.
 fn keep_all_but_resources(new: &mut Value, old: &Value, _: &Request<'_>) {
     let mut spec = old["spec"].clone();
     for list in RESIZABLE_LISTS {
@@ -147,7 +148,7 @@ fn keep_all_but_resources(new: &mut Value, old: &Value, _: &Request<'_>) {
     json::set(new, "spec", spec);
 }
 
-/// A pod that no kubelet runs is deleted at once.
+/// Returns the grace period of a pod deletion. An unscheduled or finished pod is deleted immediately.
 fn grace_period(pod: &Value, requested: Option<i64>) -> i64 {
     if text(&pod["spec"]["nodeName"]).is_empty() || matches!(text(&pod["status"]["phase"]), "Failed" | "Succeeded") {
         return 0;

@@ -1,11 +1,11 @@
-//! The quality of service class of a pod.
+//! The quality of service (QoS) class of a pod.
 
 use engenho_apimachinery::json::items;
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::{Amounts, add, read};
 use serde_json::Value;
 
-/// Returns the positive amounts of `cpu` and `memory` in a resource list.
+/// Returns the positive quantities of `cpu` and `memory` in a resource list.
 fn compute_resources(list: &Value) -> Amounts {
     let mut amounts = read(list);
     amounts.retain(|name, amount| matches!(name.as_str(), "cpu" | "memory") && *amount > Quantity::ZERO);
@@ -44,7 +44,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn quality_of_service() {
+    fn qos_class_follows_requests_and_limits() {
         let both = json!({"requests": {"cpu": "100m", "memory": "1Gi"}, "limits": {"cpu": "0.1", "memory": "1024Mi"}});
         let of = |spec: Value| class(&spec);
         assert_eq!(of(json!({"containers": [{"resources": both}]})), "Guaranteed");
