@@ -1,9 +1,9 @@
-//! Lists of resources, compared.
+//! Difference of two resource lists.
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
 
-/// What there is of each resource in `now` beyond `before`, and nothing of what there is less of.
+/// Returns the increase of each resource from `before` to `now`. Resources that did not increase are omitted.
 pub(crate) fn growth(now: &Amounts, before: &Amounts) -> Amounts {
     let beyond = |(name, amount): (&String, &Quantity)| match before.get(name) {
         Some(less) => (amount > less).then(|| (name.clone(), less_by(*amount, *less))),
@@ -12,7 +12,7 @@ pub(crate) fn growth(now: &Amounts, before: &Amounts) -> Amounts {
     now.iter().filter_map(beyond).collect()
 }
 
-/// A smaller amount taken from a larger one. The larger one itself if the smaller has more digits than can be read.
+/// Subtracts `less` from `amount`. Returns `amount` if the negation of `less` has too many digits to parse.
 fn less_by(amount: Quantity, less: Quantity) -> Quantity {
     let text = less.to_string();
     let opposite = match text.strip_prefix('-') {

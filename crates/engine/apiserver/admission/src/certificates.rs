@@ -1,4 +1,4 @@
-//! CertificateApproval, CertificateSigning and CertificateSubjectRestriction: who may have which certificate.
+//! The CertificateApproval, CertificateSigning and CertificateSubjectRestriction admission plugins.
 
 use data_encoding::BASE64;
 use engenho_apimachinery::json::text;
@@ -8,21 +8,21 @@ use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
-use crate::{Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Operation, Outcome, Request};
 
-/// API group of certificate signing requests.
+/// API group of CertificateSigningRequests (CSRs).
 pub(crate) const GROUP: &str = "certificates.k8s.io";
-/// Their plural name.
+/// Resource name of CSRs.
 pub(crate) const RESOURCE: &str = "certificatesigningrequests";
-/// Signs certificates that the API server takes for its clients'.
+/// The signer of client certificates that the API server accepts.
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client";
-/// Whose members may do anything.
-const ALL_POWERFUL: &str = "system:masters";
+/// The superuser group, which bypasses authorization.
+const SYSTEM_MASTERS: &str = "system:masters";
 
-/// What an author is asked to be allowed.
+/// The attributes of an authorization check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attributes {
-    /// What is done.
+    /// Verb, such as `approve`.
     pub verb: String,
     /// API group of the resource.
     pub group: String,
@@ -34,16 +34,16 @@ pub struct Attributes {
     pub name: String,
 }
 
-/// A question to the authorizer that a write depends on.
+/// An authorization check that a write depends on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authorization {
-    /// It is enough that the author is allowed one of these.
+    /// The check passes if the user is authorized for any of these.
     pub any_of: Vec<Attributes>,
-    /// The message of [`Refusal::Forbidden`] otherwise.
+    /// The message of [`AdmissionError::Forbidden`] if the check fails.
     pub refusal: String,
 }
 
-/// Approving and signing takes the right to do so for the signer in question.
+/// Returns the check that the user may approve or sign for the CSR's signer.
 pub(crate) fn authorization(request: &Request<'_>, object: &Value, old: Option<&Value>) -> Option<Authorization> {
     let old = old?;
     if !request.concerns(GROUP, RESOURCE) || request.operation != Operation::Update {
@@ -76,7 +76,7 @@ pub(crate) fn authorization(request: &Request<'_>, object: &Value, old: Option<&
     })
 }
 
-/// Missing and empty are the same.
+/// Compares two values, treating missing and empty as equal.
 fn is_same(one: &Value, two: &Value) -> bool {
     let is_empty = |value: &Value| match value {
         Value::Null => true,
@@ -91,26 +91,27 @@ pub(crate) fn validate<E>(request: &Request<'_>, object: &Value) -> Outcome<E> {
     if !request.creates(GROUP, RESOURCE) || text(&object["spec"]["signerName"]) != CLIENT_SIGNER {
         return Ok(());
     }
-    let subject = Subject::read(object).map_err(|fault| Refusal::forbidden(format!("failed to parse CSR: {fault}")))?;
-    if subject.organizations.iter().any(|name| name == ALL_POWERFUL) {
-        return Err(Refusal::forbidden(format!(
-            "use of {CLIENT_SIGNER} signer with {ALL_POWERFUL} group is not allowed"
+    let subject =
+        Subject::read(object).map_err(|fault| AdmissionError::forbidden(format!("failed to parse CSR: {fault}")))?;
+    if subject.organizations.iter().any(|name| name == SYSTEM_MASTERS) {
+        return Err(AdmissionError::forbidden(format!(
+            "use of {CLIENT_SIGNER} signer with {SYSTEM_MASTERS} group is not allowed"
         )));
     }
     Ok(())
 }
 
-/// Whom a certificate is requested for.
+/// The X.509 subject of a CSR.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Subject {
-    /// User name. Of several, the last one, which is the one that counts.
+    /// The user name. If there are several common names, the last one counts.
     pub common_name: String,
-    /// Groups.
+    /// The groups.
     pub organizations: Vec<String>,
 }
 
 impl Subject {
-    /// Reads the subject out of a certificate signing request's `spec.request`.
+    /// Parses the subject from a CSR's `spec.request`.
     pub fn read(object: &Value) -> Result<Self, &'static str> {
         const MALFORMED: &str = "asn1: structure error: malformed request";
         const NO_PEM: &str = "PEM block type must be CERTIFICATE REQUEST";
@@ -138,11 +139,11 @@ impl Subject {
 #[cfg(test)]
 pub(crate) mod tests {
     use super::*;
-    use crate::lookup::tests::{refused, request};
+    use crate::lookup::tests::{rejection, request};
     use rcgen::{CertificateParams, DnType, KeyPair};
     use serde_json::json;
 
-    /// A certificate signing request for such a subject.
+    /// Returns a CSR for this signer and subject.
     pub(crate) fn signing_request(signer: &str, common_name: &str, organization: &str) -> Value {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, common_name);
@@ -153,24 +154,24 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn nobody_is_made_all_powerful() {
+    fn client_csr_for_system_masters_is_rejected() {
         let create = request(Operation::Create, GROUP, RESOURCE);
         let of = |signer: &str, group: &str| {
             let object = signing_request(signer, "jane", group);
-            refused(validate(&create, &object))
+            rejection(validate(&create, &object))
         };
         assert_eq!(of(CLIENT_SIGNER, "devs"), "");
-        assert_eq!(of("example.com/x", ALL_POWERFUL), "");
+        assert_eq!(of("example.com/x", SYSTEM_MASTERS), "");
         assert_eq!(
-            of(CLIENT_SIGNER, ALL_POWERFUL),
+            of(CLIENT_SIGNER, SYSTEM_MASTERS),
             "use of kubernetes.io/kube-apiserver-client signer with system:masters group is not allowed"
         );
         let broken = json!({"spec": {"signerName": CLIENT_SIGNER, "request": "eA=="}});
-        assert!(refused(validate(&create, &broken)).starts_with("failed to parse CSR: "));
+        assert!(rejection(validate(&create, &broken)).starts_with("failed to parse CSR: "));
     }
 
     #[test]
-    fn approving_and_signing_take_a_right_of_their_own() {
+    fn approve_and_sign_require_signer_authorization() {
         let old = json!({"spec": {"signerName": "a.b/c"}, "status": {}});
         let signed = json!({"spec": {"signerName": "x/y"}, "status": {"certificate": "Zg=="}});
         let of = |subresource: &'static str, new: &Value| {

@@ -1,12 +1,12 @@
-//! PersistentVolumeClaimResize: claims grow only where their storage class lets them.
+//! The PersistentVolumeClaimResize admission plugin: a claim can be expanded only if its StorageClass allows it.
 
 use engenho_apimachinery::json::text;
 use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use crate::get::annotation;
+use crate::meta::annotation;
 use crate::storage_class::CLASS_ANNOTATION;
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
 pub(crate) fn validate<L: Lookup>(
     request: &Request<'_>,
@@ -25,7 +25,7 @@ pub(crate) fn validate<L: Lookup>(
         return Ok(());
     }
     if text(&old["status"]["phase"]) != "Bound" {
-        return Err(Refusal::forbidden(
+        return Err(AdmissionError::forbidden(
             "Only bound persistent volume claims can be expanded",
         ));
     }
@@ -38,13 +38,13 @@ pub(crate) fn validate<L: Lookup>(
     if found.is_some_and(|class| class["allowVolumeExpansion"] == true) {
         return Ok(());
     }
-    Err(Refusal::forbidden(
+    Err(AdmissionError::forbidden(
         "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support \
          resize",
     ))
 }
 
-/// The class a claim names, in its former place or its field.
+/// Returns a claim's storage class, from the beta annotation or else from `storageClassName`.
 pub(crate) fn class(claim: &Value) -> &str {
     annotation(claim, CLASS_ANNOTATION).unwrap_or_else(|| text(&claim["spec"]["storageClassName"]))
 }
@@ -52,16 +52,16 @@ pub(crate) fn class(claim: &Value) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lookup::tests::{Stored, refused, request};
+    use crate::lookup::tests::{FakeStore, rejection, request};
     use serde_json::json;
 
     #[test]
-    fn a_claim_grows_where_its_class_lets_it() {
+    fn expansion_requires_bound_claim_and_expandable_class() {
         let class = |name: &str, allows: bool| {
             let object = json!({"metadata": {"name": name}, "allowVolumeExpansion": allows});
             ("storage.k8s.io", "storageclasses", object)
         };
-        let stored = Stored::of(&[class("elastic", true), class("stiff", false)]);
+        let stored = FakeStore::of(&[class("elastic", true), class("stiff", false)]);
         let claim = |class: &str, size: &str, phase: &str| {
             let spec = json!({"storageClassName": class, "resources": {"requests": {"storage": size}}});
             json!({"spec": spec, "status": {"phase": phase}})
@@ -69,7 +69,7 @@ mod tests {
         let grown = |class: &str, size: &str, phase: &str| {
             let request = request(Operation::Update, "", "persistentvolumeclaims");
             let old = claim(class, "1Gi", phase);
-            refused(validate(&request, &claim(class, size, phase), Some(&old), &stored))
+            rejection(validate(&request, &claim(class, size, phase), Some(&old), &stored))
         };
         let fixed = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc \
                      must support resize";

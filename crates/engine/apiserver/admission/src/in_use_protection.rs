@@ -1,11 +1,11 @@
-//! StorageObjectInUseProtection: what storage is in use of is not removed before it is let go.
+//! The StorageObjectInUseProtection admission plugin: adds finalizers that delay deleting storage objects in use.
 
 use engenho_apimachinery::json::{ensure_array, ensure_object, items};
 use serde_json::Value;
 
 use crate::Request;
 
-/// Finalizers that new objects get, by API group and plural.
+/// API group, resource, and the finalizer that its new objects get.
 const FINALIZERS: [(&str, &str, &str); 3] = [
     ("", "persistentvolumes", "kubernetes.io/pv-protection"),
     ("", "persistentvolumeclaims", "kubernetes.io/pvc-protection"),
@@ -44,7 +44,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn new_storage_is_protected() {
+    fn protection_finalizer_is_added_on_create() {
         let of = |operation, group: &str, plural: &str, given: Value| {
             let mut object = json!({"metadata": {"finalizers": given}});
             mutate(&request(operation, group, plural), &mut object);

@@ -1,15 +1,15 @@
-//! DefaultIngressClass: ingresses that name no class get the default one.
+//! The DefaultIngressClass admission plugin: an Ingress without a class gets the default IngressClass.
 
 use engenho_apimachinery::json::{ensure_object, set};
 use serde_json::Value;
 
-use crate::get::{annotation, name, newest};
+use crate::meta::{annotation, name, newest};
 use crate::{Lookup, Outcome, Request};
 
 const GROUP: &str = "networking.k8s.io";
-/// Where an ingress could name its class before there was a field.
+/// The deprecated annotation that `ingressClassName` replaced.
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
-/// Makes a class the default.
+/// Marks an IngressClass as the default.
 const DEFAULT_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
 pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, ingress: &mut Value, lookup: &L) -> Outcome<L::Error> {
@@ -33,7 +33,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, ingress: &mut Value, look
 mod tests {
     use super::*;
     use crate::Operation;
-    use crate::lookup::tests::{Stored, request};
+    use crate::lookup::tests::{FakeStore, request};
     use serde_json::json;
 
     #[test]
@@ -46,7 +46,7 @@ mod tests {
                 json!({"metadata": {"name": name, "annotations": annotations}}),
             )
         };
-        let stored = Stored::of(&[class("b", "true"), class("a", "false"), class("c", "true")]);
+        let stored = FakeStore::of(&[class("b", "true"), class("a", "false"), class("c", "true")]);
         let chosen = |mut ingress: Value| {
             mutate(&request(Operation::Create, GROUP, "ingresses"), &mut ingress, &stored).unwrap();
             ingress["spec"]["ingressClassName"].take()

@@ -1,24 +1,26 @@
-//! The admission plugins that a Kubernetes 1.34 API server runs on writes, as pure functions over JSON.
+//! The built-in admission plugins of Kubernetes 1.34, as pure functions over JSON.
 //!
-//! A write goes through [`mutate`] once defaults are set, before its object is validated; through [`authorization`]
-//! and [`validate_first`] and [`validate_last`] afterwards; and last, just before it is stored, through [`quota::plan`], whose updates are written
-//! first. Everything else a plugin has to know it reads through [`Lookup`]. None of these plugins ever warns.
+//! A write passes through [`mutate`] after defaulting and before object validation. It then passes through
+//! [`authorization`], [`validate_first`] and [`validate_last`]. Last, just before the object is stored, [`quota::plan`]
+//! returns the quota updates to write first. Plugins read other objects through [`Lookup`]. None of them returns
+//! warnings.
 
 mod amounts;
 mod certificates;
 mod claim_resize;
-mod get;
+mod compat;
+mod error;
 mod in_use_protection;
 mod ingress_class;
 mod limit_ranger;
 mod lookup;
+mod meta;
 mod node_restriction;
 mod pod;
 mod pod_resources;
 mod pod_topology_labels;
 mod priority;
 pub mod quota;
-mod refusal;
 mod request;
 mod runtime_class;
 mod service_account;
@@ -32,21 +34,23 @@ mod properties;
 use serde_json::Value;
 
 pub use certificates::{Attributes, Authorization};
+#[allow(deprecated)]
+pub use compat::{Gates, Refusal};
+pub use error::AdmissionError;
 pub use lookup::Lookup;
 pub use node_restriction::is_restricted_node_label;
-pub use refusal::Refusal;
-pub use request::{Gates, Operation, Request};
+pub use request::{FeatureGates, Operation, Request};
 
-/// What the plugins say to a write.
-pub type Outcome<E> = Result<(), Refusal<E>>;
+/// The result of admission.
+pub type Outcome<E> = Result<(), AdmissionError<E>>;
 
-/// Completes the object of a write, as the plugins do that may change it, in their order.
+/// Runs the mutating admission plugins in upstream's order.
 ///
-/// `old` is what is stored now, of an update or a deletion; the object of a deletion is null. `random_suffix` gives
-/// five characters that a generated name ends in.
+/// `old` is the stored object on update and delete. On delete, `object` is null. `random_suffix` returns the
+/// five-character suffix of a generated name.
 ///
 /// # Errors
-/// A plugin refuses the write, or a lookup failed.
+/// A plugin rejected the request, or a lookup failed.
 pub fn mutate<L: Lookup>(
     request: &Request<'_>,
     object: &mut Value,
@@ -67,10 +71,11 @@ pub fn mutate<L: Lookup>(
     pod_topology_labels::mutate(request, object, lookup)
 }
 
-/// Checks the object of a write as it would be stored, by the plugins that come before PodSecurity, in their order.
+/// Runs the validating admission plugins that come before PodSecurity, in upstream's order, on the object as it would
+/// be stored.
 ///
 /// # Errors
-/// A plugin refuses the write, or a lookup failed.
+/// A plugin rejected the request, or a lookup failed.
 pub fn validate_first<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
@@ -81,10 +86,10 @@ pub fn validate_first<L: Lookup>(
     service_account::validate(request, object, lookup)
 }
 
-/// The same by those that come after it.
+/// Runs the validating admission plugins that come after PodSecurity.
 ///
 /// # Errors
-/// As of [`validate_first`].
+/// See [`validate_first`].
 pub fn validate_last<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
@@ -97,20 +102,20 @@ pub fn validate_last<L: Lookup>(
     certificates::validate(request, object)
 }
 
-/// What the author of a write has to be allowed beyond the write itself, if anything.
+/// Returns the additional authorization check that a write requires, if any. Approving or signing a CSR requires one.
 pub fn authorization(request: &Request<'_>, object: &Value, old: Option<&Value>) -> Option<Authorization> {
     certificates::authorization(request, object, old)
 }
 
-/// What a node has to be allowed for a token to the audience that it asks for, if anything. `object` is the request as it
-/// came: a pod names the API's own audience by none.
+/// Returns the authorization check that a node's TokenRequest requires for its audience, if any. `object` must be the
+/// request before defaulting, because a pod refers to the API server's audience by leaving it empty.
 ///
 /// # Errors
-/// The token is refused whatever the node may do, or a lookup failed.
+/// The request is rejected regardless of the node's permissions, or a lookup failed.
 pub fn token_authorization<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
     lookup: &L,
-) -> Result<Option<Authorization>, Refusal<L::Error>> {
+) -> Result<Option<Authorization>, AdmissionError<L::Error>> {
     node_restriction::audience(request, object, lookup)
 }

@@ -1,4 +1,5 @@
-//! LimitRanger: containers get a namespace's default amounts, and containers, pods and claims stay within its bounds.
+//! The LimitRanger admission plugin: applies the default requests and limits of a namespace's LimitRanges, and enforces
+//! their bounds on containers, pods and claims.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +8,14 @@ use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
 use crate::pod_resources::{List, specified};
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 use engenho_apimachinery::quantity::amounts::{Amounts, read, written};
 
-/// Says in a pod which amounts it got.
+/// The pod annotation that records which defaults were applied.
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
-/// Amounts beyond this are compared in whole units, as thousandths of them do not fit 64 bits.
+/// Larger quantities are compared in whole units, because their milli-values overflow 64 bits.
 const MAX_MILLI_VALUE: i64 = i64::MAX / 1000;
-/// Lists of containers that bounds hold for, and what they are called in the annotation.
+/// The container lists that limits apply to, with their names in the annotation.
 const CONTAINERS: [(&str, &str); 2] = [("containers", "container"), ("initContainers", "init container")];
 
 pub(crate) fn mutate<L: Lookup>(
@@ -42,7 +43,7 @@ pub(crate) fn validate<L: Lookup>(
         return Ok(());
     }
     for range in ranges(request, lookup)? {
-        let mut faults = Vec::new();
+        let mut errors = Vec::new();
         for limit in items(&range["spec"]["limits"]) {
             let bounds = Bounds::of(limit);
             match (request.resource, bounds.kind) {
@@ -50,28 +51,28 @@ pub(crate) fn validate<L: Lookup>(
                     for (list, _) in CONTAINERS {
                         for container in items(&object["spec"][list]) {
                             let resources = &container["resources"];
-                            bounds.check(&read(&resources["requests"]), &read(&resources["limits"]), &mut faults);
+                            bounds.check(&read(&resources["requests"]), &read(&resources["limits"]), &mut errors);
                         }
                     }
                 }
                 ("pods", "Pod") => {
                     let [requests, limits] = [List::Requests, List::Limits].map(|list| specified(object, list));
-                    bounds.check(&requests, &limits, &mut faults);
+                    bounds.check(&requests, &limits, &mut errors);
                 }
                 ("persistentvolumeclaims", "PersistentVolumeClaim") => {
-                    bounds.check_claim(&read(&object["spec"]["resources"]["requests"]), &mut faults);
+                    bounds.check_claim(&read(&object["spec"]["resources"]["requests"]), &mut errors);
                 }
                 _ => {}
             }
         }
-        if !faults.is_empty() {
-            return Err(Refusal::forbidden(joined(faults)));
+        if !errors.is_empty() {
+            return Err(AdmissionError::forbidden(joined(errors)));
         }
     }
     Ok(())
 }
 
-/// The containers of a pod are fixed once it is there, but for a resize.
+/// Returns true if the plugin handles this request. A pod's resources change only on create and resize.
 fn is_limited(request: &Request<'_>, old: Option<&Value>) -> bool {
     if old.is_some_and(|old| !old["metadata"]["deletionTimestamp"].is_null()) || !request.group.is_empty() {
         return false;
@@ -88,7 +89,7 @@ fn ranges<L: Lookup>(request: &Request<'_>, lookup: &L) -> Result<Vec<Value>, L:
     lookup.list("", "limitranges", request.namespace)
 }
 
-/// Gives the containers of a pod the default amounts they lack.
+/// Applies a LimitRange's default requests and limits to the containers of a pod.
 fn complete(pod: &mut Value, range: &Value) {
     let (mut limits, mut requests) = (Amounts::new(), Amounts::new());
     for limit in items(&range["spec"]["limits"]) {
@@ -123,7 +124,7 @@ fn complete(pod: &mut Value, range: &Value) {
     }
 }
 
-/// Adds default amounts to a container's list, and names them.
+/// Adds the missing defaults to a container's `requests` or `limits`, and returns their names.
 fn fill(container: &mut Value, list: &str, defaults: &Amounts) -> Vec<String> {
     let known = &container["resources"][list];
     let missing = |name: &String| known.get(name).is_none();
@@ -140,7 +141,7 @@ fn fill(container: &mut Value, list: &str, defaults: &Amounts) -> Vec<String> {
     missing
 }
 
-/// The bounds of one entry of a limit range.
+/// The bounds of one LimitRange item.
 struct Bounds<'a> {
     kind: &'a str,
     min: Amounts,
@@ -158,27 +159,27 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    fn check(&self, requests: &Amounts, limits: &Amounts, faults: &mut Vec<String>) {
-        let each = |bounds: &Amounts, check: &dyn Fn(&str, Quantity, Pair) -> Option<String>| {
-            let faults = bounds
+    fn check(&self, requests: &Amounts, limits: &Amounts, errors: &mut Vec<String>) {
+        let each = |bounds: &Amounts, check: &dyn Fn(&str, Quantity, RequestAndLimit) -> Option<String>| {
+            let errors = bounds
                 .iter()
-                .filter_map(|(name, bound)| check(name, *bound, Pair::of(name, requests, limits)));
-            faults.collect::<Vec<String>>()
+                .filter_map(|(name, bound)| check(name, *bound, RequestAndLimit::of(name, requests, limits)));
+            errors.collect::<Vec<String>>()
         };
-        faults.extend(each(&self.min, &|name, bound, pair| self.below(name, bound, pair)));
-        faults.extend(each(&self.max, &|name, bound, pair| self.above(name, bound, pair)));
-        faults.extend(each(&self.ratio, &|name, bound, pair| self.apart(name, bound, pair)));
+        errors.extend(each(&self.min, &|name, bound, pair| self.below(name, bound, pair)));
+        errors.extend(each(&self.max, &|name, bound, pair| self.above(name, bound, pair)));
+        errors.extend(each(&self.ratio, &|name, bound, pair| self.apart(name, bound, pair)));
     }
 
-    /// What a claim asks for is all that counts of it.
-    fn check_claim(&self, requests: &Amounts, faults: &mut Vec<String>) {
+    /// Checks a PersistentVolumeClaim, of which only the requests count.
+    fn check_claim(&self, requests: &Amounts, errors: &mut Vec<String>) {
         let none = Amounts::new();
         for (name, bound) in &self.min {
-            faults.extend(self.below(name, *bound, Pair::of(name, requests, &none)));
+            errors.extend(self.below(name, *bound, RequestAndLimit::of(name, requests, &none)));
         }
         for (name, bound) in &self.max {
             let start = format!("maximum {name} usage per {} is {bound}", self.kind);
-            faults.extend(match requests.get(name) {
+            errors.extend(match requests.get(name) {
                 None => Some(format!("{start}.  No request is specified")),
                 Some(request) if exceeds(*request, *bound) => Some(format!("{start}, but request is {request}")),
                 Some(_) => None,
@@ -186,7 +187,7 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    fn below(&self, name: &str, bound: Quantity, pair: Pair) -> Option<String> {
+    fn below(&self, name: &str, bound: Quantity, pair: RequestAndLimit) -> Option<String> {
         let start = format!("minimum {name} usage per {} is {bound}", self.kind);
         let (request, limit, bound) = pair.values(bound);
         match (pair.request, pair.limit) {
@@ -197,7 +198,7 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    fn above(&self, name: &str, bound: Quantity, pair: Pair) -> Option<String> {
+    fn above(&self, name: &str, bound: Quantity, pair: RequestAndLimit) -> Option<String> {
         let start = format!("maximum {name} usage per {} is {bound}", self.kind);
         let (request, limit, bound) = pair.values(bound);
         match (pair.request, pair.limit) {
@@ -208,7 +209,7 @@ impl<'a> Bounds<'a> {
         }
     }
 
-    fn apart(&self, name: &str, bound: Quantity, pair: Pair) -> Option<String> {
+    fn apart(&self, name: &str, bound: Quantity, pair: RequestAndLimit) -> Option<String> {
         let start = format!("{name} max limit to request ratio per {} is {bound}", self.kind);
         let (request, limit, _) = pair.values(bound);
         if request == 0 {
@@ -226,14 +227,14 @@ impl<'a> Bounds<'a> {
     }
 }
 
-/// What something asks for and is limited to, of one resource.
+/// The request and the limit of one resource.
 #[derive(Clone, Copy)]
-struct Pair {
+struct RequestAndLimit {
     request: Option<Quantity>,
     limit: Option<Quantity>,
 }
 
-impl Pair {
+impl RequestAndLimit {
     fn of(name: &str, requests: &Amounts, limits: &Amounts) -> Self {
         Self {
             request: requests.get(name).copied(),
@@ -241,7 +242,7 @@ impl Pair {
         }
     }
 
-    /// Request, limit and bound in one unit, the finest that fits all.
+    /// Returns request, limit and bound in milli-units, or in whole units if any would overflow.
     fn values(self, bound: Quantity) -> (i64, i64, i64) {
         let all = [
             self.request.unwrap_or(Quantity::ZERO),
@@ -255,7 +256,7 @@ impl Pair {
 }
 
 fn exceeds(request: Quantity, bound: Quantity) -> bool {
-    let pair = Pair {
+    let pair = RequestAndLimit {
         request: Some(request),
         limit: None,
     };
@@ -263,11 +264,11 @@ fn exceeds(request: Quantity, bound: Quantity) -> bool {
     request > bound
 }
 
-/// Several faults as Go joins them, each once.
-fn joined(faults: Vec<String>) -> String {
+/// Joins distinct messages as upstream's aggregate error does.
+fn joined(errors: Vec<String>) -> String {
     let mut seen = BTreeSet::new();
-    let faults: Vec<String> = faults.into_iter().filter(|fault| seen.insert(fault.clone())).collect();
-    match faults.as_slice() {
+    let errors: Vec<String> = errors.into_iter().filter(|fault| seen.insert(fault.clone())).collect();
+    match errors.as_slice() {
         [only] => only.clone(),
         all => format!("[{}]", all.join(", ")),
     }
@@ -276,17 +277,17 @@ fn joined(faults: Vec<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lookup::tests::{Stored, pods, refused, request};
+    use crate::lookup::tests::{FakeStore, pods, rejection, request};
     use serde_json::json;
 
-    fn stored(limits: Value) -> Stored {
+    fn stored(limits: Value) -> FakeStore {
         let range = json!({"metadata": {"name": "r", "namespace": "n"}, "spec": {"limits": limits}});
-        Stored::of(&[("", "limitranges", range)])
+        FakeStore::of(&[("", "limitranges", range)])
     }
 
     fn checked(limit: Value, spec: Value) -> String {
         let pod = json!({"spec": spec});
-        refused(validate(
+        rejection(validate(
             &pods(Operation::Create, ""),
             &pod,
             None,
@@ -295,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_get_defaults() {
+    fn container_defaults_are_applied_and_annotated() {
         let stored = stored(json!([
             {"type": "Container", "default": {"cpu": "1", "memory": "1Gi"}, "defaultRequest": {"cpu": "0.1"}},
             {"type": "Pod", "default": {"x": "1"}},
@@ -323,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_stay_within_bounds() {
+    fn container_outside_min_max_or_ratio_is_rejected() {
         let container = |requests: Value, limits: Value| json!({"containers": [{"resources": {"requests": requests, "limits": limits}}]});
         let cpu = |amount: &str| json!({"cpu": amount});
         let of = |bound: &str, value: &str| json!({"type": "Container", bound: {"cpu": value}});
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_stay_within_bounds_as_a_whole() {
+    fn pod_total_outside_bounds_is_rejected() {
         let one = json!({"resources": {"requests": {"cpu": "1"}, "limits": {"cpu": "1"}}});
         let limit = json!({"type": "Pod", "max": {"cpu": "1"}, "min": {"memory": "1Mi"}});
         let expected = "[minimum memory usage per Pod is 1Mi.  No request is specified, \
@@ -387,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_is_told_once() {
+    fn duplicate_error_is_reported_once() {
         let limit = json!({"type": "Container", "max": {"cpu": "1"}});
         assert_eq!(
             checked(limit, json!({"containers": [{}, {}]})),
@@ -396,13 +397,13 @@ mod tests {
     }
 
     #[test]
-    fn claims_stay_within_bounds() {
+    fn claim_outside_bounds_is_rejected() {
         let stored =
             stored(json!([{"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}}]));
         let of = |resources: Value| {
             let mut request = request(Operation::Update, "", "persistentvolumeclaims");
             request.namespace = "n";
-            refused(validate(
+            rejection(validate(
                 &request,
                 &json!({"spec": {"resources": resources}}),
                 None,
@@ -429,11 +430,11 @@ mod tests {
     }
 
     #[test]
-    fn which_writes_are_limited() {
+    fn only_pod_create_and_resize_are_checked() {
         let limit = json!([{"type": "Container", "max": {"cpu": "1"}}]);
         let pod = json!({"spec": {"containers": [{}]}});
         let of = |operation, subresource: &str, old: Option<&Value>| {
-            !refused(validate(
+            !rejection(validate(
                 &pods(operation, subresource),
                 &pod,
                 old,

@@ -1,22 +1,22 @@
-//! How plugins read other objects.
+//! The interface through which admission plugins read other objects.
 
 use serde_json::Value;
 
-/// Objects that are stored now, in the version that clients write them in.
+/// Read access to the currently stored objects, in the API version that clients write.
 pub trait Lookup {
-    /// Why an object could not be read.
+    /// The error of a failed read.
     type Error;
 
-    /// One object; the namespace is empty for resources without one.
+    /// Returns one object. `namespace` is empty for cluster-scoped resources.
     ///
     /// # Errors
-    /// It could not be told whether there is one.
+    /// The read failed, so it is unknown whether the object exists.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, Self::Error>;
 
-    /// All objects in a namespace, or all of a resource without namespaces.
+    /// Returns all objects in a namespace, or all objects of a cluster-scoped resource.
     ///
     /// # Errors
-    /// They could not be read.
+    /// The read failed.
     fn list(&self, group: &str, plural: &str, namespace: &str) -> Result<Vec<Value>, Self::Error>;
 }
 
@@ -25,23 +25,23 @@ pub(crate) mod tests {
     use engenho_apimachinery::json::text;
 
     use super::*;
-    use crate::{Gates, Operation, Refusal, Request};
+    use crate::{AdmissionError, FeatureGates, Operation, Request};
 
-    /// Stored objects by group and plural.
+    /// A fake store of objects, by group and resource.
     #[derive(Default)]
-    pub(crate) struct Stored(pub Vec<(&'static str, &'static str, Value)>);
+    pub(crate) struct FakeStore(pub Vec<(&'static str, &'static str, Value)>);
 
-    /// What cannot be read, in tests that try it.
+    /// The error type of the fake store.
     #[derive(Debug, Clone, PartialEq, Eq)]
     pub(crate) struct Unreadable;
 
-    impl Stored {
+    impl FakeStore {
         pub fn of(objects: &[(&'static str, &'static str, Value)]) -> Self {
             Self(objects.to_vec())
         }
     }
 
-    impl Lookup for Stored {
+    impl Lookup for FakeStore {
         type Error = Unreadable;
 
         fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, Unreadable> {
@@ -59,7 +59,7 @@ pub(crate) mod tests {
         }
     }
 
-    /// A write by an ordinary user.
+    /// Returns a request by an ordinary user.
     pub(crate) fn request<'a>(operation: Operation, group: &'a str, resource: &'a str) -> Request<'a> {
         Request {
             operation,
@@ -72,11 +72,11 @@ pub(crate) mod tests {
             user: "someone",
             groups: &[],
             dry_run: false,
-            gates: Gates::default(),
+            gates: FeatureGates::default(),
         }
     }
 
-    /// A write to pods of the namespace `n`.
+    /// Returns a request for the pod `p` in the namespace `n`.
     pub(crate) fn pods<'a>(operation: Operation, subresource: &'a str) -> Request<'a> {
         Request {
             namespace: "n",
@@ -86,13 +86,13 @@ pub(crate) mod tests {
         }
     }
 
-    /// The text of a refusal; empty if there is none.
-    pub(crate) fn refused<T>(outcome: Result<T, Refusal<Unreadable>>) -> String {
+    /// Returns the message of a rejection, or an empty string if the request was admitted.
+    pub(crate) fn rejection<T>(outcome: Result<T, AdmissionError<Unreadable>>) -> String {
         match outcome {
             Ok(_) => String::new(),
-            Err(Refusal::Forbidden { message }) => message,
-            Err(Refusal::NotFound { group, resource, name }) => format!("no {group}/{resource} {name}"),
-            Err(Refusal::Lookup(Unreadable)) => "unreadable".to_owned(),
+            Err(AdmissionError::Forbidden { message }) => message,
+            Err(AdmissionError::NotFound { group, resource, name }) => format!("no {group}/{resource} {name}"),
+            Err(AdmissionError::Lookup(Unreadable)) => "unreadable".to_owned(),
         }
     }
 }

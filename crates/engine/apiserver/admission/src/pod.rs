@@ -1,13 +1,13 @@
-//! What pods are made of and refer to.
+//! Accessors for a pod's containers, volumes and references to other objects.
 
 use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
-use crate::get::annotation;
+use crate::meta::annotation;
 
-/// Lists of containers in a pod.
+/// The container lists of a pod.
 const CONTAINERS: [&str; 3] = ["initContainers", "containers", "ephemeralContainers"];
-/// Where volumes of a kind name a secret, from the kind's own object.
+/// Volume sources that can refer to a Secret, each with the path of the Secret's name within the source.
 const VOLUME_SECRETS: [(&str, &[&str]); 10] = [
     ("azureFile", &["secretName"]),
     ("cephfs", &["secretRef", "name"]),
@@ -21,29 +21,29 @@ const VOLUME_SECRETS: [(&str, &[&str]); 10] = [
     ("csi", &["nodePublishSecretRef", "name"]),
 ];
 
-/// Whether the pod stands for one that a node runs on its own account.
+/// Returns true for the mirror pod of a static pod.
 pub(crate) fn is_mirror(pod: &Value) -> bool {
     annotation(pod, "kubernetes.io/config.mirror").is_some()
 }
 
-/// All containers of a pod, whatever they are for.
+/// Iterates over the init, regular and ephemeral containers of a pod.
 pub(crate) fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
     CONTAINERS.into_iter().flat_map(|list| items(&pod["spec"][list]))
 }
 
-/// The volumes of a pod.
+/// Returns the volumes of a pod.
 pub(crate) fn volumes(pod: &Value) -> &[Value] {
     items(&pod["spec"]["volumes"])
 }
 
-/// The sources of all projected volumes of a pod.
+/// Iterates over the sources of all projected volumes of a pod.
 pub(crate) fn projections(pod: &Value) -> impl Iterator<Item = &Value> {
     volumes(pod)
         .iter()
         .flat_map(|volume| items(&volume["projected"]["sources"]))
 }
 
-/// The name of the service account a pod names, in its current or its former field.
+/// Returns `serviceAccountName`, or else the deprecated `serviceAccount`.
 pub(crate) fn service_account(pod: &Value) -> &str {
     match text(&pod["spec"]["serviceAccountName"]) {
         "" => text(&pod["spec"]["serviceAccount"]),
@@ -51,30 +51,30 @@ pub(crate) fn service_account(pod: &Value) -> &str {
     }
 }
 
-/// Whether any part of the pod uses a secret.
+/// Returns true if the pod refers to a Secret anywhere.
 pub(crate) fn uses_secrets(pod: &Value) -> bool {
     let in_volume = |volume: &Value| {
         VOLUME_SECRETS.iter().any(|(kind, path)| {
             let found = path.iter().fold(&volume[*kind], |value, field| &value[*field]);
-            // A volume of a secret names one even where the name was left out.
+            // A Secret volume counts even if its name is empty.
             !text(found).is_empty() || (*kind == "secret" && !volume["secret"].is_null())
         })
     };
     !items(&pod["spec"]["imagePullSecrets"]).is_empty()
-        || containers(pod).any(|container| draws_on(container, "secretKeyRef", "secretRef"))
+        || containers(pod).any(|container| has_env_source(container, "secretKeyRef", "secretRef"))
         || volumes(pod).iter().any(in_volume)
         || projections(pod).any(|source| !source["secret"].is_null())
 }
 
-/// Whether any part of the pod uses a config map.
+/// Returns true if the pod refers to a ConfigMap anywhere.
 pub(crate) fn uses_config_maps(pod: &Value) -> bool {
-    containers(pod).any(|container| draws_on(container, "configMapKeyRef", "configMapRef"))
+    containers(pod).any(|container| has_env_source(container, "configMapKeyRef", "configMapRef"))
         || volumes(pod).iter().any(|volume| !volume["configMap"].is_null())
         || projections(pod).any(|source| !source["configMap"].is_null())
 }
 
-/// Whether the environment of a container comes from such an object.
-fn draws_on(container: &Value, key: &str, whole: &str) -> bool {
+/// Returns true if a container has an `env` source named `key` or an `envFrom` source named `whole`.
+fn has_env_source(container: &Value, key: &str, whole: &str) -> bool {
     items(&container["env"])
         .iter()
         .any(|variable| !variable["valueFrom"][key].is_null())
@@ -89,7 +89,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn references_are_found_wherever_they_are() {
+    fn secret_and_config_map_references_are_found_in_all_fields() {
         let secrets = [
             json!({"imagePullSecrets": [{"name": "s"}]}),
             json!({"ephemeralContainers": [{"env": [{"valueFrom": {"secretKeyRef": {"name": "s"}}}]}]}),

@@ -1,4 +1,4 @@
-//! What a pod as a whole asks for and is limited to.
+//! Aggregate resource requests and limits of a pod.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use engenho_apimachinery::quantity::amounts::{Amounts, Runs, add, largest, of_containers, read};
 
-/// The two lists of a container's resources.
+/// Selects `requests` or `limits`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum List {
     Requests,
@@ -24,12 +24,12 @@ impl List {
     }
 }
 
-/// Whether a pod as a whole can have its own amount of this resource.
+/// Returns true if the resource is allowed in pod-level resources.
 fn is_pod_level(name: &str) -> bool {
     matches!(name, "cpu" | "memory") || name.starts_with("hugepages-")
 }
 
-/// Whether the pod has amounts of its own, beside its containers'.
+/// Returns true if the pod has pod-level requests or limits.
 pub(crate) fn has_pod_level(pod: &Value) -> bool {
     let resources = &pod["spec"]["resources"];
     let lists = [&resources["requests"], &resources["limits"]];
@@ -38,12 +38,12 @@ pub(crate) fn has_pod_level(pod: &Value) -> bool {
         .any(|list| fields(list).any(|(name, _)| is_pod_level(name)))
 }
 
-/// What the specification alone says.
+/// Returns the pod's total according to its spec alone, without overhead.
 pub(crate) fn specified(pod: &Value, list: List) -> Amounts {
     total(pod, list, &BTreeMap::new())
 }
 
-/// What the pod takes, including what its containers still have from before a resize and what running it costs.
+/// Returns the pod's total including its overhead and the resources that containers still hold during a resize.
 pub(crate) fn effective(pod: &Value, list: List) -> Amounts {
     let status = &pod["status"];
     let statuses = items(&status["containerStatuses"])
@@ -61,10 +61,10 @@ pub(crate) fn effective(pod: &Value, list: List) -> Amounts {
 
 fn total(pod: &Value, list: List, statuses: &BTreeMap<&str, &Value>) -> Amounts {
     let spec = &pod["spec"];
-    let refused_resize = is_resize_infeasible(pod);
+    let resize_infeasible = is_resize_infeasible(pod);
     let of = |container: &Value, runs: Runs| match statuses.get(text(&container["name"])) {
         Some(status) if runs == Runs::On && !status["resources"].is_null() => {
-            actual(container, status, list, refused_resize)
+            actual(container, status, list, resize_infeasible)
         }
         _ => read(&container["resources"][list.field()]),
     };
@@ -74,13 +74,13 @@ fn total(pod: &Value, list: List, statuses: &BTreeMap<&str, &Value>) -> Amounts 
     total
 }
 
-/// What a container holds: the most of what it should have and has, or what it has if it cannot have more.
-fn actual(container: &Value, status: &Value, list: List, refused_resize: bool) -> Amounts {
+/// Returns the larger of a container's desired and actual resources, or the actual ones if its resize is infeasible.
+fn actual(container: &Value, status: &Value, list: List, resize_infeasible: bool) -> Amounts {
     let mut held = read(&status["resources"][list.field()]);
     if list == List::Requests {
         largest(&mut held, &read(&status["allocatedResources"]));
     }
-    if !refused_resize {
+    if !resize_infeasible {
         largest(&mut held, &read(&container["resources"][list.field()]));
     }
     held
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn containers_run_together_and_init_containers_before() {
+    fn total_is_max_of_running_containers_and_init_peak() {
         let pod = json!({"spec": {
             "containers": [{"resources": cpu("1")}, {"resources": cpu("500m")}],
             "initContainers": [
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_may_have_its_own_amounts() {
+    fn pod_level_resources_override_container_total() {
         let pod = json!({"spec": {
             "containers": [{"resources": {"requests": {"cpu": "1", "a.b/c": "1"}}}],
             "resources": {"requests": {"cpu": "3", "a.b/c": "9"}},
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn overhead_is_asked_for_and_raises_limits_there_are() {
+    fn overhead_is_added_to_requests_and_non_zero_limits() {
         let mut pod = json!({"spec": {
             "containers": [{"resources": cpu("1")}],
             "overhead": {"cpu": "250m", "memory": "1Mi"},
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn a_resize_counts_with_the_larger_amount() {
+    fn pending_resize_counts_larger_of_spec_and_status() {
         let mut pod = json!({
             "spec": {"containers": [{"name": "c", "resources": cpu("1")}]},
             "status": {"containerStatuses": [

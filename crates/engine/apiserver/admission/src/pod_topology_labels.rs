@@ -1,11 +1,11 @@
-//! PodTopologyLabels: pods know the zone and region of their node.
+//! The PodTopologyLabels admission plugin: copies a node's zone and region labels to its pods.
 
 use engenho_apimachinery::json::{ensure_object, text};
 use serde_json::Value;
 
 use crate::{Lookup, Operation, Outcome, Request};
 
-/// Labels of nodes that their pods get.
+/// The node labels that are copied.
 const LABELS: [&str; 2] = ["topology.kubernetes.io/zone", "topology.kubernetes.io/region"];
 
 pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, lookup: &L) -> Outcome<L::Error> {
@@ -39,17 +39,17 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, looku
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Gates;
-    use crate::lookup::tests::{Stored, pods};
+    use crate::FeatureGates;
+    use crate::lookup::tests::{FakeStore, pods};
     use serde_json::json;
 
     #[test]
     fn pods_get_the_zone_of_their_node() {
         let labels = json!({LABELS[0]: "z", LABELS[1]: "r", "other": "x"});
-        let stored = Stored::of(&[("", "nodes", json!({"metadata": {"name": "m", "labels": labels}}))]);
+        let stored = FakeStore::of(&[("", "nodes", json!({"metadata": {"name": "m", "labels": labels}}))]);
         let of = |subresource: &str, is_on: bool, mut object: Value| {
             let mut request = pods(Operation::Create, subresource);
-            request.gates = Gates {
+            request.gates = FeatureGates {
                 pod_topology_labels: is_on,
             };
             mutate(&request, &mut object, &stored).unwrap();

@@ -1,19 +1,19 @@
-//! Priority: the priority of a pod follows from its class, and one class at most is the default.
+//! The Priority admission plugin: resolves a pod's priority from its PriorityClass, and allows only one default class.
 
 use engenho_apimachinery::json::{set, text};
 use serde_json::Value;
 
-use crate::get::name;
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::meta::name;
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
-/// API group of priority classes.
+/// API group of PriorityClasses.
 const GROUP: &str = "scheduling.k8s.io";
-/// Classes that there always are, also while they are not stored yet.
+/// The built-in classes, which resolve even before they are stored.
 const SYSTEM_CLASSES: [(&str, i64); 2] = [
     ("system-cluster-critical", 2_000_000_000),
     ("system-node-critical", 2_000_001_000),
 ];
-/// What a pod may do to pods of lower priority unless its class says otherwise.
+/// The default `preemptionPolicy`.
 const PREEMPT: &str = "PreemptLowerPriority";
 
 pub(crate) fn mutate<L: Lookup>(
@@ -35,7 +35,7 @@ pub(crate) fn mutate<L: Lookup>(
     }
 }
 
-/// What was resolved once stays when it is left out later.
+/// Keeps the old `priority` and `preemptionPolicy` if an update omits them.
 fn keep(pod: &mut Value, old: Option<&Value>) {
     for field in ["priority", "preemptionPolicy"] {
         let before = old.map_or(&Value::Null, |old| &old["spec"][field]);
@@ -51,7 +51,7 @@ fn resolve<L: Lookup>(pod: &mut Value, lookup: &L) -> Outcome<L::Error> {
         "" => match default_class(lookup)? {
             Some(class) => {
                 set(spec, "priorityClassName", name(&class));
-                meaning(&class)
+                priority_and_policy(&class)
             }
             None => (0, PREEMPT.to_owned()),
         },
@@ -59,14 +59,14 @@ fn resolve<L: Lookup>(pod: &mut Value, lookup: &L) -> Outcome<L::Error> {
     };
     let given = &spec["priority"];
     if !given.is_null() && given.as_i64() != Some(priority) {
-        return Err(Refusal::forbidden(format!(
+        return Err(AdmissionError::forbidden(format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
              computed {priority} from the given PriorityClass name"
         )));
     }
     let given = &spec["preemptionPolicy"];
     if !given.is_null() && text(given) != policy {
-        return Err(Refusal::forbidden(format!(
+        return Err(AdmissionError::forbidden(format!(
             "the string value of PreemptionPolicy ({}) must not be provided in pod spec; priority admission \
              controller computed {policy} from the given PriorityClass name",
             text(given)
@@ -77,19 +77,19 @@ fn resolve<L: Lookup>(pod: &mut Value, lookup: &L) -> Outcome<L::Error> {
     Ok(())
 }
 
-fn named<L: Lookup>(class: &str, lookup: &L) -> Result<(i64, String), Refusal<L::Error>> {
+fn named<L: Lookup>(class: &str, lookup: &L) -> Result<(i64, String), AdmissionError<L::Error>> {
     if let Some(found) = lookup.get(GROUP, "priorityclasses", "", class)? {
-        return Ok(meaning(&found));
+        return Ok(priority_and_policy(&found));
     }
     match SYSTEM_CLASSES.iter().find(|(system, _)| *system == class) {
         Some((_, priority)) => Ok((*priority, PREEMPT.to_owned())),
-        None => Err(Refusal::forbidden(format!(
+        None => Err(AdmissionError::forbidden(format!(
             "no PriorityClass with name {class} was found"
         ))),
     }
 }
 
-fn meaning(class: &Value) -> (i64, String) {
+fn priority_and_policy(class: &Value) -> (i64, String) {
     let policy = match text(&class["preemptionPolicy"]) {
         "" => PREEMPT,
         given => given,
@@ -97,7 +97,7 @@ fn meaning(class: &Value) -> (i64, String) {
     (class["value"].as_i64().unwrap_or_default(), policy.to_owned())
 }
 
-/// The class of pods that name none: of several that two writers may have made at once, the lowest.
+/// Returns the global default class. If concurrent writes created several, the one with the lowest value wins.
 fn default_class<L: Lookup>(lookup: &L) -> Result<Option<Value>, L::Error> {
     let classes = lookup.list(GROUP, "priorityclasses", "")?;
     let defaults = classes.into_iter().filter(|class| class["globalDefault"] == true);
@@ -113,7 +113,7 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, class: &Value, lookup: 
     }
     match default_class(lookup)? {
         Some(default) if request.operation == Operation::Create || name(&default) != name(class) => {
-            Err(Refusal::forbidden(format!(
+            Err(AdmissionError::forbidden(format!(
                 "PriorityClass {} is already marked as default. Only one default can exist",
                 name(&default)
             )))
@@ -125,7 +125,7 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, class: &Value, lookup: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lookup::tests::{Stored, pods, refused, request};
+    use crate::lookup::tests::{FakeStore, pods, rejection, request};
     use serde_json::json;
 
     fn class(name: &str, value: i64, is_default: bool) -> (&'static str, &'static str, Value) {
@@ -135,17 +135,17 @@ mod tests {
         (GROUP, "priorityclasses", object)
     }
 
-    fn created(spec: Value, stored: &Stored) -> Result<Value, String> {
+    fn created(spec: Value, stored: &FakeStore) -> Result<Value, String> {
         let mut pod = json!({"spec": spec});
-        match refused(mutate(&pods(Operation::Create, ""), &mut pod, None, stored)) {
+        match rejection(mutate(&pods(Operation::Create, ""), &mut pod, None, stored)) {
             text if text.is_empty() => Ok(pod["spec"].take()),
             text => Err(text),
         }
     }
 
     #[test]
-    fn priority_follows_from_the_class() {
-        let stored = Stored::of(&[class("hi", 77, false)]);
+    fn priority_is_resolved_from_class() {
+        let stored = FakeStore::of(&[class("hi", 77, false)]);
         let hi = json!({"priorityClassName": "hi", "priority": 77, "preemptionPolicy": "Never"});
         assert_eq!(created(json!({"priorityClassName": "hi"}), &stored).as_ref(), Ok(&hi));
         assert_eq!(created(hi.clone(), &stored).as_ref(), Ok(&hi));
@@ -156,15 +156,15 @@ mod tests {
     }
 
     #[test]
-    fn a_default_class_is_named_in_the_pod() {
-        let stored = Stored::of(&[class("b", 9, true), class("a", 5, true), class("c", 1, false)]);
+    fn lowest_default_class_is_set_in_pod() {
+        let stored = FakeStore::of(&[class("b", 9, true), class("a", 5, true), class("c", 1, false)]);
         let expected = json!({"priorityClassName": "a", "priority": 5, "preemptionPolicy": "Never"});
         assert_eq!(created(json!({"priorityClassName": ""}), &stored), Ok(expected));
     }
 
     #[test]
-    fn what_is_given_has_to_agree() {
-        let stored = Stored::of(&[class("hi", 77, false)]);
+    fn conflicting_priority_or_unknown_class_is_rejected() {
+        let stored = FakeStore::of(&[class("hi", 77, false)]);
         let rest = "must not be provided in pod spec; priority admission controller computed";
         let table = [
             (
@@ -188,20 +188,20 @@ mod tests {
     }
 
     #[test]
-    fn an_update_keeps_what_was_resolved() {
+    fn update_keeps_omitted_priority() {
         let old = json!({"spec": {"priority": 7, "preemptionPolicy": "Never"}});
         let mut pod = json!({"spec": {"priority": null}});
-        let stored = Stored::default();
+        let stored = FakeStore::default();
         mutate(&pods(Operation::Update, ""), &mut pod, Some(&old), &stored).unwrap();
         assert_eq!(pod, old);
     }
 
     #[test]
-    fn one_class_is_the_default() {
-        let stored = Stored::of(&[class("a", 5, true)]);
+    fn second_default_class_is_rejected() {
+        let stored = FakeStore::of(&[class("a", 5, true)]);
         let check = |operation, new: &str, is_default: bool| {
             let object = class(new, 3, is_default).2;
-            refused(validate(
+            rejection(validate(
                 &request(operation, GROUP, "priorityclasses"),
                 &object,
                 &stored,

@@ -1,14 +1,14 @@
-//! No JSON whatever makes a plugin panic, and what one adds it does not add again.
+//! Property tests: no JSON makes a plugin panic, mutation is idempotent, and quotas are exact.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
-use crate::lookup::tests::Stored;
+use crate::lookup::tests::FakeStore;
 use crate::{
-    Gates, Operation, Request, authorization, mutate, quota, token_authorization, validate_first, validate_last,
+    FeatureGates, Operation, Request, authorization, mutate, quota, token_authorization, validate_first, validate_last,
 };
 
-/// Resources that a plugin knows.
+/// Resources and subresources that some plugin handles.
 const RESOURCES: [(&str, &str, &str); 18] = [
     ("", "pods", ""),
     ("", "pods", "status"),
@@ -29,7 +29,7 @@ const RESOURCES: [(&str, &str, &str); 18] = [
     ("resource.k8s.io", "resourceclaims", ""),
     ("apps", "deployments", ""),
 ];
-/// Fields that plugins look at.
+/// Field names that plugins read.
 const FIELDS: &str = "metadata|spec|status|annotations|labels|name|kubernetes.io/config.mirror|containers|initContainers\
     |resources|requests|limits|cpu|storage|tolerations|volumes|projected|sources|secret|env|valueFrom|secretKeyRef\
     |ownerReferences|taints|hard|used|scopes|priority|overhead|nodeSelector|nodeName|runtimeClassName|devices|exactly\
@@ -52,7 +52,7 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Objects with the sections that most plugins look into.
+/// Generates objects with the fields that most plugins read.
 fn any_object() -> impl Strategy<Value = Value> {
     let containers = (any_json(), any_json()).prop_map(|(one, two)| json!([one, {"resources": two}]));
     let parts = (any_json(), any_json(), any_json(), containers, any_json());
@@ -78,7 +78,7 @@ fn named(mut object: Value, name: &str, namespace: &str) -> Value {
 
 proptest! {
     #[test]
-    fn any_object_is_admitted_or_not(
+    fn plugins_never_panic_and_mutation_is_idempotent(
         resource in prop::sample::select(&RESOURCES[..]),
         operation in prop::sample::select(&[Operation::Create, Operation::Update, Operation::Delete][..]),
         is_node in any::<bool>(),
@@ -91,13 +91,13 @@ proptest! {
         let request = Request {
             operation, group, version: "v1", resource: plural, subresource, namespace: "n", name: "p",
             user: if is_node { "system:node:p" } else { "jane" },
-            groups: &groups, dry_run: false, gates: Gates { pod_topology_labels: true },
+            groups: &groups, dry_run: false, gates: FeatureGates { pod_topology_labels: true },
         };
         let of = |plural, namespace| ("", plural, named(other.clone(), "p", namespace));
         let mut quota_object = named(other.clone(), "q", "n");
         quota_object["status"] = json!({"hard": {"pods": "1", "cpu": "1", "services": 1, "count/deployments.apps": "0"}});
         quota_object["status"]["used"] = quota_object["status"]["hard"].clone();
-        let stored = Stored::of(&[
+        let stored = FakeStore::of(&[
             of("pods", "n"), of("nodes", ""), of("limitranges", "n"), ("", "resourcequotas", quota_object),
             ("", "serviceaccounts", named(other.clone(), "default", "n")),
             ("node.k8s.io", "runtimeclasses", named(other.clone(), "p", "")),
@@ -122,13 +122,13 @@ let _ = validate_last(&request, &object, old.as_ref(), &stored);
 
 proptest! {
     #[test]
-    fn a_quota_admits_what_fits_and_no_more(
+    fn quota_admits_exactly_the_pods_that_fit(
         (pods_max, milli_max) in (0..12_u32, 0..4_000_u32),
         pods in prop::collection::vec((1..900_u32, prop::collection::vec(1..400_u32, 1..4)), 0..20),
     ) {
         let request = Request {
             operation: Operation::Create, group: "", version: "v1", resource: "pods", subresource: "", namespace: "n",
-            name: "p", user: "jane", groups: &[], dry_run: false, gates: Gates::default(),
+            name: "p", user: "jane", groups: &[], dry_run: false, gates: FeatureGates::default(),
         };
         let hard = json!({"pods": pods_max.to_string(), "cpu": format!("{milli_max}m")});
         let mut limit = named(json!({"status": {"hard": hard, "used": {"pods": "0", "cpu": "0"}}}), "q", "n");
@@ -138,7 +138,7 @@ proptest! {
             let containers: Vec<Value> = others.iter().map(container).collect();
             let pod = json!({"spec": {"initContainers": [container(&first)], "containers": containers}});
             let asks = first.max(others.iter().sum());
-            let planned = quota::plan(&request, &pod, None, &Stored::of(&[("", "resourcequotas", limit.clone())]));
+            let planned = quota::plan(&request, &pod, None, &FakeStore::of(&[("", "resourcequotas", limit.clone())]));
             prop_assert_eq!(planned.is_ok(), count < pods_max && milli + asks <= milli_max);
             if let Ok(updates) = planned {
                 limit["status"] = updates[0].new_status.clone();

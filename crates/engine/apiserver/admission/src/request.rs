@@ -1,22 +1,22 @@
-//! A write as the plugins see it.
+//! The attributes of an admission request.
 
 use engenho_apimachinery::json::text;
 use serde_json::Value;
 
-/// What is done to an object.
+/// The operation of an admission request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// It is written for the first time; also what is posted to a subresource.
+    /// A create, including a POST to a subresource.
     Create,
-    /// It is replaced or patched.
+    /// An update or patch.
     Update,
-    /// It is removed, alone or with others.
+    /// A delete, also as part of a deletecollection.
     Delete,
 }
 
 impl Operation {
-    /// The word for it in messages.
-    pub(crate) fn word(self) -> &'static str {
+    /// Returns the operation's name in messages.
+    pub(crate) fn as_str(self) -> &'static str {
         match self {
             Self::Create => "CREATE",
             Self::Update => "UPDATE",
@@ -25,58 +25,57 @@ impl Operation {
     }
 }
 
-/// Behaviour of plugins that this release of Kubernetes has turned off unless asked for.
+/// Feature gates of admission plugins that are off by default in Kubernetes 1.34.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Gates {
-    /// Pods get the zone and region of their node as labels (`PodTopologyLabelsAdmission`).
+pub struct FeatureGates {
+    /// `PodTopologyLabelsAdmission`: pods get the zone and region labels of their node.
     pub pod_topology_labels: bool,
 }
 
-/// A write and who wants it.
+/// A write request and its user (upstream `admission.Attributes`).
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
-    /// What is done.
+    /// The operation.
     pub operation: Operation,
     /// API group of the resource; empty for the core group.
     pub group: &'a str,
-    /// Version the object is of.
+    /// API version of the object.
     pub version: &'a str,
     /// Plural name of the resource.
     pub resource: &'a str,
-    /// Part of the object that is written, empty for the object itself.
+    /// Subresource, or empty for the main resource.
     pub subresource: &'a str,
-    /// Namespace of the object, empty where there is none.
+    /// Namespace of the object, or empty for a cluster-scoped one.
     pub namespace: &'a str,
-    /// Name of the object in the request's path, or in the object if it is created.
+    /// Name of the object: from the request path, or from the object on create.
     pub name: &'a str,
-    /// User name of the author.
+    /// Name of the requesting user.
     pub user: &'a str,
-    /// Groups of the author.
+    /// Groups of the requesting user.
     pub groups: &'a [String],
-    /// Whether nothing is to be stored.
+    /// True for a dry run.
     pub dry_run: bool,
-    /// What is turned on.
-    pub gates: Gates,
+    /// The enabled feature gates.
+    pub gates: FeatureGates,
 }
 
 impl Request<'_> {
-    /// Whether the write is to this resource, whatever part of it.
+    /// Returns true if the request is for this resource or any of its subresources.
     pub(crate) fn concerns(&self, group: &str, resource: &str) -> bool {
         self.group == group && self.resource == resource
     }
 
-    /// Whether the write is to objects of this resource themselves.
+    /// Returns true if the request is for this resource and not for a subresource.
     pub(crate) fn is_to(&self, group: &str, resource: &str) -> bool {
         self.concerns(group, resource) && self.subresource.is_empty()
     }
 
-    /// Whether an object of this resource is created.
+    /// Returns true if the request creates an object of this resource.
     pub(crate) fn creates(&self, group: &str, resource: &str) -> bool {
         self.operation == Operation::Create && self.is_to(group, resource)
     }
 
-    /// The name that a refusal of this write shows: of the request or else of the object, which may not have its own
-    /// yet.
+    /// Returns the name to show in an error: that of the request, else the object's `name`, else its `generateName`.
     pub fn shown_name(&self, object: &Value) -> String {
         let metadata = &object["metadata"];
         [self.name, text(&metadata["name"]), text(&metadata["generateName"])]

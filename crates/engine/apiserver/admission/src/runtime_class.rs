@@ -1,13 +1,13 @@
-//! RuntimeClass: a pod costs what its runtime class says, and goes where that runtime is.
+//! The RuntimeClass admission plugin: applies the overhead and scheduling constraints of a pod's RuntimeClass.
 
 use engenho_apimachinery::json::{ensure_object, fields, items, set, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use crate::{Lookup, Outcome, Refusal, Request};
+use crate::{AdmissionError, Lookup, Outcome, Request};
 use engenho_apimachinery::quantity::amounts::read;
 
-/// A pod may not say of itself what its runtime costs.
+/// Upstream's message for a pod whose own overhead differs from that of its RuntimeClass.
 const MISMATCH: &str = "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead";
 
 pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, pod: &mut Value, lookup: &L) -> Outcome<L::Error> {
@@ -21,7 +21,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, pod: &mut Value, lookup: 
         let fixed = &class["overhead"]["podFixed"];
         let given = &pod["spec"]["overhead"];
         if !given.is_null() && read(given) != read(fixed) {
-            return Err(Refusal::forbidden(MISMATCH));
+            return Err(AdmissionError::forbidden(MISMATCH));
         }
         if !fixed.is_null() {
             set(&mut pod["spec"], "overhead", fixed.clone());
@@ -39,30 +39,30 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, pod: &Value, lookup: &L
     let given = &pod["spec"]["overhead"];
     if defined.is_null() {
         if !given.is_null() {
-            return Err(Refusal::forbidden(
+            return Err(AdmissionError::forbidden(
                 "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
             ));
         }
     } else if read(given) != read(&defined["podFixed"]) {
-        return Err(Refusal::forbidden(MISMATCH));
+        return Err(AdmissionError::forbidden(MISMATCH));
     }
     Ok(())
 }
 
-fn find<L: Lookup>(pod: &Value, lookup: &L) -> Result<Option<Value>, Refusal<L::Error>> {
+fn find<L: Lookup>(pod: &Value, lookup: &L) -> Result<Option<Value>, AdmissionError<L::Error>> {
     let Some(name) = pod["spec"]["runtimeClassName"].as_str() else {
         return Ok(None);
     };
     match lookup.get("node.k8s.io", "runtimeclasses", "", name)? {
         Some(class) => Ok(Some(class)),
-        None => Err(Refusal::forbidden(format!(
+        None => Err(AdmissionError::forbidden(format!(
             "pod rejected: RuntimeClass {} not found",
             go_quoted(name)
         ))),
     }
 }
 
-/// The pod goes only to nodes that have the runtime, and tolerates their taints.
+/// Merges a RuntimeClass's node selector and tolerations into the pod.
 fn schedule<E>(pod: &mut Value, scheduling: &Value) -> Outcome<E> {
     for (key, wanted) in fields(&scheduling["nodeSelector"]) {
         let Some(selector) = ensure_object(&mut pod["spec"], "nodeSelector") else {
@@ -70,7 +70,7 @@ fn schedule<E>(pod: &mut Value, scheduling: &Value) -> Outcome<E> {
         };
         match selector.get(key) {
             Some(given) if given != wanted => {
-                return Err(Refusal::forbidden(format!(
+                return Err(AdmissionError::forbidden(format!(
                     "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
                     text(wanted),
                     text(given)
@@ -81,7 +81,7 @@ fn schedule<E>(pod: &mut Value, scheduling: &Value) -> Outcome<E> {
     }
     let wanted = items(&scheduling["tolerations"]);
     let given = items(&pod["spec"]["tolerations"]);
-    // What is tolerated twice is dropped even where the class adds nothing, if it has a say at all.
+    // If the class has `scheduling`, redundant tolerations are dropped even when it adds none.
     let is_bare = given.is_empty() && wanted.is_empty();
     if !scheduling.is_null() && !is_bare {
         let merged = merge(given, wanted);
@@ -90,10 +90,10 @@ fn schedule<E>(pod: &mut Value, scheduling: &Value) -> Outcome<E> {
     Ok(())
 }
 
-/// How many tolerations are compared, each with all others. Those that another one includes do no harm.
+/// Maximum number of tolerations to deduplicate, because the comparison is quadratic. Redundant ones do no harm.
 const COMPARED_MAX: usize = 3000;
 
-/// All tolerations but those that another one includes.
+/// Concatenates two lists of tolerations and drops those that another one covers.
 fn merge(first: &[Value], second: &[Value]) -> Vec<Value> {
     let all: Vec<&Value> = first.iter().chain(second).collect();
     if all.len() > COMPARED_MAX {
@@ -116,7 +116,7 @@ fn is_same(one: &Value, two: &Value) -> bool {
         && one["tolerationSeconds"].as_i64() == two["tolerationSeconds"].as_i64()
 }
 
-/// Whether `wide` tolerates whatever `narrow` does.
+/// Returns true if `wide` tolerates every taint that `narrow` does.
 fn includes(wide: &Value, narrow: &Value) -> bool {
     if is_same(wide, narrow) {
         return true;
@@ -145,17 +145,17 @@ fn includes(wide: &Value, narrow: &Value) -> bool {
 mod tests {
     use super::*;
     use crate::Operation;
-    use crate::lookup::tests::{Stored, pods, refused};
+    use crate::lookup::tests::{FakeStore, pods, rejection};
     use serde_json::json;
     use std::slice::from_ref;
 
-    fn stored() -> Stored {
+    fn stored() -> FakeStore {
         let class = |name: &str, extra: Value| {
             let mut object = extra;
             object["metadata"] = json!({"name": name});
             ("node.k8s.io", "runtimeclasses", object)
         };
-        Stored::of(&[
+        FakeStore::of(&[
             class(
                 "vm",
                 json!({
@@ -171,14 +171,14 @@ mod tests {
         let mut pod = json!({"spec": spec});
         let request = pods(Operation::Create, "");
         let outcome = mutate(&request, &mut pod, &stored());
-        match refused(outcome.and_then(|()| validate(&request, &pod, &stored()))) {
+        match rejection(outcome.and_then(|()| validate(&request, &pod, &stored()))) {
             text if text.is_empty() => Ok(pod["spec"].take()),
             text => Err(text),
         }
     }
 
     #[test]
-    fn the_class_is_applied() {
+    fn overhead_and_scheduling_are_applied() {
         let spec = admitted(json!({
             "runtimeClassName": "vm", "nodeSelector": {"q": "y"}, "tolerations": [{"key": "a", "operator": "Exists"}],
         }))
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn what_contradicts_the_class_is_refused() {
+    fn pod_that_conflicts_with_class_is_rejected() {
         let without = "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead";
         let conflict = "conflict: runtimeClass.scheduling.nodeSelector[rt] = x; pod.spec.nodeSelector[rt] = y";
         let table = [
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn tolerations_that_add_nothing_are_dropped() {
+    fn redundant_tolerations_are_dropped() {
         let any = json!({"operator": "Exists"});
         let narrow = json!({"key": "a", "operator": "Equal", "value": "b", "effect": "NoSchedule"});
         let same_key = json!({"key": "a", "operator": "Exists", "effect": "NoSchedule"});

@@ -1,21 +1,22 @@
-//! ServiceAccount: pods run as an account that exists, with its token at hand and within what it may use.
+//! The ServiceAccount admission plugin: sets and checks a pod's service account, mounts its token, and enforces its
+//! mountable secrets.
 
 use engenho_apimachinery::json::{ensure_array, items, items_mut, set, text};
 use serde_json::{Value, json};
 
-use crate::get::annotation;
+use crate::meta::annotation;
 use crate::pod::{is_mirror, projections, service_account, uses_secrets, volumes};
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
-/// The account of pods that name none.
+/// The service account of pods that specify none.
 const DEFAULT: &str = "default";
-/// What the names of token volumes begin with.
+/// Name prefix of the projected token volume.
 const VOLUME_PREFIX: &str = "kube-api-access-";
-/// Where containers find their token.
+/// Mount path of the token volume.
 const MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Seconds that a token is asked for; one more than an hour by seven, by which such tokens are told apart.
+/// Requested token lifetime. The odd value, one hour and 7 seconds, marks a token as injected by this plugin.
 const TOKEN_SECONDS: i64 = 3607;
-/// Marks an account whose pods may use no secrets but those it lists.
+/// The annotation that restricts a service account's pods to the Secrets it lists.
 const ENFORCE: &str = "kubernetes.io/enforce-mountable-secrets";
 
 pub(crate) fn mutate<L: Lookup>(
@@ -27,7 +28,7 @@ pub(crate) fn mutate<L: Lookup>(
     if !request.creates("", "pods") || !pod["spec"].is_object() {
         return Ok(());
     }
-    // A mirror pod has to stay what the node made it.
+    // A mirror pod must stay identical to the kubelet's static pod.
     if is_mirror(pod) {
         return check_mirror(pod);
     }
@@ -38,7 +39,7 @@ pub(crate) fn mutate<L: Lookup>(
     .to_owned();
     let account = find(request, &name, lookup)?;
     let spec = &mut pod["spec"];
-    // The former field shows what the current one does.
+    // The deprecated field mirrors `serviceAccountName`.
     set(spec, "serviceAccountName", name.as_str());
     set(spec, "serviceAccount", name.as_str());
     if mounts_token(&account, spec) {
@@ -61,10 +62,10 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, pod: &Value, lookup: &L
         (Operation::Create, "") => {
             let name = service_account(pod);
             if name.is_empty() {
-                return Err(Refusal::forbidden(format!(
+                return Err(AdmissionError::forbidden(format!(
                     "no service account specified for pod {}/{}",
                     request.namespace,
-                    crate::get::name(pod)
+                    crate::meta::name(pod)
                 )));
             }
             check_secrets(&find(request, name, lookup)?, pod)
@@ -80,17 +81,17 @@ pub(crate) fn validate<L: Lookup>(request: &Request<'_>, pod: &Value, lookup: &L
     }
 }
 
-fn find<L: Lookup>(request: &Request<'_>, name: &str, lookup: &L) -> Result<Value, Refusal<L::Error>> {
+fn find<L: Lookup>(request: &Request<'_>, name: &str, lookup: &L) -> Result<Value, AdmissionError<L::Error>> {
     let namespace = request.namespace;
     lookup.get("", "serviceaccounts", namespace, name)?.ok_or_else(|| {
-        Refusal::forbidden(format!(
+        AdmissionError::forbidden(format!(
             "error looking up service account {namespace}/{name}: serviceaccount {name:?} not found"
         ))
     })
 }
 
 fn check_mirror<E>(pod: &Value) -> Outcome<E> {
-    let refused = if !service_account(pod).is_empty() {
+    let rejection = if !service_account(pod).is_empty() {
         "a mirror pod may not reference service accounts"
     } else if uses_secrets(pod) {
         "a mirror pod may not reference secrets"
@@ -99,13 +100,13 @@ fn check_mirror<E>(pod: &Value) -> Outcome<E> {
     } else {
         return Ok(());
     };
-    Err(Refusal::forbidden(refused))
+    Err(AdmissionError::forbidden(rejection))
 }
 
-/// The pod's own wish counts before the account's.
+/// Returns the effective `automountServiceAccountToken`. The pod's setting overrides the service account's.
 fn mounts_token(account: &Value, spec: &Value) -> bool {
-    let wish = |value: &Value| value["automountServiceAccountToken"].as_bool();
-    wish(spec).or_else(|| wish(account)).unwrap_or(true)
+    let automount = |value: &Value| value["automountServiceAccountToken"].as_bool();
+    automount(spec).or_else(|| automount(account)).unwrap_or(true)
 }
 
 fn mount_token(spec: &mut Value, random_suffix: &mut dyn FnMut() -> String) {
@@ -137,7 +138,7 @@ fn mount_token(spec: &mut Value, random_suffix: &mut dyn FnMut() -> String) {
     }
 }
 
-/// A token, what the API server's certificate is checked against, and the namespace.
+/// Returns the projected volume with the token, the cluster's CA certificate and the namespace.
 fn token_volume() -> Value {
     let namespace = json!({"apiVersion": "v1", "fieldPath": "metadata.namespace"});
     json!({
@@ -150,7 +151,7 @@ fn token_volume() -> Value {
     })
 }
 
-/// Whether the annotation is one of the words Go reads as true.
+/// Returns true if the annotation has a value that Go's `strconv.ParseBool` reads as true.
 fn is_enforced(account: &Value) -> bool {
     matches!(
         annotation(account, ENFORCE),
@@ -168,11 +169,11 @@ fn check_secrets<E>(account: &Value, pod: &Value) -> Outcome<E> {
     if !is_enforced(account) {
         return Ok(());
     }
-    let account_name = crate::get::name(account);
+    let account_name = crate::meta::name(account);
     for volume in volumes(pod).iter().filter(|volume| !volume["secret"].is_null()) {
         let secret = text(&volume["secret"]["secretName"]);
         if !lists(account, "secrets", secret) {
-            return Err(Refusal::forbidden(format!(
+            return Err(AdmissionError::forbidden(format!(
                 "volume with secret.secretName=\"{secret}\" is not allowed because service account {account_name} \
                  does not reference that secret"
             )));
@@ -183,7 +184,7 @@ fn check_secrets<E>(account: &Value, pod: &Value) -> Outcome<E> {
     for (index, reference) in items(&pod["spec"]["imagePullSecrets"]).iter().enumerate() {
         let secret = text(&reference["name"]);
         if !lists(account, "imagePullSecrets", secret) {
-            return Err(Refusal::forbidden(format!(
+            return Err(AdmissionError::forbidden(format!(
                 "imagePullSecrets[{index}].name=\"{secret}\" is not allowed because service account {account_name} \
                  does not reference that imagePullSecret"
             )));
@@ -193,12 +194,12 @@ fn check_secrets<E>(account: &Value, pod: &Value) -> Outcome<E> {
 }
 
 fn check_environments<E>(account: &Value, containers: &Value, what: &str) -> Outcome<E> {
-    let refuse = |container: &Value, source: String, secret: &str| {
-        Err(Refusal::forbidden(format!(
+    let reject = |container: &Value, source: String, secret: &str| {
+        Err(AdmissionError::forbidden(format!(
             "{what} {} with {source} referencing secret.secretName=\"{secret}\" is not allowed because service \
              account {} does not reference that secret",
             text(&container["name"]),
-            crate::get::name(account)
+            crate::meta::name(account)
         )))
     };
     for container in items(containers) {
@@ -206,14 +207,14 @@ fn check_environments<E>(account: &Value, containers: &Value, what: &str) -> Out
             let reference = &variable["valueFrom"]["secretKeyRef"];
             let secret = text(&reference["name"]);
             if !reference.is_null() && !lists(account, "secrets", secret) {
-                return refuse(container, format!("envVar {}", text(&variable["name"])), secret);
+                return reject(container, format!("envVar {}", text(&variable["name"])), secret);
             }
         }
         for source in items(&container["envFrom"]) {
             let reference = &source["secretRef"];
             let secret = text(&reference["name"]);
             if !reference.is_null() && !lists(account, "secrets", secret) {
-                return refuse(container, "envFrom".to_owned(), secret);
+                return reject(container, "envFrom".to_owned(), secret);
             }
         }
     }
@@ -223,14 +224,14 @@ fn check_environments<E>(account: &Value, containers: &Value, what: &str) -> Out
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lookup::tests::{Stored, pods, refused};
+    use crate::lookup::tests::{FakeStore, pods, rejection};
 
-    fn stored(extra: Value) -> Stored {
+    fn stored(extra: Value) -> FakeStore {
         let mut bot = json!({"metadata": {"name": "bot", "namespace": "n"}});
         bot.as_object_mut()
             .unwrap()
             .extend(extra.as_object().cloned().unwrap_or_default());
-        Stored::of(&[
+        FakeStore::of(&[
             (
                 "",
                 "serviceaccounts",
@@ -240,18 +241,18 @@ mod tests {
         ])
     }
 
-    fn admitted(spec: Value, stored: &Stored) -> Result<Value, String> {
+    fn admitted(spec: Value, stored: &FakeStore) -> Result<Value, String> {
         let mut pod = json!({"metadata": {"name": "p"}, "spec": spec});
         let request = pods(Operation::Create, "");
         let outcome = mutate(&request, &mut pod, stored, &mut || "abcde".to_owned());
-        match refused(outcome.and_then(|()| validate(&request, &pod, stored))) {
+        match rejection(outcome.and_then(|()| validate(&request, &pod, stored))) {
             text if text.is_empty() => Ok(pod["spec"].take()),
             text => Err(text),
         }
     }
 
     #[test]
-    fn pods_get_the_token_of_their_account() {
+    fn pod_gets_default_account_and_token_volume() {
         let spec = admitted(json!({"containers": [{}], "initContainers": [{}]}), &stored(json!({}))).unwrap();
         let mount = json!([{"name": "kube-api-access-abcde", "readOnly": true, "mountPath": MOUNT_PATH}]);
         assert_eq!(spec["containers"][0]["volumeMounts"], mount);
@@ -270,9 +271,9 @@ mod tests {
     }
 
     #[test]
-    fn who_wants_a_token() {
+    fn automount_setting_of_pod_overrides_account() {
         let unwilling = stored(json!({"automountServiceAccountToken": false}));
-        let of = |extra: Value, stored: &Stored| {
+        let of = |extra: Value, stored: &FakeStore| {
             let mut spec = json!({"containers": [{}], "serviceAccount": "bot"});
             spec.as_object_mut()
                 .unwrap()
@@ -309,17 +310,17 @@ mod tests {
     }
 
     #[test]
-    fn an_account_has_to_exist() {
-        let refused = admitted(
+    fn missing_service_account_is_rejected() {
+        let rejection = admitted(
             json!({"containers": [], "serviceAccountName": "no"}),
             &stored(json!({})),
         );
         let expected = "error looking up service account n/no: serviceaccount \"no\" not found";
-        assert_eq!(refused.unwrap_err(), expected);
+        assert_eq!(rejection.unwrap_err(), expected);
     }
 
     #[test]
-    fn an_account_may_limit_secrets() {
+    fn enforce_mountable_secrets_rejects_unlisted_secret() {
         let stored = stored(json!({
             "metadata": {"name": "bot", "namespace": "n", "annotations": {ENFORCE: "true"}},
             "secrets": [{"name": "ok"}],
@@ -352,7 +353,7 @@ mod tests {
         }
         let spec = json!({"serviceAccountName": "bot", "ephemeralContainers": [{"name": "d", "env": key("x")}]});
         let update = pods(Operation::Update, "ephemeralcontainers");
-        let text = refused(validate(&update, &json!({"spec": spec}), &stored));
+        let text = rejection(validate(&update, &json!({"spec": spec}), &stored));
         assert_eq!(
             text,
             format!("ephemeral container d with envVar V referencing secret.secretName=\"x\" {because} secret")
@@ -360,14 +361,14 @@ mod tests {
     }
 
     #[test]
-    fn mirror_pods_stay_as_they_are() {
+    fn mirror_pod_is_not_mutated_and_cannot_use_accounts_or_secrets() {
         let of = |spec: Value| {
             let mut pod = json!({"metadata": {"annotations": {"kubernetes.io/config.mirror": "x"}}, "spec": spec});
             let before = pod.clone();
             let request = pods(Operation::Create, "");
-            let text = refused(mutate(&request, &mut pod, &stored(json!({})), &mut String::new));
+            let text = rejection(mutate(&request, &mut pod, &stored(json!({})), &mut String::new));
             assert_eq!(pod, before);
-            assert_eq!(text, refused(validate(&request, &pod, &stored(json!({})))));
+            assert_eq!(text, rejection(validate(&request, &pod, &stored(json!({})))));
             text
         };
         assert_eq!(of(json!({"containers": [{}]})), "");

@@ -1,14 +1,14 @@
-//! DefaultStorageClass: claims that ask for no class get the default one.
+//! The DefaultStorageClass admission plugin: a claim without a class gets the default StorageClass.
 
 use engenho_apimachinery::json::{ensure_object, set};
 use serde_json::Value;
 
-use crate::get::{annotation, name, newest};
+use crate::meta::{annotation, name, newest};
 use crate::{Lookup, Outcome, Request};
 
-/// Where a claim could name its class before there was a field.
+/// The beta annotation that `storageClassName` replaced.
 pub(crate) const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-/// Either makes a class the default.
+/// Either annotation marks a StorageClass as the default.
 const DEFAULT_ANNOTATIONS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
@@ -39,7 +39,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, claim: &mut Value, lookup
 mod tests {
     use super::*;
     use crate::Operation;
-    use crate::lookup::tests::{Stored, request};
+    use crate::lookup::tests::{FakeStore, request};
     use serde_json::json;
 
     fn class(name: &str, time: &str, key: &str, value: &str) -> (&'static str, &'static str, Value) {
@@ -47,7 +47,7 @@ mod tests {
         ("storage.k8s.io", "storageclasses", object)
     }
 
-    fn chosen(claim: Value, stored: &Stored) -> Value {
+    fn chosen(claim: Value, stored: &FakeStore) -> Value {
         let mut claim = claim;
         mutate(
             &request(Operation::Create, "", "persistentvolumeclaims"),
@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_default_is_chosen() {
+    fn newest_default_class_is_chosen() {
         let [stable, beta] = DEFAULT_ANNOTATIONS;
         let classes = [
             class("old", "2024-01-01T00:00:00Z", stable, "true"),
@@ -67,13 +67,13 @@ mod tests {
             class("a", "2025-01-01T00:00:00Z", beta, "true"),
             class("never", "2026-01-01T00:00:00Z", stable, "false"),
         ];
-        assert_eq!(chosen(json!({"spec": {}}), &Stored::of(&classes)), "a");
-        assert_eq!(chosen(json!({"spec": {}}), &Stored::of(&classes[3..])), Value::Null);
+        assert_eq!(chosen(json!({"spec": {}}), &FakeStore::of(&classes)), "a");
+        assert_eq!(chosen(json!({"spec": {}}), &FakeStore::of(&classes[3..])), Value::Null);
         assert_eq!(
-            chosen(json!({"spec": {"storageClassName": ""}}), &Stored::of(&classes)),
+            chosen(json!({"spec": {"storageClassName": ""}}), &FakeStore::of(&classes)),
             ""
         );
         let annotated = json!({"metadata": {"annotations": {CLASS_ANNOTATION: "x"}}, "spec": {}});
-        assert_eq!(chosen(annotated, &Stored::of(&classes)), Value::Null);
+        assert_eq!(chosen(annotated, &FakeStore::of(&classes)), Value::Null);
     }
 }

@@ -1,4 +1,5 @@
-//! TaintNodesByCondition: no pod is put on a new node before it is known to work.
+//! The TaintNodesByCondition admission plugin: taints a new node as not ready, so that no pod is scheduled on it too
+//! early.
 
 use engenho_apimachinery::json::{ensure_array, ensure_object, items, text};
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ mod tests {
     use crate::lookup::tests::request;
 
     #[test]
-    fn new_nodes_are_not_ready() {
+    fn new_node_gets_not_ready_taint() {
         let of = |operation, taints: Value| {
             let mut node = json!({"spec": {"taints": taints}});
             mutate(&request(operation, "", "nodes"), &mut node);

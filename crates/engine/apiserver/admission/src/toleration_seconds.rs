@@ -1,13 +1,14 @@
-//! DefaultTolerationSeconds: pods stay on a node that fails for five minutes, unless they say otherwise.
+//! The DefaultTolerationSeconds admission plugin: pods tolerate a not-ready or unreachable node for five minutes by
+//! default.
 
 use engenho_apimachinery::json::{ensure_array, items, text};
 use serde_json::{Value, json};
 
 use crate::{Operation, Request};
 
-/// Taints of a node that fails.
+/// The taints of a failed node.
 const TAINTS: [&str; 2] = ["node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable"];
-/// How long a pod stays.
+/// Default `tolerationSeconds`.
 const SECONDS: i64 = 300;
 
 pub(crate) fn mutate(request: &Request<'_>, pod: &mut Value) {
@@ -48,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_tolerated_yet_is() {
+    fn missing_default_tolerations_are_added() {
         assert_eq!(keys(Value::Null), TAINTS);
         assert_eq!(
             keys(json!([{"key": "a", "operator": "Exists"}])),
@@ -66,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn subresources_are_left_alone() {
+    fn subresource_requests_are_ignored() {
         let mut pod = json!({"spec": {}});
         mutate(&pods(Operation::Update, "status"), &mut pod);
         assert_eq!(pod, json!({"spec": {}}));

@@ -1,13 +1,13 @@
-//! What a node may say of a volume claim: how large its volume is by now.
+//! NodeRestriction for PersistentVolumeClaims: a node may update only the resize fields of the status.
 
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::refuse;
+use super::reject;
 use crate::{Operation, Outcome, Request};
 
-/// Fields that a node may change, or that say nothing of a change.
-const FREE: [(&str, &str); 6] = [
+/// Fields that a node may change, or that are ignored in the comparison.
+const MUTABLE_FIELDS: [(&str, &str); 6] = [
     ("metadata", "resourceVersion"),
     ("metadata", "managedFields"),
     ("status", "capacity"),
@@ -18,24 +18,24 @@ const FREE: [(&str, &str); 6] = [
 
 pub(super) fn check<E>(request: &Request<'_>, node: &str, claim: &Value, old: Option<&Value>) -> Outcome<E> {
     if request.subresource != "status" {
-        return refuse("may only update PVC status");
+        return reject("may only update PVC status");
     }
     let (Operation::Update, Some(old)) = (request.operation, old) else {
-        return refuse(format!("unexpected operation \"{}\"", request.operation.word()));
+        return reject(format!("unexpected operation \"{}\"", request.operation.as_str()));
     };
-    if fixed(claim) == fixed(old) {
+    if immutable_part(claim) == immutable_part(old) {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "node {} is not allowed to update fields other than status.capacity and status.conditions",
         go_quoted(node)
     ))
 }
 
-/// What of a claim a node may not change.
-fn fixed(claim: &Value) -> Value {
+/// Returns a claim without the fields that a node may change.
+fn immutable_part(claim: &Value) -> Value {
     let mut claim = claim.clone();
-    for (section, field) in FREE {
+    for (section, field) in MUTABLE_FIELDS {
         if let Some(fields) = claim.get_mut(section).and_then(Value::as_object_mut) {
             fields.remove(field);
         }
@@ -45,18 +45,18 @@ fn fixed(claim: &Value) -> Value {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::told;
+    use super::super::tests::rejection_for_node;
     use super::*;
-    use crate::lookup::tests::{Stored, request};
+    use crate::lookup::tests::{FakeStore, request};
     use serde_json::json;
 
     #[test]
-    fn nodes_report_the_size_of_volumes() {
+    fn node_may_update_only_resize_status_of_claim() {
         let of = |operation, subresource: &'static str, new: Value| {
             let mut write = request(operation, "", "persistentvolumeclaims");
             write.subresource = subresource;
             let old = json!({"metadata": {"resourceVersion": "1"}, "status": {"phase": "Bound"}});
-            told(write, &new, Some(&old), &Stored::default())
+            rejection_for_node(write, &new, Some(&old), &FakeStore::default())
         };
         let grown = json!({"metadata": {}, "status": {"phase": "Bound", "capacity": {"storage": "1Gi"}}});
         assert_eq!(of(Operation::Update, "status", grown.clone()), "");

@@ -1,4 +1,4 @@
-//! NodeRestriction: a node writes only what is its own.
+//! The NodeRestriction admission plugin: a kubelet may modify only its own Node and the objects bound to it.
 
 mod claims;
 mod nodes;
@@ -12,27 +12,27 @@ use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
 use crate::certificates::{self, Subject};
-use crate::get::name;
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::meta::name;
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
 pub(crate) use tokens::audience;
 
-/// What the user names of nodes begin with.
+/// Prefix of the user names of nodes.
 const USER_PREFIX: &str = "system:node:";
-/// The group all nodes are in.
+/// The group of all nodes.
 const GROUP: &str = "system:nodes";
-/// Signers of certificates that nodes request for themselves.
+/// Signers of the certificates that nodes request for themselves.
 const NODE_SIGNERS: [&str; 2] = [
     "kubernetes.io/kubelet-serving",
     "kubernetes.io/kube-apiserver-client-kubelet",
 ];
 
-/// A refusal in these words.
-fn refuse<T, E>(message: impl Into<String>) -> Result<T, Refusal<E>> {
-    Err(Refusal::forbidden(message))
+/// Returns a Forbidden error with this message.
+fn reject<T, E>(message: impl Into<String>) -> Result<T, AdmissionError<E>> {
+    Err(AdmissionError::forbidden(message))
 }
 
-/// The name of the node that asks; none if no node does.
+/// Returns the name of the requesting node, or `None` if the user is not a node.
 fn node<'a>(request: &Request<'a>) -> Option<&'a str> {
     let name = request.user.strip_prefix(USER_PREFIX)?;
     request.groups.iter().any(|group| group == GROUP).then_some(name)
@@ -48,7 +48,7 @@ pub(crate) fn check<L: Lookup>(
         return Ok(());
     };
     if node.is_empty() {
-        return refuse(format!(
+        return reject(format!(
             "could not determine node from user {}",
             go_quoted(request.user)
         ));
@@ -71,18 +71,18 @@ pub(crate) fn check<L: Lookup>(
     }
 }
 
-/// The object is the one that is named like the node.
+/// Checks that the object has the node's name, and fails with `otherwise` if not.
 fn own_name<E>(request: &Request<'_>, node: &str, object: &Value, otherwise: &str) -> Outcome<E> {
     let named = match request.operation {
         Operation::Create => name(object),
         Operation::Update | Operation::Delete => request.name,
     };
-    if named == node { Ok(()) } else { refuse(otherwise) }
+    if named == node { Ok(()) } else { reject(otherwise) }
 }
 
 fn lease<E>(request: &Request<'_>, node: &str, object: &Value) -> Outcome<E> {
     if request.namespace != "kube-node-lease" {
-        return refuse("can only access leases in the \"kube-node-lease\" system namespace");
+        return reject("can only access leases in the \"kube-node-lease\" system namespace");
     }
     let otherwise = "can only access node lease with the same name as the requesting node";
     own_name(request, node, object, otherwise)
@@ -97,51 +97,56 @@ fn resource_slice<E>(request: &Request<'_>, node: &str, object: &Value, old: Opt
     if text(&slice["spec"]["nodeName"]) == node {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "can only {word} ResourceSlice with the same NodeName as the requesting node"
     ))
 }
 
-/// What else a request for a certificate has to be is for its signer to say.
+/// Checks that a node's CSR has the node's own common name. The signer checks everything else.
 fn certificate<E>(request: &Request<'_>, node: &str, object: &Value) -> Outcome<E> {
     let is_own_kind = NODE_SIGNERS.contains(&text(&object["spec"]["signerName"]));
     if request.operation != Operation::Create || !request.subresource.is_empty() || !is_own_kind {
         return Ok(());
     }
-    let subject = Subject::read(object).or_else(|fault| refuse(format!("unable to parse csr: {fault}")))?;
+    let subject = Subject::read(object).or_else(|fault| reject(format!("unable to parse csr: {fault}")))?;
     let expected = format!("{USER_PREFIX}{node}");
     if subject.common_name == expected {
         return Ok(());
     }
-    refuse(format!("can only create a node CSR with CN={expected}"))
+    reject(format!("can only create a node CSR with CN={expected}"))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::certificates::tests::signing_request;
-    use crate::lookup::tests::{Stored, refused, request};
+    use crate::lookup::tests::{FakeStore, rejection, request};
     use serde_json::json;
 
-    /// What a node named `m` is told.
-    pub(super) fn told(request: Request<'_>, object: &Value, old: Option<&Value>, stored: &Stored) -> String {
+    /// Returns the rejection message for a request by the node `m`, or an empty string.
+    pub(super) fn rejection_for_node(
+        request: Request<'_>,
+        object: &Value,
+        old: Option<&Value>,
+        stored: &FakeStore,
+    ) -> String {
         let groups = [GROUP.to_owned()];
         let request = Request {
             user: "system:node:m",
             groups: &groups,
             ..request
         };
-        refused(check(&request, object, old, stored))
+        rejection(check(&request, object, old, stored))
     }
 
     #[test]
-    fn nodes_are_known_by_name_and_group() {
+    fn node_is_identified_by_user_name_and_group() {
         let groups = [GROUP.to_owned()];
         let mut write = request(Operation::Update, "", "nodes");
         write.name = "other";
         let of = |user: &str, groups: &[String]| {
             let write = Request { user, groups, ..write };
-            refused(check(&write, &json!({}), Some(&json!({})), &Stored::default()))
+            rejection(check(&write, &json!({}), Some(&json!({})), &FakeStore::default()))
         };
         assert_eq!(of("system:node:m", &[]), "");
         assert_eq!(of("admin", &groups), "");
@@ -156,12 +161,12 @@ mod tests {
     }
 
     #[test]
-    fn objects_named_like_the_node_are_its_own() {
-        let stored = Stored::default();
+    fn lease_and_csi_node_must_have_node_name() {
+        let stored = FakeStore::default();
         let of = |operation, group: &str, plural: &str, namespace: &str, name: &str| {
             let mut write = request(operation, group, plural);
             (write.namespace, write.name) = (namespace, name);
-            told(write, &json!({"metadata": {"name": name}}), None, &stored)
+            rejection_for_node(write, &json!({"metadata": {"name": name}}), None, &stored)
         };
         let lease =
             |operation, namespace: &str, name: &str| of(operation, "coordination.k8s.io", "leases", namespace, name);
@@ -179,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn slices_are_of_the_nodes_own_devices() {
+    fn resource_slice_must_belong_to_node() {
         let slice = |node: &str| json!({"spec": {"nodeName": node}});
         let of = |operation, node: &str| {
             let old = slice(node);
             let write = request(operation, "resource.k8s.io", "resourceslices");
-            told(write, &slice(node), Some(&old), &Stored::default())
+            rejection_for_node(write, &slice(node), Some(&old), &FakeStore::default())
         };
         let end = "ResourceSlice with the same NodeName as the requesting node";
         assert_eq!(of(Operation::Create, "m"), "");
@@ -193,11 +198,11 @@ mod tests {
     }
 
     #[test]
-    fn certificates_are_for_the_node_itself() {
+    fn node_csr_must_have_own_common_name() {
         let of = |signer: &str, common_name: &str| {
             let object = signing_request(signer, common_name, "system:nodes");
             let write = request(Operation::Create, certificates::GROUP, certificates::RESOURCE);
-            told(write, &object, None, &Stored::default())
+            rejection_for_node(write, &object, None, &FakeStore::default())
         };
         assert_eq!(of(NODE_SIGNERS[0], "system:node:m"), "");
         assert_eq!(

@@ -1,4 +1,4 @@
-//! What a node may say of itself.
+//! NodeRestriction for Nodes: the changes that a kubelet may make to its own Node.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,10 @@ use engenho_apimachinery::json::{fields, items};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::refuse;
+use super::reject;
 use crate::{Operation, Outcome, Request};
 
-/// Labels of Kubernetes that a node may give itself.
+/// Labels in Kubernetes domains that a kubelet may set.
 const OWN_LABELS: [&str; 11] = [
     "kubernetes.io/hostname",
     "topology.kubernetes.io/zone",
@@ -23,54 +23,54 @@ const OWN_LABELS: [&str; 11] = [
     "beta.kubernetes.io/os",
     "beta.kubernetes.io/arch",
 ];
-/// Prefixes of Kubernetes in which a node may give itself any label.
+/// Kubernetes label prefixes under which a kubelet may set any label.
 const OWN_PREFIXES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
-/// Prefix of labels that are kept from nodes, to tell them apart by.
+/// The label prefix reserved for administrators, so that such labels can be trusted for workload isolation.
 const RESTRICTED: &str = "node-restriction.kubernetes.io";
 
 pub(super) fn check<E>(request: &Request<'_>, node: &str, object: &Value, old: Option<&Value>) -> Outcome<E> {
     let who = go_quoted(node);
     if request.name != node {
         let other = go_quoted(request.name);
-        return refuse(format!("node {who} is not allowed to modify node {other}"));
+        return reject(format!("node {who} is not allowed to modify node {other}"));
     }
     let source = &object["spec"]["configSource"];
     match (request.operation, old) {
         (Operation::Create, _) => {
             if !source.is_null() {
-                return refuse(format!(
+                return reject(format!(
                     "node {who} is not allowed to create pods with a non-nil configSource"
                 ));
             }
             match forbidden_labels(object, &Value::Null) {
                 labels if labels.is_empty() => Ok(()),
-                labels => refuse(format!(
+                labels => reject(format!(
                     "node {who} is not allowed to set the following labels: {labels}"
                 )),
             }
         }
         (Operation::Update, Some(old)) => {
             if !source.is_null() && *source != old["spec"]["configSource"] {
-                return refuse(format!(
+                return reject(format!(
                     "node {who} is not allowed to update configSource to a new non-nil configSource"
                 ));
             }
             if items(&object["spec"]["taints"]) != items(&old["spec"]["taints"]) {
-                return refuse(format!("node {who} is not allowed to modify taints"));
+                return reject(format!("node {who} is not allowed to modify taints"));
             }
             if items(&object["metadata"]["ownerReferences"]) != items(&old["metadata"]["ownerReferences"]) {
-                return refuse(format!("node {who} is not allowed to modify ownerReferences"));
+                return reject(format!("node {who} is not allowed to modify ownerReferences"));
             }
             match forbidden_labels(object, old) {
                 labels if labels.is_empty() => Ok(()),
-                labels => refuse(format!("is not allowed to modify labels: {labels}")),
+                labels => reject(format!("is not allowed to modify labels: {labels}")),
             }
         }
         _ => Ok(()),
     }
 }
 
-/// The labels that differ and that a node may not change, in order.
+/// Returns the changed labels that a kubelet may not change, sorted and comma-separated.
 fn forbidden_labels(new: &Value, old: &Value) -> String {
     let [new, old] = [new, old].map(|object| &object["metadata"]["labels"]);
     let changed = |one: &'_ Value, two: &'_ Value| -> Vec<String> {
@@ -83,7 +83,7 @@ fn forbidden_labels(new: &Value, old: &Value) -> String {
     forbidden.join(", ")
 }
 
-/// Returns whether a node may not give itself this label.
+/// Returns true if a kubelet may not set this label on its Node.
 pub fn is_forbidden(label: &str) -> bool {
     let prefix = label.split_once('/').map_or("", |(prefix, _)| prefix);
     let within = |domain: &str| {
@@ -100,13 +100,13 @@ pub fn is_forbidden(label: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::told;
+    use super::super::tests::rejection_for_node;
     use super::*;
-    use crate::lookup::tests::{Stored, request};
+    use crate::lookup::tests::{FakeStore, request};
     use serde_json::json;
 
     #[test]
-    fn which_labels_are_a_nodes_own() {
+    fn restricted_labels_are_recognised() {
         let own = [
             "a",
             "example.com/a",
@@ -126,11 +126,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_write_themselves_within_limits() {
+    fn node_may_modify_only_unrestricted_fields_of_itself() {
         let of = |operation, name: &str, new: Value, old: Value| {
             let mut write = request(operation, "", "nodes");
             write.name = name;
-            told(write, &new, Some(&old), &Stored::default())
+            rejection_for_node(write, &new, Some(&old), &FakeStore::default())
         };
         let labelled = |key: &str| json!({"metadata": {"labels": {key: "x", "own": "y"}}});
         let bad = labelled("kubernetes.io/role");

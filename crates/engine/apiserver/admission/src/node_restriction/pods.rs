@@ -1,13 +1,13 @@
-//! Pods that a node may write: those that run on it.
+//! NodeRestriction for pods: a node may create only its mirror pods, and modify only the pods bound to it.
 
 use engenho_apimachinery::json::{fields, items, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::refuse;
-use crate::get::name;
+use super::reject;
+use crate::meta::name;
 use crate::pod::{is_mirror, projections, service_account, uses_config_maps, uses_secrets, volumes};
-use crate::{Lookup, Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Lookup, Operation, Outcome, Request};
 
 pub(super) fn check<L: Lookup>(
     request: &Request<'_>,
@@ -20,14 +20,14 @@ pub(super) fn check<L: Lookup>(
         "" => whole(request, node, object, old, lookup),
         "status" => status(request, node, object, old),
         "eviction" => eviction(request, node, object, lookup),
-        other => refuse(format!(
+        other => reject(format!(
             "unexpected pod subresource {}, only 'status' and 'eviction' are allowed",
             go_quoted(other)
         )),
     }
 }
 
-/// Whether the pod was put on the node.
+/// Returns true if the pod is bound to the node.
 fn runs_on(pod: &Value, node: &str) -> bool {
     text(&pod["spec"]["nodeName"]) == node
 }
@@ -47,17 +47,17 @@ fn whole<L: Lookup>(
                 Some(old) => Some(old.clone()),
                 None => lookup.get("", "pods", request.namespace, request.name)?,
             };
-            let pod = found.ok_or_else(|| Refusal::not_found("", "pods", request.name))?;
+            let pod = found.ok_or_else(|| AdmissionError::not_found("", "pods", request.name))?;
             if runs_on(&pod, node) {
                 return Ok(());
             }
-            refuse(format!(
+            reject(format!(
                 "node {quoted_node} can only delete pods with spec.nodeName set to itself"
             ))
         }
-        Operation::Update => refuse(format!(
+        Operation::Update => reject(format!(
             "unexpected operation \"{}\", node {quoted_node} can only create and delete mirror pods",
-            request.operation.word()
+            request.operation.as_str()
         )),
     }
 }
@@ -65,36 +65,36 @@ fn whole<L: Lookup>(
 fn create<L: Lookup>(node: &str, pod: &Value, lookup: &L) -> Outcome<L::Error> {
     let who = go_quoted(node);
     if !is_mirror(pod) {
-        return refuse(format!(
+        return reject(format!(
             "pod does not have \"kubernetes.io/config.mirror\" annotation, node {who} can only create mirror pods"
         ));
     }
     if !runs_on(pod, node) {
-        return refuse(format!(
+        return reject(format!(
             "node {who} can only create pods with spec.nodeName set to itself"
         ));
     }
     let owner = match items(&pod["metadata"]["ownerReferences"]) {
         [] => {
-            return refuse(format!(
+            return reject(format!(
                 "node {who} can only create pods with an owner reference set to itself"
             ));
         }
         [owner] => owner,
         _ => {
-            return refuse(format!(
+            return reject(format!(
                 "node {who} can only create pods with a single owner reference set to itself"
             ));
         }
     };
     check_owner(node, owner, lookup)?;
     match api_reference(pod) {
-        Some(resource) => refuse(format!("node {who} can not create pods that reference {resource}")),
+        Some(resource) => reject(format!("node {who} can not create pods that reference {resource}")),
         None => Ok(()),
     }
 }
 
-/// Returns a kind of API object that the pod refers to. Through a mirror pod a node would gain access to it.
+/// Returns a kind of API object that the pod refers to. A node would gain access to that object through a mirror pod.
 fn api_reference(pod: &Value) -> Option<&'static str> {
     const SOURCES: [(&str, &str); 4] = [
         ("csi", "csidrivers (via CSI volumes)"),
@@ -125,43 +125,43 @@ fn check_owner<L: Lookup>(node: &str, owner: &Value, lookup: &L) -> Outcome<L::E
     let who = go_quoted(node);
     let [version, kind, named, uid] = ["apiVersion", "kind", "name", "uid"].map(|field| text(&owner[field]));
     if (version, kind, named) != ("v1", "Node", node) {
-        return refuse(format!(
+        return reject(format!(
             "node {who} can only create pods with an owner reference set to itself"
         ));
     }
     if owner["controller"] != true {
-        return refuse(format!(
+        return reject(format!(
             "node {who} can only create pods with a controller owner reference set to itself"
         ));
     }
     if owner["blockOwnerDeletion"] == true {
-        return refuse(format!(
+        return reject(format!(
             "node {who} must not set blockOwnerDeletion on an owner reference"
         ));
     }
     let Some(found) = lookup.get("", "nodes", "", node)? else {
-        return Err(Refusal::not_found("", "nodes", node));
+        return Err(AdmissionError::not_found("", "nodes", node));
     };
     let known = text(&found["metadata"]["uid"]);
     if uid == known {
         return Ok(());
     }
-    refuse(format!("node {node} UID mismatch: expected {uid} got {known}"))
+    reject(format!("node {node} UID mismatch: expected {uid} got {known}"))
 }
 
 fn status<E>(request: &Request<'_>, node: &str, pod: &Value, old: Option<&Value>) -> Outcome<E> {
     let (Operation::Update, Some(old)) = (request.operation, old) else {
-        return refuse(format!("unexpected operation \"{}\"", request.operation.word()));
+        return reject(format!("unexpected operation \"{}\"", request.operation.as_str()));
     };
     let who = go_quoted(node);
     if !runs_on(old, node) {
-        return refuse(format!(
+        return reject(format!(
             "node {who} can only update pod status for pods with spec.nodeName set to itself"
         ));
     }
     let labels = |pod: &'_ Value| pod["metadata"]["labels"].clone();
     if !fields(&labels(pod)).eq(fields(&labels(old))) {
-        return refuse(format!("node {who} cannot update labels through pod status"));
+        return reject(format!("node {who} cannot update labels through pod status"));
     }
     let claims = |pod: &Value| {
         let statuses = items(&pod["status"]["resourceClaimStatuses"]).iter();
@@ -169,18 +169,18 @@ fn status<E>(request: &Request<'_>, node: &str, pod: &Value, old: Option<&Value>
         each.collect::<Vec<(Value, Value)>>()
     };
     if claims(pod) != claims(old) {
-        // The last word is upstream's.
-        return refuse(format!("node {who} cannot update resource claim statues"));
+        // The misspelling is upstream's.
+        return reject(format!("node {who} cannot update resource claim statues"));
     }
     if pod["status"]["extendedResourceClaimStatus"] != old["status"]["extendedResourceClaimStatus"] {
-        return refuse(format!("node {who} cannot update extended resource claim status"));
+        return reject(format!("node {who} cannot update extended resource claim status"));
     }
     Ok(())
 }
 
 fn eviction<L: Lookup>(request: &Request<'_>, node: &str, object: &Value, lookup: &L) -> Outcome<L::Error> {
     if request.operation != Operation::Create {
-        return refuse(format!("unexpected operation {}", request.operation.word()));
+        return reject(format!("unexpected operation {}", request.operation.as_str()));
     }
     let pod = if request.name.is_empty() {
         name(object)
@@ -188,33 +188,33 @@ fn eviction<L: Lookup>(request: &Request<'_>, node: &str, object: &Value, lookup
         request.name
     };
     if pod.is_empty() {
-        return refuse("could not determine pod from request data");
+        return reject("could not determine pod from request data");
     }
     let Some(found) = lookup.get("", "pods", request.namespace, pod)? else {
-        return Err(Refusal::not_found("", "pods", pod));
+        return Err(AdmissionError::not_found("", "pods", pod));
     };
     if runs_on(&found, node) {
         return Ok(());
     }
-    refuse(format!(
+    reject(format!(
         "node {node} can only evict pods with spec.nodeName set to itself"
     ))
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::told;
+    use super::super::tests::rejection_for_node;
     use super::*;
-    use crate::lookup::tests::{Stored, pods};
+    use crate::lookup::tests::{FakeStore, pods};
     use serde_json::json;
 
-    fn stored() -> Stored {
+    fn stored() -> FakeStore {
         let pod = |name: &str, node: &str| {
             let metadata = json!({"name": name, "namespace": "n"});
             ("", "pods", json!({"metadata": metadata, "spec": {"nodeName": node}}))
         };
         let node = json!({"metadata": {"name": "m", "uid": "u"}});
-        Stored::of(&[("", "nodes", node), pod("p", "m"), pod("far", "o")])
+        FakeStore::of(&[("", "nodes", node), pod("p", "m"), pod("far", "o")])
     }
 
     fn mirror() -> Value {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_create_mirror_pods_of_their_own() {
+    fn node_may_create_only_its_own_mirror_pods() {
         let of = |path: &str, value: Value| {
             let mut pod = mirror();
             if let Some(field) = pod.pointer_mut(path) {
@@ -232,7 +232,7 @@ mod tests {
             } else {
                 pod["spec"][path] = value;
             }
-            told(pods(Operation::Create, ""), &pod, None, &stored())
+            rejection_for_node(pods(Operation::Create, ""), &pod, None, &stored())
         };
         let table = [
             ("/spec/nodeName", json!("m"), ""),
@@ -308,11 +308,11 @@ mod tests {
     }
 
     #[test]
-    fn nodes_delete_and_evict_what_runs_on_them() {
+    fn node_may_delete_and_evict_only_its_pods() {
         let of = |operation, subresource: &str, name: &str| {
             let mut write = pods(operation, subresource);
             write.name = name;
-            told(write, &json!({}), None, &stored())
+            rejection_for_node(write, &json!({}), None, &stored())
         };
         assert_eq!(of(Operation::Delete, "", "p"), "");
         assert_eq!(
@@ -336,8 +336,9 @@ mod tests {
     }
 
     #[test]
-    fn nodes_report_on_what_runs_on_them() {
-        let of = |old: Value, new: Value| told(pods(Operation::Update, "status"), &new, Some(&old), &stored());
+    fn node_may_update_status_only_of_its_pods() {
+        let of =
+            |old: Value, new: Value| rejection_for_node(pods(Operation::Update, "status"), &new, Some(&old), &stored());
         let here = json!({"spec": {"nodeName": "m"}});
         assert_eq!(of(here.clone(), json!({"status": {"phase": "Running"}})), "");
         assert_eq!(

@@ -1,15 +1,15 @@
-//! Tokens of service accounts that a node may ask for: those that pods on it need.
+//! NodeRestriction for TokenRequests: a node may request only the service account tokens that its pods need.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_apimachinery::quote::go_quoted;
 use serde_json::Value;
 
-use super::{node, refuse};
-use crate::get::name;
+use super::{node, reject};
+use crate::meta::name;
 use crate::pod::{projections, volumes};
-use crate::{Attributes, Authorization, Lookup, Operation, Outcome, Refusal, Request};
+use crate::{AdmissionError, Attributes, Authorization, Lookup, Operation, Outcome, Request};
 
-/// Whether the write asks for a token.
+/// Returns true for a TokenRequest.
 fn is_token(request: &Request<'_>) -> bool {
     request.concerns("", "serviceaccounts") && request.subresource == "token" && request.operation == Operation::Create
 }
@@ -22,51 +22,51 @@ pub(super) fn check<L: Lookup>(request: &Request<'_>, node: &str, object: &Value
     Ok(())
 }
 
-/// The pod that the token is for, which has to be on the node.
+/// Returns the pod that the token is bound to, after checking that it runs on the node.
 fn bound_pod<L: Lookup>(
     request: &Request<'_>,
     node: &str,
     object: &Value,
     lookup: &L,
-) -> Result<Value, Refusal<L::Error>> {
+) -> Result<Value, AdmissionError<L::Error>> {
     let reference = &object["spec"]["boundObjectRef"];
     let [version, kind, named, uid] = ["apiVersion", "kind", "name", "uid"].map(|field| text(&reference[field]));
     if (version, kind) != ("v1", "Pod") || named.is_empty() {
-        return refuse("node requested token not bound to a pod");
+        return reject("node requested token not bound to a pod");
     }
     if uid.is_empty() {
-        return refuse("node requested token with a pod binding without a uid");
+        return reject("node requested token with a pod binding without a uid");
     }
     let Some(pod) = lookup.get("", "pods", request.namespace, named)? else {
-        return Err(Refusal::not_found("", "pods", named));
+        return Err(AdmissionError::not_found("", "pods", named));
     };
     if uid != text(&pod["metadata"]["uid"]) {
-        return refuse(format!(
+        return reject(format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have \
              been deleted and then recreated"
         ));
     }
     if text(&pod["spec"]["nodeName"]) != node {
-        return refuse("node requested token bound to a pod scheduled on a different node");
+        return reject("node requested token bound to a pod scheduled on a different node");
     }
     Ok(pod)
 }
 
-/// The audience of the token; empty for the API server itself.
-fn requested_audience<E>(object: &Value) -> Result<&str, Refusal<E>> {
+/// Returns the requested audience, which is empty for the API server's own.
+fn requested_audience<E>(object: &Value) -> Result<&str, AdmissionError<E>> {
     match items(&object["spec"]["audiences"]) {
         [] => Ok(""),
         [one] => Ok(text(one)),
-        _ => refuse("node may only request 0 or 1 audiences"),
+        _ => reject("node may only request 0 or 1 audiences"),
     }
 }
 
-/// The right that a node needs for a token to an audience that the pod does not name.
+/// Returns the authorization check for an audience that the pod does not refer to.
 pub(crate) fn audience<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
     lookup: &L,
-) -> Result<Option<Authorization>, Refusal<L::Error>> {
+) -> Result<Option<Authorization>, AdmissionError<L::Error>> {
     let Some(node) = node(request).filter(|_| is_token(request)) else {
         return Ok(None);
     };
@@ -92,13 +92,14 @@ pub(crate) fn audience<L: Lookup>(
     }))
 }
 
-/// Whether a volume of the pod needs a token to this audience, for itself or for the driver behind it.
+/// Returns true if a projected volume of the pod, or the CSI driver of one of its volumes, needs a token for this
+/// audience.
 fn names_audience<L: Lookup>(
     namespace: &str,
     pod: &Value,
     audience: &str,
     lookup: &L,
-) -> Result<bool, Refusal<L::Error>> {
+) -> Result<bool, AdmissionError<L::Error>> {
     let projected = |source: &Value| {
         let token = &source["serviceAccountToken"];
         !token.is_null() && text(&token["audience"]) == audience
@@ -129,7 +130,7 @@ fn names_audience<L: Lookup>(
     Ok(false)
 }
 
-/// The driver of the volume that a claim is bound to; empty if there is none.
+/// Returns the CSI driver of the volume that a claim is bound to, or an empty string.
 fn driver_of_claim<L: Lookup>(namespace: &str, claim: &str, lookup: &L) -> Result<String, L::Error> {
     let Some(claim) = lookup.get("", "persistentvolumeclaims", namespace, claim)? else {
         return Ok(String::new());
@@ -140,12 +141,12 @@ fn driver_of_claim<L: Lookup>(namespace: &str, claim: &str, lookup: &L) -> Resul
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::told;
+    use super::super::tests::rejection_for_node;
     use super::*;
-    use crate::lookup::tests::{Stored, refused, request};
+    use crate::lookup::tests::{FakeStore, rejection, request};
     use serde_json::json;
 
-    fn stored() -> Stored {
+    fn stored() -> FakeStore {
         let pod = |name: &str, node: &str, volumes: Value| {
             let metadata = json!({"name": name, "namespace": "n", "uid": "u"});
             (
@@ -159,7 +160,7 @@ mod tests {
         let claim = json!({"metadata": {"name": "c", "namespace": "n"}, "spec": {"volumeName": "v"}});
         let volume = json!({"metadata": {"name": "v"}, "spec": {"csi": {"driver": "d"}}});
         let driver = json!({"metadata": {"name": "d"}, "spec": {"tokenRequests": [{"audience": "cloud"}]}});
-        Stored::of(&[
+        FakeStore::of(&[
             pod("p", "m", json!([projected, claimed])),
             pod("far", "o", json!([])),
             ("", "persistentvolumeclaims", claim),
@@ -183,8 +184,8 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_for_a_pod_on_the_node() {
-        let of = |token: Value| told(token_for(), &token, None, &stored());
+    fn token_must_be_bound_to_pod_on_node() {
+        let of = |token: Value| rejection_for_node(token_for(), &token, None, &stored());
         assert_eq!(of(token("p", "u", json!([]))), "");
         assert_eq!(of(json!({"spec": {}})), "node requested token not bound to a pod");
         assert_eq!(
@@ -204,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn an_audience_is_named_by_the_pod_or_allowed() {
+    fn audience_not_in_pod_spec_requires_authorization() {
         let groups = ["system:nodes".to_owned()];
         let asked = |user: &str, audiences: Value| {
             let request = Request {
@@ -232,6 +233,6 @@ mod tests {
             ..token_for()
         };
         let far = token("far", "u", json!(["other"]));
-        assert!(!refused(audience(&request, &far, &stored())).is_empty());
+        assert!(!rejection(audience(&request, &far, &stored())).is_empty());
     }
 }

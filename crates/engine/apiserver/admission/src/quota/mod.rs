@@ -1,4 +1,4 @@
-//! ResourceQuota: what a namespace may hold in all, counted before anything is added to it.
+//! The ResourceQuota admission plugin: charges a write against the quotas of its namespace before it is stored.
 
 mod scopes;
 mod usage;
@@ -8,12 +8,12 @@ use engenho_apimachinery::quantity::Quantity;
 use serde_json::{Map, Value};
 
 use crate::amounts::growth;
-use crate::get::name;
-use crate::{Lookup, Operation, Refusal, Request};
+use crate::meta::name;
+use crate::{AdmissionError, Lookup, Operation, Request};
 use engenho_apimachinery::quantity::amounts::{Amounts, add, read, written};
-use usage::Kind;
+use usage::Evaluator;
 
-/// Resources that no quota counts: what is not stored, and events.
+/// Resources that no quota counts: Events, and those that are not stored.
 const UNCOUNTED: [(&str, &str); 8] = [
     ("", "bindings"),
     ("", "componentstatuses"),
@@ -25,30 +25,30 @@ const UNCOUNTED: [(&str, &str); 8] = [
     ("authorization.k8s.io", "selfsubjectrulesreviews"),
 ];
 
-/// A quota whose usage grows with a write. To be written before the write, and only over the version it was planned
-/// from; if another has been written since, the plan is made anew.
+/// A ResourceQuota status update that must be written before the admitted object. It is conditional on
+/// `resource_version`. On a conflict, the caller plans again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct QuotaUpdate {
     /// Name of the quota, in the namespace of the request.
     pub name: String,
-    /// Its status with the new usage.
+    /// The quota's status with the new usage.
     pub new_status: Value,
-    /// The version that this was planned from.
+    /// The resourceVersion of the quota that the update is based on.
     pub resource_version: String,
 }
 
-/// The quotas that a write counts against, with their usage after it. Nothing is to be written for a dry run.
+/// Returns the status updates of the quotas that a write counts against. A dry run returns none.
 ///
 /// # Errors
-/// A quota would be exceeded, its usage is not known yet, or it cannot be told what the object uses; or a lookup
-/// failed.
+/// A quota would be exceeded, its usage has not been calculated yet, the object's usage cannot be determined, or a
+/// lookup failed.
 pub fn plan<L: Lookup>(
     request: &Request<'_>,
     object: &Value,
     old: Option<&Value>,
     lookup: &L,
-) -> Result<Vec<QuotaUpdate>, Refusal<L::Error>> {
-    let kind = Kind::of(request.group, request.resource);
+) -> Result<Vec<QuotaUpdate>, AdmissionError<L::Error>> {
+    let kind = Evaluator::of(request.group, request.resource);
     if !is_counted(request) || !kind.counts(request.operation, request.subresource, object, old) {
         return Ok(Vec::new());
     }
@@ -72,17 +72,17 @@ pub fn plan<L: Lookup>(
         .collect();
     if !negative.is_empty() {
         let names = negative.join(",");
-        return Err(Refusal::forbidden(format!(
+        return Err(AdmissionError::forbidden(format!(
             "quota usage is negative for resource(s): {names}"
         )));
     }
     let before = match (request.operation, old) {
         (Operation::Update, None) => {
-            return Err(Refusal::forbidden(
+            return Err(AdmissionError::forbidden(
                 "unable to get previous usage since prior version of object was not found",
             ));
         }
-        // What was not stored before is charged in full.
+        // An object that was not stored before is charged in full.
         (Operation::Update, Some(old)) => Some(old).filter(|old| !text(&old["metadata"]["resourceVersion"]).is_empty()),
         _ => None,
     };
@@ -98,15 +98,15 @@ pub fn plan<L: Lookup>(
     Ok(updates)
 }
 
-/// What objects of one resource use of the resources that a quota limits. The usage of a quota is the sum over all
-/// resources of its namespace.
+/// Returns the usage of the objects of one resource, limited to the resource names in a quota's `spec.hard`. The
+/// quota's total usage is the sum over all resources in its namespace.
 pub fn used<'a>(
     quota: &Value,
     group: &str,
     plural: &str,
     objects: impl Iterator<Item = &'a Value>,
 ) -> Map<String, Value> {
-    let kind = Kind::of(group, plural);
+    let kind = Evaluator::of(group, plural);
     let hard = read(&quota["spec"]["hard"]);
     let mut total: Amounts = hard
         .keys()
@@ -126,28 +126,32 @@ fn is_counted(request: &Request<'_>) -> bool {
         && !UNCOUNTED.contains(&(request.group, request.resource))
 }
 
-/// A quota can be counted against once all that it limits is both stated by the object and counted so far.
-fn check_readiness<E>(kind: &Kind<'_>, quota: &Value, object: &Value) -> Result<(), Refusal<E>> {
+/// Checks that the object specifies every resource that the quota requires, and that the quota's usage has been
+/// calculated.
+fn check_readiness<E>(kind: &Evaluator<'_>, quota: &Value, object: &Value) -> Result<(), AdmissionError<E>> {
     let limited: Vec<String> = read(&quota["status"]["hard"])
         .into_keys()
         .filter(|name| kind.covers(name))
         .collect();
-    if let Some(fault) = kind.unstated(&limited, object) {
-        return Err(Refusal::forbidden(format!("failed quota: {}: {fault}", name(quota))));
+    if let Some(fault) = kind.missing_constraints(&limited, object) {
+        return Err(AdmissionError::forbidden(format!(
+            "failed quota: {}: {fault}",
+            name(quota)
+        )));
     }
     let counted = read(&quota["status"]["used"]);
     if limited.iter().all(|name| counted.contains_key(name)) {
         return Ok(());
     }
-    Err(Refusal::forbidden(format!(
+    Err(AdmissionError::forbidden(format!(
         "status unknown for quota: {}, resources: {}",
         name(quota),
         limited.join(",")
     )))
 }
 
-/// Adds to the usage of a quota, unless that were more than it allows.
-fn charge<E>(request: &Request<'_>, quota: &Value, more: &Amounts) -> Result<Option<QuotaUpdate>, Refusal<E>> {
+/// Adds to the usage of a quota. Fails if that would exceed a hard limit.
+fn charge<E>(request: &Request<'_>, quota: &Value, more: &Amounts) -> Result<Option<QuotaUpdate>, AdmissionError<E>> {
     let status = &quota["status"];
     let hard = read(&status["hard"]);
     let before = read(&status["used"]);
@@ -162,7 +166,7 @@ fn charge<E>(request: &Request<'_>, quota: &Value, more: &Amounts) -> Result<Opt
         .keys()
         .filter(|name| after.get(*name) > hard.get(*name))
         .collect();
-    // What the status of an object says is so, whether it is allowed or not.
+    // A status update reports a fact, so it is charged even beyond the limit.
     if !exceeded.is_empty() && request.subresource != "status" {
         let shown = |amounts: &Amounts| {
             let each = exceeded
@@ -170,7 +174,7 @@ fn charge<E>(request: &Request<'_>, quota: &Value, more: &Amounts) -> Result<Opt
                 .filter_map(|name| Some(format!("{name}={}", amounts.get(*name)?)));
             each.collect::<Vec<String>>().join(",")
         };
-        return Err(Refusal::forbidden(format!(
+        return Err(AdmissionError::forbidden(format!(
             "exceeded quota: {}, requested: {}, used: {}, limited: {}",
             name(quota),
             shown(&requested),

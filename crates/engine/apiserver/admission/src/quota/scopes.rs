@@ -1,4 +1,4 @@
-//! Which objects a quota is about, of those that it could count.
+//! Matching of objects against ResourceQuota scopes and scope selectors.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_apimachinery::quantity::Quantity;
@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::pod_resources::has_pod_level;
 
-/// One condition on objects: a scope, and how its value is compared.
+/// One scope requirement: a scope name, an operator and its values.
 pub(super) struct Scope<'a> {
     name: &'a str,
     operator: &'a str,
@@ -14,7 +14,7 @@ pub(super) struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    /// All conditions of a quota.
+    /// Iterates over the requirements in a quota's `scopes` and `scopeSelector`.
     pub fn of(quota: &'a Value) -> impl Iterator<Item = Self> {
         let spec = &quota["spec"];
         let plain = items(&spec["scopes"]).iter().map(|scope| Self {
@@ -32,8 +32,8 @@ impl<'a> Scope<'a> {
         plain.chain(selected)
     }
 
-    /// Whether the condition holds for a pod.
-    pub fn holds_for_pod(&self, pod: &Value) -> bool {
+    /// Returns true if a pod matches the requirement.
+    pub fn matches_pod(&self, pod: &Value) -> bool {
         let spec = &pod["spec"];
         match self.name {
             "Terminating" => is_terminating(spec),
@@ -49,8 +49,9 @@ impl<'a> Scope<'a> {
         }
     }
 
-    /// Whether the condition holds for a volume claim, by any of the classes it is in, was in or is to be in.
-    pub fn holds_for_claim(&self, claim: &Value) -> bool {
+    /// Returns true if a PersistentVolumeClaim matches the requirement by its requested, current or target
+    /// VolumeAttributesClass.
+    pub fn matches_claim(&self, claim: &Value) -> bool {
         let status = &claim["status"];
         let classes = [
             &claim["spec"]["volumeAttributesClassName"],
@@ -60,7 +61,7 @@ impl<'a> Scope<'a> {
         self.name == "VolumeAttributesClass" && self.compares(&classes.map(text))
     }
 
-    /// Compares the values an object has, of which empty ones are none.
+    /// Applies the operator to an object's values. Empty values count as unset.
     fn compares(&self, given: &[&str]) -> bool {
         let mut given = given.iter().filter(|value| !value.is_empty()).peekable();
         let is_listed = |value: &&&str| self.values.iter().any(|listed| text(listed) == **value);
@@ -80,7 +81,7 @@ pub(super) fn is_terminating(spec: &Value) -> bool {
         .is_some_and(|seconds| seconds >= 0)
 }
 
-/// Whether the pod asks for nothing and is limited by nothing, so that it gets what is left.
+/// Returns true if the pod has the BestEffort QoS class.
 fn is_best_effort(pod: &Value) -> bool {
     match text(&pod["status"]["qosClass"]) {
         "" => {}
@@ -120,11 +121,11 @@ mod tests {
             Some(plain) => json!({"spec": {"scopes": [plain]}}),
             None => json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}}),
         };
-        Scope::of(&quota).all(|scope| scope.holds_for_pod(&pod))
+        Scope::of(&quota).all(|scope| scope.matches_pod(&pod))
     }
 
     #[test]
-    fn scopes_of_pods() {
+    fn pods_match_their_scopes() {
         let deadline = json!({"spec": {"activeDeadlineSeconds": 5}});
         assert!(holds(json!("Terminating"), deadline.clone()) && !holds(json!("NotTerminating"), deadline));
         let bare = json!({"spec": {"containers": [{"resources": {"requests": {"cpu": "0", "a.b/c": "1"}}}]}});
@@ -145,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn priority_classes_are_compared() {
+    fn priority_class_scope_applies_operator() {
         let table = [
             ("Exists", "a", true),
             ("Exists", "", false),
@@ -166,11 +167,11 @@ mod tests {
     }
 
     #[test]
-    fn classes_of_claims_are_compared() {
+    fn volume_attributes_class_scope_matches_spec_and_status() {
         let of = |operator: &str, claim: Value| {
             let scope = json!({"scopeName": "VolumeAttributesClass", "operator": operator, "values": ["gold"]});
             let quota = json!({"spec": {"scopeSelector": {"matchExpressions": [scope]}}});
-            Scope::of(&quota).all(|scope| scope.holds_for_claim(&claim))
+            Scope::of(&quota).all(|scope| scope.matches_claim(&claim))
         };
         let now = json!({"spec": {"volumeAttributesClassName": "gold"}});
         let before = json!({"spec": {}, "status": {"currentVolumeAttributesClassName": "gold"}});

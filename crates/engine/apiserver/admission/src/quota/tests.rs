@@ -1,18 +1,18 @@
-//! Quotas against writes of each kind.
+//! Tests of quota admission for each kind of object.
 
 use serde_json::json;
 
 use super::*;
-use crate::lookup::tests::{Stored, pods, refused, request};
+use crate::lookup::tests::{FakeStore, pods, rejection, request};
 
-fn quota(spec: Value, hard: Value, used: Value) -> Stored {
+fn quota(spec: Value, hard: Value, used: Value) -> FakeStore {
     let metadata = json!({"name": "q", "namespace": "n", "resourceVersion": "7"});
     let object = json!({"metadata": metadata, "spec": spec, "status": {"hard": hard, "used": used}});
-    Stored::of(&[("", "resourcequotas", object)])
+    FakeStore::of(&[("", "resourcequotas", object)])
 }
 
-/// The new usage, or why there is none.
-fn planned(request: &Request<'_>, object: &Value, old: Option<&Value>, stored: &Stored) -> Result<Value, String> {
+/// Returns the new usage, or the rejection message.
+fn planned(request: &Request<'_>, object: &Value, old: Option<&Value>, stored: &FakeStore) -> Result<Value, String> {
     match plan(request, object, old, stored) {
         Ok(updates) => Ok(match updates.as_slice() {
             [] => Value::Null,
@@ -22,7 +22,7 @@ fn planned(request: &Request<'_>, object: &Value, old: Option<&Value>, stored: &
             }
             _ => unreachable!("there is one quota"),
         }),
-        refusal => Err(refused(refusal)),
+        refusal => Err(rejection(refusal)),
     }
 }
 
@@ -38,7 +38,7 @@ fn create(group: &'static str, plural: &'static str) -> Request<'static> {
 }
 
 #[test]
-fn pods_count_what_they_ask_for() {
+fn pod_is_charged_for_requests_and_limits() {
     let stored = quota(
         json!({}),
         json!({"requests.cpu": "1", "limits.memory": "1Gi", "pods": "5"}),
@@ -66,7 +66,7 @@ fn pods_count_what_they_ask_for() {
 }
 
 #[test]
-fn nothing_is_written_for_a_dry_run() {
+fn dry_run_returns_no_updates() {
     let stored = quota(json!({}), json!({"pods": "1"}), json!({"pods": "0"}));
     let mut request = pods(Operation::Create, "");
     assert_eq!(planned(&request, &json!({}), None, &stored), Ok(json!({"pods": "1"})));
@@ -75,7 +75,7 @@ fn nothing_is_written_for_a_dry_run() {
 }
 
 #[test]
-fn a_quota_is_only_about_its_scopes() {
+fn scoped_quota_ignores_other_pods() {
     let stored = quota(
         json!({"scopes": ["BestEffort"]}),
         json!({"pods": "0"}),
@@ -90,7 +90,7 @@ fn a_quota_is_only_about_its_scopes() {
 }
 
 #[test]
-fn a_quota_is_known_before_it_counts() {
+fn uncalculated_usage_rejects_request() {
     let stored = quota(json!({}), json!({"pods": "1", "count/pods": "1"}), json!({"pods": "0"}));
     assert_eq!(
         planned(&pods(Operation::Create, ""), &json!({}), None, &stored).unwrap_err(),
@@ -104,7 +104,7 @@ fn a_quota_is_known_before_it_counts() {
 }
 
 #[test]
-fn a_resize_counts_by_what_it_adds() {
+fn resize_is_charged_for_the_increase() {
     let stored = quota(
         json!({}),
         json!({"cpu": "2", "pods": "9"}),
@@ -131,7 +131,7 @@ fn a_resize_counts_by_what_it_adds() {
 }
 
 #[test]
-fn claims_count_by_size_and_class() {
+fn claim_is_charged_by_size_and_class() {
     let stored = quota(
         json!({}),
         json!({"requests.storage": "10Gi", "gold.storageclass.storage.k8s.io/requests.storage": "2Gi"}),
@@ -154,7 +154,7 @@ fn claims_count_by_size_and_class() {
 }
 
 #[test]
-fn services_count_by_type() {
+fn service_is_charged_by_type() {
     let stored = quota(
         json!({}),
         json!({"services": "5", "services.nodeports": "1", "services.loadbalancers": "1"}),
@@ -178,7 +178,7 @@ fn services_count_by_type() {
 }
 
 #[test]
-fn devices_count_at_most() {
+fn resource_claim_is_charged_for_maximum_devices() {
     let gpu = "gpu.deviceclass.resource.k8s.io/devices";
     let stored = quota(json!({}), json!({gpu: "40"}), json!({gpu: "0"}));
     let of = |requests: Value| {
@@ -200,7 +200,7 @@ fn devices_count_at_most() {
 }
 
 #[test]
-fn anything_can_be_counted() {
+fn object_count_applies_to_all_resources_but_events() {
     let stored = quota(
         json!({}),
         json!({"count/deployments.apps": "1", "configmaps": "1", "count/configmaps": "2"}),
@@ -223,7 +223,7 @@ fn anything_can_be_counted() {
 }
 
 #[test]
-fn extended_resources_are_asked_for_only() {
+fn extended_resource_is_charged_by_request() {
     let stored = quota(
         json!({}),
         json!({"requests.a.b/gpu": "1"}),
@@ -249,7 +249,7 @@ fn extended_resources_are_asked_for_only() {
 }
 
 #[test]
-fn usage_is_counted_from_nothing() {
+fn used_sums_objects_in_scope() {
     let quota = json!({"spec": {"hard": {"pods": "9", "cpu": "9", "services": "1"}, "scopes": ["NotTerminating"]}});
     let running = pod(json!({"cpu": "1"}), json!({}));
     let mut done = running.clone();

@@ -1,4 +1,4 @@
-//! What an object of each kind uses, by the names that quotas limit it under.
+//! Quota evaluators: the usage of an object of each kind, by quota resource name.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,19 +12,19 @@ use crate::claim_resize::class;
 use crate::pod_resources::{List, effective, has_pod_level};
 use engenho_apimachinery::quantity::amounts::{Amounts, add, largest, read};
 
-/// Prefix of what is asked for, in the names of quotas.
+/// Prefix of the quota names for requests.
 const REQUESTS: &str = "requests.";
 const HUGE_PAGES: &str = "hugepages-";
-/// After the name of a storage class, what claims of that class use.
+/// Follows a StorageClass name in the quota names for claims of that class.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// After the name of a device class, the devices of that class.
+/// Follows a DeviceClass name in the quota name for devices of that class.
 const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
-/// As many devices as one allocation can hold, which is what "all" is counted as.
-const MOST_DEVICES: i64 = 32;
-/// Resources of pods that are asked for under their own name and one with a prefix.
+/// Maximum number of devices in one allocation. Allocation mode `All` is charged this many.
+const DEVICES_MAX: i64 = 32;
+/// Compute resources, whose requests are charged both under their own name and with `requests.`.
 const COMPUTE: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
-/// A quota on one of these takes every container to state it. No more are to follow.
-const STATED: [&str; 6] = [
+/// A quota on one of these requires every container to specify it. Upstream will not extend this list.
+const REQUIRED_IN_CONTAINERS: [&str; 6] = [
     "cpu",
     "memory",
     "requests.cpu",
@@ -32,23 +32,23 @@ const STATED: [&str; 6] = [
     "limits.cpu",
     "limits.memory",
 ];
-/// Resources of the core group that could be counted before all could.
-const FORMERLY_COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
+/// Core resources that have a legacy quota name in addition to `count/<resource>`.
+const LEGACY_COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "resourcequotas", "secrets"];
 
-/// A resource as quotas see it.
-pub(super) enum Kind<'a> {
+/// The quota evaluator for a resource.
+pub(super) enum Evaluator<'a> {
     Pods,
     Claims,
     Services,
     DeviceClaims,
-    /// Everything else is only counted.
+    /// Any other resource, for which only objects are counted.
     Other {
         group: &'a str,
         plural: &'a str,
     },
 }
 
-impl<'a> Kind<'a> {
+impl<'a> Evaluator<'a> {
     pub fn of(group: &'a str, plural: &'a str) -> Self {
         match (group, plural) {
             ("", "pods") => Self::Pods,
@@ -59,7 +59,7 @@ impl<'a> Kind<'a> {
         }
     }
 
-    /// Whether such a write may change what is used.
+    /// Returns true if such a write can change the usage.
     pub fn counts(&self, operation: Operation, subresource: &str, new: &Value, old: Option<&Value>) -> bool {
         match (self, operation) {
             (_, Operation::Delete) => false,
@@ -75,7 +75,7 @@ impl<'a> Kind<'a> {
         }
     }
 
-    /// The name that objects themselves are counted under.
+    /// Returns the quota name of the object count, such as `count/pods`.
     fn count_name(&self) -> String {
         match self {
             Self::Pods => "count/pods".to_owned(),
@@ -87,7 +87,7 @@ impl<'a> Kind<'a> {
         }
     }
 
-    /// Whether this is a name that objects of the kind are counted under.
+    /// Returns true if objects of this kind are charged under the quota name `resource`.
     pub fn covers(&self, resource: &str) -> bool {
         if resource == self.count_name() {
             return true;
@@ -100,44 +100,42 @@ impl<'a> Kind<'a> {
             }),
             Self::Services => matches!(resource, "services" | "services.nodeports" | "services.loadbalancers"),
             Self::DeviceClaims => resource.ends_with(DEVICES),
-            Self::Other { group, plural } => {
-                group.is_empty() && resource == *plural && FORMERLY_COUNTED.contains(plural)
-            }
+            Self::Other { group, plural } => group.is_empty() && resource == *plural && LEGACY_COUNTED.contains(plural),
         }
     }
 
-    /// Whether an object is among those that a quota is about.
+    /// Returns true if an object matches all scopes of a quota.
     pub fn is_in_scope(&self, quota: &Value, object: &Value) -> bool {
         Scope::of(quota).all(|scope| match self {
-            Self::Pods => scope.holds_for_pod(object),
-            Self::Claims => scope.holds_for_claim(object),
+            Self::Pods => scope.matches_pod(object),
+            Self::Claims => scope.matches_claim(object),
             _ => false,
         })
     }
 
-    /// Whether a quota counts an object.
+    /// Returns true if an object counts against a quota.
     pub fn is_matched_by(&self, quota: &Value, object: &Value) -> bool {
         let hard = &quota["status"]["hard"];
         let mut limited = fields(hard).map(|(name, _)| name);
         limited.any(|name| self.covers(name)) && self.is_in_scope(quota, object)
     }
 
-    /// What an object uses.
+    /// Returns the usage of an object.
     pub fn usage(&self, object: &Value) -> Amounts {
         let mut used = match self {
             Self::Pods => pod(object),
             Self::Claims => claim(object),
             Self::Services => service(object),
             Self::DeviceClaims => devices(object),
-            Self::Other { group: "", plural } if FORMERLY_COUNTED.contains(plural) => one(plural),
+            Self::Other { group: "", plural } if LEGACY_COUNTED.contains(plural) => one(plural),
             Self::Other { .. } => Amounts::new(),
         };
         used.insert(self.count_name(), Quantity::whole(1));
         used
     }
 
-    /// What a pod has to state because a quota limits it, and does not.
-    pub fn unstated(&self, limited: &[String], pod: &Value) -> Option<String> {
+    /// Returns an error message if a pod's containers omit a request or limit that a quota requires.
+    pub fn missing_constraints(&self, limited: &[String], pod: &Value) -> Option<String> {
         if !matches!(self, Self::Pods) || has_pod_level(pod) {
             return None;
         }
@@ -147,7 +145,9 @@ impl<'a> Kind<'a> {
         for container in containers {
             let resources = &container["resources"];
             let stated = compute(&read(&resources["requests"]), &read(&resources["limits"]));
-            let required = limited.iter().filter(|name| STATED.contains(&name.as_str()));
+            let required = limited
+                .iter()
+                .filter(|name| REQUIRED_IN_CONTAINERS.contains(&name.as_str()));
             for name in required.filter(|name| !stated.contains_key(*name)) {
                 missing.entry(name).or_default().insert(text(&container["name"]));
             }
@@ -176,12 +176,12 @@ fn is_of_pods(resource: &str) -> bool {
             .is_some_and(|name| compute(name) || name.starts_with(HUGE_PAGES) || !is_native(resource))
 }
 
-/// Whether a resource is one that Kubernetes itself knows.
+/// Returns true for a resource without a domain or in the `kubernetes.io` domain.
 fn is_native(resource: &str) -> bool {
     !resource.contains('/') || resource.contains("kubernetes.io/")
 }
 
-/// What containers with these amounts use, by the names of quotas.
+/// Converts a pod's requests and limits to usage by quota name.
 fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
     let mut used = one("pods");
     for (name, amount) in requests {
@@ -199,7 +199,7 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
     used
 }
 
-/// A pod that has come to its end uses nothing any more.
+/// Returns the usage of a pod. A terminated pod uses nothing.
 fn pod(pod: &Value) -> Amounts {
     match text(&pod["status"]["phase"]) {
         "Failed" | "Succeeded" => Amounts::new(),
@@ -216,7 +216,7 @@ fn claim(claim: &Value) -> Amounts {
         size = size.max(allocated);
     }
     if let Some(size) = size {
-        // Storage comes in whole bytes.
+        // Storage is rounded up to whole bytes.
         let rounded = Quantity::whole(size.value());
         let whole = if rounded == size || size.value() == i64::MAX {
             size
@@ -243,7 +243,7 @@ fn service(service: &Value) -> Amounts {
     let is_balanced = kind == "LoadBalancer";
     let node_ports = match kind {
         "NodePort" => ports.len(),
-        // Without ports of their own making, only those that are given count.
+        // Without automatic allocation, only explicit node ports count.
         "LoadBalancer" if spec["allocateLoadBalancerNodePorts"] == false => {
             let is_given = |port: &&Value| port["nodePort"].as_i64().is_some_and(|number| number != 0);
             ports.iter().filter(is_given).count()
@@ -261,11 +261,11 @@ fn service(service: &Value) -> Amounts {
     used
 }
 
-/// The devices that a claim may get at most, by class.
+/// Returns the maximum number of devices that a ResourceClaim can get, by class.
 fn devices(claim: &Value) -> Amounts {
     let of = |request: &Value| {
         let count = match text(&request["allocationMode"]) {
-            "All" => MOST_DEVICES,
+            "All" => DEVICES_MAX,
             _ => request["count"].as_i64().unwrap_or(1),
         };
         let name = format!("{}{DEVICES}", text(&request["deviceClassName"]));
@@ -274,7 +274,7 @@ fn devices(claim: &Value) -> Amounts {
     let mut used = Amounts::new();
     for request in items(&claim["spec"]["devices"]["requests"]) {
         let alternatives = items(&request["firstAvailable"]);
-        // Before the stable version, a request held what is in `exactly` now.
+        // Before `v1`, the fields of `exactly` were in the request itself.
         let exactly = match &request["exactly"] {
             Value::Null => request,
             exactly => exactly,

@@ -3,17 +3,17 @@
 use engenho_apimachinery::json::text;
 use serde_json::Value;
 
-/// An annotation, if it is there.
+/// Returns the value of an annotation.
 pub(crate) fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     object["metadata"]["annotations"].get(key)?.as_str()
 }
 
-/// The name of an object.
+/// Returns the name of an object.
 pub(crate) fn name(object: &Value) -> &str {
     text(&object["metadata"]["name"])
 }
 
-/// Of the objects that pass for the default, the one made last; of several made then, the first by name.
+/// Returns the most recently created object for which `is_default` is true. The first name wins a tie.
 pub(crate) fn newest(objects: Vec<Value>, is_default: impl Fn(&Value) -> bool) -> Option<Value> {
     let rank = |object: &Value| text(&object["metadata"]["creationTimestamp"]).to_owned();
     objects.into_iter().filter(is_default).min_by(|one, two| {

@@ -1,28 +1,27 @@
-//! Why a write is not admitted.
+//! The error of admission.
 
-/// What is answered to a write that is not admitted.
+/// The reason why a request is not admitted.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Refusal<E> {
-    /// Status 403, reason `Forbidden`, about the resource of the request and [`crate::Request::shown_name`]. The
-    /// message is what follows `is forbidden: `.
+pub enum AdmissionError<E> {
+    /// 403 Forbidden, for the request's resource and [`crate::Request::shown_name`].
     Forbidden {
-        /// Why.
+        /// The text that follows `is forbidden: `.
         message: String,
     },
-    /// Status 404, reason `NotFound`, about an object that the write depends on.
+    /// 404 Not Found, for an object that the request depends on.
     NotFound {
-        /// API group of what is missing.
+        /// API group of the missing object.
         group: String,
-        /// Plural name of its resource.
+        /// Plural resource name of the missing object.
         resource: String,
-        /// Its name.
+        /// Name of the missing object.
         name: String,
     },
-    /// What the plugins have to know could not be read.
+    /// A [`crate::Lookup`] failed.
     Lookup(E),
 }
 
-impl<E> Refusal<E> {
+impl<E> AdmissionError<E> {
     pub(crate) fn forbidden(message: impl Into<String>) -> Self {
         Self::Forbidden {
             message: message.into(),
@@ -38,7 +37,7 @@ impl<E> Refusal<E> {
     }
 }
 
-impl<E> From<E> for Refusal<E> {
+impl<E> From<E> for AdmissionError<E> {
     fn from(error: E) -> Self {
         Self::Lookup(error)
     }
