@@ -1,34 +1,34 @@
-//! How the plugin is configured: defaults, and who is exempt.
+//! Configuration of the PodSecurity plugin: the default policy and the exemptions.
 
 use engenho_validation::names;
 
 use crate::level::Policy;
 
-/// What holds in every namespace. By default nothing is forbidden and nobody is exempt.
+/// Cluster-wide configuration. By default everything is allowed and there are no exemptions.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Config {
-    /// What holds where labels say nothing.
+    /// The policy for modes that a namespace has no labels for.
     pub defaults: Policy,
-    /// Whom no policy holds for.
+    /// The users, RuntimeClasses and namespaces that are exempt from all policies.
     pub exemptions: Exemptions,
 }
 
-/// Whom no policy holds for.
+/// The users, RuntimeClasses and namespaces that are exempt from all policies.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Exemptions {
-    /// Users whose requests are not looked at.
+    /// Exempt users.
     pub usernames: Vec<String>,
-    /// Runtime classes whose pods are not looked at.
+    /// RuntimeClasses whose pods are exempt.
     pub runtime_classes: Vec<String>,
-    /// Namespaces whose pods are not looked at.
+    /// Namespaces whose pods are exempt.
     pub namespaces: Vec<String>,
 }
 
 impl Exemptions {
-    /// Checks the names as upstream does.
+    /// Validates the names as upstream does.
     ///
     /// # Errors
-    /// Describes the first name that is invalid or repeated.
+    /// A message about the first name that is invalid or duplicated.
     pub fn validate(&self) -> Result<(), String> {
         let check = |field: &str, list: &[String], problems: fn(&str) -> Vec<String>| {
             for (at, name) in list.iter().enumerate() {
@@ -47,18 +47,18 @@ impl Exemptions {
     }
 
     pub(crate) fn user(&self, name: &str) -> bool {
-        holds(&self.usernames, name)
+        is_listed(&self.usernames, name)
     }
 
     pub(crate) fn runtime_class(&self, name: &str) -> bool {
-        holds(&self.runtime_classes, name)
+        is_listed(&self.runtime_classes, name)
     }
 
     pub(crate) fn namespace(&self, name: &str) -> bool {
-        holds(&self.namespaces, name)
+        is_listed(&self.namespaces, name)
     }
 }
 
-fn holds(names: &[String], name: &str) -> bool {
+fn is_listed(names: &[String], name: &str) -> bool {
     !name.is_empty() && names.iter().any(|exempt| exempt == name)
 }

@@ -1,30 +1,30 @@
-//! Levels, versions, and the policy that the labels of a namespace ask for.
+//! Pod Security levels and versions, and parsing of a namespace's policy from its labels.
 
 use std::fmt;
 
 use engenho_validation::{FieldError, Path};
 use serde_json::Value;
 
-/// What all labels of the plugin start with, and its audit annotations too.
+/// Prefix of the plugin's labels and audit annotations.
 pub(crate) const PREFIX: &str = "pod-security.kubernetes.io/";
 
 const LEVEL_DETAIL: &str = "must be one of privileged, baseline, restricted";
 const VERSION_DETAIL: &str = "must be \"latest\" or \"v1.x\"";
 
-/// How strict a policy is. The order is that of strictness.
+/// A Pod Security level, ordered by strictness.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub enum Level {
-    /// Nothing is forbidden.
+    /// Unrestricted.
     #[default]
     Privileged,
-    /// Known ways out of a pod are forbidden.
+    /// Prevents known privilege escalations.
     Baseline,
-    /// Pods have to be hardened.
+    /// Requires pod hardening.
     Restricted,
 }
 
 impl Level {
-    /// The level of a name.
+    /// Parses a level name.
     pub fn parse(name: &str) -> Option<Self> {
         match name {
             "privileged" => Some(Self::Privileged),
@@ -34,7 +34,7 @@ impl Level {
         }
     }
 
-    /// The name of the level.
+    /// Returns the name of the level.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Privileged => "privileged",
@@ -50,18 +50,18 @@ impl fmt::Display for Level {
     }
 }
 
-/// The release of Kubernetes whose rules are meant.
+/// The Kubernetes version of a policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub enum Version {
-    /// The newest rules known.
+    /// The newest supported version.
     #[default]
     Latest,
-    /// Those of release 1.N; releases not known yet have the newest rules.
+    /// Version 1.N. A version newer than the newest supported one behaves like `Latest`.
     Minor(u64),
 }
 
 impl Version {
-    /// The version of a name: `latest` or `v1.N`, N without leading zeros.
+    /// Parses `latest` or `v1.N`, where N has no leading zeros.
     pub fn parse(name: &str) -> Option<Self> {
         if name == "latest" {
             return Some(Self::Latest);
@@ -71,7 +71,7 @@ impl Version {
         if !decimal || (digits.len() > 1 && digits.starts_with('0')) {
             return None;
         }
-        // Numbers are signed upstream, so half of what could be read is refused.
+        // Upstream parses a signed integer, so values above `i64::MAX` are rejected.
         digits.parse::<i64>().ok()?.try_into().ok().map(Self::Minor)
     }
 }
@@ -85,17 +85,17 @@ impl fmt::Display for Version {
     }
 }
 
-/// A level as it was at a version, written `baseline:v1.30`.
+/// A level at a version, written as `baseline:v1.30`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct LevelVersion {
-    /// How strict.
+    /// The level.
     pub level: Level,
-    /// By the rules of which release.
+    /// The policy version.
     pub version: Version,
 }
 
 impl LevelVersion {
-    /// Whether both forbid the same: the version of `privileged` means nothing.
+    /// Returns true if both have the same effect. The version of `privileged` is irrelevant.
     pub fn equivalent(&self, other: &Self) -> bool {
         self == other || (self.level == Level::Privileged && other.level == Level::Privileged)
     }
@@ -107,25 +107,26 @@ impl fmt::Display for LevelVersion {
     }
 }
 
-/// What a namespace asks for in each mode. The default forbids nothing.
+/// A namespace's level and version for each mode. The default allows everything.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Policy {
-    /// Violations are refused.
+    /// Violations reject the pod.
     pub enforce: LevelVersion,
-    /// Violations are written to the audit log.
+    /// Violations are recorded as audit annotations.
     pub audit: LevelVersion,
-    /// Violations are told to the client.
+    /// Violations are returned to the client as warnings.
     pub warn: LevelVersion,
 }
 
 impl Policy {
-    /// The policy of a namespace with these `metadata.labels`, and what is wrong with them. There is always a policy:
-    /// an unknown level enforces `restricted` but audits and warns of nothing, an unknown version is `latest`.
+    /// Returns the policy of a namespace with these `metadata.labels`, and the errors in the labels. There is always a
+    /// policy: an invalid level means `restricted` for enforce and `privileged` for audit and warn, and an invalid
+    /// version means `latest`.
     pub fn from_labels(labels: &Value) -> (Self, Vec<FieldError>) {
         Self::from_labels_over(labels, &Self::default())
     }
 
-    /// The same, where `defaults` holds for what the labels do not say.
+    /// Like [`Self::from_labels`], with `defaults` for the labels that are missing.
     pub fn from_labels_over(labels: &Value, defaults: &Self) -> (Self, Vec<FieldError>) {
         let mut policy = *defaults;
         let mut errors = Vec::new();
@@ -143,14 +144,14 @@ impl Policy {
         (policy, errors)
     }
 
-    /// Whether both forbid the same in all modes.
+    /// Returns true if both policies have the same effect in all modes.
     pub fn equivalent(&self, other: &Self) -> bool {
         self.enforce.equivalent(&other.enforce)
             && self.audit.equivalent(&other.audit)
             && self.warn.equivalent(&other.warn)
     }
 
-    /// Whether nothing is forbidden in any mode.
+    /// Returns true if all modes are `privileged`.
     pub fn fully_privileged(&self) -> bool {
         [self.enforce, self.audit, self.warn]
             .iter()
@@ -158,12 +159,12 @@ impl Policy {
     }
 }
 
-/// The value of the label of a mode (`enforce`) or of its version (`enforce-version`).
+/// Returns the value of a mode label (`enforce`) or version label (`enforce-version`).
 pub(crate) fn label<'a>(labels: &'a Value, mode: &str) -> Option<&'a str> {
     labels.get(format!("{PREFIX}{mode}"))?.as_str()
 }
 
-/// Reads the two labels of a mode; whether its level is given and known.
+/// Parses the level and version labels of a mode. Returns true if the level is set and valid.
 fn read_mode(
     labels: &Value,
     mode: &str,
@@ -232,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_say_level_and_version_of_each_mode() {
+    fn labels_set_level_and_version_of_each_mode() {
         for (labels, policy) in [
             (Value::Null, "privileged:latest privileged:latest privileged:latest"),
             (
@@ -267,19 +268,19 @@ mod tests {
     }
 
     #[test]
-    fn unknown_levels_close_enforcement_and_open_the_rest() {
+    fn invalid_level_fails_closed_for_enforce_and_open_for_audit_and_warn() {
         let labels = prefixed(&json!({
             "enforce": "all", "enforce-version": "1.2", "audit": "", "audit-version": "v1.01", "warn": "x",
             "warn-version": "newest",
         }));
         let (policy, errors) = Policy::from_labels(&labels);
         assert_eq!(named(&policy), "restricted:latest privileged:latest privileged:latest");
-        let told: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
+        let messages: Vec<String> = errors.iter().map(|e| format!("{}: {}", e.field, e.message)).collect();
         let level = "must be one of privileged, baseline, restricted";
         let version = "must be \"latest\" or \"v1.x\"";
         let at = "metadata.labels[pod-security.kubernetes.io/";
         assert_eq!(
-            told,
+            messages,
             [
                 format!("{at}enforce]: Invalid value: \"all\": {level}"),
                 format!("{at}enforce-version]: Invalid value: \"1.2\": {version}"),
@@ -292,14 +293,14 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_level_to_enforce_does_not_warn() {
+    fn invalid_enforce_level_does_not_raise_warn_level() {
         let (policy, errors) = Policy::from_labels(&prefixed(&json!({"enforce": "strict"})));
         assert_eq!(named(&policy), "restricted:latest privileged:latest privileged:latest");
         assert_eq!(errors.len(), 1);
     }
 
     #[test]
-    fn defaults_hold_for_what_labels_do_not_say() {
+    fn defaults_apply_to_missing_labels() {
         let (defaults, _) = Policy::from_labels(&prefixed(&json!({"enforce": "baseline", "audit": "restricted"})));
         let (policy, _) = Policy::from_labels_over(&prefixed(&json!({"enforce": "privileged"})), &defaults);
         assert_eq!(named(&policy), "privileged:latest restricted:latest baseline:latest");
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_of_privileged_mean_nothing() {
+    fn privileged_is_equivalent_across_versions() {
         let old = LevelVersion {
             level: Level::Privileged,
             version: Version::Minor(3),

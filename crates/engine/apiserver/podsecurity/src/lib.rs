@@ -1,9 +1,9 @@
-//! Pod Security Standards as the PodSecurity admission plugin of Kubernetes 1.34 evaluates them: pure functions over
-//! JSON. Objects are read as they are after defaulting, in their v1 form.
+//! Pod Security Standards, as the PodSecurity admission plugin of Kubernetes 1.34 evaluates them. Pure functions over
+//! defaulted objects in their v1 JSON form.
 //!
-//! The caller asks [`Target::of`] what a request is to the plugin. Pods go to [`evaluate_pod`], templates of workloads
-//! to [`evaluate_template`], namespaces to [`create_namespace`] or [`update_namespace`] and, if that says so, on to
-//! [`check_pods`]. Only creations and updates are looked at, after everything that mutates and after validation.
+//! The caller classifies a request with [`Target::of`]. Pods go to [`evaluate_pod`] and workload templates to
+//! [`evaluate_template`]. Namespaces go to [`create_namespace`] or [`update_namespace`], and then to [`check_pods`] if
+//! the update requires it. Only creates and updates are evaluated, after mutating admission and object validation.
 
 mod checks;
 mod config;

@@ -1,4 +1,5 @@
-//! Requests about namespaces: labels have to be valid, and who enforces more is told which pods violate it already.
+//! Admission of Namespaces: validates the Pod Security labels, and warns about existing pods that violate a new enforce
+//! level.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,26 +11,26 @@ use crate::checks::evaluate;
 use crate::config::Config;
 use crate::level::{Level, LevelVersion, Policy, label};
 
-/// How many pods of a namespace are checked when more is enforced on it.
+/// Maximum number of existing pods that are checked when the enforce level of a namespace changes.
 pub const NAMESPACE_MAX_PODS_TO_CHECK: usize = 3000;
 
-/// How long pods of a namespace are checked, in milliseconds. Where the request has a deadline, half of the time that
-/// remains is the limit if it is shorter.
+/// Time limit for checking existing pods, in milliseconds. If the request has a deadline, the limit is at most half of
+/// the remaining time.
 pub const NAMESPACE_POD_CHECK_TIMEOUT_MS: u64 = 1000;
 
 /// The warning if the pods of a namespace cannot be listed.
 pub const PODS_NOT_LISTED: &str = "failed to list pods while checking new PodSecurity enforce level";
 
-/// What follows from an update of a namespace whose labels are valid.
+/// The result of a namespace update with valid labels.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NamespaceUpdate {
-    /// Warnings to the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// What the existing pods have to be checked against, by [`check_pods`].
+    /// The level to check the existing pods against with [`check_pods`], if any.
     pub check: Option<LevelVersion>,
 }
 
-/// What to warn of when a namespace is created with these `metadata.labels`, or what is wrong with them.
+/// Validates the `metadata.labels` of a new namespace and returns the warnings.
 pub fn create_namespace(config: &Config, name: &str, labels: &Value) -> Result<Vec<String>, Vec<FieldError>> {
     let (policy, errors) = Policy::from_labels_over(labels, &config.defaults);
     if !errors.is_empty() {
@@ -38,8 +39,7 @@ pub fn create_namespace(config: &Config, name: &str, labels: &Value) -> Result<V
     Ok(exempt_warnings(config, name, &policy, labels))
 }
 
-/// What follows when the `metadata.labels` of a namespace change, or what is wrong with the new ones. What was wrong
-/// before in the same way may stay.
+/// Validates a change of a namespace's `metadata.labels`. Invalid labels are accepted if their errors are unchanged.
 pub fn update_namespace(
     config: &Config,
     name: &str,
@@ -67,12 +67,12 @@ pub fn update_namespace(
     })
 }
 
-/// The warning that the labels of an exempt namespace mean nothing.
+/// Returns the warning that the labels of an exempt namespace are ignored.
 fn exempt_warnings(config: &Config, name: &str, policy: &Policy, labels: &Value) -> Vec<String> {
     if !config.exemptions.namespace(name) || policy.fully_privileged() || policy.equivalent(&config.defaults) {
         return Vec::new();
     }
-    let asked: Vec<String> = [
+    let modes: Vec<String> = [
         ("enforce", policy.enforce),
         ("audit", policy.audit),
         ("warn", policy.warn),
@@ -86,18 +86,18 @@ fn exempt_warnings(config: &Config, name: &str, policy: &Policy, labels: &Value)
     .collect();
     vec![format!(
         "namespace \"{name}\" is exempt from Pod Security, and the policy ({}) will be ignored",
-        asked.join(", ")
+        modes.join(", ")
     )]
 }
 
-/// Pods with the same violations: the first by name, and how many.
-struct Alike<'a> {
+/// A group of pods with the same violations: the first name in sort order, and the count.
+struct ViolationGroup<'a> {
     name: &'a str,
     count: usize,
 }
 
-/// What to warn of when `enforce` comes to hold for these pods of a namespace. `in_time` is asked after each pod;
-/// once it says no, the rest is not checked.
+/// Returns the warnings about existing pods that violate the new `enforce` level. `in_time` is called after each pod,
+/// and the check stops when it returns false.
 pub fn check_pods<'a>(
     config: &Config,
     namespace: &str,
@@ -106,18 +106,18 @@ pub fn check_pods<'a>(
     mut in_time: impl FnMut() -> bool,
 ) -> Vec<String> {
     let pods = prioritized(config, pods);
-    let mut violating: BTreeMap<String, Alike<'a>> = BTreeMap::new();
+    let mut violating: BTreeMap<String, ViolationGroup<'a>> = BTreeMap::new();
     let mut checked = 0;
     for pod in pods.iter().take(NAMESPACE_MAX_PODS_TO_CHECK) {
         checked += 1;
         let violations = evaluate(enforce, &pod["metadata"], &pod["spec"]);
         if !violations.is_empty() {
             let name = text(&pod["metadata"]["name"]);
-            let alike = violating
+            let group = violating
                 .entry(violations.reasons())
-                .or_insert(Alike { name, count: 0 });
-            alike.name = alike.name.min(name);
-            alike.count += 1;
+                .or_insert(ViolationGroup { name, count: 0 });
+            group.name = group.name.min(name);
+            group.count += 1;
         }
         if !in_time() {
             break;
@@ -136,14 +136,17 @@ pub fn check_pods<'a>(
             "existing pods in namespace \"{namespace}\" violate the new PodSecurity enforce level \"{enforce}\""
         ));
     }
-    let mut named: Vec<String> = violating.iter().map(|(reasons, alike)| alike.told(reasons)).collect();
+    let mut named: Vec<String> = violating
+        .iter()
+        .map(|(reasons, group)| group.warning(reasons))
+        .collect();
     named.sort();
     warnings.extend(named);
     warnings
 }
 
-impl Alike<'_> {
-    fn told(&self, reasons: &str) -> String {
+impl ViolationGroup<'_> {
+    fn warning(&self, reasons: &str) -> String {
         let name = self.name;
         match self.count.saturating_sub(1) {
             0 => format!("{name}: {reasons}"),
@@ -153,7 +156,8 @@ impl Alike<'_> {
     }
 }
 
-/// The pods that are not exempt: one of each controller first, so that many replicas do not hide the others.
+/// Returns the pods that are not exempt, with one pod of each controller first, so that many replicas do not crowd out
+/// the others.
 fn prioritized<'a>(config: &Config, pods: impl IntoIterator<Item = &'a Value>) -> Vec<&'a Value> {
     let mut seen = BTreeSet::new();
     let runtime_class = |pod: &'a Value| text(&pod["spec"]["runtimeClassName"]);
@@ -165,7 +169,7 @@ fn prioritized<'a>(config: &Config, pods: impl IntoIterator<Item = &'a Value>) -
     first
 }
 
-/// The uid of the controller of a pod.
+/// Returns the UID of a pod's controller.
 fn controller(pod: &Value) -> Option<&str> {
     let owners = items(&pod["metadata"]["ownerReferences"]).iter();
     let mut controllers = owners.filter(|owner| flag(&owner["controller"]));

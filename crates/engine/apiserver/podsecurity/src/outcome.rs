@@ -1,38 +1,38 @@
-//! What the plugin says to a request about a pod or a workload.
+//! The result of evaluating a pod or workload.
 
-/// Keys of audit annotations, whole.
+/// Full keys of the audit annotations.
 pub mod audit {
-    /// What a user, a namespace or a runtime class is exempt by: `user`, `namespace` or `runtimeClass`.
+    /// The reason for an exemption: `user`, `namespace` or `runtimeClass`.
     pub const EXEMPT: &str = "pod-security.kubernetes.io/exempt";
     /// The level and version that was enforced.
     pub const ENFORCE_POLICY: &str = "pod-security.kubernetes.io/enforce-policy";
-    /// What violates the policy of mode audit.
+    /// The violations of the audit level.
     pub const AUDIT_VIOLATIONS: &str = "pod-security.kubernetes.io/audit-violations";
-    /// Why a policy could not be read.
+    /// The error in a namespace's policy labels.
     pub const ERROR: &str = "pod-security.kubernetes.io/error";
 }
 
-/// What the plugin says to a request. The default allows it in silence.
+/// The plugin's response to a request. The default allows it without warnings or annotations.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Outcome {
-    /// Why the request is refused, as it stands after `pods "name" is forbidden: `.
+    /// The reason for a denial: the text that follows `pods "name" is forbidden: `.
     pub denied: Option<String>,
-    /// Warnings to the client.
+    /// Warnings for the client.
     pub warnings: Vec<String>,
-    /// Annotations of the audit event: whole keys, and values.
+    /// Audit annotations, as full keys and values.
     pub audit: Vec<(&'static str, String)>,
 }
 
 impl Outcome {
-    /// Allowed, with one audit annotation.
-    pub(crate) fn noted(key: &'static str, value: impl Into<String>) -> Self {
+    /// Returns an outcome that allows the request with one audit annotation.
+    pub(crate) fn annotated(key: &'static str, value: impl Into<String>) -> Self {
         Self {
             audit: vec![(key, value.into())],
             ..Self::default()
         }
     }
 
-    /// Whether the request may go on.
+    /// Returns true if the request is allowed.
     pub fn allowed(&self) -> bool {
         self.denied.is_none()
     }

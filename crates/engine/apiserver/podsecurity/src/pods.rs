@@ -1,4 +1,4 @@
-//! Requests about pods, and about workloads that will make some.
+//! Evaluation of pods and of the pod templates of workloads.
 
 use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
@@ -9,23 +9,23 @@ use crate::level::{Level, LevelVersion, Policy};
 use crate::outcome::{Outcome, audit};
 use engenho_validation::FieldError;
 
-/// What a request to create or update is to the plugin.
+/// The kind of object that the plugin evaluates in a create or update.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Target {
-    /// A namespace, whose labels may ask for a policy.
+    /// A namespace, whose labels may set a policy.
     Namespace,
-    /// A pod, itself or through a subresource that may change what it runs.
+    /// A pod, written directly or through a subresource that can change its containers.
     Pod,
-    /// A workload; the template of its pods is at this JSON pointer. The policy to enforce does not hold for it.
+    /// A workload with its pod template at this JSON pointer. Only the warn and audit modes apply.
     Template(&'static str),
 }
 
 impl Target {
-    /// What a request for a resource is, if it is anything to the plugin. The subresource is empty if there is none.
+    /// Classifies a request. Returns `None` if the plugin ignores it. `subresource` is empty for the main resource.
     pub fn of(group: &str, plural: &str, subresource: &str) -> Option<Self> {
         match (group, plural, subresource) {
             ("", "namespaces", "") => Some(Self::Namespace),
-            // What is not known not to change containers is looked at.
+            // Every subresource that is not listed here is evaluated, since it might change containers.
             ("", "pods", "attach" | "binding" | "eviction" | "exec" | "log" | "portforward" | "proxy" | "status") => {
                 None
             }
@@ -40,46 +40,46 @@ impl Target {
     }
 }
 
-/// Who asks, and where.
+/// The user and namespace of a request.
 #[derive(Debug, Clone, Copy)]
 pub struct Request<'a> {
     /// The name of the namespace.
     pub namespace: &'a str,
-    /// Its `metadata.labels`.
+    /// The namespace's `metadata.labels`.
     pub labels: &'a Value,
     /// The name of the user.
     pub username: &'a str,
 }
 
 impl Request<'_> {
-    /// What the plugin says if it is exempt.
+    /// Returns the outcome for an exempt namespace or user.
     fn exempt(&self, config: &Config) -> Option<Outcome> {
         if config.exemptions.namespace(self.namespace) {
-            return Some(Outcome::noted(audit::EXEMPT, "namespace"));
+            return Some(Outcome::annotated(audit::EXEMPT, "namespace"));
         }
         if config.exemptions.user(self.username) {
-            return Some(Outcome::noted(audit::EXEMPT, "user"));
+            return Some(Outcome::annotated(audit::EXEMPT, "user"));
         }
         None
     }
 }
 
-/// What the plugin says to a pod that is created, or that replaces an `old` one.
+/// Evaluates a pod on create, or on update if `old` is set.
 pub fn evaluate_pod(config: &Config, request: &Request<'_>, pod: &Value, old: Option<&Value>) -> Outcome {
     if let Some(outcome) = request.exempt(config) {
         return outcome;
     }
     let (policy, errors) = Policy::from_labels_over(request.labels, &config.defaults);
     if errors.is_empty() && policy.fully_privileged() {
-        return Outcome::noted(audit::ENFORCE_POLICY, LevelVersion::default().to_string());
+        return Outcome::annotated(audit::ENFORCE_POLICY, LevelVersion::default().to_string());
     }
     if old.is_some_and(|old| !is_significant_update(pod, old)) {
         return Outcome::default();
     }
-    judge(config, &policy, &errors, pod, true)
+    evaluate_modes(config, &policy, &errors, pod, true)
 }
 
-/// What the plugin says to a workload with this template of pods: violations are warned of, never refused.
+/// Evaluates the pod template of a workload. Violations cause warnings and audit annotations, never a denial.
 pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Value) -> Outcome {
     if let Some(outcome) = request.exempt(config) {
         return outcome;
@@ -89,13 +89,13 @@ pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Valu
     if template.is_null() || (errors.is_empty() && silent) {
         return Outcome::default();
     }
-    judge(config, &policy, &errors, template, false)
+    evaluate_modes(config, &policy, &errors, template, false)
 }
 
-fn judge(config: &Config, policy: &Policy, errors: &[FieldError], pod: &Value, enforce: bool) -> Outcome {
+fn evaluate_modes(config: &Config, policy: &Policy, errors: &[FieldError], pod: &Value, enforce: bool) -> Outcome {
     let spec = &pod["spec"];
     if config.exemptions.runtime_class(text(&spec["runtimeClassName"])) {
-        return Outcome::noted(audit::EXEMPT, "runtimeClass");
+        return Outcome::annotated(audit::EXEMPT, "runtimeClass");
     }
     let violations = |mode: LevelVersion| evaluate(mode, &pod["metadata"], spec);
     let mut outcome = Outcome::default();
@@ -105,40 +105,42 @@ fn judge(config: &Config, policy: &Policy, errors: &[FieldError], pod: &Value, e
     }
     if enforce {
         outcome.audit.push((audit::ENFORCE_POLICY, policy.enforce.to_string()));
-        outcome.denied = told("violates", policy.enforce, &violations(policy.enforce));
+        outcome.denied = violation_message("violates", policy.enforce, &violations(policy.enforce));
     }
-    if let Some(told) = told("would violate", policy.audit, &violations(policy.audit)) {
-        outcome.audit.push((audit::AUDIT_VIOLATIONS, told));
+    if let Some(message) = violation_message("would violate", policy.audit, &violations(policy.audit)) {
+        outcome.audit.push((audit::AUDIT_VIOLATIONS, message));
     }
-    // Who is refused need not be warned.
+    // A denied request gets no warnings.
     if outcome.allowed() {
-        outcome
-            .warnings
-            .extend(told("would violate", policy.warn, &violations(policy.warn)));
+        outcome.warnings.extend(violation_message(
+            "would violate",
+            policy.warn,
+            &violations(policy.warn),
+        ));
     }
     outcome
 }
 
-fn told(verb: &str, mode: LevelVersion, violations: &Violations) -> Option<String> {
+fn violation_message(verb: &str, mode: LevelVersion, violations: &Violations) -> Option<String> {
     (!violations.is_empty()).then(|| format!("{verb} PodSecurity \"{mode}\": {}", violations.details()))
 }
 
-/// Errors of labels as one text, each once.
+/// Joins the distinct label errors as upstream's aggregate error does.
 fn aggregate(errors: &[FieldError]) -> String {
-    let mut told: Vec<String> = Vec::new();
+    let mut messages: Vec<String> = Vec::new();
     for error in errors {
         let error = format!("{}: {}", error.field, error.message);
-        if !told.contains(&error) {
-            told.push(error);
+        if !messages.contains(&error) {
+            messages.push(error);
         }
     }
-    match told.as_slice() {
+    match messages.as_slice() {
         [one] => one.clone(),
         more => format!("[{}]", more.join(", ")),
     }
 }
 
-/// Whether a pod changed in a way that could violate a policy: containers came or went, or their image is another.
+/// Returns true if a pod update needs evaluation: containers were added or removed, or an image changed.
 pub fn is_significant_update(pod: &Value, old: &Value) -> bool {
     let image = |container: &Value| text(&container["image"]).to_owned();
     let changed = ["containers", "initContainers"].into_iter().any(|list| {

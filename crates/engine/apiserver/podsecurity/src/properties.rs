@@ -1,4 +1,4 @@
-//! What holds for any JSON.
+//! Property tests of Pod Security evaluation on arbitrary JSON.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
@@ -8,7 +8,7 @@ use crate::{
     evaluate_template, update_namespace,
 };
 
-/// Names that the checks look for.
+/// Field names that the checks read.
 const NAMES: [&str; 44] = [
     "metadata",
     "name",
@@ -93,7 +93,7 @@ fn any_policy() -> impl Strategy<Value = LevelVersion> {
 
 proptest! {
     #[test]
-    fn no_json_panics(pod in any_json(), old in any_json(), labels in any_json(), policy in any_policy()) {
+    fn evaluation_never_panics(pod in any_json(), old in any_json(), labels in any_json(), policy in any_policy()) {
         let config = Config::default();
         let request = Request { namespace: "n", labels: &labels, username: "u" };
         let _ = evaluate_pod(&config, &request, &pod, Some(&old));
@@ -104,10 +104,10 @@ proptest! {
     }
 
     #[test]
-    fn what_restricted_allows_baseline_allows(metadata in any_json(), spec in any_json(), minor in 0..40_u64) {
+    fn pod_allowed_by_restricted_is_allowed_by_baseline(metadata in any_json(), spec in any_json(), minor in 0..40_u64) {
         let at = |level| evaluate(LevelVersion { level, version: Version::Minor(minor) }, &metadata, &spec);
         prop_assert!(at(Level::Privileged).is_empty());
-        // Up to 1.18 baseline reads annotations of seccomp, and so does restricted.
+        // Up to 1.18, baseline checks the seccomp annotations, and so does restricted.
         if at(Level::Restricted).is_empty() {
             prop_assert!(at(Level::Baseline).is_empty());
         }
@@ -123,7 +123,7 @@ proptest! {
     }
 
     #[test]
-    fn versions_are_read_as_written(policy in any_policy()) {
+    fn level_and_version_round_trip(policy in any_policy()) {
         prop_assert_eq!(Version::parse(&policy.version.to_string()), Some(policy.version));
         prop_assert_eq!(Level::parse(policy.level.as_str()), Some(policy.level));
     }

@@ -1,4 +1,4 @@
-//! What of the host a pod may not use: namespaces, ports, probes of other hosts, host processes of Windows.
+//! Checks of host access: host namespaces, host ports, probe and hook hosts, and Windows HostProcess containers.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +21,7 @@ pub fn namespaces(pod: &Pod<'_>) -> Option<Violation> {
 }
 
 pub fn ports(pod: &Pod<'_>) -> Option<Violation> {
-    // Sorted as texts, as clients see them.
+    // Ports are sorted as strings, as in upstream's message.
     let mut forbidden = BTreeSet::new();
     let mut bad = Vec::new();
     for container in pod.containers() {
@@ -71,14 +71,14 @@ pub fn probes_and_lifecycle(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-/// The probes and hooks of a container.
+/// Iterates over the probes and lifecycle hooks of a container.
 fn handlers(container: &Value) -> impl Iterator<Item = &Value> {
     let probes = ["livenessProbe", "readinessProbe", "startupProbe"].map(|probe| &container[probe]);
     let hooks = ["postStart", "preStop"].map(|hook| &container["lifecycle"][hook]);
     probes.into_iter().chain(hooks)
 }
 
-/// The hosts that a probe or hook names.
+/// Iterates over the `host` fields that are set in a probe or hook.
 fn hosts(handler: &Value) -> impl Iterator<Item = &str> {
     ["httpGet", "tcpSocket"]
         .into_iter()
@@ -87,9 +87,9 @@ fn hosts(handler: &Value) -> impl Iterator<Item = &str> {
 }
 
 pub fn windows_process(pod: &Pod<'_>) -> Option<Violation> {
-    let asks = |security: &Value| flag(&security["windowsOptions"]["hostProcess"]);
-    let bad = pod.containers_where(|container| asks(container.security));
-    setters(asks(pod.security()), &bad).map(|setters| Violation {
+    let is_host_process = |security: &Value| flag(&security["windowsOptions"]["hostProcess"]);
+    let bad = pod.containers_where(|container| is_host_process(container.security));
+    setters(is_host_process(pod.security()), &bad).map(|setters| Violation {
         reason: "hostProcess",
         detail: format!("{setters} must not set securityContext.windowsOptions.hostProcess=true"),
     })

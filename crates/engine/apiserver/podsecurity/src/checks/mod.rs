@@ -1,4 +1,4 @@
-//! The checks of the levels, and which of them hold at a version.
+//! Registry of the baseline and restricted checks, by policy version.
 
 mod host;
 mod pod;
@@ -13,35 +13,35 @@ use serde_json::Value;
 use crate::level::{Level, LevelVersion, Version};
 use pod::Pod;
 
-/// The newest minor release whose rules are known; newer versions, and `latest`, mean its rules.
+/// The newest supported minor version. `latest` and newer versions use its rules.
 pub const NEWEST_MINOR: u64 = 34;
 
-/// What a pod does that a level forbids.
+/// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// What is forbidden, in few words.
+    /// A short description of the forbidden setting.
     pub reason: &'static str,
-    /// Where and how the pod does it.
+    /// The containers, fields and values that violate the check.
     pub detail: String,
 }
 
-/// All that a pod does that a level forbids, in the order of the checks.
+/// All failed checks of a pod, in the order of the checks.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Violations(pub Vec<Violation>);
 
 impl Violations {
-    /// Whether nothing is violated.
+    /// Returns true if there are no violations.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The reasons alone: `host namespaces, privileged`.
+    /// Returns only the reasons: `host namespaces, privileged`.
     pub fn reasons(&self) -> String {
         let reasons: Vec<&str> = self.0.iter().map(|violation| violation.reason).collect();
         reasons.join(", ")
     }
 
-    /// Each reason with its detail: `host namespaces (hostPID=true), privileged (container "c" must not ...)`.
+    /// Returns each reason with its detail: `host namespaces (hostPID=true), privileged (container "c" must not ...)`.
     pub fn details(&self) -> String {
         let details: Vec<String> = self
             .0
@@ -57,11 +57,11 @@ impl Violations {
 
 type Rule = fn(&Pod<'_>) -> Option<Violation>;
 
-/// A check: its rules, each with the minor release it holds from.
+/// A check and its rules, each with the minor version from which it applies.
 struct Check {
     id: &'static str,
     rules: &'static [(u64, Rule)],
-    /// The check of level baseline that this one stands in for, from its first rule on.
+    /// The baseline check that this one replaces, from the version of its first rule on.
     overrides: Option<&'static str>,
 }
 
@@ -81,7 +81,7 @@ const fn instead_of(overridden: &'static str, id: &'static str, rules: &'static 
     }
 }
 
-/// Checks of level baseline, by id: that is the order clients see.
+/// The baseline checks, sorted by ID, which is their order in messages.
 const BASELINE: [Check; 12] = [
     check("appArmorProfile", &[(0, profiles::app_armor)]),
     check("capabilities_baseline", &[(0, privileges::added_capabilities)]),
@@ -111,7 +111,7 @@ const BASELINE: [Check; 12] = [
     check("windowsHostProcess", &[(0, host::windows_process)]),
 ];
 
-/// Checks of level restricted, by id.
+/// The restricted checks, sorted by ID.
 const RESTRICTED: [Check; 6] = [
     check(
         "allowPrivilegeEscalation",
@@ -141,20 +141,20 @@ const RESTRICTED: [Check; 6] = [
     ),
 ];
 
-/// Pods for Windows cannot set what only Linux knows, so they need not.
+/// Skips a rule for Windows pods, which cannot set Linux-only fields.
 fn unless_windows(pod: &Pod<'_>, rule: Rule) -> Option<Violation> {
     if pod.is_windows() { None } else { rule(pod) }
 }
 
 impl Check {
-    /// The rule that holds at a minor release.
+    /// Returns the rule that applies at a minor version.
     fn rule(&self, minor: u64) -> Option<Rule> {
         let mut held = self.rules.iter().rev();
         held.find(|(since, _)| *since <= minor).map(|(_, rule)| *rule)
     }
 }
 
-/// What a pod, or the template of one, does that a level forbids.
+/// Evaluates a pod or pod template against a level and returns the violations.
 pub fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
     let minor = match policy.version {
         Version::Latest => NEWEST_MINOR,

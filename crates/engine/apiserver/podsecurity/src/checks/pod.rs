@@ -1,26 +1,26 @@
-//! Reading of a pod, and the words that name parts of it.
+//! Pod accessors and message formatting for the checks.
 
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{items, text};
 use serde_json::Value;
 
-/// The pod, or template, that is checked.
+/// The pod or pod template being checked.
 pub struct Pod<'a> {
     pub metadata: &'a Value,
     pub spec: &'a Value,
 }
 
-/// A container of any sort.
+/// An init, regular or ephemeral container.
 pub struct Container<'a> {
     pub name: &'a str,
     pub fields: &'a Value,
-    /// Its `securityContext`.
+    /// The container's `securityContext`.
     pub security: &'a Value,
 }
 
 impl<'a> Pod<'a> {
-    /// All containers: those that initialise first, the ephemeral ones last.
+    /// Iterates over the init, regular and ephemeral containers, in that order.
     pub fn containers(&self) -> impl Iterator<Item = Container<'a>> + use<'a> {
         let spec = self.spec;
         ["initContainers", "containers", "ephemeralContainers"]
@@ -33,12 +33,12 @@ impl<'a> Pod<'a> {
             })
     }
 
-    /// The names of the containers that a rule finds bad.
+    /// Returns the names of the containers for which `bad` is true.
     pub fn containers_where(&self, bad: impl Fn(&Container<'a>) -> bool) -> Vec<&'a str> {
         self.containers().filter(bad).map(|container| container.name).collect()
     }
 
-    /// The pod's own `securityContext`.
+    /// Returns the pod-level `securityContext`.
     pub fn security(&self) -> &'a Value {
         &self.spec["securityContext"]
     }
@@ -52,23 +52,23 @@ impl<'a> Pod<'a> {
     }
 }
 
-/// A noun in the number of what it counts.
+/// Chooses the singular or plural form for `count`.
 pub fn plural(singular: &'static str, plural: &'static str, count: usize) -> &'static str {
     if count == 1 { singular } else { plural }
 }
 
-/// `"a", "b"`, the items as they are.
+/// Formats items as `"a", "b"`, without escaping.
 pub fn quoted<S: AsRef<str>>(items: impl IntoIterator<Item = S>) -> String {
     let items: Vec<String> = items.into_iter().map(|item| format!("\"{}\"", item.as_ref())).collect();
     items.join(", ")
 }
 
-/// `container "a"` or `containers "a", "b"`.
+/// Formats `container "a"` or `containers "a", "b"`.
 pub fn containers_named(names: &[&str]) -> String {
     format!("{} {}", plural("container", "containers", names.len()), quoted(names))
 }
 
-/// `pod`, `container "a"` or `pod and container "a"`; none if it is neither.
+/// Formats `pod`, `container "a"` or `pod and container "a"`. Returns `None` if there is neither.
 pub fn setters(pod: bool, containers: &[&str]) -> Option<String> {
     match (pod, containers) {
         (false, []) => None,
@@ -78,5 +78,5 @@ pub fn setters(pod: bool, containers: &[&str]) -> Option<String> {
     }
 }
 
-/// Values, sorted, each once.
+/// A sorted set of values.
 pub type Set<'a> = BTreeSet<&'a str>;

@@ -1,11 +1,11 @@
-//! What privileges a container may have: privileged mode, escalation, capabilities.
+//! Checks of container privileges: privileged mode, privilege escalation and capabilities.
 
 use engenho_apimachinery::json::{flag, texts};
 
 use super::Violation;
 use super::pod::{Pod, Set, containers_named, quoted};
 
-/// Capabilities that runtimes give by default.
+/// Capabilities that container runtimes grant by default.
 const DEFAULT_CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
     "CHOWN",
@@ -44,7 +44,7 @@ pub fn escalation(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-/// Level baseline: nothing is added to what runtimes give by default.
+/// Baseline: only default capabilities may be added.
 pub fn added_capabilities(pod: &Pod<'_>) -> Option<Violation> {
     additions_beyond(pod, &DEFAULT_CAPABILITIES).map(|detail| Violation {
         reason: "non-default capabilities",
@@ -52,7 +52,7 @@ pub fn added_capabilities(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-/// Level restricted: all are dropped, and at most one is added.
+/// Restricted: all capabilities must be dropped, and only `NET_BIND_SERVICE` may be added.
 pub fn dropped_capabilities(pod: &Pod<'_>) -> Option<Violation> {
     let keeping = pod.containers_where(|container| !texts(&container.security["capabilities"]["drop"]).any(is_all));
     let missing = (!keeping.is_empty()).then(|| {
@@ -75,7 +75,7 @@ fn is_all(capability: &str) -> bool {
     capability == "ALL"
 }
 
-/// Which containers add capabilities that are not allowed, and which.
+/// Returns a message that lists the containers that add capabilities outside `allowed`, and those capabilities.
 fn additions_beyond(pod: &Pod<'_>, allowed: &[&str]) -> Option<String> {
     let mut forbidden = Set::new();
     let mut bad = Vec::new();

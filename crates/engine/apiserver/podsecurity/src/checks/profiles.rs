@@ -1,4 +1,4 @@
-//! Which profiles confine a container: AppArmor, SELinux, seccomp, and the mask of /proc.
+//! Checks of confinement: AppArmor, SELinux, seccomp and `procMount`.
 
 use std::collections::BTreeSet;
 
@@ -13,13 +13,13 @@ const APP_ARMOR_ANNOTATION: &str = "container.apparmor.security.beta.kubernetes.
 const SECCOMP_POD_ANNOTATION: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_CONTAINER_ANNOTATION: &str = "container.seccomp.security.alpha.kubernetes.io/";
 
-/// The type of a profile that is given, if it is not one that confines.
+/// Returns the type of a profile that is set and is neither `RuntimeDefault` nor `Localhost`.
 fn bad_type(profile: &Value) -> Option<&str> {
     let kind = text(&profile["type"]);
     (given(profile) && !matches!(kind, "RuntimeDefault" | "Localhost")).then_some(kind)
 }
 
-/// Who sets a profile of a bad type, and the types.
+/// Returns whether the pod sets a forbidden profile type, the containers that do, and the types.
 fn bad_profiles<'a>(pod: &Pod<'a>, field: &str) -> (bool, Vec<&'a str>, Set<'a>) {
     let of_pod = bad_type(&pod.security()[field]);
     let bad = pod.containers_where(|container| bad_type(&container.security[field]).is_some());
@@ -110,7 +110,7 @@ fn se_linux(pod: &Pod<'_>, allowed_types: &[&str]) -> Option<Violation> {
     })
 }
 
-/// Before there were fields, profiles of seccomp were annotations.
+/// Baseline before 1.19: checks the seccomp annotations, which preceded the fields.
 pub fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     let confines =
         |profile: &str| matches!(profile, "runtime/default" | "docker/default") || profile.starts_with("localhost/");
@@ -135,7 +135,7 @@ pub fn seccomp_annotations(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-/// Level baseline: a profile that is given confines.
+/// Baseline: a seccomp profile, if set, must be `RuntimeDefault` or `Localhost`.
 pub fn seccomp_fields(pod: &Pod<'_>) -> Option<Violation> {
     let (of_pod, bad, types) = bad_profiles(pod, "seccompProfile");
     setters(of_pod, &bad).map(|setters| Violation {
@@ -147,7 +147,7 @@ pub fn seccomp_fields(pod: &Pod<'_>) -> Option<Violation> {
     })
 }
 
-/// Level restricted: a profile is given and confines.
+/// Restricted: a seccomp profile must be set, to `RuntimeDefault` or `Localhost`.
 pub fn seccomp_required(pod: &Pod<'_>) -> Option<Violation> {
     if let Some(bad) = seccomp_fields(pod) {
         return Some(bad);
@@ -155,12 +155,12 @@ pub fn seccomp_required(pod: &Pod<'_>) -> Option<Violation> {
     if given(&pod.security()["seccompProfile"]) {
         return None;
     }
-    let silent = pod.containers_where(|container| !given(&container.security["seccompProfile"]));
-    (!silent.is_empty()).then(|| Violation {
+    let unset = pod.containers_where(|container| !given(&container.security["seccompProfile"]));
+    (!unset.is_empty()).then(|| Violation {
         reason: "seccompProfile",
         detail: format!(
             "pod or {} must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"",
-            containers_named(&silent)
+            containers_named(&unset)
         ),
     })
 }

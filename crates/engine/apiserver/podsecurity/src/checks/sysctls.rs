@@ -1,11 +1,11 @@
-//! Which kernel parameters a pod may set: more with each release that found some safe.
+//! Check of sysctls. The safe set grows with the policy version.
 
 use engenho_apimachinery::json::{items, text};
 
 use super::Violation;
 use super::pod::Pod;
 
-/// Safe parameters, each with the minor release it is allowed from.
+/// The safe sysctls, each with the minor version from which it is allowed.
 const SAFE: [(u64, &str); 12] = [
     (0, "kernel.shm_rmid_forced"),
     (0, "net.ipv4.ip_local_port_range"),

@@ -1,17 +1,19 @@
+//! Tests of the Pod Security Standards checks.
+
 use serde_json::{Value, json};
 
 use super::*;
 
-fn told(level: Level, version: Version, metadata: &Value, spec: &Value) -> String {
+fn violations_of(level: Level, version: Version, metadata: &Value, spec: &Value) -> String {
     evaluate(LevelVersion { level, version }, metadata, spec).details()
 }
 
 fn baseline(spec: &Value) -> String {
-    told(Level::Baseline, Version::Latest, &Value::Null, spec)
+    violations_of(Level::Baseline, Version::Latest, &Value::Null, spec)
 }
 
-/// What level restricted says of a pod that would be fine but for `pod` in its security context and `container` in
-/// that of its container.
+/// Returns the restricted violations of an otherwise compliant pod, with `pod` and `container` merged into its security
+/// contexts.
 fn restricted(version: Version, mut pod: Value, mut container: Value) -> String {
     merge(
         &mut pod,
@@ -22,10 +24,10 @@ fn restricted(version: Version, mut pod: Value, mut container: Value) -> String 
         json!({"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}}),
     );
     let spec = json!({"securityContext": pod, "containers": [{"name": "web", "securityContext": container}]});
-    told(Level::Restricted, version, &Value::Null, &spec)
+    violations_of(Level::Restricted, version, &Value::Null, &spec)
 }
 
-/// Fills in what is not given, and drops what is given as null.
+/// Adds the missing fields from `fill`, and removes fields that are null.
 fn merge(given: &mut Value, fill: Value) {
     let (Some(given), Some(fill)) = (given.as_object_mut(), fill.as_object()) else {
         return;
@@ -37,7 +39,7 @@ fn merge(given: &mut Value, fill: Value) {
 }
 
 #[test]
-fn checks_are_known_by_distinct_ids_in_order() {
+fn checks_have_unique_sorted_ids() {
     for checks in [BASELINE.as_slice(), RESTRICTED.as_slice()] {
         assert!(checks.is_sorted_by(|a, b| a.id < b.id));
         assert!(checks.iter().all(|check| check.rules.is_sorted_by(|a, b| a.0 < b.0)));
@@ -57,13 +59,16 @@ fn checks_are_known_by_distinct_ids_in_order() {
 }
 
 #[test]
-fn nothing_is_forbidden_to_the_privileged() {
+fn privileged_level_allows_everything() {
     let spec = json!({"hostNetwork": true, "containers": [{"name": "a", "securityContext": {"privileged": true}}]});
-    assert_eq!(told(Level::Privileged, Version::Latest, &Value::Null, &spec), "");
+    assert_eq!(
+        violations_of(Level::Privileged, Version::Latest, &Value::Null, &spec),
+        ""
+    );
 }
 
 #[test]
-fn baseline_says_what_is_forbidden_and_where() {
+fn baseline_reports_reason_and_detail() {
     for (spec, details) in [
         (json!({"containers": [{"name": "a"}]}), ""),
         (
@@ -143,7 +148,7 @@ fn baseline_says_what_is_forbidden_and_where() {
 }
 
 #[test]
-fn profiles_have_to_confine() {
+fn baseline_rejects_unconfined_profiles() {
     for (spec, details) in [
         (
             json!({
@@ -192,20 +197,20 @@ fn profiles_have_to_confine() {
 }
 
 #[test]
-fn annotations_name_app_armor_profiles_too() {
+fn apparmor_annotations_are_checked() {
     let key = |container: &str| format!("container.apparmor.security.beta.kubernetes.io/{container}");
     let spec = json!({"securityContext": {"appArmorProfile": {"type": "Unconfined"}}});
     let one =
         json!({"annotations": {key("a"): "unconfined", key("b"): "localhost/x", key("c"): "", "d": "unconfined"}});
     let latest = Version::Latest;
     assert_eq!(
-        told(Level::Baseline, latest, &one, &Value::Null),
+        violations_of(Level::Baseline, latest, &one, &Value::Null),
         "forbidden AppArmor profile (annotation must not set AppArmor profile type to \
          \"container.apparmor.security.beta.kubernetes.io/a=\"unconfined\"\")"
     );
     let two = json!({"annotations": {key("b"): "x", key("a"): "y", key("c"): "runtime/default"}});
     assert_eq!(
-        told(Level::Baseline, latest, &two, &spec),
+        violations_of(Level::Baseline, latest, &two, &spec),
         "forbidden AppArmor profiles (pod and annotations must not set AppArmor profile type to \"Unconfined\", \
          \"container.apparmor.security.beta.kubernetes.io/a=\"y\"\", \
          \"container.apparmor.security.beta.kubernetes.io/b=\"x\"\")"
@@ -213,7 +218,7 @@ fn annotations_name_app_armor_profiles_too() {
 }
 
 #[test]
-fn seccomp_was_annotated_before_it_had_fields() {
+fn seccomp_annotations_are_checked_before_1_19() {
     let metadata = json!({"annotations": {
         "seccomp.security.alpha.kubernetes.io/pod": "unconfined",
         "container.seccomp.security.alpha.kubernetes.io/a": "docker/default",
@@ -225,16 +230,16 @@ fn seccomp_was_annotated_before_it_had_fields() {
         "securityContext": {"seccompProfile": {"type": "Unconfined"}},
     });
     assert_eq!(
-        told(Level::Baseline, Version::Minor(18), &metadata, &spec),
+        violations_of(Level::Baseline, Version::Minor(18), &metadata, &spec),
         "seccompProfile (forbidden annotations container.seccomp.security.alpha.kubernetes.io/b=\"\", \
          seccomp.security.alpha.kubernetes.io/pod=\"unconfined\")"
     );
     assert_eq!(
-        told(Level::Baseline, Version::Minor(19), &metadata, &spec),
+        violations_of(Level::Baseline, Version::Minor(19), &metadata, &spec),
         "seccompProfile (pod must not set securityContext.seccompProfile.type to \"Unconfined\")"
     );
     assert_eq!(
-        told(
+        violations_of(
             Level::Baseline,
             Version::Minor(19),
             &metadata,
@@ -245,7 +250,7 @@ fn seccomp_was_annotated_before_it_had_fields() {
 }
 
 #[test]
-fn rules_change_with_versions() {
+fn rules_depend_on_policy_version() {
     let sysctls = json!({"securityContext": {"sysctls": [
         {"name": "net.ipv4.tcp_rmem"}, {"name": "net.ipv4.tcp_fin_timeout"},
         {"name": "net.ipv4.ip_local_reserved_ports"}, {"name": "kernel.shm_rmid_forced"},
@@ -266,7 +271,7 @@ fn rules_change_with_versions() {
         (32, last.to_owned()),
         (u64::MAX, last.to_owned()),
     ] {
-        let details = told(Level::Baseline, Version::Minor(minor), &Value::Null, &sysctls);
+        let details = violations_of(Level::Baseline, Version::Minor(minor), &Value::Null, &sysctls);
         assert_eq!(details, format!("forbidden sysctls ({forbidden})"), "{minor}");
     }
     let engine = json!({"securityContext": {"seLinuxOptions": {"type": "container_engine_t"}}});
@@ -277,16 +282,16 @@ fn rules_change_with_versions() {
         (&probe, 33, true),
         (&probe, 34, false),
     ] {
-        let violations = told(Level::Baseline, Version::Minor(minor), &Value::Null, spec);
+        let violations = violations_of(Level::Baseline, Version::Minor(minor), &Value::Null, spec);
         assert_eq!(violations.is_empty(), allowed, "{minor}: {violations}");
     }
 }
 
 #[test]
-fn restricted_asks_for_hardening() {
+fn restricted_requires_hardened_security_context() {
     let spec = json!({"containers": [{"name": "web"}], "initContainers": [{"name": "init"}]});
     assert_eq!(
-        told(Level::Restricted, Version::Latest, &Value::Null, &spec),
+        violations_of(Level::Restricted, Version::Latest, &Value::Null, &spec),
         "allowPrivilegeEscalation != false (containers \"init\", \"web\" must set \
          securityContext.allowPrivilegeEscalation=false), unrestricted capabilities (containers \"init\", \"web\" must \
          set securityContext.capabilities.drop=[\"ALL\"]), runAsNonRoot != true (pod or containers \"init\", \"web\" \
@@ -350,7 +355,7 @@ fn restricted_asks_for_hardening() {
 }
 
 #[test]
-fn restricted_checks_stand_in_for_baseline_ones_from_their_first_version() {
+fn restricted_checks_override_baseline_from_their_first_version() {
     let added = json!({"capabilities": {"add": ["BPF"]}});
     assert_eq!(
         restricted(Version::Minor(21), json!({}), added.clone()),
@@ -380,7 +385,7 @@ fn restricted_checks_stand_in_for_baseline_ones_from_their_first_version() {
 }
 
 #[test]
-fn windows_pods_need_not_set_what_linux_knows() {
+fn windows_pods_skip_linux_only_checks_from_1_25() {
     let spec = json!({"os": {"name": "windows"}, "containers": [{"name": "web"}]});
     let reasons = |minor| {
         let policy = LevelVersion {
@@ -397,7 +402,7 @@ fn windows_pods_need_not_set_what_linux_knows() {
 }
 
 #[test]
-fn user_namespaces_excuse_nothing() {
+fn user_namespace_does_not_relax_checks() {
     let spec = json!({
         "hostUsers": false,
         "securityContext": {"runAsUser": 0},
@@ -414,7 +419,7 @@ fn user_namespaces_excuse_nothing() {
 }
 
 #[test]
-fn only_some_kinds_of_volumes_are_allowed_when_restricted() {
+fn restricted_allows_only_listed_volume_types() {
     let volumes = |volumes: Value| {
         let policy = LevelVersion {
             level: Level::Restricted,

@@ -1,20 +1,20 @@
-//! Which users containers may run as.
+//! Checks of `runAsNonRoot` and `runAsUser`.
 
 use serde_json::Value;
 
 use super::Violation;
 use super::pod::{Pod, containers_named, setters};
 
-// Pods in a user namespace of their own (`hostUsers: false`) are not excused here: 1.34 does so only behind a feature
-// gate that is off.
+// Pods with their own user namespace (`hostUsers: false`) are not exempt. Kubernetes 1.34 relaxes these checks only
+// behind a feature gate that is off.
 
 pub fn non_root(pod: &Pod<'_>) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
-    let asks = |security: &Value| security["runAsNonRoot"].as_bool();
-    let of_pod = asks(pod.security());
+    let run_as_non_root = |security: &Value| security["runAsNonRoot"].as_bool();
+    let of_pod = run_as_non_root(pod.security());
 
-    let refusing = pod.containers_where(|container| asks(container.security) == Some(false));
-    if let Some(setters) = setters(of_pod == Some(false), &refusing) {
+    let explicit_false = pod.containers_where(|container| run_as_non_root(container.security) == Some(false));
+    if let Some(setters) = setters(of_pod == Some(false), &explicit_false) {
         return Some(Violation {
             reason: REASON,
             detail: format!("{setters} must not set securityContext.runAsNonRoot=false"),
@@ -23,12 +23,12 @@ pub fn non_root(pod: &Pod<'_>) -> Option<Violation> {
     if of_pod == Some(true) {
         return None;
     }
-    let silent = pod.containers_where(|container| asks(container.security).is_none());
-    (!silent.is_empty()).then(|| Violation {
+    let unset = pod.containers_where(|container| run_as_non_root(container.security).is_none());
+    (!unset.is_empty()).then(|| Violation {
         reason: REASON,
         detail: format!(
             "pod or {} must set securityContext.runAsNonRoot=true",
-            containers_named(&silent)
+            containers_named(&unset)
         ),
     })
 }

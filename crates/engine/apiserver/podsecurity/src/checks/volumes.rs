@@ -1,4 +1,4 @@
-//! Which kinds of volumes a pod may use.
+//! Checks of volume types.
 
 use engenho_apimachinery::json::{given, items, text};
 use serde_json::Value;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::Violation;
 use super::pod::{Pod, Set, plural, quoted};
 
-/// Kinds that level restricted allows.
+/// Volume types that the restricted level allows.
 const ALLOWED: [&str; 9] = [
     "configMap",
     "csi",
@@ -19,7 +19,7 @@ const ALLOWED: [&str; 9] = [
     "secret",
 ];
 
-/// Kinds that it does not, in the order in which they are looked for.
+/// Volume types that the restricted level forbids, in upstream's order.
 const RESTRICTED: [&str; 21] = [
     "hostPath",
     "gcePersistentDisk",

@@ -1,3 +1,5 @@
+//! Tests of namespace admission: Pod Security labels and the warnings about existing pods.
+
 use serde_json::json;
 
 use super::*;
@@ -46,7 +48,7 @@ fn namespaces_are_created_with_valid_labels_only() {
 }
 
 #[test]
-fn wrong_labels_may_stay_but_not_change() {
+fn unchanged_invalid_labels_are_accepted() {
     let config = Config::default();
     let update = |new: Value, old: Value| update_namespace(&config, "team", &new, &old);
     let wrong = json!({ENFORCE: "none"});
@@ -58,7 +60,7 @@ fn wrong_labels_may_stay_but_not_change() {
 }
 
 #[test]
-fn pods_are_checked_when_more_is_enforced() {
+fn pods_are_checked_when_enforce_level_may_tighten() {
     let config = Config::default();
     for (new, old, checked) in [
         (json!({}), json!({}), None),
@@ -76,7 +78,7 @@ fn pods_are_checked_when_more_is_enforced() {
         ),
         (json!({WARN: "restricted"}), json!({}), None),
         (json!({ENFORCE_VERSION: "v1.1"}), json!({}), None),
-        // Other rules may be stricter, though the level is not.
+        // Another version may be stricter even if the level is lower.
         (
             json!({ENFORCE: "baseline", ENFORCE_VERSION: "v1.30"}),
             json!({ENFORCE: "restricted"}),
@@ -90,7 +92,7 @@ fn pods_are_checked_when_more_is_enforced() {
 }
 
 #[test]
-fn labels_of_exempt_namespaces_mean_nothing() {
+fn labels_of_exempt_namespace_cause_warning() {
     let config = Config {
         exemptions: Exemptions {
             namespaces: vec!["team".to_owned()],
@@ -118,7 +120,7 @@ fn labels_of_exempt_namespaces_mean_nothing() {
 }
 
 #[test]
-fn violating_pods_are_counted_by_what_they_violate() {
+fn violating_pods_are_grouped_by_reason() {
     let host = || json!({"hostPID": true});
     let pods = [
         pod("b", host()),
@@ -151,7 +153,7 @@ fn violating_pods_are_counted_by_what_they_violate() {
 }
 
 #[test]
-fn replicas_come_last_and_the_exempt_not_at_all() {
+fn replicas_are_checked_last_and_exempt_pods_skipped() {
     let host = || json!({"hostPID": true});
     let mut pods: Vec<Value> = (0..NAMESPACE_MAX_PODS_TO_CHECK)
         .map(|index| replica(&format!("r-{index}"), "set", json!({})))
@@ -180,7 +182,7 @@ fn replicas_come_last_and_the_exempt_not_at_all() {
 }
 
 #[test]
-fn time_runs_out_after_the_pod_it_runs_out_at() {
+fn check_stops_when_time_runs_out() {
     let pods = ["a", "b", "c"].map(|name| pod(name, json!({"hostPID": true})));
     let mut left = 2;
     let in_time = || {

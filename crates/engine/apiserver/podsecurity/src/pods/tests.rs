@@ -1,3 +1,5 @@
+//! Tests of Pod Security admission for pods and pod templates.
+
 use serde_json::json;
 
 use super::*;
@@ -7,11 +9,11 @@ const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
 const AUDIT: &str = "pod-security.kubernetes.io/audit";
 const WARN: &str = "pod-security.kubernetes.io/warn";
 
-fn ask(labels: &Value, pod: &Value, old: Option<&Value>) -> Outcome {
-    evaluate_pod(&Config::default(), &asked_by(labels), pod, old)
+fn evaluate_labelled(labels: &Value, pod: &Value, old: Option<&Value>) -> Outcome {
+    evaluate_pod(&Config::default(), &request_with(labels), pod, old)
 }
 
-fn asked_by(labels: &Value) -> Request<'_> {
+fn request_with(labels: &Value) -> Request<'_> {
     Request {
         namespace: "team",
         labels,
@@ -24,7 +26,7 @@ fn host_pod() -> Value {
 }
 
 #[test]
-fn requests_that_may_start_containers_are_looked_at() {
+fn target_covers_requests_that_can_start_containers() {
     for (group, plural, subresource, target) in [
         ("", "pods", "", Some(Target::Pod)),
         ("", "pods", "ephemeralcontainers", Some(Target::Pod)),
@@ -63,13 +65,13 @@ fn requests_that_may_start_containers_are_looked_at() {
 
 #[test]
 fn privileged_namespaces_allow_everything() {
-    let outcome = ask(&Value::Null, &host_pod(), None);
-    assert_eq!(outcome, Outcome::noted(audit::ENFORCE_POLICY, "privileged:latest"));
+    let outcome = evaluate_labelled(&Value::Null, &host_pod(), None);
+    assert_eq!(outcome, Outcome::annotated(audit::ENFORCE_POLICY, "privileged:latest"));
 }
 
 #[test]
-fn what_violates_the_enforced_policy_is_refused_without_warning() {
-    let outcome = ask(
+fn enforce_violation_is_denied_without_warning() {
+    let outcome = evaluate_labelled(
         &json!({ENFORCE: "baseline", AUDIT: "baseline", WARN: "restricted"}),
         &host_pod(),
         None,
@@ -87,9 +89,9 @@ fn what_violates_the_enforced_policy_is_refused_without_warning() {
 }
 
 #[test]
-fn other_modes_warn_and_note() {
+fn warn_and_audit_violations_are_allowed() {
     let labels = json!({WARN: "baseline", "pod-security.kubernetes.io/warn-version": "v1.30", AUDIT: "baseline"});
-    let outcome = ask(&labels, &host_pod(), None);
+    let outcome = evaluate_labelled(&labels, &host_pod(), None);
     assert!(outcome.allowed());
     assert_eq!(
         outcome.warnings,
@@ -103,9 +105,9 @@ fn other_modes_warn_and_note() {
 }
 
 #[test]
-fn workloads_are_warned_of_what_would_be_refused() {
+fn workload_violation_causes_only_warning() {
     let labels = json!({ENFORCE: "baseline"});
-    let outcome = evaluate_template(&Config::default(), &asked_by(&labels), &host_pod());
+    let outcome = evaluate_template(&Config::default(), &request_with(&labels), &host_pod());
     assert_eq!(
         outcome,
         Outcome {
@@ -114,20 +116,20 @@ fn workloads_are_warned_of_what_would_be_refused() {
         }
     );
     for labels in [json!({ENFORCE: "baseline", WARN: "privileged"}), Value::Null] {
-        let outcome = evaluate_template(&Config::default(), &asked_by(&labels), &host_pod());
+        let outcome = evaluate_template(&Config::default(), &request_with(&labels), &host_pod());
         assert_eq!(outcome, Outcome::default());
     }
-    let none = evaluate_template(&Config::default(), &asked_by(&labels), &Value::Null);
+    let none = evaluate_template(&Config::default(), &request_with(&labels), &Value::Null);
     assert_eq!(none, Outcome::default());
 }
 
 #[test]
-fn unreadable_labels_enforce_restricted_and_are_noted() {
-    let outcome = ask(&json!({ENFORCE: "strict", WARN: "x"}), &host_pod(), None);
+fn invalid_labels_enforce_restricted_and_are_audited() {
+    let outcome = evaluate_labelled(&json!({ENFORCE: "strict", WARN: "x"}), &host_pod(), None);
     assert!(
         outcome
             .denied
-            .is_some_and(|told| told.starts_with("violates PodSecurity \"restricted:latest\": "))
+            .is_some_and(|message| message.starts_with("violates PodSecurity \"restricted:latest\": "))
     );
     let level = "must be one of privileged, baseline, restricted";
     assert_eq!(
@@ -141,7 +143,7 @@ fn unreadable_labels_enforce_restricted_and_are_noted() {
         )
     );
     let one = json!({AUDIT: "x"});
-    let outcome = evaluate_template(&Config::default(), &asked_by(&one), &host_pod());
+    let outcome = evaluate_template(&Config::default(), &request_with(&one), &host_pod());
     assert_eq!(
         outcome.audit,
         [(
@@ -152,18 +154,18 @@ fn unreadable_labels_enforce_restricted_and_are_noted() {
 }
 
 #[test]
-fn updates_that_start_nothing_new_are_allowed() {
+fn insignificant_update_is_not_evaluated() {
     let labels = json!({ENFORCE: "baseline"});
     let old = host_pod();
     let mut new = old.clone();
     new["metadata"]["labels"] = json!({"a": "b"});
-    assert_eq!(ask(&labels, &new, Some(&old)), Outcome::default());
+    assert_eq!(evaluate_labelled(&labels, &new, Some(&old)), Outcome::default());
     new["spec"]["containers"][0]["image"] = json!("i:2");
-    assert!(!ask(&labels, &new, Some(&old)).allowed());
+    assert!(!evaluate_labelled(&labels, &new, Some(&old)).allowed());
 }
 
 #[test]
-fn significant_are_other_containers_and_images() {
+fn container_or_image_change_is_significant() {
     let container = |name: &str, image: &str| json!({"name": name, "image": image});
     let pod = |list: &str, containers: &[Value]| json!({"spec": {list: containers}});
     let (a, b) = (container("a", "1"), container("b", "1"));
@@ -204,7 +206,7 @@ fn owned(values: &[&Value]) -> Vec<Value> {
 }
 
 #[test]
-fn the_exempt_are_not_looked_at() {
+fn exempt_user_namespace_and_runtime_class_are_allowed() {
     let labels = json!({ENFORCE: "restricted"});
     let exempt = |exemptions| Config {
         exemptions,
@@ -237,9 +239,9 @@ fn the_exempt_are_not_looked_at() {
         ),
     ] {
         let config = exempt(exemptions);
-        let noted = Outcome::noted(audit::EXEMPT, by);
-        assert_eq!(evaluate_pod(&config, &asked_by(&labels), &pod, None), noted);
-        assert_eq!(evaluate_template(&config, &asked_by(&labels), &pod), noted);
+        let annotated = Outcome::annotated(audit::EXEMPT, by);
+        assert_eq!(evaluate_pod(&config, &request_with(&labels), &pod, None), annotated);
+        assert_eq!(evaluate_template(&config, &request_with(&labels), &pod), annotated);
     }
     let empty = exempt(Exemptions {
         usernames: names(""),
