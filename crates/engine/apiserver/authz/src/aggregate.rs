@@ -1,4 +1,4 @@
-//! Aggregated cluster roles: rules gathered from other roles by label.
+//! ClusterRole aggregation: rules collected from other ClusterRoles by label selector.
 
 use std::collections::BTreeMap;
 
@@ -8,46 +8,46 @@ use serde_json::Value;
 use crate::objects::{self, LabelSelector, RoleObject};
 use crate::rule::PolicyRule;
 
-/// The rules an aggregated role must get.
+/// The new rules of an aggregated ClusterRole.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Aggregated {
     /// Name of the ClusterRole.
     pub name: String,
-    /// Its rules from now on.
+    /// The rules to write.
     pub rules: Vec<PolicyRule>,
 }
 
 impl Aggregated {
-    /// The rules as they stand in the object.
+    /// Returns the rules as the JSON value of the `rules` field.
     pub fn rules_value(&self) -> Value {
         // Lists of strings always serialise.
         serde_json::to_value(&self.rules).unwrap_or_default()
     }
 }
 
-/// Why roles could not be aggregated.
+/// The reason why aggregation failed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AggregateError {
-    /// An object is no ClusterRole.
-    #[error("ClusterRole {name:?} cannot be read: {reason}")]
+    /// An object is not a valid ClusterRole.
+    #[error("failed to parse ClusterRole {name:?}: {reason}")]
     Object {
-        /// Its name, if it has one.
+        /// Name of the object, if it has one.
         name: String,
-        /// What is wrong.
+        /// The parser's error message.
         reason: String,
     },
-    /// A selector names an operator that doesn't exist.
-    #[error("ClusterRole {name:?} aggregates with an invalid label selector: {operator:?} is not an operator")]
+    /// A selector has an unknown operator.
+    #[error("ClusterRole {name:?} has an invalid aggregation label selector: unknown operator {operator:?}")]
     Operator {
         /// Name of the role.
         name: String,
-        /// What it says instead.
+        /// The unknown operator.
         operator: String,
     },
 }
 
-/// Computes which aggregated roles must change, and to what, in order of their names. Aggregated roles may gather
-/// from each other: the result is stable, so that doing it again with the new rules changes nothing.
+/// Returns the aggregated ClusterRoles whose rules must change, sorted by name. Aggregated roles may select each other.
+/// The result is a fixed point: aggregating again with the new rules changes nothing.
 pub fn aggregate<'v>(cluster_roles: impl IntoIterator<Item = &'v Value>) -> Result<Vec<Aggregated>, AggregateError> {
     let mut roles: BTreeMap<String, RoleObject> = BTreeMap::new();
     for value in cluster_roles {
@@ -63,7 +63,7 @@ pub fn aggregate<'v>(cluster_roles: impl IntoIterator<Item = &'v Value>) -> Resu
         .map(|(n, _)| n.clone())
         .collect();
     let before: BTreeMap<String, Vec<PolicyRule>> = roles.iter().map(|(n, r)| (n.clone(), r.rules.clone())).collect();
-    // Each pass carries rules one role further; roles that gather from each other in a circle can settle no later.
+    // Each pass propagates rules one role further, so this many passes suffice even for a cycle.
     for _ in 0..=names.len() {
         let mut changed = false;
         for name in &names {
@@ -88,7 +88,7 @@ pub fn aggregate<'v>(cluster_roles: impl IntoIterator<Item = &'v Value>) -> Resu
         .collect())
 }
 
-/// One step: what `name` gathers from the rules as they are.
+/// Returns the current rules of the roles that `name` selects.
 fn gather(name: &str, roles: &BTreeMap<String, RoleObject>) -> Result<Vec<PolicyRule>, AggregateError> {
     let mut gathered: Vec<PolicyRule> = Vec::new();
     let Some(rule) = roles.get(name).and_then(|r| r.aggregation_rule.as_ref()) else {
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_are_gathered_in_order_without_repetition() {
+    fn rules_are_aggregated_in_order_without_duplicates() {
         let roles = [
             role(
                 "all",
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn expressions_select_too() {
+    fn match_expressions_select_roles() {
         for (expression, gathered) in [
             (json!({"key": "k", "operator": "In", "values": ["1", "2"]}), vec!["one"]),
             (
@@ -211,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn chains_and_circles_settle() {
+    fn chains_and_cycles_converge() {
         let gathers = |name: &str, from: &str, resources: &[&str]| {
             role(
                 name,
@@ -239,13 +239,19 @@ mod tests {
     }
 
     #[test]
-    fn the_built_in_roles_build_on_each_other_and_stay() {
+    fn built_in_roles_aggregate_to_a_fixed_point() {
         let mut roles: Vec<Value> = boot::objects().filter(|o| o["kind"] == "ClusterRole").collect();
         let aggregated = aggregate(&roles).expect("valid");
         let names: Vec<&str> = aggregated.iter().map(|a| a.name.as_str()).collect();
         assert_eq!(names, ["admin", "edit", "view"]);
         for (small, large) in [("view", "edit"), ("edit", "admin")] {
-            let rules = |name| &aggregated.iter().find(|a| a.name == name).expect("there").rules;
+            let rules = |name| {
+                &aggregated
+                    .iter()
+                    .find(|a| a.name == name)
+                    .expect("an aggregated role")
+                    .rules
+            };
             assert!(
                 rules(small).iter().all(|r| rules(large).contains(r)),
                 "{small} in {large}"

@@ -1,35 +1,35 @@
-//! What an authorisation decision is made from, and what it says. Plain data, no logic.
+//! The input and result types of authorization.
 
 use std::collections::BTreeMap;
 
-/// Who sends a request, after authentication (upstream `user.Info`).
+/// An authenticated user (upstream `user.Info`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Identity {
     /// User name, e.g. `system:node:web-1`.
     pub user: String,
-    /// Unique id of the user, empty if the authenticator knows none.
+    /// UID of the user, or empty if the authenticator provides none.
     pub uid: String,
-    /// Groups, in the order the authenticator gave them.
+    /// Groups, in the authenticator's order.
     pub groups: Vec<String>,
-    /// Further facts; keys are lower case.
+    /// Extra attributes. Keys are lower case.
     pub extra: BTreeMap<String, Vec<String>>,
 }
 
 impl Identity {
-    /// Whether the identity is a member of `group`.
+    /// Returns true if the user is a member of `group`.
     pub fn in_group(&self, group: &str) -> bool {
         self.groups.iter().any(|g| g == group)
     }
 }
 
-/// What a request wants to do (upstream `authorizer.Attributes`).
+/// The attributes of a request (upstream `authorizer.Attributes`).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attributes {
-    /// Who asks.
+    /// The requesting user.
     pub identity: Identity,
     /// Lower-case verb: `get`, `list`, `watch`, `create`, ... or, for a path, the lower-case HTTP method.
     pub verb: String,
-    /// Whether this is about a resource; otherwise only `verb` and `path` matter.
+    /// True for a resource request. For a non-resource request, only `verb` and `path` apply.
     pub resource_request: bool,
     /// API group, empty for the core group.
     pub group: String,
@@ -51,14 +51,14 @@ pub struct Attributes {
     pub label_selector: String,
 }
 
-/// What one authoriser concludes.
+/// The verdict of one authorizer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Let it pass.
+    /// Allows the request.
     Allow,
-    /// Refuse, whatever others say.
+    /// Denies the request without consulting later authorizers.
     Deny,
-    /// Nothing known: ask the next one.
+    /// Passes the request to the next authorizer.
     NoOpinion,
 }
 
@@ -67,14 +67,14 @@ pub enum Verdict {
 pub struct Decision {
     /// The verdict.
     pub verdict: Verdict,
-    /// Why, for people; may be empty.
+    /// Human-readable reason. May be empty.
     pub reason: String,
-    /// What went wrong on the way to it, if something did.
+    /// An error that occurred during evaluation.
     pub error: Option<String>,
 }
 
 impl Decision {
-    /// A decision to let it pass.
+    /// Returns an `Allow` decision.
     pub fn allow(reason: impl Into<String>) -> Self {
         Self {
             verdict: Verdict::Allow,
@@ -83,7 +83,7 @@ impl Decision {
         }
     }
 
-    /// A decision to refuse.
+    /// Returns a `Deny` decision.
     pub fn deny(reason: impl Into<String>) -> Self {
         Self {
             verdict: Verdict::Deny,
@@ -92,7 +92,7 @@ impl Decision {
         }
     }
 
-    /// No opinion.
+    /// Returns a `NoOpinion` decision.
     pub fn no_opinion(reason: impl Into<String>) -> Self {
         Self {
             verdict: Verdict::NoOpinion,
@@ -101,7 +101,7 @@ impl Decision {
         }
     }
 
-    /// The same, and what went wrong on the way to it.
+    /// Attaches an evaluation error.
     #[must_use]
     pub fn with_error(self, error: impl Into<String>) -> Self {
         Self {
@@ -110,7 +110,7 @@ impl Decision {
         }
     }
 
-    /// Whether the request may go on.
+    /// Returns true if the request is allowed.
     pub fn allowed(&self) -> bool {
         self.verdict == Verdict::Allow
     }

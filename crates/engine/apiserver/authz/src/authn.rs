@@ -1,4 +1,4 @@
-//! Who stands behind a client certificate, a static token or a service account name.
+//! Identities of client certificates, static tokens and service accounts.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -8,54 +8,54 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::attributes::Identity;
 
-/// The key of [`Identity::extra`] that tells one credential from another.
+/// The key in [`Identity::extra`] that identifies the credential.
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
-/// Prefix of user names of service accounts.
+/// Prefix of service account user names.
 pub const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
-/// Group of all service accounts, and with `:NAMESPACE` after it of those of a namespace.
+/// The group of all service accounts. With `:NAMESPACE` appended, the group of those in one namespace.
 pub const SERVICE_ACCOUNTS: &str = "system:serviceaccounts";
-/// Most tokens a token file may hold.
+/// Maximum number of tokens in a token file.
 pub const TOKENS_MAX: usize = 10_000;
 
 /// Subject attribute that holds the user's UID (Kubernetes 1.34, `AllowParsingUserUIDFromCertAuth`).
 const UID_OID: &str = "1.3.6.1.4.1.57683.2";
 
-/// Why a client certificate names nobody.
+/// The reason why a client certificate yields no identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// It is no X.509 certificate.
+    /// The certificate is not valid X.509.
     #[error("the client certificate is not a valid X.509 certificate: {reason}")]
     Malformed {
-        /// What is wrong.
+        /// Description of the problem.
         reason: String,
     },
-    /// Its subject has no common name, or an empty one.
+    /// The subject's common name is missing or empty.
     #[error("the client certificate has no common name; the common name is the user name")]
     NoCommonName,
     /// A subject attribute is not a string.
     #[error("the client certificate's subject attribute {attribute} is not a string")]
     NotText {
-        /// Which attribute.
+        /// Name of the attribute.
         attribute: &'static str,
     },
-    /// The UID attribute is empty or there are several.
-    #[error("the client certificate must have at most one UID, and no empty one; it has {count}")]
+    /// The UID attribute is empty or repeated.
+    #[error("the client certificate must have at most one UID, which must not be empty; found {count}")]
     Uid {
-        /// How many there are.
+        /// Number of UID attributes.
         count: usize,
     },
 }
 
-/// The identity in a certificate (DER) that was verified before: common name, organisations as groups, UID.
-/// Groups that every authenticated user has are added later.
+/// Returns the identity in an already verified DER certificate: the common name as user name, the organizations as
+/// groups, and the UID. The groups common to all authenticated users are added later.
 pub fn identity_from_certificate(der: &[u8]) -> Result<Identity, CertificateError> {
     let malformed = |reason: String| CertificateError::Malformed { reason };
     let (rest, certificate) = X509Certificate::from_der(der).map_err(|e| malformed(e.to_string()))?;
     if !rest.is_empty() {
-        return Err(malformed(format!("{} bytes follow it", rest.len())));
+        return Err(malformed(format!("{} trailing bytes", rest.len())));
     }
     let subject = certificate.subject();
-    // Of several common names the last is the name, as in Go.
+    // As in Go, the last of several common names is used.
     let user = match subject.iter_common_name().last() {
         Some(name) => name
             .as_str()
@@ -97,18 +97,18 @@ pub fn identity_from_certificate(der: &[u8]) -> Result<Identity, CertificateErro
     })
 }
 
-/// User name of a service account.
+/// Returns the user name of a service account.
 pub fn service_account_user(namespace: &str, name: &str) -> String {
     format!("{SERVICE_ACCOUNT_PREFIX}{namespace}:{name}")
 }
 
-/// Namespace and name of the service account whose user name this is.
+/// Parses a service account's user name into its namespace and name.
 pub fn service_account_of(user: &str) -> Option<(&str, &str)> {
     let (namespace, name) = user.strip_prefix(SERVICE_ACCOUNT_PREFIX)?.split_once(':')?;
     (!namespace.is_empty() && !name.is_empty() && !name.contains(':')).then_some((namespace, name))
 }
 
-/// The identity of a service account, with its groups.
+/// Returns the identity of a service account, including its groups.
 pub fn service_account_identity(namespace: &str, name: &str, uid: &str) -> Identity {
     Identity {
         user: service_account_user(namespace, name),
@@ -118,47 +118,47 @@ pub fn service_account_identity(namespace: &str, name: &str, uid: &str) -> Ident
     }
 }
 
-/// Why a token file is unusable. Never quotes a token.
+/// The reason why a static token file is rejected. It never includes a token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum TokenFileError {
     /// A line has too few columns.
     #[error(
-        "line {line} of the token file has {columns} column(s); write token,user,uid and, if wanted, \"group1,group2\""
+        "line {line} of the token file has {columns} column(s); expected token,user,uid and optionally \"group1,group2\""
     )]
     Columns {
-        /// Line, from 1.
+        /// Line number, starting at 1.
         line: u64,
-        /// How many there are.
+        /// Number of columns found.
         columns: usize,
     },
     /// A line has no user name.
-    #[error("line {line} of the token file names no user; the second column is the user name")]
+    #[error("line {line} of the token file has no user name in its second column")]
     NoUser {
-        /// Line, from 1.
+        /// Line number, starting at 1.
         line: u64,
     },
-    /// A line is not text or not CSV.
-    #[error("line {line} of the token file cannot be read: {reason}")]
+    /// A line is not valid UTF-8 or CSV.
+    #[error("failed to parse line {line} of the token file: {reason}")]
     Line {
-        /// Line, from 1.
+        /// Line number, starting at 1.
         line: u64,
-        /// What is wrong.
+        /// Description of the problem.
         reason: String,
     },
-    /// A token stands there twice.
+    /// A token occurs twice.
     #[error("line {line} of the token file repeats the token of line {first}; remove one of them")]
     Repeated {
-        /// Line, from 1.
+        /// Line number, starting at 1.
         line: u64,
-        /// Where it stands first.
+        /// Line number of the first occurrence.
         first: u64,
     },
     /// There are too many tokens.
-    #[error("the token file holds more than {TOKENS_MAX} tokens; use certificates or service accounts instead")]
+    #[error("the token file has more than {TOKENS_MAX} tokens; use certificates or service accounts instead")]
     TooMany,
 }
 
-/// Removes the blanks before a quoted value. A CSV reader would take its quotes for text.
+/// Removes the blanks before a quoted value. Otherwise the CSV reader would treat the quotes as part of the value.
 fn unpad(text: &str) -> String {
     let parts = text.split('"').enumerate();
     let unpadded = parts.map(|(at, part)| match part.trim_end_matches([' ', '\t']) {
@@ -168,18 +168,18 @@ fn unpad(text: &str) -> String {
     unpadded.collect::<Vec<_>>().join("\"")
 }
 
-/// Static bearer tokens. Holds hashes only.
+/// Static bearer tokens. Only their hashes are stored.
 #[derive(Debug, Clone, Default)]
 pub struct TokenTable {
     entries: Vec<([u8; 32], Identity)>,
-    /// Lines without a token.
+    /// Numbers of the lines with an empty token.
     empty: Vec<u64>,
 }
 
 impl TokenTable {
-    /// Reads the text of a token file: CSV lines `token,user,uid[,"group1,group2"]`, as upstream's
-    /// `--token-auth-file`. A line with an empty token is left out; a repeated token is an error here, where
-    /// upstream lets the last one win.
+    /// Parses a token file in the format of upstream's `--token-auth-file`: CSV lines
+    /// `token,user,uid[,"group1,group2"]`. A line with an empty token is skipped. A duplicate token is an error,
+    /// whereas upstream uses the last one.
     pub fn parse(text: &str) -> Result<Self, TokenFileError> {
         let text = &unpad(text.trim_start_matches('\u{feff}'));
         let mut reader = csv::ReaderBuilder::new()
@@ -198,7 +198,7 @@ impl TokenTable {
                 Err(error) => {
                     return Err(TokenFileError::Line {
                         line: error.position().map_or(line, csv::Position::line),
-                        reason: "it is not UTF-8 text in columns".into(),
+                        reason: "not valid UTF-8 CSV".into(),
                     });
                 }
             }
@@ -242,7 +242,7 @@ impl TokenTable {
         }
     }
 
-    /// Whose token this is. Takes the same time whether and wherever the token is found.
+    /// Returns the identity for `token`. The time taken does not depend on whether or where the token is found.
     pub fn lookup(&self, token: &str) -> Option<&Identity> {
         let hash = digest(token);
         let mut found = None;
@@ -255,23 +255,23 @@ impl TokenTable {
         found.map(|at| &self.entries[at].1)
     }
 
-    /// Lines that were left out because their token is empty: worth a warning.
+    /// Returns the numbers of the lines skipped because their token is empty, so that the caller can warn about them.
     pub fn lines_without_token(&self) -> &[u64] {
         &self.empty
     }
 
-    /// How many tokens there are.
+    /// Returns the number of tokens.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether there are none.
+    /// Returns true if there are no tokens.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 }
 
-/// The line on which a record starts: its position is before any empty lines that were skipped.
+/// Returns the line on which a record starts. The reader's position is before any skipped empty lines.
 fn line_of(text: &str, at: &csv::Position) -> u64 {
     let rest = usize::try_from(at.byte()).ok().and_then(|at| text.as_bytes().get(at..));
     let skipped = rest
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn certificates_name_user_group_and_uid() {
+    fn certificate_subject_gives_user_groups_and_uid() {
         let der = certificate(&[
             (DnType::OrganizationName, "system:masters".into()),
             (DnType::CommonName, "kubernetes-admin".into()),
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn service_account_names_are_taken_apart() {
+    fn service_account_user_names_are_parsed() {
         assert_eq!(service_account_of("system:serviceaccount:ns:bot"), Some(("ns", "bot")));
         for user in [
             "system:serviceaccount:ns:",
@@ -353,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn token_files_are_upstreams_csv() {
+    fn token_file_is_parsed_as_upstream_csv() {
         let table = TokenTable::parse(
             "t0ken,jane,1,\"dev,ops\"\r\n\nsecond,bob,2\n,nobody,3\n\"quo\"\"ted\",carl,,\"one\",ignored\nlast,dora,4,",
         )
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_token_files_name_the_line() {
+    fn token_file_errors_include_the_line_number() {
         let error = |text: &str| TokenTable::parse(text).expect_err("refused");
         assert_eq!(error("a,b,1\nc,d\n"), TokenFileError::Columns { line: 2, columns: 2 });
         assert_eq!(error("a,b,1\n\n\nc,,1\n"), TokenFileError::NoUser { line: 4 });
@@ -391,7 +391,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_parsed_or_refused(text in "[a-c,\"\n\r #]{0,60}") {
+        fn arbitrary_token_file_does_not_panic(text in "[a-c,\"\n\r #]{0,60}") {
             if let Ok(table) = TokenTable::parse(&text) {
                 prop_assert!(table.len() <= text.len());
             }
@@ -410,13 +410,13 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_no_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+        fn arbitrary_bytes_are_rejected_as_certificate(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
             prop_assert!(identity_from_certificate(&bytes).is_err());
         }
     }
 
     #[test]
-    fn spaces_around_values_and_blank_lines_do_no_harm() {
+    fn token_file_ignores_padding_and_blank_lines() {
         let table = TokenTable::parse("\u{feff} t , ana , 1 , \"a, b\" \r\n  \r\n,,\r\n").unwrap();
         let who = table.lookup("t").unwrap();
         assert_eq!(

@@ -1,7 +1,8 @@
-//! What leads to which node: the graph of the node authoriser.
+//! The Node authorizer's graph of objects and the nodes that need them.
 //!
-//! Edges go from what a kubelet reads to the pod that needs it, and from the pod to its node; a secret of a volume goes by
-//! way of the volume and its claim. The graph is fed with objects and answers whether there is a way.
+//! Edges go from an object to the pod that references it, and from the pod to its node. The path of a volume's Secret
+//! goes through the PersistentVolume and its claim. A node may access an object if there is a path from the object to
+//! the node.
 
 mod references;
 
@@ -11,7 +12,7 @@ use serde_json::Value;
 
 use self::references::{PodReferences, VolumeReferences};
 
-/// What may lead to a node.
+/// The kinds of objects in the graph.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Vertex {
     /// A Pod.
@@ -37,21 +38,22 @@ pub enum Vertex {
 /// Namespace and name.
 type Key = (String, String);
 
-/// What pods, volumes, attachments and slices say about nodes.
+/// The relations of pods, PersistentVolumes, VolumeAttachments and ResourceSlices to nodes.
 #[derive(Debug, Clone, Default)]
 pub struct NodeGraph {
     pods: BTreeMap<Key, PodReferences>,
-    /// By node, what its pods need, and how many of them.
+    /// For each node, the objects that its pods reference, with reference counts.
     needs: BTreeMap<String, BTreeMap<(Vertex, Key), u32>>,
     volumes: BTreeMap<String, VolumeReferences>,
-    /// The volumes that need a secret.
+    /// For each Secret, the PersistentVolumes that reference it.
     by_secret: BTreeMap<Key, BTreeSet<String>>,
-    /// The nodes of attachments and slices.
+    /// The node of each VolumeAttachment and ResourceSlice.
     nodes: BTreeMap<(Vertex, String), String>,
 }
 
 impl NodeGraph {
-    /// Takes a Pod, PersistentVolume, VolumeAttachment or ResourceSlice as it is now; `None` if it is gone.
+    /// Records the current state of a Pod, PersistentVolume, VolumeAttachment or ResourceSlice. `None` removes the
+    /// object.
     pub fn set(&mut self, vertex: Vertex, namespace: &str, name: &str, object: Option<&Value>) {
         match vertex {
             Vertex::Pod => self.set_pod((namespace.to_owned(), name.to_owned()), object),
@@ -120,17 +122,17 @@ impl NodeGraph {
         self.volumes.insert(name.to_owned(), new);
     }
 
-    /// Whether there is a way to a node.
-    pub fn leads(&self, node: &str, from: Vertex, namespace: &str, name: &str) -> bool {
+    /// Returns true if there is a path from the object to `node`.
+    pub fn has_path(&self, node: &str, from: Vertex, namespace: &str, name: &str) -> bool {
         let key = || (namespace.to_owned(), name.to_owned());
         match from {
-            Vertex::Volume => self.volume_leads(node, name),
+            Vertex::Volume => self.volume_has_path(node, name),
             Vertex::VolumeAttachment | Vertex::ResourceSlice => {
                 self.nodes.get(&(from, name.to_owned())).is_some_and(|of| of == node)
             }
             Vertex::Secret => {
                 let volumes = || self.by_secret.get(&key()).into_iter().flatten();
-                self.is_needed(node, from, key()) || volumes().any(|volume| self.volume_leads(node, volume))
+                self.is_needed(node, from, key()) || volumes().any(|volume| self.volume_has_path(node, volume))
             }
             Vertex::Pod | Vertex::ConfigMap | Vertex::Claim | Vertex::ServiceAccount | Vertex::ResourceClaim => {
                 self.is_needed(node, from, key())
@@ -144,7 +146,7 @@ impl NodeGraph {
             .is_some_and(|needs| needs.contains_key(&(what, key)))
     }
 
-    fn volume_leads(&self, node: &str, name: &str) -> bool {
+    fn volume_has_path(&self, node: &str, name: &str) -> bool {
         let volume = self.volumes.get(name);
         volume.is_some_and(|volume| self.is_needed(node, Vertex::Claim, volume.claim.clone()))
     }
@@ -171,54 +173,57 @@ mod tests {
     }
 
     #[test]
-    fn pods_lead_to_their_node_for_as_long_as_they_are_there() {
+    fn pod_references_have_a_path_while_the_pod_exists() {
         let mut graph = NodeGraph::default();
         graph.set(Vertex::Pod, "ns", "p", Some(&pod("n1", "a")));
         graph.set(Vertex::Pod, "ns", "q", Some(&pod("n1", "a")));
-        assert!(graph.leads("n1", Vertex::Secret, "ns", "a"));
-        assert!(graph.leads("n1", Vertex::Pod, "ns", "p"));
-        assert!(graph.leads("n1", Vertex::ServiceAccount, "ns", "sa"));
-        assert!(!graph.leads("n2", Vertex::Secret, "ns", "a"));
-        assert!(!graph.leads("n1", Vertex::ConfigMap, "ns", "a"));
-        assert!(!graph.leads("n1", Vertex::Secret, "other", "a"));
+        assert!(graph.has_path("n1", Vertex::Secret, "ns", "a"));
+        assert!(graph.has_path("n1", Vertex::Pod, "ns", "p"));
+        assert!(graph.has_path("n1", Vertex::ServiceAccount, "ns", "sa"));
+        assert!(!graph.has_path("n2", Vertex::Secret, "ns", "a"));
+        assert!(!graph.has_path("n1", Vertex::ConfigMap, "ns", "a"));
+        assert!(!graph.has_path("n1", Vertex::Secret, "other", "a"));
         graph.set(Vertex::Pod, "ns", "p", Some(&pod("n1", "b")));
-        assert!(graph.leads("n1", Vertex::Secret, "ns", "a"), "the other one needs it");
-        assert!(graph.leads("n1", Vertex::Secret, "ns", "b"));
+        assert!(
+            graph.has_path("n1", Vertex::Secret, "ns", "a"),
+            "the other pod references it"
+        );
+        assert!(graph.has_path("n1", Vertex::Secret, "ns", "b"));
         graph.set(Vertex::Pod, "ns", "q", None);
-        assert!(!graph.leads("n1", Vertex::Secret, "ns", "a"));
+        assert!(!graph.has_path("n1", Vertex::Secret, "ns", "a"));
         graph.set(Vertex::Pod, "ns", "p", None);
         assert!(graph.needs.is_empty() && graph.pods.is_empty());
     }
 
     #[test]
-    fn volumes_lead_by_their_claims() {
+    fn volumes_have_a_path_through_their_claim() {
         let mut graph = NodeGraph::default();
         let volume = json!({"spec": {
             "claimRef": {"namespace": "ns", "name": "claim"},
             "csi": {"nodeStageSecretRef": {"namespace": "far", "name": "x"}},
         }});
         graph.set(Vertex::Volume, "", "v", Some(&volume));
-        assert!(!graph.leads("n1", Vertex::Volume, "", "v"));
+        assert!(!graph.has_path("n1", Vertex::Volume, "", "v"));
         graph.set(Vertex::Pod, "ns", "p", Some(&pod("n1", "a")));
-        assert!(graph.leads("n1", Vertex::Claim, "ns", "claim"));
-        assert!(graph.leads("n1", Vertex::Volume, "", "v"));
-        assert!(graph.leads("n1", Vertex::Secret, "far", "x"));
-        assert!(!graph.leads("n2", Vertex::Secret, "far", "x"));
+        assert!(graph.has_path("n1", Vertex::Claim, "ns", "claim"));
+        assert!(graph.has_path("n1", Vertex::Volume, "", "v"));
+        assert!(graph.has_path("n1", Vertex::Secret, "far", "x"));
+        assert!(!graph.has_path("n2", Vertex::Secret, "far", "x"));
         graph.set(Vertex::Volume, "", "v", Some(&json!({"spec": {}})));
-        assert!(!graph.leads("n1", Vertex::Volume, "", "v"));
+        assert!(!graph.has_path("n1", Vertex::Volume, "", "v"));
         assert!(graph.by_secret.is_empty());
     }
 
     #[test]
-    fn attachments_and_slices_name_their_node() {
+    fn attachments_and_slices_have_a_path_to_their_node() {
         let mut graph = NodeGraph::default();
         for vertex in [Vertex::VolumeAttachment, Vertex::ResourceSlice] {
             graph.set(vertex, "", "x", Some(&json!({"spec": {"nodeName": "n1"}})));
-            assert!(graph.leads("n1", vertex, "", "x"));
-            assert!(!graph.leads("n2", vertex, "", "x"));
+            assert!(graph.has_path("n1", vertex, "", "x"));
+            assert!(!graph.has_path("n2", vertex, "", "x"));
         }
         graph.set(Vertex::ResourceSlice, "", "x", None);
-        assert!(!graph.leads("n1", Vertex::ResourceSlice, "", "x"));
-        assert!(graph.leads("n1", Vertex::VolumeAttachment, "", "x"));
+        assert!(!graph.has_path("n1", Vertex::ResourceSlice, "", "x"));
+        assert!(graph.has_path("n1", Vertex::VolumeAttachment, "", "x"));
     }
 }

@@ -1,20 +1,20 @@
-//! RBAC evaluation and authentication of API requests.
+//! Authorization of API requests (RBAC, Node authorizer), and identities from certificates and static tokens.
 //!
-//! Pure code: decisions are made from a compiled [`Policy`] and plain data. Nothing here reads a clock, a file
-//! or a socket.
+//! Decisions are computed from a compiled [`Policy`] and plain data. This crate reads no clock, file or socket.
 //!
-//! - [`Policy`]: roles and bindings, compiled; [`Policy::authorize`] answers a request.
-//! - [`authorize_node`]: what kubelets may do; [`NodeGraph`]: what leads to which node.
-//! - [`structured`]: which authorizers decide, in which order.
-//! - [`union`]: what several authorizers say together.
-//! - [`privilege`]: who may write roles and bindings without gaining rights.
-//! - [`reconcile`]: what becomes of the roles that every cluster begins with.
-//! - [`aggregate`]: the rules of aggregated cluster roles.
-//! - [`authn`]: who a certificate, a token or a service account is.
+//! - [`Policy`]: compiled RBAC roles and bindings; [`Policy::authorize`] evaluates a request.
+//! - [`authorize_node`]: the Node authorizer, which uses the [`NodeGraph`].
+//! - [`structured`]: AuthorizationConfiguration, which defines the authorizer chain.
+//! - [`union`]: combines the decisions of several authorizers.
+//! - [`privilege`]: privilege escalation prevention for roles and bindings.
+//! - [`reconcile`]: reconciliation of the bootstrap roles and bindings.
+//! - [`aggregate`]: ClusterRole aggregation.
+//! - [`authn`]: identities of client certificates, static tokens and service accounts.
 
 pub mod aggregate;
 pub mod attributes;
 pub mod authn;
+mod compat;
 pub mod graph;
 mod node;
 mod objects;
@@ -38,7 +38,7 @@ pub use review::{NonResourceRule, ResourceRule, RuleReview};
 pub use rule::PolicyRule;
 pub use union::Union;
 
-/// The group that may do everything.
+/// The superuser group, which bypasses authorization.
 pub const GROUP_MASTERS: &str = "system:masters";
-/// The API group of roles and bindings.
+/// The RBAC API group.
 pub const RBAC_GROUP: &str = "rbac.authorization.k8s.io";

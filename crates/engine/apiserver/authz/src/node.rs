@@ -1,7 +1,7 @@
-//! What kubelets may do: the node authoriser.
+//! The Node authorizer, which authorizes requests from kubelets.
 //!
-//! A node may read a secret, config map, claim, volume, attachment, pod or service account token exactly when a pod bound
-//! to that node leads to it: [`crate::NodeGraph`] knows.
+//! A node may access a Secret, ConfigMap, claim, volume, attachment, pod or service account token only if
+//! [`crate::NodeGraph`] has a path from that object to the node.
 
 use std::sync::OnceLock;
 
@@ -14,20 +14,20 @@ use crate::graph::Vertex;
 use crate::objects::{self, RoleObject};
 use crate::rule::PolicyRule;
 
-/// Prefix of the user name of a node.
+/// Prefix of node user names.
 const USER_PREFIX: &str = "system:node:";
-/// The group of nodes.
+/// The group of all nodes.
 const GROUP: &str = "system:nodes";
 /// Namespace of node leases.
 const LEASES: &str = "kube-node-lease";
 
-/// Whether something of a namespace and name leads to the node that asks.
+/// Returns true if the object of the given kind, namespace and name has a path to the requesting node.
 pub type Related<'a> = &'a dyn Fn(Vertex, &str, &str) -> bool;
 
-/// Why a review of a node's rules is incomplete.
+/// The evaluation error that marks a node's SelfSubjectRulesReview as incomplete.
 pub const NODE_RULES_UNKNOWN: &str = "node authorizer does not support user rule resolution";
 
-/// The node whose identity this is. `Some("")` is a node without a name.
+/// Returns the node name if `identity` is a node. The name may be empty.
 pub fn node_name(identity: &Identity) -> Option<&str> {
     identity
         .user
@@ -35,7 +35,7 @@ pub fn node_name(identity: &Identity) -> Option<&str> {
         .filter(|_| identity.in_group(GROUP))
 }
 
-/// What every node may do alike: the rules of the built-in role of nodes.
+/// Returns the rules of the `system:node` ClusterRole, which apply to every node.
 fn node_rules() -> &'static [PolicyRule] {
     static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
     RULES.get_or_init(|| {
@@ -51,7 +51,8 @@ fn no(reason: impl Into<String>) -> Decision {
     Decision::no_opinion(reason)
 }
 
-/// Decides about a request of a node; no opinion about anybody else's. `related` is asked about the node's own relations.
+/// Authorizes a node's request. Returns no opinion for other users. `related` queries the graph for the requesting
+/// node.
 pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision {
     let Some(node) = node_name(&attributes.identity) else {
         return no("");
@@ -91,7 +92,7 @@ pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision
     }
 }
 
-/// Allows what is related to the node.
+/// Allows the request if the object has a path to the node.
 fn by_relation(node: &str, from: Vertex, attributes: &Attributes, related: Related<'_>) -> Decision {
     if attributes.name.is_empty() {
         return no("No Object name found");
@@ -153,7 +154,7 @@ fn lease(node: &str, attributes: &Attributes) -> Decision {
     if attributes.namespace != LEASES {
         return no(format!("can only access leases in the \"{LEASES}\" system namespace"));
     }
-    // The name isn't known when one is created: admission checks it then.
+    // The name is not known on create. The NodeRestriction admission plugin checks it.
     if attributes.verb != "create" && attributes.name != node {
         return no("can only access node lease with the same name as the requesting node");
     }
@@ -178,7 +179,7 @@ fn resource_slice(node: &str, attributes: &Attributes, related: Related<'_>) -> 
         return no("cannot authorize ResourceSlice subresources");
     }
     match attributes.verb.as_str() {
-        // Whose slice it is stands in the object: admission checks it.
+        // The slice's node is in the request body. The NodeRestriction admission plugin checks it.
         "create" => Decision::allow(""),
         "get" | "update" | "patch" | "delete" => by_relation(node, Vertex::ResourceSlice, attributes, related),
         "watch" | "list" | "deletecollection" if selects(&attributes.field_selector, "spec.nodeName", node) => {
@@ -195,7 +196,7 @@ fn resource_slice(node: &str, attributes: &Attributes, related: Related<'_>) -> 
 
 fn own_node(node: &str, attributes: &Attributes) -> Decision {
     match (attributes.subresource.as_str(), attributes.verb.as_str()) {
-        // Admission limits a node to its own object.
+        // The NodeRestriction admission plugin limits a node to its own Node object.
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Decision::allow(""),
         ("", "get" | "list" | "watch") => match attributes.name.as_str() {
             own if own == node => Decision::allow(""),
@@ -218,7 +219,7 @@ fn pod(node: &str, attributes: &Attributes, related: Related<'_>) -> Decision {
                 by_relation(node, Vertex::Pod, attributes, related)
             }
         }
-        // Admission limits a node to mirror pods and to pods bound to it.
+        // The NodeRestriction admission plugin limits a node to mirror pods and pods bound to it.
         ("", "create" | "delete") | ("status", "update" | "patch") | ("eviction", "create") => Decision::allow(""),
         _ => no(""),
     }
@@ -254,13 +255,13 @@ mod tests {
         }
     }
 
-    /// What a node may do that has no pods.
-    fn alone(attributes: &Attributes) -> Decision {
+    /// Authorizes a request from a node that has no pods.
+    fn authorize_without_pods(attributes: &Attributes) -> Decision {
         authorize_node(attributes, &|_, _, _| false)
     }
 
     #[test]
-    fn a_node_reads_what_leads_to_it() {
+    fn node_can_read_related_objects() {
         let resource = "resource.k8s.io";
         for (verb, group, resource, namespace, name, vertex) in [
             ("get", "", "secrets", "ns", "x", Vertex::Secret),
@@ -286,7 +287,11 @@ mod tests {
             let knows = |v: Vertex, ns: &str, n: &str| (v, ns, n) == (vertex, namespace, name);
             assert_eq!(authorize_node(&asked, &knows), Decision::allow(""), "{verb} {resource}");
             let reason = "no relationship found between node 'n1' and this object";
-            assert_eq!(alone(&asked), Decision::no_opinion(reason), "{verb} {resource}");
+            assert_eq!(
+                authorize_without_pods(&asked),
+                Decision::no_opinion(reason),
+                "{verb} {resource}"
+            );
         }
         let nameless = ask("system:node:n1", "list", "", "secrets", "ns", "");
         assert_eq!(
@@ -296,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_writes_what_is_its_own() {
+    fn node_can_write_its_own_objects() {
         let storage = "storage.k8s.io";
         let leases = "coordination.k8s.io";
         for (verb, group, resource, namespace, name, allowed) in [
@@ -332,7 +337,7 @@ mod tests {
             ("create", "authentication.k8s.io", "tokenreviews", "", "", true),
             ("delete", "", "services", "ns", "s", false),
         ] {
-            let decision = alone(&ask("system:node:n1", verb, group, resource, namespace, name));
+            let decision = authorize_without_pods(&ask("system:node:n1", verb, group, resource, namespace, name));
             let expected = if allowed { Verdict::Allow } else { Verdict::NoOpinion };
             assert_eq!(decision.verdict, expected, "{verb} {resource} {namespace}/{name}");
         }
@@ -354,22 +359,25 @@ mod tests {
                 "",
             );
             request.field_selector = selector.to_owned();
-            assert_eq!(alone(&request).verdict, expected, "{selector}");
+            assert_eq!(authorize_without_pods(&request).verdict, expected, "{selector}");
         }
     }
 
     #[test]
-    fn only_members_of_the_group_are_nodes() {
+    fn node_identity_requires_the_nodes_group() {
         let mut request = ask("system:node:n1", "create", "", "nodes", "", "");
         request.identity.groups.clear();
-        assert_eq!(alone(&request), Decision::no_opinion(""));
+        assert_eq!(authorize_without_pods(&request), Decision::no_opinion(""));
         let nameless = ask("system:node:", "create", "", "nodes", "", "");
-        assert_eq!(alone(&nameless).reason, r#"unknown node for user "system:node:""#);
+        assert_eq!(
+            authorize_without_pods(&nameless).reason,
+            r#"unknown node for user "system:node:""#
+        );
         assert_eq!(node_name(&ask("n1", "", "", "", "", "").identity), None);
     }
 
     #[test]
-    fn selectors_must_demand_equality() {
+    fn node_name_selector_must_require_equality() {
         for (selector, selects_n1) in [
             ("spec.nodeName=n1", true),
             ("spec.nodeName==n1", true),
@@ -387,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn the_built_in_rules_are_there() {
+    fn system_node_rules_are_loaded() {
         assert!(node_rules().len() > 10);
     }
 }

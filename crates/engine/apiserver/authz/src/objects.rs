@@ -1,4 +1,4 @@
-//! The parts of RBAC objects that evaluation reads.
+//! The fields of RBAC objects that evaluation needs.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::rule::{PolicyRule, list};
 
-/// `metadata`, as far as it matters here.
+/// The relevant fields of `metadata`.
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Meta {
     #[serde(default)]
@@ -30,7 +30,7 @@ pub(crate) struct RoleObject {
 }
 
 impl RoleObject {
-    /// Whether the rules are gathered from other roles.
+    /// Returns true if the role's rules are aggregated from other roles.
     pub(crate) fn aggregates(&self) -> bool {
         self.aggregation_rule
             .as_ref()
@@ -38,7 +38,7 @@ impl RoleObject {
     }
 }
 
-/// Which roles an aggregated one gathers.
+/// The `aggregationRule` of a ClusterRole.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct AggregationRule {
@@ -77,7 +77,7 @@ pub(crate) struct BindingObject {
     pub(crate) subjects: Vec<SubjectRef>,
 }
 
-/// Which role a binding grants.
+/// The `roleRef` of a binding.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct RoleRef {
@@ -89,7 +89,7 @@ pub(crate) struct RoleRef {
     pub(crate) name: String,
 }
 
-/// To whom a binding grants it.
+/// A subject of a binding.
 #[derive(Debug, Clone, Deserialize)]
 pub(crate) struct SubjectRef {
     #[serde(default)]
@@ -100,7 +100,7 @@ pub(crate) struct SubjectRef {
     pub(crate) namespace: String,
 }
 
-/// Reads an object without taking its tree apart.
+/// Deserialises an object without consuming or cloning the value.
 pub(crate) fn read<'v, T: Deserialize<'v>>(value: &'v Value) -> Result<T, serde_json::Error> {
     T::deserialize(value)
 }

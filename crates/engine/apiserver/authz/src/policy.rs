@@ -1,4 +1,4 @@
-//! Roles and bindings, compiled for fast answers.
+//! The RBAC authorizer: roles and bindings, compiled for fast evaluation.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -14,27 +14,27 @@ use crate::rule::{PolicyRule, path_matches};
 use crate::symbols::{EMPTY, STAR, Symbol, Symbols};
 use crate::union::aggregate_errors;
 
-/// An object that [`Policy::compile`] could not read: it grants nothing.
+/// An object that [`Policy::compile`] could not parse. It grants nothing.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{kind} {name:?} is left out of authorisation: {reason}")]
+#[error("RBAC ignores malformed {kind} {name:?}: {reason}")]
 pub struct SkippedObject {
-    /// Its kind.
+    /// Kind of the object.
     pub kind: &'static str,
-    /// `namespace/name`, as far as it is known.
+    /// `namespace/name`, as far as they can be read.
     pub name: String,
-    /// What is wrong with it.
+    /// The parser's error message.
     pub reason: String,
 }
 
-/// The RBAC policy of a cluster at one moment. Immutable: compile a new one when a role or binding changes.
+/// An immutable snapshot of a cluster's RBAC policy. Compile a new one when a role or binding changes.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
     symbols: Symbols,
-    /// By namespace and name.
+    /// Roles by namespace and name.
     roles: BTreeMap<(Symbol, Symbol), Box<[Rule]>>,
     cluster_roles: BTreeMap<Symbol, Box<[Rule]>>,
     cluster_bindings: BindingSet,
-    /// By namespace.
+    /// RoleBindings by namespace.
     bindings: BTreeMap<Symbol, BindingSet>,
     skipped: Vec<SkippedObject>,
 }
@@ -48,11 +48,11 @@ struct Rule {
     paths: Box<[Symbol]>,
 }
 
-/// Bindings of one scope, found by whom they name.
+/// The bindings of one scope, indexed by subject.
 #[derive(Debug, Clone, Default)]
 struct BindingSet {
     bindings: Vec<Binding>,
-    /// User name (service accounts too) to bindings that name it.
+    /// Indexes into `bindings` by user name, including service accounts.
     by_user: BTreeMap<Symbol, Vec<u32>>,
     by_group: BTreeMap<Symbol, Vec<u32>>,
 }
@@ -68,11 +68,11 @@ struct Binding {
 #[derive(Debug, Clone)]
 struct Subject {
     kind: SubjectKind,
-    /// The user or group that this subject is.
+    /// The user or group name that the subject matches.
     matches: Symbol,
-    /// As written, for reasons.
+    /// The name as written in the binding, for decision reasons.
     name: Symbol,
-    /// Of a service account.
+    /// Namespace of a ServiceAccount subject.
     namespace: Symbol,
 }
 
@@ -83,13 +83,13 @@ enum SubjectKind {
     ServiceAccount,
 }
 
-/// The identity in symbols; what the policy doesn't name is left out.
+/// A user as interned symbols. Names that do not occur in the policy are omitted.
 struct Caller {
     user: Option<Symbol>,
     groups: Vec<Symbol>,
 }
 
-/// The request in symbols; what the policy doesn't name matches only `*`.
+/// A request as interned symbols. A value that does not occur in the policy matches only `*`.
 struct Query<'a> {
     verb: Option<Symbol>,
     group: Option<Symbol>,
@@ -100,7 +100,7 @@ struct Query<'a> {
     about_resource: bool,
 }
 
-/// Which binding granted a rule.
+/// The binding and subject through which a rule is granted.
 struct Source<'p> {
     policy: &'p Policy,
     binding: &'p Binding,
@@ -115,8 +115,8 @@ enum Visit<'p> {
 }
 
 impl Policy {
-    /// Compiles the objects. One that cannot be read grants nothing and is listed by [`Policy::skipped`].
-    /// Bindings are tried in the order given, those of the cluster first.
+    /// Compiles the RBAC objects. A malformed object grants nothing and is listed by [`Policy::skipped`]. Bindings are
+    /// evaluated in the given order, ClusterRoleBindings first.
     pub fn compile<'v>(
         roles: impl IntoIterator<Item = &'v Value>,
         cluster_roles: impl IntoIterator<Item = &'v Value>,
@@ -150,12 +150,12 @@ impl Policy {
         policy
     }
 
-    /// Objects that could not be read.
+    /// Returns the objects that could not be parsed.
     pub fn skipped(&self) -> &[SkippedObject] {
         &self.skipped
     }
 
-    /// How many distinct strings the policy holds: a measure of its size.
+    /// Returns the number of distinct strings in the policy, as a measure of its size.
     pub fn strings(&self) -> usize {
         self.symbols.len()
     }
@@ -219,7 +219,7 @@ impl Policy {
         }
     }
 
-    /// `None` for a subject that can match nobody.
+    /// Compiles a subject. Returns `None` if it cannot match any user.
     fn subject(&mut self, subject: &SubjectRef, binding_namespace: &str) -> Option<Subject> {
         let name = self.symbols.intern(&subject.name);
         let (kind, matches, namespace) = match subject.kind.as_str() {
@@ -250,7 +250,7 @@ impl Policy {
         })
     }
 
-    /// What RBAC says.
+    /// Authorizes a request.
     pub fn authorize(&self, attributes: &Attributes) -> Decision {
         let query = self.query(attributes);
         let mut granted = None;
@@ -273,8 +273,8 @@ impl Policy {
         }
     }
 
-    /// What `identity` may do in `namespace` (and in the cluster, if bindings of the cluster say so), and what could not
-    /// be resolved.
+    /// Returns the rules that apply to `identity` in `namespace`, including those from ClusterRoleBindings, and any
+    /// resolution errors.
     pub fn rules_for(&self, identity: &Identity, namespace: &str) -> (RuleReview, Vec<String>) {
         let (rules, errors) = self.policy_rules(identity, namespace);
         let mut review = RuleReview::default();
@@ -297,7 +297,7 @@ impl Policy {
         (review, errors)
     }
 
-    /// Every rule granted to `identity` in `namespace`, and what could not be resolved.
+    /// Returns every rule granted to `identity` in `namespace`, and any resolution errors.
     pub(crate) fn policy_rules(&self, identity: &Identity, namespace: &str) -> (Vec<PolicyRule>, Vec<String>) {
         let mut rules = Vec::new();
         let mut unresolved = Vec::new();
@@ -311,8 +311,8 @@ impl Policy {
         (rules, unresolved)
     }
 
-    /// The rules of the role that a binding in `namespace` (empty: of the cluster) refers to; `None` if there is
-    /// no such role.
+    /// Returns the rules of the role that a binding in `namespace` refers to, or `None` if the role does not exist.
+    /// `namespace` is empty for a ClusterRoleBinding.
     pub(crate) fn role_rules(&self, kind: &str, name: &str, namespace: &str) -> Option<Vec<PolicyRule>> {
         let name = self.symbols.find(name)?;
         let rules = match kind {
@@ -371,7 +371,7 @@ impl Policy {
             && (rule.names.is_empty() || rule.names.iter().any(|n| Some(*n) == query.name))
     }
 
-    /// Shows every rule that applies to `identity` in `namespace`, until `visitor` breaks.
+    /// Calls `visitor` for every rule that applies to `identity` in `namespace`, until it breaks.
     fn visit<'p>(
         &'p self,
         identity: &Identity,
@@ -407,7 +407,7 @@ impl Policy {
         for (binding, subject) in set.of(caller) {
             let rules = match self.symbols.text(binding.role_kind) {
                 "ClusterRole" => self.cluster_roles.get(&binding.role),
-                // A binding of the cluster cannot refer to a role of a namespace.
+                // A ClusterRoleBinding cannot refer to a Role.
                 "Role" if namespace != EMPTY => self.roles.get(&(namespace, binding.role)),
                 _ => None,
             };
@@ -454,7 +454,7 @@ impl BindingSet {
         self.bindings.push(binding);
     }
 
-    /// The bindings that name the caller, in order, with the first subject that does.
+    /// Returns the bindings that apply to the caller, in order, each with its first matching subject.
     fn of(&self, caller: &Caller) -> impl Iterator<Item = (&Binding, &Subject)> {
         let lists = caller
             .user
@@ -478,7 +478,7 @@ impl BindingSet {
 }
 
 impl Source<'_> {
-    /// `RoleBinding "name/namespace" of Role "role" to User "user"`.
+    /// Formats the source as `RoleBinding "name/namespace" of Role "role" to User "user"`.
     fn describe(&self) -> String {
         let text = |s: Symbol| self.policy.symbols.text(s);
         let pair = |name: Symbol, namespace: Symbol| go_quoted(&format!("{}/{}", text(name), text(namespace)));

@@ -1,7 +1,7 @@
-//! Nobody gains rights by writing roles and bindings.
+//! Privilege escalation prevention for RBAC writes.
 //!
-//! As upstream: who writes a role must hold every right in it, or the verb `escalate` on it; who writes a binding
-//! must hold every right of the role it refers to, or the verb `bind` on that role.
+//! As upstream, a user who writes a role must hold every permission in it, or have the `escalate` verb on it. A user
+//! who writes a binding must hold every permission of the referenced role, or have the `bind` verb on that role.
 
 use std::collections::BTreeMap;
 
@@ -18,56 +18,55 @@ use crate::{GROUP_MASTERS, RBAC_GROUP};
 /// A create or update of a role or binding, after mutation and before it is stored.
 #[derive(Debug, Clone, Copy)]
 pub struct RbacWrite<'a> {
-    /// Who writes.
+    /// The requesting user.
     pub identity: &'a Identity,
-    /// `roles`, `clusterroles`, `rolebindings` or `clusterrolebindings`; anything else is allowed.
+    /// `roles`, `clusterroles`, `rolebindings` or `clusterrolebindings`. Writes to other resources are always allowed.
     pub resource: &'a str,
-    /// Namespace of the request, empty for the cluster.
+    /// Namespace of the request, empty for cluster scope.
     pub namespace: &'a str,
-    /// Name in the URL: empty for a create.
+    /// The name in the URL, empty on create.
     pub name: &'a str,
-    /// The object to be.
+    /// The new object.
     pub new: &'a Value,
-    /// The object that is, if there is one.
+    /// The stored object, on update.
     pub old: Option<&'a Value>,
 }
 
-/// Why a role or binding may not be written.
+/// The reason why a write of a role or binding is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EscalationError {
-    /// It would grant what the writer doesn't hold. The text is the cause of a 403 Forbidden about the object.
+    /// The object grants permissions that the user does not hold. The text is the cause of a 403 Forbidden.
     #[error("{message}")]
     Forbidden {
-        /// Upstream's text: the user, its groups and the missing rules.
+        /// Upstream's message, with the user, the groups and the missing rules.
         message: String,
     },
-    /// A binding refers to a role that doesn't exist. A 404 Not Found whose kind is, as upstream, the resource
-    /// that is written.
+    /// A binding refers to a role that does not exist. As upstream, the 404 Not Found names the resource being written.
     #[error("{resource}.{RBAC_GROUP} {} not found", go_quoted(name))]
     RoleNotFound {
-        /// The resource that is written.
+        /// The resource being written.
         resource: String,
         /// Name of the missing role.
         name: String,
     },
-    /// A binding refers to something that is no role. Validation says so first.
+    /// A binding's `roleRef` has an unsupported kind. Validation normally rejects this first.
     #[error("unsupported role reference kind: {}", go_quoted(kind))]
     RoleKind {
-        /// The kind it refers to.
+        /// The unsupported kind.
         kind: String,
     },
-    /// The object cannot be read. Validation says so first.
-    #[error("the object is not of the resource {resource}: {reason}")]
+    /// The object is malformed. Validation normally rejects this first.
+    #[error("failed to parse the object as {resource}: {reason}")]
     Object {
-        /// The resource that is written.
+        /// The resource being written.
         resource: String,
-        /// What is wrong with it.
+        /// The parser's error message.
         reason: String,
     },
 }
 
-/// Whoever is allowed this may write whatever rights the writer holds: the verb `escalate` on a role, the verb `bind` on
-/// the role that a binding refers to. `None` if the write is allowed anyway.
+/// Returns the authorization check that bypasses escalation prevention: `escalate` on a role, or `bind` on the role
+/// that a binding refers to. Returns `None` if the write needs no escalation check.
 pub fn rbac_escalation_question(write: &RbacWrite<'_>) -> Result<Option<Attributes>, EscalationError> {
     if write.identity.in_group(GROUP_MASTERS) {
         return Ok(None);
@@ -99,8 +98,8 @@ pub fn rbac_escalation_question(write: &RbacWrite<'_>) -> Result<Option<Attribut
     }
 }
 
-/// Whether the write is allowed to one whom the question of [`rbac_escalation_question`] does not allow it. `policy` is
-/// the policy before the write.
+/// Checks that the user holds every permission that the write grants. Call this if the check from
+/// [`rbac_escalation_question`] is not allowed. `policy` is the policy before the write.
 pub fn rbac_escalation_allowed(policy: &Policy, write: &RbacWrite<'_>) -> Result<(), EscalationError> {
     match write.resource {
         "roles" | "clusterroles" => role(policy, write),
@@ -115,7 +114,7 @@ fn role(policy: &Policy, write: &RbacWrite<'_>) -> Result<(), EscalationError> {
     if write.resource == "clusterroles" {
         let old = write.old.and_then(|old| objects::read::<RoleObject>(old).ok());
         let aggregates = new.aggregates() || old.is_some_and(|old| old.aggregates());
-        // It can gather anything, so it is worth everything.
+        // An aggregation rule can select any role, so it requires all permissions.
         if aggregates && confirm(policy, write, &everything()).is_err() {
             return Err(EscalationError::Forbidden {
                 message: "must have cluster-admin privileges to use the aggregationRule".into(),
@@ -175,8 +174,8 @@ fn everything() -> [PolicyRule; 2] {
     ]
 }
 
-/// Whether an update changes nothing but what the garbage collector writes. Bookkeeping of the server itself
-/// grants nothing and doesn't count.
+/// Returns true if an update changes only fields that the garbage collector writes. Fields maintained by the server
+/// grant nothing and are ignored.
 fn only_collects_garbage(new: &Value, old: &Value) -> bool {
     let strip = |value: &Value| {
         let mut value = value.clone();
@@ -190,7 +189,7 @@ fn only_collects_garbage(new: &Value, old: &Value) -> bool {
     strip(new) == strip(old)
 }
 
-/// The writer must hold every right of `rules` in the namespace of the write.
+/// Checks that the user holds every permission of `rules` in the write's namespace.
 fn confirm(policy: &Policy, write: &RbacWrite<'_>, rules: &[PolicyRule]) -> Result<(), EscalationError> {
     let (held, unresolved) = policy.policy_rules(write.identity, write.namespace);
     let missing: Vec<PolicyRule> = rules
@@ -216,7 +215,7 @@ fn confirm(policy: &Policy, write: &RbacWrite<'_>, rules: &[PolicyRule]) -> Resu
     Err(EscalationError::Forbidden { message })
 }
 
-/// The rule taken apart: one verb and one group, resource and name, or one verb and one path each.
+/// Breaks a rule down into atomic rules, each with one verb and either one group, resource and name, or one path.
 pub(crate) fn atoms(rule: &PolicyRule) -> Vec<PolicyRule> {
     let one = |s: &String| vec![s.clone()];
     let mut atoms = Vec::new();
@@ -250,7 +249,7 @@ pub(crate) fn atoms(rule: &PolicyRule) -> Vec<PolicyRule> {
     atoms
 }
 
-/// Whether `held` includes all of `atom`.
+/// Returns true if `held` covers `atom`.
 pub(crate) fn covers(held: &PolicyRule, atom: &PolicyRule) -> bool {
     let all = |set: &[String], of: &[String]| of.iter().all(|x| set.contains(x));
     let star = |set: &[String]| set.iter().any(|x| x == "*");
@@ -271,7 +270,7 @@ pub(crate) fn covers(held: &PolicyRule, atom: &PolicyRule) -> bool {
         })
 }
 
-/// Joins atoms that differ by verb only.
+/// Merges atomic rules that differ only in their verb.
 fn compact(atoms: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let mut simple: BTreeMap<(String, String), PolicyRule> = BTreeMap::new();
     let mut out = Vec::new();
@@ -301,7 +300,7 @@ mod tests {
         json!({"verbs": verbs, "apiGroups": groups, "resources": resources})
     }
 
-    /// A user who may write roles and bindings in `ns`, and holds what `rules` say there.
+    /// Returns a policy in which the user may write roles and bindings in `ns`, and holds `rules` there.
     fn policy(rules: Value) -> Policy {
         let subjects = json!([{"kind": "User", "name": "golden-alice"}]);
         let all = json!([
@@ -356,7 +355,7 @@ mod tests {
     const HEAD: &str = "user \"golden-alice\" (groups=[\"system:authenticated\"]) is attempting to grant RBAC permissions not currently held:\n";
 
     #[test]
-    fn roles_grant_only_what_the_writer_holds() {
+    fn role_write_requires_holding_its_permissions() {
         let policy = policy(json!([rule(&["get"], &[""], &["pods"])]));
         let write = |rules: Value| check(&policy, "roles", "ns", &role(rules), None);
         assert_eq!(write(json!([rule(&["get"], &[""], &["pods"])])), Ok(()));
@@ -377,14 +376,14 @@ mod tests {
                  {{APIGroups:[\"\"], Resources:[\"secrets\"], Verbs:[\"get\" \"delete\"]}}"
             )
         );
-        // What is held in a namespace isn't held elsewhere.
+        // Permissions held in one namespace do not count in another scope.
         let own = role(json!([rule(&["get"], &[""], &["pods"])]));
         assert!(check(&policy, "roles", "other", &own, None).is_err());
         assert!(check(&policy, "clusterroles", "", &own, None).is_err());
     }
 
     #[test]
-    fn bindings_grant_only_what_the_writer_holds() {
+    fn binding_write_requires_holding_the_role_permissions() {
         let policy = policy(json!([rule(&["get"], &[""], &["pods"])]));
         let write = |kind, name| check(&policy, "rolebindings", "ns", &binding(kind, name), None);
         assert_eq!(write("Role", "r"), Ok(()));
@@ -410,7 +409,7 @@ mod tests {
     }
 
     #[test]
-    fn escalate_and_bind_are_enough() {
+    fn escalate_and_bind_verbs_bypass_the_check() {
         let escalate = policy(json!([rule(&["escalate"], &[RBAC_GROUP], &["roles"])]));
         let everything = role(json!([rule(&["*"], &["*"], &["*"])]));
         assert_eq!(check(&escalate, "roles", "ns", &everything, None), Ok(()));
@@ -425,7 +424,7 @@ mod tests {
     }
 
     #[test]
-    fn masters_and_the_garbage_collector_pass() {
+    fn masters_and_garbage_collection_updates_bypass_the_check() {
         let policy = policy(json!([]));
         let new = role(json!([rule(&["*"], &["*"], &["*"])]));
         let master = Identity {
@@ -450,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregation_needs_everything() {
+    fn aggregation_rule_requires_cluster_admin() {
         let text = "must have cluster-admin privileges to use the aggregationRule";
         let policy = policy(json!([]));
         let plain = json!({"metadata": {"name": "x"}, "rules": []});
@@ -465,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn coverage_is_per_atom() {
+    fn coverage_is_checked_per_atomic_rule() {
         let of = |value: Value| objects::read::<PolicyRule>(&value).expect("a rule");
         let named = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["a", "b"]});
         let one = json!({"verbs": ["get"], "apiGroups": [""], "resources": ["pods"], "resourceNames": ["a"]});

@@ -1,5 +1,5 @@
-//! What becomes of roles and bindings that every cluster begins with, when a server starts and they are not as they were
-//! made: what is missing comes back, what was added stays (upstream's reconciliation of bootstrap policy).
+//! Reconciliation of the bootstrap roles and bindings at server start. As upstream, missing rules and subjects are
+//! restored, and added ones are kept.
 
 use serde_json::{Map, Value};
 
@@ -7,19 +7,19 @@ use crate::objects;
 use crate::privilege::{atoms, covers};
 use crate::rule::PolicyRule;
 
-/// An object with this annotation set to `false` is left as it is.
+/// An object with this annotation set to `false` is not reconciled.
 const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 
-/// What an existing object must become.
+/// The write that reconciles an existing object.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reconciled {
-    /// It changes to this.
+    /// Update the object to this value.
     Update(Value),
-    /// It refers to another role, which cannot be changed: it goes, and this comes.
+    /// The immutable `roleRef` differs. Delete the binding and create this one.
     Recreate(Value),
 }
 
-/// Compares an object of the RBAC group with what it was made as; `None` if it may stay as it is.
+/// Compares an RBAC object with its bootstrap definition. Returns `None` if no change is needed.
 pub fn reconcile(expected: &Value, existing: &Value) -> Option<Reconciled> {
     if existing["metadata"]["annotations"][AUTO_UPDATE] == "false" {
         return None;
@@ -45,14 +45,14 @@ pub fn reconcile(expected: &Value, existing: &Value) -> Option<Reconciled> {
     (object != *existing).then_some(Reconciled::Update(object))
 }
 
-/// Looking at a field that is not there made it null.
+/// Removes the nulls that mutable indexing inserted for missing fields.
 fn drop_nulls(object: &mut Value, existing: &Value) {
     if let (Some(fields), Some(before)) = (object.as_object_mut(), existing.as_object()) {
         fields.retain(|key, value| !value.is_null() || before.contains_key(key));
     }
 }
 
-/// Own labels and annotations win.
+/// Adds missing labels or annotations. Existing values take precedence.
 fn complete_map(meta: &mut Value, expected: &Value, field: &str) {
     let Some(wanted) = expected[field].as_object().filter(|wanted| !wanted.is_empty()) else {
         return;
@@ -89,7 +89,7 @@ fn complete_rules(object: &mut Value, expected: &Value) {
 fn complete_selectors(object: &mut Value, expected: &Value) {
     let aggregates = |of: &Value| of["aggregationRule"].is_object();
     if !aggregates(expected) {
-        // It was never meant to gather anything.
+        // The bootstrap role is not aggregated, so remove any aggregation rule.
         if let Some(fields) = object.as_object_mut() {
             fields.remove("aggregationRule");
         }
@@ -160,14 +160,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_was_made_stays() {
+    fn unmodified_bootstrap_objects_need_no_change() {
         for object in boot::objects().filter(|o| o["apiVersion"] == "rbac.authorization.k8s.io/v1") {
             assert_eq!(reconcile(&object, &object), None, "{object}");
         }
     }
 
     #[test]
-    fn missing_rules_come_back_and_further_ones_stay() {
+    fn missing_rules_are_restored_and_extra_rules_kept() {
         let expected = role(json!([get(&["pods", "services"])]));
         let mut existing = role(json!([get(&["pods", "nodes"])]));
         existing["metadata"]["labels"] = json!({"a": "own", "more": "x"});
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregation_is_as_it_was_meant() {
+    fn aggregation_rule_is_reconciled() {
         let selector = |value: &str| json!({"matchLabels": {"to": value}});
         let mut expected = role(Value::Null);
         expected["aggregationRule"] = json!({"clusterRoleSelectors": [selector("a")]});
@@ -201,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn missing_subjects_come_back_and_another_role_makes_it_new() {
+    fn missing_subjects_are_restored_and_changed_role_ref_recreates() {
         let subject = |name: &str| json!({"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": name});
         let binding = |role: &str, subjects: Value| {
             json!({

@@ -1,8 +1,8 @@
-//! What somebody may do in a namespace, as a SelfSubjectRulesReview lists it.
+//! The rules listed by a SelfSubjectRulesReview.
 
 use serde::Serialize;
 
-/// A rule over resources.
+/// A rule for resources.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceRule {
@@ -11,35 +11,35 @@ pub struct ResourceRule {
     /// API groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub api_groups: Vec<String>,
-    /// Resources, subresources written `resource/subresource`.
+    /// Resources. A subresource is written `resource/subresource`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Names; empty means all.
+    /// Object names. Empty matches all.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
 }
 
-/// A rule over paths.
+/// A rule for non-resource URLs.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 pub struct NonResourceRule {
     /// Verbs.
     pub verbs: Vec<String>,
-    /// Paths; a `*` at the end matches any rest.
+    /// Paths. A trailing `*` matches any suffix.
     #[serde(rename = "nonResourceURLs", skip_serializing_if = "Vec::is_empty")]
     pub non_resource_urls: Vec<String>,
 }
 
-/// The `status` of a SelfSubjectRulesReview; serialises as such.
+/// The `status` of a SelfSubjectRulesReview.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleReview {
-    /// Over resources.
+    /// Rules for resources.
     pub resource_rules: Vec<ResourceRule>,
-    /// Over paths.
+    /// Rules for non-resource URLs.
     pub non_resource_rules: Vec<NonResourceRule>,
-    /// Whether somebody else than RBAC decides too, so that more may be allowed than is listed.
+    /// True if an authorizer cannot list its rules, so that more may be allowed than is listed.
     pub incomplete: bool,
-    /// What could not be evaluated, for people.
+    /// Human-readable evaluation errors.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub evaluation_error: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! One policy rule as an object writes it, and what it allows.
+//! The RBAC PolicyRule and its matching.
 
 use engenho_apimachinery::quote::go_quoted_list;
 use serde::{Deserialize, Deserializer, Serialize};
@@ -9,19 +9,19 @@ use crate::attributes::Attributes;
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyRule {
-    /// Verbs; `*` is all.
+    /// Verbs. `*` matches all.
     #[serde(deserialize_with = "list")]
     pub verbs: Vec<String>,
-    /// API groups; `*` is all, empty is the core group.
+    /// API groups. `*` matches all, and the empty string is the core group.
     #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub api_groups: Vec<String>,
     /// Resources: `*`, `resource`, `resource/subresource` or `*/subresource`.
     #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub resources: Vec<String>,
-    /// Object names; none means all.
+    /// Object names. Empty matches all.
     #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub resource_names: Vec<String>,
-    /// Paths; a `*` at the end matches any rest.
+    /// Paths. A trailing `*` matches any suffix.
     #[serde(
         rename = "nonResourceURLs",
         deserialize_with = "list",
@@ -30,13 +30,13 @@ pub struct PolicyRule {
     pub non_resource_urls: Vec<String>,
 }
 
-/// A list that may be null.
+/// Deserialises a list, treating null as empty.
 pub(crate) fn list<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Vec<T>, D::Error> {
     Ok(Option::<Vec<T>>::deserialize(from)?.unwrap_or_default())
 }
 
 impl PolicyRule {
-    /// Whether the rule by itself allows what `attributes` ask.
+    /// Returns true if the rule allows the request.
     pub fn allows(&self, attributes: &Attributes) -> bool {
         if !has_or_star(&self.verbs, &attributes.verb) {
             return false;
@@ -49,7 +49,7 @@ impl PolicyRule {
             && (self.resource_names.is_empty() || has(&self.resource_names, &attributes.name))
     }
 
-    /// The rule in one line, as it stands in upstream's errors.
+    /// Formats the rule on one line, as in upstream's errors.
     pub fn describe(&self) -> String {
         let parts: Vec<String> = [
             ("APIGroups", &self.api_groups),
@@ -85,7 +85,7 @@ fn resource_matches(pattern: &str, attributes: &Attributes) -> bool {
     of(&attributes.resource) == Some(&attributes.subresource) || of("*") == Some(&attributes.subresource)
 }
 
-/// Whether the path pattern of a rule matches `path`.
+/// Returns true if a rule's non-resource URL pattern matches `path`.
 pub(crate) fn path_matches(pattern: &str, path: &str) -> bool {
     pattern == path || (pattern.ends_with('*') && path.starts_with(pattern.trim_end_matches('*')))
 }
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn null_lists_are_empty_and_rules_describe_themselves() {
+    fn null_lists_are_empty_and_rules_format_as_upstream() {
         let rule: PolicyRule = serde_json::from_str(
             r#"{"verbs":["get","list"],"apiGroups":[""],"resources":["pods"],"resourceNames":null}"#,
         )

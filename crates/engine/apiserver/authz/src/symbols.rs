@@ -1,9 +1,9 @@
-//! Interned strings: a policy names the same verbs, groups and resources thousands of times.
+//! String interning. A policy repeats the same verbs, groups and resources thousands of times.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A string of a [`Symbols`] table.
+/// A string interned in a [`Symbols`] table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Symbol(u32);
 
@@ -32,12 +32,12 @@ impl Default for Symbols {
 }
 
 impl Symbols {
-    /// The symbol of `text`, made if needed.
+    /// Returns the symbol for `text`, adding it if needed.
     pub(crate) fn intern(&mut self, text: &str) -> Symbol {
         if let Some(symbol) = self.index.get(text) {
             return *symbol;
         }
-        // Four thousand million distinct strings don't fit the memory a policy is given.
+        // The cast cannot overflow: 2^32 distinct strings would not fit in memory.
         let symbol = Symbol(self.texts.len() as u32);
         let text: Arc<str> = Arc::from(text);
         self.texts.push(text.clone());
@@ -45,27 +45,27 @@ impl Symbols {
         symbol
     }
 
-    /// The symbols of `texts`.
+    /// Interns each of `texts`.
     pub(crate) fn intern_all(&mut self, texts: &[String]) -> Box<[Symbol]> {
         texts.iter().map(|t| self.intern(t)).collect()
     }
 
-    /// The symbol of `text`, if the table has it.
+    /// Returns the symbol for `text`, if it is interned.
     pub(crate) fn find(&self, text: &str) -> Option<Symbol> {
         self.index.get(text).copied()
     }
 
-    /// The text of `symbol`, which must be of this table.
+    /// Returns the string for `symbol`, which must belong to this table.
     pub(crate) fn text(&self, symbol: Symbol) -> &str {
         &self.texts[symbol.0 as usize]
     }
 
-    /// The texts of `symbols`.
+    /// Returns the strings for `symbols`.
     pub(crate) fn texts(&self, symbols: &[Symbol]) -> Vec<String> {
         symbols.iter().map(|s| self.text(*s).to_owned()).collect()
     }
 
-    /// How many strings there are.
+    /// Returns the number of strings.
     pub(crate) fn len(&self) -> usize {
         self.texts.len()
     }

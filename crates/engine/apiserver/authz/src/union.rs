@@ -1,9 +1,9 @@
-//! What several authorizers say together.
+//! The union authorizer, which combines the decisions of an authorizer chain.
 
 use crate::attributes::{Decision, Verdict};
 use crate::review::RuleReview;
 
-/// Joins decisions in the order in which authorizers are asked (upstream's union authorizer).
+/// Combines decisions in chain order, as upstream's union authorizer does.
 #[derive(Debug, Default)]
 pub struct Union {
     reasons: Vec<String>,
@@ -11,7 +11,8 @@ pub struct Union {
 }
 
 impl Union {
-    /// Takes what the next authorizer says. One that allows or denies has the last word, and alone.
+    /// Adds the next authorizer's decision. An allow or deny is final and is returned without the earlier reasons and
+    /// errors.
     pub fn add(&mut self, decision: Decision) -> Option<Decision> {
         if decision.verdict != Verdict::NoOpinion {
             return Some(decision);
@@ -23,7 +24,7 @@ impl Union {
         None
     }
 
-    /// What is left when nobody had the last word.
+    /// Returns the combined result when no authorizer had an opinion.
     pub fn finish(self) -> Decision {
         let decision = Decision::no_opinion(self.reasons.join("\n"));
         match aggregate_errors(&self.errors) {
@@ -33,7 +34,7 @@ impl Union {
     }
 }
 
-/// Joins the rules that authorizers give.
+/// Combines the rules that authorizers list.
 #[derive(Debug, Default)]
 pub struct RulesUnion {
     review: RuleReview,
@@ -41,7 +42,7 @@ pub struct RulesUnion {
 }
 
 impl RulesUnion {
-    /// Takes the rules of the next authorizer, and what went wrong when it looked for them.
+    /// Adds the next authorizer's rules and resolution errors.
     pub fn add(&mut self, review: RuleReview, errors: impl IntoIterator<Item = String>) {
         self.review.resource_rules.extend(review.resource_rules);
         self.review.non_resource_rules.extend(review.non_resource_rules);
@@ -49,20 +50,20 @@ impl RulesUnion {
         self.errors.extend(errors);
     }
 
-    /// An authorizer whose rules cannot be listed.
+    /// Records an authorizer that cannot list its rules.
     pub fn unknown(&mut self, why: &str) {
         self.review.incomplete = true;
         self.errors.push(why.to_owned());
     }
 
-    /// All rules.
+    /// Returns the combined rules.
     pub fn finish(mut self) -> RuleReview {
         self.review.evaluation_error = aggregate_errors(&self.errors);
         self.review
     }
 }
 
-/// Several errors in one text, as upstream aggregates them: one stands alone, repetitions are dropped.
+/// Formats errors as upstream's aggregate error does: without duplicates, and a single error without brackets.
 pub fn aggregate_errors(errors: &[String]) -> Option<String> {
     let mut texts: Vec<&str> = Vec::new();
     for error in errors {
@@ -82,7 +83,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_decides_has_the_last_word() {
+    fn first_allow_or_deny_is_final() {
         let mut union = Union::default();
         assert_eq!(union.add(Decision::no_opinion("first").with_error("broken")), None);
         assert_eq!(union.add(Decision::deny("no")), Some(Decision::deny("no")));

@@ -1,4 +1,4 @@
-//! What a pod and a volume refer to.
+//! The objects that a pod or PersistentVolume references.
 
 use std::collections::BTreeSet;
 
@@ -7,15 +7,16 @@ use serde_json::Value;
 
 use super::{Key, Vertex};
 
-/// Of a static pod's double in the API. Such a pod leads nowhere: a node that could make it would give itself rights.
+/// The annotation of mirror pods. Their references are ignored: a node can create mirror pods, and could otherwise
+/// grant itself access.
 const MIRROR: &str = "kubernetes.io/config.mirror";
 
-/// What a pod that is bound to a node needs there.
+/// The objects that a scheduled pod needs on its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PodReferences {
     pub node: String,
     namespace: String,
-    /// Of its own namespace.
+    /// Referenced objects, all in the pod's namespace.
     needs: BTreeSet<(Vertex, String)>,
 }
 
@@ -24,7 +25,7 @@ fn text<'a>(value: &'a Value, key: &str) -> Option<&'a str> {
 }
 
 impl PodReferences {
-    /// `None` if it is bound to no node.
+    /// Returns the pod's references, or `None` if it is not bound to a node.
     pub fn of(pod: &Value) -> Option<Self> {
         let spec = &pod["spec"];
         let node = text(spec, "nodeName")?.to_owned();
@@ -40,7 +41,7 @@ impl PodReferences {
         Some(found)
     }
 
-    /// Everything that leads to the node by this pod, itself too.
+    /// Returns every object that has a path to the node through this pod, including the pod.
     pub fn targets(&self, key: &Key) -> impl Iterator<Item = (Vertex, Key)> {
         let own = std::iter::once((Vertex::Pod, key.clone()));
         let needs = self.needs.iter();
@@ -115,7 +116,7 @@ impl PodReferences {
     }
 }
 
-/// What a volume that is bound to a claim needs on a node.
+/// The claim of a bound PersistentVolume, and the Secrets that a node needs to mount it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct VolumeReferences {
     pub claim: Key,
@@ -123,14 +124,14 @@ pub(super) struct VolumeReferences {
 }
 
 impl VolumeReferences {
-    /// `None` if it is bound to no claim.
+    /// Returns the volume's references, or `None` if it is not bound to a claim.
     pub fn of(volume: &Value) -> Option<Self> {
         let spec = &volume["spec"];
         let claim = spec["claimRef"].as_object()?;
         let of = |key: &str| claim.get(key).and_then(Value::as_str).unwrap_or_default().to_owned();
         let claim = (of("namespace"), of("name"));
         let mut secrets = Vec::new();
-        // One without a namespace is in the claim's.
+        // A Secret reference without a namespace uses the claim's namespace.
         let mut add = |namespace: Option<&str>, name: Option<&str>| {
             if let Some(name) = name {
                 let namespace = namespace.unwrap_or(&claim.0).to_owned();
@@ -143,7 +144,7 @@ impl VolumeReferences {
             let reference = &spec[kind]["secretRef"];
             add(text(reference, "namespace"), text(reference, "name"));
         }
-        // What the controller needs is not for kubelets.
+        // Kubelets get no access to the Secrets of the CSI controller.
         for field in ["nodePublishSecretRef", "nodeStageSecretRef", "nodeExpandSecretRef"] {
             let reference = &spec["csi"][field];
             add(text(reference, "namespace"), text(reference, "name"));
@@ -159,7 +160,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_need_what_they_mention() {
+    fn pod_references_are_collected() {
         let pod = json!({
             "metadata": {"name": "p", "namespace": "ns"},
             "spec": {
@@ -211,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_need_secrets_where_their_claim_is() {
+    fn volume_secrets_default_to_the_claim_namespace() {
         let volume = json!({"spec": {
             "claimRef": {"namespace": "ns", "name": "c"},
             "iscsi": {"secretRef": {"name": "here"}},

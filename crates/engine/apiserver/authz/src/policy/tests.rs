@@ -1,4 +1,4 @@
-//! The compiled policy against upstream's answers and against the plain reading of the rules.
+//! Tests of the compiled policy against upstream's responses and against direct rule evaluation.
 
 use engenho_catalog::boot;
 use proptest::prelude::*;
@@ -53,7 +53,7 @@ fn ask_path(identity: &Identity, verb: &str, path: &str) -> Attributes {
     }
 }
 
-/// The roles and bindings of a fresh cluster, aggregated.
+/// Returns the bootstrap policy with aggregation applied.
 pub(crate) fn boot_policy(extra_bindings: &[Value]) -> Policy {
     let of = |kind: &str| {
         let ours = boot::objects().filter(|o| o["apiVersion"] == V1 && o["kind"] == kind);
@@ -192,7 +192,7 @@ fn subjects_are_matched_by_kind() {
 }
 
 #[test]
-fn what_cannot_be_resolved_is_told_and_grants_nothing() {
+fn missing_role_is_reported_and_grants_nothing() {
     let alice = user("alice", &["dev"]);
     let subjects = json!([{"kind": "User", "name": "alice"}]);
     let none: [Value; 0] = [];
@@ -220,7 +220,7 @@ fn what_cannot_be_resolved_is_told_and_grants_nothing() {
 }
 
 #[test]
-fn unreadable_objects_grant_nothing_and_are_listed() {
+fn malformed_objects_grant_nothing_and_are_listed() {
     let all = json!([{"verbs": ["*"], "apiGroups": ["*"], "resources": ["*"]}]);
     let none: [Value; 0] = [];
     let mut wrong = binding("ns", "b", "ClusterRole", "cr", json!([{"kind": "User", "name": 7}]));
@@ -231,7 +231,7 @@ fn unreadable_objects_grant_nothing_and_are_listed() {
 }
 
 #[test]
-fn a_fresh_cluster_answers_as_upstream() {
+fn bootstrap_policy_decides_as_upstream() {
     let edit = binding(
         "ns",
         "e",
@@ -288,7 +288,7 @@ fn a_fresh_cluster_answers_as_upstream() {
 }
 
 #[test]
-fn a_review_lists_the_rules_as_upstream_does() {
+fn rules_review_matches_upstream() {
     let pods = json!([{"verbs": ["get", "list"], "apiGroups": [""], "resources": ["pods", "pods/log"]}]);
     let mut policy = boot_policy(&[binding(
         "ns",
@@ -321,8 +321,8 @@ fn a_review_lists_the_rules_as_upstream_does() {
 }
 
 #[test]
-fn a_policy_stays_small() {
-    // A few hundred verbs, groups, resources and names are all that the built-in roles consist of.
+fn bootstrap_policy_interns_few_strings() {
+    // The built-in roles consist of only a few hundred distinct verbs, groups, resources and names.
     assert!(boot_policy(&[]).strings() < 700, "{}", boot_policy(&[]).strings());
 }
 
@@ -371,7 +371,7 @@ fn grants() -> impl Strategy<Value = Vec<Grant>> {
 }
 
 proptest! {
-    /// Compiling changes nothing: the policy allows exactly what some rule of some binding to the caller allows.
+    /// The compiled policy allows a request exactly when a rule of one of the caller's bindings does.
     #[test]
     fn compiled_and_plain_evaluation_agree(
         grants in grants(), name in word(), groups in words(2), account: bool,
@@ -408,7 +408,7 @@ proptest! {
         let none: [Value; 0] = [];
         let policy = Policy::compile(&none, &roles, &bindings(true), &bindings(false));
         prop_assert_eq!(policy.authorize(&attributes).allowed(), expected);
-        // Whoever holds rules may grant them, and nothing he doesn't hold.
+        // The rules used for escalation checks allow exactly the same requests.
         let (held, _) = policy.policy_rules(&identity, namespace);
         prop_assert_eq!(held.iter().any(|r| r.allows(&attributes)), expected);
     }

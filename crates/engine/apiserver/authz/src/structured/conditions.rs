@@ -1,17 +1,17 @@
-//! The match conditions of a webhook: expressions about the review that it would be sent.
+//! Match conditions of a webhook authorizer: CEL expressions over the SubjectAccessReview.
 
 use engenho_cel::{Bindings, Budget, Environment, Program, Type, compile};
 use serde_json::{Value, json};
 
 use crate::union::aggregate_errors;
 
-/// What one expression may cost.
+/// The CEL cost limit of one expression.
 const BUDGET: Budget = Budget {
     remaining: u64::MAX,
     per_expression: 1_000_000,
 };
 
-/// Which requests a webhook is asked about: those for which all expressions are true.
+/// Compiled match conditions. A request is sent to the webhook only if all of them are true.
 #[derive(Debug, Default)]
 pub struct MatchConditions(Vec<(String, Program)>);
 
@@ -19,7 +19,7 @@ fn text_fields(names: &[&str]) -> Vec<(String, Type)> {
     names.iter().map(|name| ((*name).to_owned(), Type::String)).collect()
 }
 
-/// What `request` is: the spec of a SubjectAccessReview.
+/// Returns the CEL type of `request`, a SubjectAccessReviewSpec.
 fn request_type() -> Type {
     let texts = || Type::list(Type::String);
     let mut requirement = text_fields(&["key", "operator"]);
@@ -72,10 +72,10 @@ impl Compiler {
         Self(Environment::new().with("request", request_type()))
     }
 
-    /// One more condition.
+    /// Compiles `expression` and adds it to `conditions`.
     ///
     /// # Errors
-    /// Why it is none, in upstream's words.
+    /// Compilation failed. The message is upstream's.
     pub fn add(&self, conditions: &mut MatchConditions, expression: &str) -> Result<(), String> {
         let program = compile(expression, &self.0).and_then(|program| program.expecting(&[Type::Bool]));
         let program = program.map_err(|error| error.to_string())?;
@@ -84,8 +84,8 @@ impl Compiler {
     }
 }
 
-/// The spec of a review as expressions see it: texts are there even if they are empty.
-fn seen(spec: &Value) -> Value {
+/// Converts a SubjectAccessReviewSpec to the CEL `request` value, in which empty strings are present.
+fn request_value(spec: &Value) -> Value {
     let text = |of: &Value, key: &str| of[key].as_str().unwrap_or_default().to_owned();
     let mut request = json!({
         "user": text(spec, "user"),
@@ -122,20 +122,20 @@ fn seen(spec: &Value) -> Value {
 }
 
 impl MatchConditions {
-    /// Whether there are none, so that all requests match.
+    /// Returns true if there are no conditions, so that every request matches.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Whether the webhook is asked about a request. `spec` is that of the SubjectAccessReview of version v1.
+    /// Returns true if the request should be sent to the webhook. `spec` is a v1 SubjectAccessReviewSpec.
     ///
     /// # Errors
-    /// No condition is false, and some have no value.
-    pub fn hold(&self, spec: &Value) -> Result<bool, String> {
+    /// No condition is false, and at least one failed to evaluate.
+    pub fn matches(&self, spec: &Value) -> Result<bool, String> {
         if self.0.is_empty() {
             return Ok(true);
         }
-        let request = seen(spec);
+        let request = request_value(spec);
         let bindings = Bindings::new().with("request", &request);
         let mut errors = Vec::new();
         for (expression, program) in &self.0 {

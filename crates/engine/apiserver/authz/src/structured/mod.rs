@@ -1,4 +1,4 @@
-//! AuthorizationConfiguration: which authorizers decide, in which order.
+//! Structured authorization configuration (AuthorizationConfiguration), which defines the authorizer chain.
 
 mod conditions;
 mod validate;
@@ -9,68 +9,69 @@ use serde::Deserialize;
 
 pub use conditions::MatchConditions;
 
-/// Longest file, bytes.
+#[allow(deprecated)]
+pub use crate::compat::Surroundings;
+
+/// Maximum size of the configuration file in bytes.
 pub const CONFIG_BYTES_MAX: usize = 1024 * 1024;
-/// Most authorizers.
+/// Maximum number of authorizers.
 pub const AUTHORIZERS_MAX: usize = 64;
-/// Most match conditions of one webhook.
+/// Maximum number of match conditions per webhook.
 const CONDITIONS_MAX: usize = 64;
 
-/// Why a configuration cannot be used.
+/// The reason why an AuthorizationConfiguration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// It is too long.
-    #[error("it is longer than {CONFIG_BYTES_MAX} bytes")]
+    /// The file is too large.
+    #[error("the file is larger than {CONFIG_BYTES_MAX} bytes")]
     TooLong,
-    /// It is no such configuration.
-    #[error("it cannot be read: {reason}")]
+    /// The file is malformed.
+    #[error("failed to parse the file: {reason}")]
     Read {
-        /// What is wrong.
+        /// The parser's error message.
         reason: String,
     },
-    /// It is of another kind or version.
+    /// The kind or API version is not supported.
     #[error(
-        "{kind} of {api_version} is not known: write an AuthorizationConfiguration of apiserver.config.k8s.io/v1, \
+        "unsupported kind {kind} in {api_version}: expected AuthorizationConfiguration in apiserver.config.k8s.io/v1, \
          v1beta1 or v1alpha1"
     )]
     Kind {
-        /// Its `apiVersion`.
+        /// The file's `apiVersion`.
         api_version: String,
-        /// Its `kind`.
+        /// The file's `kind`.
         kind: String,
     },
-    /// What it says makes no sense.
+    /// Validation failed.
     #[error("{}", crate::union::aggregate_errors(.errors).unwrap_or_default())]
     Invalid {
-        /// Field and reason of each finding.
+        /// The field errors.
         errors: Vec<String>,
     },
-    /// An authorizer that is no webhook has a name of its own.
+    /// A built-in authorizer is not named after its type.
     #[error("expected name {expected} for authorizer {kind} instead of {found}")]
     Name {
-        /// Its name.
+        /// The required name.
         expected: String,
-        /// Its type.
+        /// The authorizer's type.
         kind: String,
-        /// What is written.
+        /// The name in the file.
         found: String,
     },
-    /// A type that a running server had is gone.
+    /// A reloaded configuration lacks an authorizer type that the running server has.
     #[error("missing required types: [{}]", .types.join(" "))]
     Missing {
-        /// The types.
+        /// The missing types.
         types: Vec<String>,
     },
-    /// A type that this server does not have.
+    /// The ABAC authorizer is not supported.
     #[error(
-        "authorizer type ABAC is not supported by this server: it takes no policy file. Grant rights by RBAC, or ask a \
-         webhook"
+        "authorizer type ABAC is not supported by this server, which has no ABAC policy file; use RBAC or a webhook"
     )]
     Abac,
-    /// A way to reach a webhook that this server does not have.
+    /// The `InClusterConfig` connection type is not supported.
     #[error(
-        "authorizer {name}: connectionInfo.type InClusterConfig is not for API servers: write a kubeconfig, and use \
-         KubeConfigFile"
+        "authorizer {name}: connectionInfo.type InClusterConfig is not supported; use KubeConfigFile with a kubeconfig"
     )]
     InCluster {
         /// Name of the authorizer.
@@ -78,16 +79,16 @@ pub enum ConfigError {
     },
 }
 
-/// What a webhook that fails decides.
+/// The decision when a webhook call fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FailurePolicy {
-    /// The next authorizer is asked.
+    /// Passes the request to the next authorizer.
     NoOpinion,
-    /// The request is refused.
+    /// Denies the request.
     Deny,
 }
 
-/// Version of the reviews that a webhook is sent.
+/// The SubjectAccessReview version sent to a webhook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReviewVersion {
     /// `authorization.k8s.io/v1`.
@@ -96,42 +97,42 @@ pub enum ReviewVersion {
     V1beta1,
 }
 
-/// How a webhook is asked.
+/// The settings of a webhook authorizer.
 #[derive(Debug)]
 pub struct WebhookConfig {
-    /// For how long an answer that allows is kept, milliseconds; 0 keeps none.
+    /// Cache TTL of allowed responses in milliseconds. 0 disables caching.
     pub authorized_ms: u64,
-    /// For how long another one is kept, milliseconds; 0 keeps none.
+    /// Cache TTL of other responses in milliseconds. 0 disables caching.
     pub unauthorized_ms: u64,
-    /// How long one review may take, milliseconds.
+    /// Timeout of one call in milliseconds.
     pub timeout_ms: u64,
-    /// Version of the reviews.
+    /// The SubjectAccessReview version.
     pub version: ReviewVersion,
-    /// What it means that it fails.
+    /// The decision when a call fails.
     pub failure_policy: FailurePolicy,
-    /// Path of the kubeconfig that says where it is.
+    /// Path of the kubeconfig with the webhook's address and credentials.
     pub kubeconfig: String,
-    /// Which requests it is asked about.
+    /// Selects the requests that are sent to the webhook.
     pub conditions: MatchConditions,
 }
 
-/// What an authorizer is.
+/// The type of an authorizer.
 #[derive(Debug)]
 pub enum AuthorizerKind {
-    /// What kubelets may do.
+    /// The Node authorizer.
     Node,
-    /// Roles and bindings.
+    /// The RBAC authorizer.
     Rbac,
-    /// Everything is allowed.
+    /// Allows every request.
     AlwaysAllow,
-    /// Nothing is allowed by it.
+    /// Allows no request.
     AlwaysDeny,
-    /// Somebody else is asked.
+    /// Sends a SubjectAccessReview to a webhook.
     Webhook(Box<WebhookConfig>),
 }
 
 impl AuthorizerKind {
-    /// Its name in configurations and metrics.
+    /// Returns the type's name, as used in configurations and metrics.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Node => "Node",
@@ -143,29 +144,29 @@ impl AuthorizerKind {
     }
 }
 
-/// One authorizer.
+/// An entry of the authorizer chain.
 #[derive(Debug)]
 pub struct AuthorizerConfig {
-    /// Its name, for metrics.
+    /// The name used in metrics.
     pub name: String,
-    /// What it is.
+    /// The type and its settings.
     pub kind: AuthorizerKind,
 }
 
-/// Who decides, in this order.
+/// A validated and compiled AuthorizationConfiguration.
 #[derive(Debug)]
 pub struct AuthorizationConfig {
-    /// The authorizers.
+    /// The authorizers, in the order in which they are consulted.
     pub authorizers: Vec<AuthorizerConfig>,
     document: Document,
 }
 
-/// What surrounds a configuration.
+/// The inputs to validation that come from outside the file.
 #[derive(Clone, Copy)]
-pub struct Surroundings<'a> {
-    /// Why the file of a kubeconfig cannot be used, if so.
+pub struct ValidationContext<'a> {
+    /// Checks a kubeconfig path, and returns an error message if the file is unusable.
     pub check_file: &'a dyn Fn(&str) -> Option<String>,
-    /// Types that must be there: those that a running server has.
+    /// The authorizer types that must be present. On reload, these are the running server's types.
     pub required: &'a BTreeSet<&'static str>,
 }
 
@@ -221,11 +222,11 @@ struct ConditionDocument {
 }
 
 impl AuthorizationConfig {
-    /// Reads a configuration, YAML or JSON.
+    /// Parses and validates a configuration in YAML or JSON.
     ///
     /// # Errors
-    /// What is wrong with it, in upstream's words.
-    pub fn parse(text: &str, surroundings: Surroundings<'_>) -> Result<Self, ConfigError> {
+    /// The file is malformed or invalid. Validation errors use upstream's messages.
+    pub fn parse(text: &str, context: ValidationContext<'_>) -> Result<Self, ConfigError> {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLong);
         }
@@ -240,9 +241,9 @@ impl AuthorizationConfig {
                 kind: document.kind,
             });
         }
-        let authorizers = validate::compile(&document, surroundings)?;
+        let authorizers = validate::compile(&document, context)?;
         let has = |wanted: &str| authorizers.iter().any(|one| one.kind.name() == wanted);
-        let missing = surroundings.required.iter().filter(|wanted| !has(wanted));
+        let missing = context.required.iter().filter(|wanted| !has(wanted));
         let types: Vec<String> = missing.map(|wanted| (*wanted).to_owned()).collect();
         if !types.is_empty() {
             return Err(ConfigError::Missing { types });
@@ -250,13 +251,13 @@ impl AuthorizationConfig {
         Ok(Self { authorizers, document })
     }
 
-    /// Whether it says the same as another one.
-    pub fn says_the_same(&self, other: &Self) -> bool {
+    /// Returns true if both configurations were parsed from equal documents.
+    pub fn is_equivalent(&self, other: &Self) -> bool {
         self.document == other.document
     }
 
-    /// The types that a reloaded configuration must have too: all that are no webhook.
-    pub fn lasting_types(&self) -> BTreeSet<&'static str> {
+    /// Returns the authorizer types that a reloaded configuration must keep: all except `Webhook`.
+    pub fn required_types(&self) -> BTreeSet<&'static str> {
         let types = self.authorizers.iter().map(|one| one.kind.name());
         types.filter(|kind| *kind != "Webhook").collect()
     }

@@ -1,4 +1,4 @@
-//! Configurations that are right and wrong, and match conditions.
+//! Tests of AuthorizationConfiguration and match conditions.
 
 use serde_json::json;
 
@@ -19,11 +19,11 @@ fn parse_with(authorizers: &str, required: &BTreeSet<&'static str>) -> Result<Au
     let text =
         format!("apiVersion: apiserver.config.k8s.io/v1\nkind: AuthorizationConfiguration\nauthorizers:{authorizers}");
     let check_file = |file: &str| file.contains("missing").then(|| "error loading file: gone".to_owned());
-    let surroundings = Surroundings {
+    let context = ValidationContext {
         check_file: &check_file,
         required,
     };
-    AuthorizationConfig::parse(&text, surroundings).map_err(|error| error.to_string())
+    AuthorizationConfig::parse(&text, context).map_err(|error| error.to_string())
 }
 
 fn parse(authorizers: &str) -> Result<AuthorizationConfig, String> {
@@ -55,8 +55,11 @@ fn authorizers_keep_their_order() {
     let config = parse(&text).expect("a configuration");
     let kinds: Vec<&str> = config.authorizers.iter().map(|one| one.kind.name()).collect();
     assert_eq!(kinds, ["Webhook", "Node", "RBAC"]);
-    assert_eq!(config.lasting_types().into_iter().collect::<Vec<_>>(), ["Node", "RBAC"]);
-    assert!(config.says_the_same(&parse(&format!("{text}\n# a remark\n")).expect("a configuration")));
+    assert_eq!(
+        config.required_types().into_iter().collect::<Vec<_>>(),
+        ["Node", "RBAC"]
+    );
+    assert!(config.is_equivalent(&parse(&format!("{text}\n# a remark\n")).expect("a configuration")));
     let required = BTreeSet::from(["AlwaysDeny", "RBAC"]);
     let missing = parse_with(&text, &required).expect_err("missing");
     assert_eq!(missing, "missing required types: [AlwaysDeny]");
@@ -66,17 +69,17 @@ fn authorizers_keep_their_order() {
             "kind": "AuthorizationConfiguration",
             "authorizers": [{"type": "RBAC", "name": "rbac"}],
         });
-        let surroundings = Surroundings {
+        let context = ValidationContext {
             check_file: &|_| None,
             required: &BTreeSet::new(),
         };
-        let parsed = AuthorizationConfig::parse(&text.to_string(), surroundings);
+        let parsed = AuthorizationConfig::parse(&text.to_string(), context);
         assert_eq!(parsed.is_ok(), version != "v2", "{version}");
     }
 }
 
 #[test]
-fn a_webhook_has_defaults() {
+fn webhook_settings_are_defaulted() {
     let found = webhook(WEBHOOK);
     assert_eq!(
         (found.authorized_ms, found.unauthorized_ms, found.timeout_ms),
@@ -99,7 +102,7 @@ fn a_webhook_has_defaults() {
 }
 
 #[test]
-fn what_is_wrong_is_told_as_upstream_tells_it() {
+fn validation_errors_match_upstream() {
     let file = "connectionInfo: {type: KubeConfigFile, kubeConfigFile: /etc/hook.yaml}";
     for (text, expected) in [
         (
@@ -195,7 +198,7 @@ fn what_is_wrong_is_told_as_upstream_tells_it() {
 }
 
 #[test]
-fn what_this_server_lacks_is_told() {
+fn abac_and_in_cluster_config_are_rejected() {
     assert!(wrong(" [{type: ABAC, name: abac}]").contains("ABAC is not supported"));
     let inside = hook((
         "{type: KubeConfigFile, kubeConfigFile: /etc/hook.yaml}",
@@ -205,7 +208,7 @@ fn what_this_server_lacks_is_told() {
 }
 
 #[test]
-fn conditions_choose_requests() {
+fn match_conditions_select_requests() {
     let conditions = |expressions: &[&str]| {
         let list: Vec<_> = expressions.iter().map(|e| json!({ "expression": e })).collect();
         let list = serde_json::Value::from(list);
@@ -251,16 +254,20 @@ fn conditions_choose_requests() {
         ),
     ] {
         let conditions = conditions(&[expression]);
-        assert_eq!(conditions.hold(&pods), Ok(of_pods), "{expression}");
-        assert_eq!(conditions.hold(&path), Ok(of_path), "{expression}");
+        assert_eq!(conditions.matches(&pods), Ok(of_pods), "{expression}");
+        assert_eq!(conditions.matches(&path), Ok(of_path), "{expression}");
     }
     let failing = conditions(&[
         "request.resourceAttributes.verb == 'get'",
         "request.extra['x'][0] == ''",
     ]);
-    assert_eq!(failing.hold(&pods), Ok(false), "one that is false settles it");
     assert_eq!(
-        failing.hold(&path),
+        failing.matches(&pods),
+        Ok(false),
+        "a false condition takes precedence over errors"
+    );
+    assert_eq!(
+        failing.matches(&path),
         Err(
             "[cel evaluation error: expression 'request.resourceAttributes.verb == 'get'' resulted in error: no such \
              key: resourceAttributes, cel evaluation error: expression 'request.extra['x'][0] == ''' resulted in error: \
@@ -271,7 +278,7 @@ fn conditions_choose_requests() {
     let costly = conditions(&[
         "'aaaaaaaaaaaaaaaaaaaaaaaaaaaaaa'.matches('(a*)*') && [0,1,2,3,4,5,6,7,8,9].all(a, [0,1,2,3,4,5,6,7,8,9].all(b, [0,1,2,3,4,5,6,7,8,9].all(c, [0,1,2,3,4,5,6,7,8,9].all(d, [0,1,2,3,4,5,6,7,8,9].all(e, [0,1,2,3,4,5,6,7,8,9].all(f, a + b + c + d + e + f < 100))))))",
     ]);
-    let error = costly.hold(&path).expect_err("too costly");
+    let error = costly.matches(&path).expect_err("too costly");
     assert!(
         error.ends_with("operation cancelled: actual cost limit exceeded"),
         "{error}"

@@ -1,4 +1,4 @@
-//! Whether a configuration makes sense, in upstream's words; what does is compiled.
+//! Validation and compilation of an AuthorizationConfiguration, with upstream's error messages.
 
 use engenho_apimachinery::duration;
 use engenho_validation::names;
@@ -7,24 +7,24 @@ use serde_json::json;
 use super::conditions::{Compiler, MatchConditions};
 use super::{
     AUTHORIZERS_MAX, AuthorizerConfig, AuthorizerDocument, AuthorizerKind, CONDITIONS_MAX, ConfigError, Document,
-    FailurePolicy, ReviewVersion, Surroundings, WebhookConfig, WebhookDocument,
+    FailurePolicy, ReviewVersion, ValidationContext, WebhookConfig, WebhookDocument,
 };
 
-/// The types of authorizers, in the order of their names.
+/// The authorizer types, sorted by name.
 const TYPES: [&str; 6] = ["ABAC", "AlwaysAllow", "AlwaysDeny", "Node", "RBAC", "Webhook"];
 const SECOND_NS: i64 = 1_000_000_000;
-/// Longest that one review may take.
+/// Maximum webhook timeout.
 const TIMEOUT_NS_MAX: i64 = 30 * SECOND_NS;
-/// For how long an answer that allows is kept, if nothing else is said.
+/// Default `authorizedTTL`.
 const AUTHORIZED_NS: i64 = 5 * 60 * SECOND_NS;
-/// For how long another one is kept, if nothing else is said.
+/// Default `unauthorizedTTL`.
 const UNAUTHORIZED_NS: i64 = 30 * SECOND_NS;
 
-/// Collects findings.
+/// Collects formatted field errors.
 #[derive(Default)]
-struct Findings(Vec<String>);
+struct ErrorList(Vec<String>);
 
-impl Findings {
+impl ErrorList {
     fn invalid(&mut self, field: &str, value: &str, detail: &str) {
         self.0.push(format!("{field}: Invalid value: {value:?}: {detail}"));
     }
@@ -47,22 +47,22 @@ impl Findings {
     }
 }
 
-/// Compiles a document, or tells all that is wrong with it.
+/// Compiles a document, or returns all of its validation errors.
 pub(super) fn compile(
     document: &Document,
-    surroundings: Surroundings<'_>,
+    context: ValidationContext<'_>,
 ) -> Result<Vec<AuthorizerConfig>, ConfigError> {
-    let mut findings = Findings::default();
+    let mut errors = ErrorList::default();
     let all = document.authorizers.as_deref().unwrap_or_default();
     if all.is_empty() {
-        findings.required("authorizers", "at least one authorization mode must be defined");
+        errors.required("authorizers", "at least one authorization mode must be defined");
     }
     if all.len() > AUTHORIZERS_MAX {
-        findings.0.push(format!(
+        errors.0.push(format!(
             "authorizers: Too many: {}: must have at most {AUTHORIZERS_MAX} items",
             all.len()
         ));
-        return Err(ConfigError::Invalid { errors: findings.0 });
+        return Err(ConfigError::Invalid { errors: errors.0 });
     }
     let compiler = Compiler::new();
     let (mut types, mut seen): (Vec<&str>, Vec<&str>) = (Vec::new(), Vec::new());
@@ -72,36 +72,36 @@ pub(super) fn compile(
         let kind = one.kind.as_str();
         webhooks.push(None);
         if kind.is_empty() {
-            findings.required(&format!("{field}.type"), "");
+            errors.required(&format!("{field}.type"), "");
             continue;
         }
         if !TYPES.contains(&kind) {
-            findings.unsupported(&format!("{field}.type"), &format!("{kind:?}"), &TYPES);
+            errors.unsupported(&format!("{field}.type"), &format!("{kind:?}"), &TYPES);
             continue;
         }
         if types.contains(&kind) && kind != "Webhook" {
-            findings.duplicate(&format!("{field}.type"), kind);
+            errors.duplicate(&format!("{field}.type"), kind);
             continue;
         }
         types.push(kind);
-        name(&one.name, &format!("{field}.name"), &seen, &mut findings);
+        name(&one.name, &format!("{field}.name"), &seen, &mut errors);
         seen.push(&one.name);
         match (&one.webhook, kind == "Webhook") {
-            (None, true) => findings.required(&format!("{field}.webhook"), "required when type=Webhook"),
-            (Some(_), false) => findings.invalid(
+            (None, true) => errors.required(&format!("{field}.webhook"), "required when type=Webhook"),
+            (Some(_), false) => errors.invalid(
                 &format!("{field}.webhook"),
                 "non-null",
                 "may only be specified when type=Webhook",
             ),
             (Some(document), true) => {
-                let compiled = webhook(document, &field, &compiler, surroundings, &mut findings);
+                let compiled = webhook(document, &field, &compiler, context, &mut errors);
                 webhooks[at] = compiled;
             }
             (None, false) => {}
         }
     }
-    if !findings.0.is_empty() {
-        return Err(ConfigError::Invalid { errors: findings.0 });
+    if !errors.0.is_empty() {
+        return Err(ConfigError::Invalid { errors: errors.0 });
     }
     all.iter().zip(webhooks).map(authorizer).collect()
 }
@@ -136,39 +136,39 @@ fn authorizer(
     })
 }
 
-fn name(name: &str, field: &str, seen: &[&str], findings: &mut Findings) {
+fn name(name: &str, field: &str, seen: &[&str], errors: &mut ErrorList) {
     if name.is_empty() {
-        return findings.required(field, "");
+        return errors.required(field, "");
     }
     if seen.contains(&name) {
-        return findings.duplicate(field, name);
+        return errors.duplicate(field, name);
     }
     let wrong = names::dns_subdomain(name);
     if !wrong.is_empty() {
         let detail = format!("authorizer name is invalid: {}", wrong.join(", "));
-        findings.invalid(field, name, &detail);
+        errors.invalid(field, name, &detail);
     }
 }
 
-/// `None` if it is wrong, or cannot be reached by this server.
+/// Validates and compiles a webhook. Returns `None` if `connectionInfo` is invalid or unsupported.
 fn webhook(
     document: &WebhookDocument,
     field: &str,
     compiler: &Compiler,
-    surroundings: Surroundings<'_>,
-    findings: &mut Findings,
+    context: ValidationContext<'_>,
+    errors: &mut ErrorList,
 ) -> Option<WebhookConfig> {
     let at = |name: &str| format!("{field}.{name}");
-    let timeout = span(document.timeout.as_deref(), 0, &at("timeout"), findings);
+    let timeout = span(document.timeout.as_deref(), 0, &at("timeout"), errors);
     if timeout == 0 {
-        findings.required(&at("timeout"), "");
+        errors.required(&at("timeout"), "");
     } else if !(0..=TIMEOUT_NS_MAX).contains(&timeout) {
-        findings.invalid(&at("timeout"), &duration::format(timeout), "must be > 0s and <= 30s");
+        errors.invalid(&at("timeout"), &duration::format(timeout), "must be > 0s and <= 30s");
     }
     let mut ttl = |value: &Option<String>, default: i64, name: &str| {
-        let found = span(value.as_deref(), default, &at(name), findings);
+        let found = span(value.as_deref(), default, &at(name), errors);
         if found < 0 {
-            findings.invalid(&at(name), &duration::format(found), "must be > 0s");
+            errors.invalid(&at(name), &duration::format(found), "must be > 0s");
         }
         found
     };
@@ -179,11 +179,11 @@ fn webhook(
         "v1beta1" => ReviewVersion::V1beta1,
         "v1" => ReviewVersion::V1,
         "" => {
-            findings.required(&at("subjectAccessReviewVersion"), "");
+            errors.required(&at("subjectAccessReviewVersion"), "");
             ReviewVersion::V1
         }
         other => {
-            findings.unsupported(
+            errors.unsupported(
                 &at("subjectAccessReviewVersion"),
                 &format!("{other:?}"),
                 &["v1", "v1beta1"],
@@ -195,29 +195,29 @@ fn webhook(
     match document.match_condition_subject_access_review_version.as_str() {
         "v1" => {}
         "" if conditions.is_empty() => {}
-        "" => findings.required(
+        "" => errors.required(
             &at("matchConditionSubjectAccessReviewVersion"),
             "required if match conditions are specified",
         ),
         other => {
             let field = at("matchConditionSubjectAccessReviewVersion");
-            findings.unsupported(&field, &format!("{other:?}"), &["v1"]);
+            errors.unsupported(&field, &format!("{other:?}"), &["v1"]);
         }
     }
     let failure_policy = match document.failure_policy.as_str() {
         "NoOpinion" => FailurePolicy::NoOpinion,
         "Deny" => FailurePolicy::Deny,
         "" => {
-            findings.required(&at("failurePolicy"), "");
+            errors.required(&at("failurePolicy"), "");
             FailurePolicy::Deny
         }
         other => {
-            findings.unsupported(&at("failurePolicy"), &format!("{other:?}"), &["NoOpinion", "Deny"]);
+            errors.unsupported(&at("failurePolicy"), &format!("{other:?}"), &["NoOpinion", "Deny"]);
             FailurePolicy::Deny
         }
     };
-    let kubeconfig = connection(document, &at("connectionInfo"), surroundings, findings);
-    let conditions = compile_conditions(conditions, &at("matchConditions"), compiler, findings);
+    let kubeconfig = connection(document, &at("connectionInfo"), context, errors);
+    let conditions = compile_conditions(conditions, &at("matchConditions"), compiler, errors);
     let kept_ms = |span: i64, keeps: Option<bool>| if keeps == Some(false) { 0 } else { milliseconds(span) };
     Some(WebhookConfig {
         authorized_ms: kept_ms(authorized, document.cache_authorized_requests),
@@ -230,38 +230,38 @@ fn webhook(
     })
 }
 
-/// The path of the kubeconfig.
+/// Validates `connectionInfo` and returns the kubeconfig path.
 fn connection(
     document: &WebhookDocument,
     field: &str,
-    surroundings: Surroundings<'_>,
-    findings: &mut Findings,
+    context: ValidationContext<'_>,
+    errors: &mut ErrorList,
 ) -> Option<String> {
     let connection = &document.connection_info;
     let file_field = format!("{field}.kubeConfigFile");
     let file = connection.kube_config_file.as_deref();
     match connection.kind.as_str() {
-        "" => findings.required(&format!("{field}.type"), ""),
+        "" => errors.required(&format!("{field}.type"), ""),
         "InClusterConfig" => {
             if let Some(file) = file {
-                findings.invalid(&file_field, file, "can only be set when type=KubeConfigFile");
+                errors.invalid(&file_field, file, "can only be set when type=KubeConfigFile");
             }
         }
         "KubeConfigFile" => match file {
-            None | Some("") => findings.required(&file_field, ""),
+            None | Some("") => errors.required(&file_field, ""),
             Some(file) if !file.starts_with('/') => {
-                findings.invalid(&file_field, file, "must be an absolute path");
+                errors.invalid(&file_field, file, "must be an absolute path");
             }
-            Some(file) => match (surroundings.check_file)(file) {
-                Some(wrong) => findings.invalid(&file_field, file, &wrong),
+            Some(file) => match (context.check_file)(file) {
+                Some(wrong) => errors.invalid(&file_field, file, &wrong),
                 None => return Some(file.to_owned()),
             },
         },
         other => {
-            // In the order of the fields of Go's structure.
+            // Keys are in the field order of the Go struct.
             let shown = format!(r#"{{"Type":{},"KubeConfigFile":{}}}"#, json!(other), json!(file));
             let supported = ["InClusterConfig", "KubeConfigFile"];
-            findings.unsupported(&format!("{field}.type"), &shown, &supported);
+            errors.unsupported(&format!("{field}.type"), &shown, &supported);
         }
     }
     None
@@ -271,11 +271,11 @@ fn compile_conditions(
     documents: &[super::ConditionDocument],
     field: &str,
     compiler: &Compiler,
-    findings: &mut Findings,
+    errors: &mut ErrorList,
 ) -> MatchConditions {
     let mut conditions = MatchConditions::default();
     if documents.len() > CONDITIONS_MAX {
-        findings.0.push(format!(
+        errors.0.push(format!(
             "{field}: Too many: {}: must have at most {CONDITIONS_MAX} items",
             documents.len()
         ));
@@ -286,28 +286,28 @@ fn compile_conditions(
         let field = format!("{field}[{at}].expression");
         let expression = document.expression.as_str();
         if expression.trim().is_empty() {
-            findings.required(&field, "");
+            errors.required(&field, "");
         } else if seen.contains(&expression) {
-            findings.duplicate(&field, expression);
+            errors.duplicate(&field, expression);
         } else {
             seen.push(expression);
             if let Err(error) = compiler.add(&mut conditions, expression) {
-                findings.invalid(&field, expression, &error);
+                errors.invalid(&field, expression, &error);
             }
         }
     }
     conditions
 }
 
-/// A span of time, nanoseconds. As upstream, none and an empty one are what is assumed.
-fn span(text: Option<&str>, default: i64, field: &str, findings: &mut Findings) -> i64 {
+/// Parses a duration into nanoseconds. As upstream, a missing or zero duration takes the default.
+fn span(text: Option<&str>, default: i64, field: &str, errors: &mut ErrorList) -> i64 {
     let Some(text) = text else { return default };
     match duration::parse(text) {
         Some(0) => default,
         Some(span) => span,
         None => {
-            findings.invalid(field, text, &format!("time: invalid duration {text:?}"));
-            // Nothing more is said of it.
+            errors.invalid(field, text, &format!("time: invalid duration {text:?}"));
+            // Return a valid duration, so that the field gets no second error.
             SECOND_NS
         }
     }
