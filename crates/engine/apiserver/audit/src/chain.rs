@@ -1,27 +1,30 @@
-//! Lines that are linked: each tells its number, the hash of the line before and its own, so that a line that was
-//! changed, removed or put elsewhere shows.
+//! The audit log's hash chain. Each line carries its sequence number, the previous line's hash and its own hash, so
+//! that a modified, removed or reordered line is detected.
 //!
-//! A line is a JSON object, an event whose last member is `link`:
-//! `{…,"link":{"seq":7,"prev":"<64 hex digits>","hash":"<64 hex digits>"}}`. `hash` is BLAKE3 in the mode that derives
-//! keys, with the context [`CONTEXT`], over the number (8 bytes, little endian), the 32 bytes of `prev`, and the event
-//! without `link`. The first line ever has number 1 and a `prev` of zeros.
+//! A line is a JSON event whose last member is `link`:
+//! `{…,"link":{"seq":7,"prev":"<64 hex digits>","hash":"<64 hex digits>"}}`. `hash` is BLAKE3 in key derivation mode,
+//! with the context [`CONTEXT`], over the sequence number (8 bytes, little endian), the 32 bytes of `prev`, and the
+//! event without `link`. The first line has sequence number 1 and an all-zero `prev`.
 //!
-//! Whoever can write all files can make a new chain, and nobody misses lines at the end: the head that [`Verifier`]
-//! tells has to be kept elsewhere for that.
+//! Anyone with write access to all files can rebuild the chain or truncate it. To detect that, store the head reported
+//! by [`Verifier`] elsewhere.
 
 use std::fmt;
 
-/// Context of the hashes.
+#[allow(deprecated)]
+pub use crate::compat::Fault;
+
+/// The BLAKE3 key derivation context.
 pub const CONTEXT: &str = "engenho audit log line v1";
 
 const MARK: &[u8] = br#","link":{"seq":"#;
 
-/// Where a chain stands: number and hash of its last line.
+/// The head of a chain: the sequence number and hash of its last line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Head {
-    /// Number of the last line, 0 before the first.
+    /// Sequence number of the last line, or 0 for an empty chain.
     pub seq: u64,
-    /// Its hash.
+    /// Hash of the last line.
     pub hash: [u8; 32],
 }
 
@@ -43,7 +46,7 @@ fn hash(seq: u64, prev: &[u8; 32], event: &[u8]) -> [u8; 32] {
     *hasher.finalize().as_bytes()
 }
 
-/// Appends `event`, a JSON object, to `out` as the line that follows `head`, and moves the head on.
+/// Appends `event`, a JSON object, to `out` as the line after `head`, and advances `head`.
 pub fn append(head: &mut Head, event: &[u8], out: &mut Vec<u8>) {
     let (seq, prev) = (head.seq + 1, head.hash);
     *head = Head {
@@ -57,12 +60,12 @@ pub fn append(head: &mut Head, event: &[u8], out: &mut Vec<u8>) {
     out.push(b'\n');
 }
 
-/// What follows the mark.
+/// Formats the rest of a line after [`MARK`].
 fn link(seq: u64, prev: &[u8; 32], hash: &[u8; 32]) -> String {
     format!("{seq},\"prev\":\"{}\",\"hash\":\"{}\"}}}}", hex(prev), hex(hash))
 }
 
-/// A line taken apart.
+/// A parsed line.
 struct Line {
     event: Vec<u8>,
     seq: u64,
@@ -72,7 +75,7 @@ struct Line {
 
 fn split(line: &[u8]) -> Option<Line> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
-    // The link is of a bounded length, and the last thing in the line.
+    // The link is at the end of the line and has a bounded length.
     let tail_at = line.len().saturating_sub(MARK.len() + 200);
     let at = tail_at + line[tail_at..].windows(MARK.len()).rposition(|window| window == MARK)?;
     let whole = std::str::from_utf8(&line[at + MARK.len()..]).ok()?;
@@ -82,7 +85,7 @@ fn split(line: &[u8]) -> Option<Line> {
     let mut event = line[..at].to_vec();
     event.push(b'}');
     let (seq, prev, hash) = (seq.parse().ok()?, unhex(prev)?, unhex(own)?);
-    // Only as it is written here: no other digits for the same numbers.
+    // Accept only the canonical spelling of the numbers and hashes.
     (whole == link(seq, &prev, &hash)).then_some(Line { event, seq, prev, hash })
 }
 
@@ -98,7 +101,7 @@ fn unhex(text: &str) -> Option<[u8; 32]> {
     Some(out)
 }
 
-/// The head that a last line tells; `None` if it is no line of a chain.
+/// Returns the head of a chain that ends with `line`, or `None` if the line is malformed or its hash is wrong.
 pub fn head_of(line: &[u8]) -> Option<Head> {
     let line = split(line)?;
     (hash(line.seq, &line.prev, &line.event) == line.hash).then_some(Head {
@@ -107,43 +110,43 @@ pub fn head_of(line: &[u8]) -> Option<Head> {
     })
 }
 
-/// What is wrong with a line.
+/// The reason why a line fails verification.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Fault {
-    /// It is no line of a chain.
-    #[error("it is not a line of an audit log")]
+pub enum VerifyError {
+    /// The line has no valid link.
+    #[error("not an audit log line")]
     Foreign,
-    /// It is not what was written.
-    #[error("it was changed (number {seq})")]
+    /// The line does not match its hash.
+    #[error("the line was changed (sequence number {seq})")]
     Changed {
-        /// Its number.
+        /// Sequence number of the line.
         seq: u64,
     },
-    /// The line before is not the one that was there when it was written.
-    #[error("the line before it, number {seq}, was replaced")]
+    /// The previous line's hash does not match this line's `prev`.
+    #[error("the previous line (sequence number {seq}) was replaced")]
     Replaced {
-        /// Number of the line before.
+        /// Sequence number of the previous line.
         seq: u64,
     },
-    /// Lines are missing before it.
-    #[error("numbers {first} to {last} were removed before it")]
+    /// Lines are missing before this line.
+    #[error("sequence numbers {first} to {last} were removed before this line")]
     Removed {
-        /// The first that is missing.
+        /// The first missing sequence number.
         first: u64,
-        /// The last that is missing.
+        /// The last missing sequence number.
         last: u64,
     },
-    /// It was here before, or belongs elsewhere.
-    #[error("number {seq} does not belong here, number {wanted} does")]
+    /// The line is duplicated or out of order.
+    #[error("sequence number {seq} is out of order; expected {wanted}")]
     Displaced {
-        /// Its number.
+        /// Sequence number of the line.
         seq: u64,
-        /// The number that belongs here.
+        /// The expected sequence number.
         wanted: u64,
     },
 }
 
-/// Looks at the lines of a log, in the order in which they were written.
+/// Verifies the lines of an audit log in the order in which they were written.
 #[derive(Debug, Clone, Default)]
 pub struct Verifier {
     first: Option<u64>,
@@ -152,33 +155,33 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Looks at the next line.
-    pub fn line(&mut self, line: &[u8]) -> Result<(), Fault> {
-        let line = split(line).ok_or(Fault::Foreign)?;
+    /// Verifies the next line.
+    pub fn line(&mut self, line: &[u8]) -> Result<(), VerifyError> {
+        let line = split(line).ok_or(VerifyError::Foreign)?;
         let seq = line.seq;
         if hash(seq, &line.prev, &line.event) != line.hash {
-            return Err(Fault::Changed { seq });
+            return Err(VerifyError::Changed { seq });
         }
         match self.first {
             None => {
                 if seq == 0 || (seq == 1 && line.prev != [0; 32]) {
-                    return Err(Fault::Changed { seq });
+                    return Err(VerifyError::Changed { seq });
                 }
                 self.first = Some(seq);
             }
             Some(_) => {
                 let wanted = self.head.seq + 1;
                 if seq > wanted {
-                    return Err(Fault::Removed {
+                    return Err(VerifyError::Removed {
                         first: wanted,
                         last: seq - 1,
                     });
                 }
                 if seq < wanted {
-                    return Err(Fault::Displaced { seq, wanted });
+                    return Err(VerifyError::Displaced { seq, wanted });
                 }
                 if line.prev != self.head.hash {
-                    return Err(Fault::Replaced { seq: self.head.seq });
+                    return Err(VerifyError::Replaced { seq: self.head.seq });
                 }
             }
         }
@@ -187,17 +190,17 @@ impl Verifier {
         Ok(())
     }
 
-    /// Number of the first line that was seen.
+    /// Returns the sequence number of the first verified line.
     pub fn first(&self) -> Option<u64> {
         self.first
     }
 
-    /// Where the chain stands.
+    /// Returns the head of the verified chain.
     pub fn head(&self) -> Head {
         self.head
     }
 
-    /// How many lines were seen.
+    /// Returns the number of verified lines.
     pub fn lines(&self) -> u64 {
         self.lines
     }
@@ -223,10 +226,10 @@ mod tests {
         (0..events).map(line).collect()
     }
 
-    fn verify(lines: &[Vec<u8>]) -> Result<Head, (usize, Fault)> {
+    fn verify(lines: &[Vec<u8>]) -> Result<Head, (usize, VerifyError)> {
         let mut verifier = Verifier::default();
         for (i, line) in lines.iter().enumerate() {
-            verifier.line(line).map_err(|fault| (i, fault))?;
+            verifier.line(line).map_err(|error| (i, error))?;
         }
         Ok(verifier.head())
     }
@@ -238,34 +241,34 @@ mod tests {
         let last: serde_json::Value = serde_json::from_slice(&lines[4]).expect("JSON");
         assert_eq!(last["link"]["seq"], 5);
         assert_eq!(head_of(&lines[4]), verify(&lines).ok());
-        // A log whose oldest files are gone begins later.
+        // A log whose oldest files were deleted starts at a later sequence number.
         assert_eq!(verify(&lines[2..]).map(|head| head.seq), Ok(5));
     }
 
     #[test]
-    fn what_was_done_to_a_log_is_named() {
+    fn removed_reordered_and_replaced_lines_are_detected() {
         let lines = log(6);
         let mut removed = lines.clone();
         removed.drain(2..4);
-        assert_eq!(verify(&removed), Err((2, Fault::Removed { first: 3, last: 4 })));
+        assert_eq!(verify(&removed), Err((2, VerifyError::Removed { first: 3, last: 4 })));
         let mut swapped = lines.clone();
         swapped.swap(1, 2);
-        assert_eq!(verify(&swapped), Err((1, Fault::Removed { first: 2, last: 2 })));
+        assert_eq!(verify(&swapped), Err((1, VerifyError::Removed { first: 2, last: 2 })));
         let mut twice = lines.clone();
         twice.insert(3, lines[2].clone());
-        assert_eq!(verify(&twice), Err((3, Fault::Displaced { seq: 3, wanted: 4 })));
-        // A line that was written anew, with a hash of its own, does not fit the one after it.
+        assert_eq!(verify(&twice), Err((3, VerifyError::Displaced { seq: 3, wanted: 4 })));
+        // A rewritten line with a valid hash of its own does not match the next line's `prev`.
         let mut head = head_of(&lines[1]).expect("a head");
         let mut forged = lines.clone();
         forged[2].clear();
         append(&mut head, b"{\"auditID\":\"x\"}", &mut forged[2]);
-        assert_eq!(verify(&forged), Err((3, Fault::Replaced { seq: 3 })));
-        assert_eq!(verify(&[b"{}\n".to_vec()]), Err((0, Fault::Foreign)));
+        assert_eq!(verify(&forged), Err((3, VerifyError::Replaced { seq: 3 })));
+        assert_eq!(verify(&[b"{}\n".to_vec()]), Err((0, VerifyError::Foreign)));
     }
 
     proptest! {
         #[test]
-        fn no_changed_byte_goes_unseen(at in 0_usize..6, offset: proptest::sample::Index, byte: u8) {
+        fn any_changed_byte_is_detected(at in 0_usize..6, offset: proptest::sample::Index, byte: u8) {
             let mut lines = log(6);
             let index = offset.index(lines[at].len() - 1);
             prop_assume!(lines[at][index] != byte);
@@ -275,7 +278,7 @@ mod tests {
         }
 
         #[test]
-        fn any_bytes_are_looked_at(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
+        fn arbitrary_bytes_fail_verification(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
             prop_assert_eq!(verify(&[bytes]).is_ok(), false);
         }
     }

@@ -1,4 +1,4 @@
-//! What is recorded of a request (`audit.k8s.io/v1` `Event`).
+//! Audit events (`audit.k8s.io/v1` `Event`).
 
 use std::collections::BTreeMap;
 
@@ -7,52 +7,52 @@ use serde_json::Value;
 
 use crate::policy::{Level, Stage};
 
-/// An event.
+/// An audit event.
 #[derive(Debug, Clone, PartialEq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Event {
     kind: &'static str,
     api_version: &'static str,
-    /// How much is recorded.
+    /// The audit level.
     pub level: Level,
-    /// Id of the request, the same in all of its events.
+    /// ID of the request, shared by all of its events.
     #[serde(rename = "auditID")]
     pub audit_id: String,
-    /// When in its life.
+    /// The stage at which the event was generated.
     pub stage: Stage,
-    /// URI as sent.
+    /// The request URI as sent by the client.
     #[serde(rename = "requestURI")]
     pub request_uri: String,
-    /// API verb, or the lower-case method for a path.
+    /// The API verb or, for a non-resource request, the lower-case HTTP method.
     pub verb: String,
-    /// Who was authenticated.
+    /// The authenticated user.
     pub user: UserInfo,
-    /// As whom the request was made.
+    /// The impersonated user.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub impersonated_user: Option<UserInfo>,
-    /// Addresses it came from, through proxies.
+    /// Source IPs of the client and of intermediate proxies.
     #[serde(rename = "sourceIPs", skip_serializing_if = "Vec::is_empty")]
     pub source_ips: Vec<String>,
-    /// What the client calls itself.
+    /// The client's `User-Agent`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub user_agent: String,
-    /// What it is about.
+    /// The object that the request targets.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub object_ref: Option<ObjectReference>,
-    /// How it ended.
+    /// The response status.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_status: Option<ResponseStatus>,
-    /// Body of the request.
+    /// The request body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub request_object: Option<Value>,
-    /// Body of the answer.
+    /// The response body.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub response_object: Option<Value>,
-    /// When it arrived.
+    /// Time at which the request was received.
     pub request_received_timestamp: String,
-    /// When the stage was reached.
+    /// Time at which the stage was reached.
     pub stage_timestamp: String,
-    /// What was noted on the way.
+    /// Audit annotations added while the request was handled.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -63,13 +63,13 @@ pub struct UserInfo {
     /// Name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub username: String,
-    /// Uid.
+    /// UID.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// Groups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<String>,
-    /// What else the authenticator says.
+    /// Extra attributes from the authenticator.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub extra: BTreeMap<String, Vec<String>>,
 }
@@ -85,7 +85,7 @@ impl From<&engenho_authz::Identity> for UserInfo {
     }
 }
 
-/// What a request is about.
+/// The object that a request targets.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ObjectReference {
@@ -98,7 +98,7 @@ pub struct ObjectReference {
     /// Name.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub name: String,
-    /// Uid, if the body names it.
+    /// UID, if the body has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub uid: String,
     /// API group.
@@ -107,7 +107,7 @@ pub struct ObjectReference {
     /// API version.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api_version: String,
-    /// Resource version, if the body names it.
+    /// Resource version, if the body has one.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub resource_version: String,
     /// Subresource.
@@ -115,14 +115,14 @@ pub struct ObjectReference {
     pub subresource: String,
 }
 
-/// The parts of a `Status` that are recorded.
+/// The audited fields of a `Status`.
 #[derive(Debug, Clone, PartialEq, Default, Serialize)]
 pub struct ResponseStatus {
-    metadata: Nothing,
+    metadata: EmptyMetadata,
     /// `Success` or `Failure`.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub status: String,
-    /// Text.
+    /// Human-readable message.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub message: String,
     /// Machine-readable reason.
@@ -136,10 +136,10 @@ pub struct ResponseStatus {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize)]
-struct Nothing {}
+struct EmptyMetadata {}
 
 impl ResponseStatus {
-    /// An outcome of which only the code is known.
+    /// Returns a status with only an HTTP status code.
     pub fn code(code: u16) -> Self {
         Self {
             code,
@@ -147,14 +147,14 @@ impl ResponseStatus {
         }
     }
 
-    /// The outcome that a `Status` object tells; `None` if the object is none.
+    /// Extracts the audited fields of `object`. Returns `None` if it is not a `Status`.
     pub fn of(object: &Value, code: u16) -> Option<Self> {
         if object["kind"] != "Status" || object["apiVersion"] != "v1" {
             return None;
         }
         let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
         Some(Self {
-            metadata: Nothing {},
+            metadata: EmptyMetadata {},
             status: text("status"),
             message: text("message"),
             reason: text("reason"),
@@ -165,7 +165,7 @@ impl ResponseStatus {
 }
 
 impl Event {
-    /// An event of a request that has just arrived.
+    /// Creates an event at the `RequestReceived` stage.
     pub fn received(level: Level, audit_id: String, timestamp: String) -> Self {
         Self {
             kind: "Event",
@@ -190,7 +190,7 @@ impl Event {
     }
 }
 
-/// An object, a list or a table without the managed fields of its objects.
+/// Removes `managedFields` from an object, or from the objects in a list or table.
 pub fn without_managed_fields(mut value: Value) -> Value {
     let strip = |object: &mut Value| {
         if let Some(Value::Object(meta)) = object.get_mut("metadata") {
@@ -218,7 +218,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_written_as_upstream_writes_them() {
+    fn event_json_matches_upstream() {
         let mut event = Event::received(Level::Metadata, "id".into(), "2024-01-01T00:00:00.000000Z".into());
         event.verb = "get".into();
         event.request_uri = "/api".into();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn managed_fields_go_wherever_they_are() {
+    fn managed_fields_are_removed_from_objects_lists_and_tables() {
         let object = || json!({"metadata": {"name": "a", "managedFields": [{}]}});
         let bare = json!({"metadata": {"name": "a"}});
         assert_eq!(without_managed_fields(object()), bare);

@@ -1,7 +1,8 @@
-//! Audit of API requests as the API server of Kubernetes 1.34 does it: which requests are audited and how much of them
-//! ([`Policy`]), what an event says ([`Event`]), and how the lines of a log are linked ([`chain`]).
+//! Auditing of API requests, as in Kubernetes 1.34: the audit [`Policy`], the audit [`Event`], and a hash [`chain`]
+//! over the lines of the audit log.
 
 pub mod chain;
+mod compat;
 mod event;
 mod policy;
 

@@ -1,23 +1,23 @@
-//! Audit policies (`audit.k8s.io/v1` `Policy`): the first rule that matches a request says how much of it is recorded.
+//! Audit policies (`audit.k8s.io/v1` `Policy`). The first rule that matches a request sets its audit level.
 
 use engenho_authz::Attributes;
 use serde::{Deserialize, Serialize};
 
-/// How much of a request is recorded.
+/// The audit level: the amount of detail recorded for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Level {
-    /// Nothing.
+    /// Records nothing.
     None,
-    /// Who, what, when, and the outcome.
+    /// Records the user, verb, resource, times and response status.
     Metadata,
-    /// The same with the body of the request.
+    /// Also records the request body.
     Request,
-    /// The same with the body of the answer.
+    /// Also records the request and response bodies.
     RequestResponse,
 }
 
 impl Level {
-    /// As policies and events write it.
+    /// Returns the name used in policies and events.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::None => "None",
@@ -28,61 +28,61 @@ impl Level {
     }
 }
 
-/// A moment in the life of a request at which an event is recorded.
+/// The audit stage: the point in request handling at which an event is generated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// Before anything is done with it.
+    /// The request was received and has not been handled yet.
     RequestReceived,
-    /// Its answer has begun and will last: watches, and the like.
+    /// The response of a long-running request, such as a watch, has started.
     ResponseStarted,
-    /// Its answer is complete.
+    /// The response is complete.
     ResponseComplete,
-    /// The server failed at it.
+    /// The handler panicked.
     Panic,
 }
 
-/// What is recorded of one request.
+/// The audit settings that apply to one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuditConfig {
-    /// How much.
+    /// The audit level.
     pub level: Level,
     omitted: [bool; 4],
-    /// Whether `managedFields` of objects are left out.
+    /// Omits `managedFields` from recorded objects.
     pub omit_managed_fields: bool,
 }
 
 impl AuditConfig {
-    /// Whether an event is recorded at this stage.
+    /// Returns true if an event is recorded at `stage`.
     pub fn records(&self, stage: Stage) -> bool {
         self.level != Level::None && !self.omitted[stage as usize]
     }
 }
 
-/// Why a policy is refused.
+/// The reason why an audit policy is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum PolicyError {
-    /// It is neither YAML nor JSON of the right shape.
+    /// The file is not YAML or JSON of the expected structure.
     #[error("failed decoding: {0}")]
     Unreadable(#[source] serde_yaml_ng::Error),
-    /// It is of another version or kind.
+    /// The kind or API version is not supported.
     #[error("unknown group version field {api_version:?}, kind {kind:?} in policy")]
     Version {
-        /// `apiVersion`
+        /// The file's `apiVersion`.
         api_version: String,
-        /// `kind`
+        /// The file's `kind`.
         kind: String,
     },
-    /// A field has a value that it cannot have.
+    /// A field has an invalid value.
     #[error("{field}: Invalid value: {value:?}: {reason}")]
     Invalid {
         /// Path of the field.
         field: String,
-        /// Its value.
+        /// The invalid value.
         value: String,
-        /// What is wrong.
+        /// Description of the problem.
         reason: &'static str,
     },
-    /// It has no rules.
+    /// The policy has no rules.
     #[error("loaded illegal policy with 0 rules")]
     Empty,
 }
@@ -132,7 +132,7 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// A policy.
+/// A validated audit policy.
 #[derive(Debug, Clone)]
 pub struct Policy {
     rules: Vec<Rule>,
@@ -141,7 +141,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Reads a policy, as YAML or JSON.
+    /// Parses and validates a policy in YAML or JSON.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
         let raw: RawPolicy = serde_yaml_ng::from_str(text).map_err(PolicyError::Unreadable)?;
         if raw.api_version != "audit.k8s.io/v1" || raw.kind != "Policy" {
@@ -163,7 +163,7 @@ impl Policy {
         })
     }
 
-    /// What is recorded of a request.
+    /// Returns the audit settings for a request.
     pub fn decide(&self, request: &Attributes) -> AuditConfig {
         match self.rules.iter().find(|rule| rule.matches(request)) {
             Some(rule) => AuditConfig {
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_rule_that_matches_decides() {
+    fn first_matching_rule_sets_the_level() {
         let policy = policy(
             "- {level: None, users: [nobody]}
 - {level: None, nonResourceURLs: [/healthz*, /version]}
@@ -332,12 +332,12 @@ mod tests {
         assert_eq!(pods.level, Level::RequestResponse);
         assert!(!pods.records(Stage::RequestReceived) && pods.records(Stage::ResponseComplete));
         assert_eq!(level(resource("pods", "log", "x")), Level::Request);
-        // Nothing matches: nothing is recorded.
+        // A request that matches no rule is not audited.
         assert_eq!(level(path("/apis")), Level::None);
     }
 
     #[test]
-    fn resources_have_patterns() {
+    fn resource_wildcards_and_names_match() {
         let matches = |rule: &str, attributes: Attributes| {
             let all = format!("- {{level: Metadata, resources: [{{group: '', resources: [{rule}]}}]}}");
             policy(&all).decide(&attributes).level == Level::Metadata
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn managed_fields_are_left_out_by_rule_or_policy() {
+    fn rule_overrides_policy_omit_managed_fields() {
         let policy = Policy::parse(
             "apiVersion: audit.k8s.io/v1\nkind: Policy\nomitManagedFields: true\nrules:
 - {level: Request, verbs: [get], omitManagedFields: false}\n- {level: Request}",
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_policies_are_refused() {
+    fn invalid_policies_are_rejected() {
         for (text, wanted) in [
             (
                 "apiVersion: v1\nkind: Policy\nrules: [{level: None}]",
