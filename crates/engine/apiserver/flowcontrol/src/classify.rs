@@ -1,19 +1,19 @@
-//! Which flow schema takes a request, and which flow of it the request belongs to.
+//! Matching of requests to FlowSchemas, and flow distinguishers.
 
 use sha2::{Digest as _, Sha256};
 
 use crate::config::{FlowSchema, NamedObject, PathRule, ResourceRule, Subject};
 
-/// What classification looks at.
+/// The request attributes used for classification (upstream `RequestDigest`).
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Digest<'a> {
-    /// Who sends the request.
+pub struct RequestDigest<'a> {
+    /// The user name.
     pub user: &'a str,
-    /// Groups of the sender.
+    /// The user's groups.
     pub groups: &'a [String],
-    /// Whether it is about a resource.
+    /// True for a resource request.
     pub resource_request: bool,
-    /// API verb, or the lower-case method for a path.
+    /// The API verb or, for a non-resource request, the lower-case HTTP method.
     pub verb: &'a str,
     /// API group, empty for the core group.
     pub group: &'a str,
@@ -32,8 +32,8 @@ pub struct Digest<'a> {
 }
 
 impl FlowSchema {
-    /// Whether one of its rules takes the request.
-    pub(crate) fn matches(&self, digest: &Digest<'_>) -> bool {
+    /// Returns true if one of the schema's rules matches the request.
+    pub(crate) fn matches(&self, digest: &RequestDigest<'_>) -> bool {
         self.spec.rules.iter().any(|rule| {
             rule.subjects.iter().any(|subject| is_subject(subject, digest))
                 && if digest.resource_request {
@@ -44,8 +44,8 @@ impl FlowSchema {
         })
     }
 
-    /// What tells the flows of this schema apart.
-    pub(crate) fn distinguisher<'a>(&self, digest: &Digest<'a>) -> &'a str {
+    /// Returns the request's flow distinguisher.
+    pub(crate) fn distinguisher<'a>(&self, digest: &RequestDigest<'a>) -> &'a str {
         match self.spec.distinguisher_method.as_ref().map(|d| d.method.as_str()) {
             Some("ByUser") => digest.user,
             Some("ByNamespace") => digest.namespace,
@@ -53,7 +53,7 @@ impl FlowSchema {
         }
     }
 
-    /// The number by which a flow's queues are dealt.
+    /// Returns the hash of a flow, for shuffle sharding.
     pub(crate) fn flow_hash(&self, distinguisher: &str) -> u64 {
         let mut hash = Sha256::new();
         hash.update(self.name().as_bytes());
@@ -66,7 +66,7 @@ impl FlowSchema {
     }
 }
 
-fn is_subject(subject: &Subject, digest: &Digest<'_>) -> bool {
+fn is_subject(subject: &Subject, digest: &RequestDigest<'_>) -> bool {
     match subject.kind.as_str() {
         "User" => subject
             .user
@@ -86,7 +86,7 @@ fn is_subject(subject: &Subject, digest: &Digest<'_>) -> bool {
     }
 }
 
-fn is_resource(rule: &ResourceRule, digest: &Digest<'_>) -> bool {
+fn is_resource(rule: &ResourceRule, digest: &RequestDigest<'_>) -> bool {
     let resource = |one: &str| {
         if digest.subresource.is_empty() {
             one == digest.resource
@@ -104,7 +104,7 @@ fn is_resource(rule: &ResourceRule, digest: &Digest<'_>) -> bool {
         }
 }
 
-fn is_path(rule: &PathRule, digest: &Digest<'_>) -> bool {
+fn is_path(rule: &PathRule, digest: &RequestDigest<'_>) -> bool {
     let path = |one: &str| {
         if one == "*" || one == digest.path {
             return true;
@@ -116,7 +116,7 @@ fn is_path(rule: &PathRule, digest: &Digest<'_>) -> bool {
     contains(&rule.verbs, digest.verb) && rule.non_resource_urls.iter().any(|one| path(one))
 }
 
-/// A wildcard is the only member of its list: validation sees to that.
+/// Validation ensures that a wildcard is the only element of its list.
 fn is_wildcard(list: &[String]) -> bool {
     matches!(list, [one] if one == "*")
 }
@@ -145,12 +145,12 @@ mod tests {
         let every = json!([{"verbs": ["*"], "nonResourceURLs": ["*"]}]);
         let groups = ["g".to_owned()];
         let takes = |subject: Value, user: &str| {
-            let digest = Digest {
+            let digest = RequestDigest {
                 user,
                 groups: &groups,
                 verb: "get",
                 path: "/x",
-                ..Digest::default()
+                ..RequestDigest::default()
             };
             schema(subject, json!([]), every.clone()).matches(&digest)
         };
@@ -170,13 +170,14 @@ mod tests {
 
     #[test]
     fn resource_rules_match_as_upstream() {
-        let takes = |rule: Value, digest: Digest<'_>| schema(everybody(), json!([rule]), json!([])).matches(&digest);
-        let digest = Digest {
+        let takes =
+            |rule: Value, digest: RequestDigest<'_>| schema(everybody(), json!([rule]), json!([])).matches(&digest);
+        let digest = RequestDigest {
             resource_request: true,
             verb: "get",
             resource: "pods",
             namespace: "a",
-            ..Digest::default()
+            ..RequestDigest::default()
         };
         let rule = |resources: &[&str], namespaces: &[&str], cluster: bool| {
             json!({
@@ -189,22 +190,22 @@ mod tests {
         assert!(!takes(rule(&["pods"], &["b"], true), digest));
         assert!(!takes(
             rule(&["pods"], &["a"], false),
-            Digest { verb: "list", ..digest }
+            RequestDigest { verb: "list", ..digest }
         ));
         assert!(!takes(
             rule(&["pods"], &["a"], false),
-            Digest {
+            RequestDigest {
                 group: "apps",
                 ..digest
             }
         ));
-        let log = Digest {
+        let log = RequestDigest {
             subresource: "log",
             ..digest
         };
         assert!(!takes(rule(&["pods"], &["a"], false), log));
         assert!(takes(rule(&["pods/log"], &["a"], false), log));
-        let cluster = Digest {
+        let cluster = RequestDigest {
             namespace: "",
             ..digest
         };
@@ -212,7 +213,7 @@ mod tests {
         assert!(takes(rule(&["pods"], &[], true), cluster));
         assert!(!takes(
             rule(&["pods"], &["*"], true),
-            Digest {
+            RequestDigest {
                 resource_request: false,
                 ..digest
             }
@@ -222,10 +223,10 @@ mod tests {
     #[test]
     fn paths_match_as_upstream() {
         let takes = |rule: &str, path: &str| {
-            let digest = Digest {
+            let digest = RequestDigest {
                 verb: "get",
                 path,
-                ..Digest::default()
+                ..RequestDigest::default()
             };
             schema(
                 everybody(),

@@ -1,22 +1,22 @@
-//! FlowSchemas and PriorityLevelConfigurations as they are enforced.
+//! Parsed FlowSchemas and PriorityLevelConfigurations.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-/// Name of the mandatory level and schema without limits.
+/// Name of the mandatory priority level and FlowSchema that have no limits.
 pub const EXEMPT: &str = "exempt";
-/// Name of the mandatory level and schema of what nothing else takes.
+/// Name of the mandatory priority level and FlowSchema for requests that match nothing else.
 pub const CATCH_ALL: &str = "catch-all";
 
-/// Longest hand that is dealt, and least and most queues: what validation lets pass.
+/// Maximum hand size and maximum number of queues, as enforced by validation.
 const HAND_MAX: u32 = 15;
 const QUEUES_MAX: u32 = 10_000_000;
 
-/// An object that is known by its name and uid.
+/// An object with a name and a UID.
 pub trait NamedObject: Sized {
-    /// Its name.
+    /// Returns the name.
     fn name(&self) -> &str;
-    /// Its uid, empty for one that is only imagined.
+    /// Returns the UID, which is empty for a synthesized mandatory object.
     fn uid(&self) -> &str;
 }
 
@@ -110,17 +110,17 @@ pub(crate) struct PathRule {
 }
 
 impl FlowSchema {
-    /// Reads a FlowSchema in its v1 form; `None` if it is none.
+    /// Parses a v1 FlowSchema. Returns `None` if it is malformed.
     pub fn parse(object: &Value) -> Option<Self> {
         serde_json::from_value(object.clone()).ok()
     }
 
-    /// The level that its requests belong to.
+    /// Returns the name of the schema's priority level.
     pub fn level(&self) -> &str {
         &self.spec.priority_level_configuration.name
     }
 
-    /// Schemas are tried in this order.
+    /// Returns the sort key for the order in which schemas are matched.
     pub(crate) fn rank(&self) -> (i64, &str) {
         (self.spec.matching_precedence, &self.metadata.name)
     }
@@ -136,26 +136,26 @@ impl NamedObject for FlowSchema {
     }
 }
 
-/// Queues of a level.
+/// The queuing configuration of a priority level.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Queuing {
-    /// How many.
+    /// Number of queues.
     pub queues: u32,
-    /// How many of them a flow may use.
+    /// Number of queues that one flow may use.
     pub hand_size: u32,
-    /// Requests that may wait in one.
+    /// Maximum number of waiting requests per queue.
     pub queue_length_limit: u32,
 }
 
-/// What a level does with its requests.
+/// A priority level's handling of requests over its limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Discipline {
-    /// All of them go on.
+    /// There is no limit.
     Exempt,
-    /// Those over the limit are refused.
+    /// Requests over the limit are rejected.
     Reject,
-    /// Those over the limit wait.
+    /// Requests over the limit are queued.
     Queue(Queuing),
 }
 
@@ -163,13 +163,13 @@ pub enum Discipline {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PriorityLevel {
     metadata: Metadata,
-    /// Its part of the server's seats.
+    /// The level's `nominalConcurrencyShares`.
     pub shares: u32,
-    /// Percent of its seats that others may use.
+    /// Percentage of the level's nominal seats that other levels may borrow.
     pub lendable_percent: u32,
-    /// Percent of its seats that it may use beyond them; `None` for no bound.
+    /// Maximum seats that the level may borrow, as a percentage of its nominal seats. `None` is unlimited.
     pub borrowing_limit_percent: Option<u32>,
-    /// What it does with its requests.
+    /// The handling of requests over the limit.
     pub discipline: Discipline,
 }
 
@@ -205,10 +205,10 @@ struct RawResponse {
 }
 
 impl PriorityLevel {
-    /// Reads a PriorityLevelConfiguration in its v1 form; `None` if it is none, or says of itself what cannot be.
+    /// Parses a v1 PriorityLevelConfiguration. Returns `None` if it is malformed or invalid.
     pub fn parse(object: &Value) -> Option<Self> {
         let RawLevel { metadata, spec } = serde_json::from_value(object.clone()).ok()?;
-        // A level never changes between exempt and limited: its name says which it is.
+        // Only the level named `exempt` is exempt, so a level never changes between exempt and limited.
         if (spec.kind == "Exempt") != (metadata.name == EXEMPT) {
             return None;
         }
@@ -217,7 +217,7 @@ impl PriorityLevel {
             ("Limited", Some(limits), None) => {
                 let discipline = match limits.limit_response.as_ref().map(|r| (r.kind.as_str(), r.queuing)) {
                     Some(("Reject", None)) => Discipline::Reject,
-                    Some(("Queue", Some(queuing))) if is_sound(&queuing) => Discipline::Queue(queuing),
+                    Some(("Queue", Some(queuing))) if is_valid(&queuing) => Discipline::Queue(queuing),
                     _ => return None,
                 };
                 (limits, discipline)
@@ -235,7 +235,7 @@ impl PriorityLevel {
     }
 }
 
-fn is_sound(queuing: &Queuing) -> bool {
+fn is_valid(queuing: &Queuing) -> bool {
     (1..=QUEUES_MAX).contains(&queuing.queues)
         && (1..=HAND_MAX.min(queuing.queues)).contains(&queuing.hand_size)
         && queuing.queue_length_limit > 0
@@ -251,7 +251,7 @@ impl NamedObject for PriorityLevel {
     }
 }
 
-/// The spec of a mandatory level, `None` for another name.
+/// Returns the spec of the mandatory priority level `name`, or `None` for other names.
 pub fn mandatory_level(name: &str) -> Option<Value> {
     match name {
         EXEMPT => Some(json!({"type": "Exempt", "exempt": {"nominalConcurrencyShares": 0, "lendablePercent": 0}})),
@@ -263,7 +263,7 @@ pub fn mandatory_level(name: &str) -> Option<Value> {
     }
 }
 
-/// The spec of a mandatory schema, `None` for another name.
+/// Returns the spec of the mandatory FlowSchema `name`, or `None` for other names.
 pub fn mandatory_schema(name: &str) -> Option<Value> {
     let resources = json!([{
         "verbs": ["*"], "apiGroups": ["*"], "resources": ["*"], "clusterScope": true, "namespaces": ["*"],
@@ -296,7 +296,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn mandatory_objects_are_sound() {
+    fn mandatory_objects_parse() {
         for name in [EXEMPT, CATCH_ALL] {
             let object = |spec: Option<Value>| json!({"metadata": {"name": name}, "spec": spec});
             let level = PriorityLevel::parse(&object(mandatory_level(name))).expect("a level");
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn broken_levels_are_none() {
+    fn invalid_priority_levels_do_not_parse() {
         let parse = |name: &str, spec: Value| PriorityLevel::parse(&json!({"metadata": {"name": name}, "spec": spec}));
         let queue =
             |q: Value| json!({"type": "Limited", "limited": {"limitResponse": {"type": "Queue", "queuing": q}}});

@@ -1,8 +1,8 @@
-//! How much a level is asked for over time, and for how long it was how full.
+//! Time-weighted statistics of seat demand and utilization.
 
 use crate::work::SECOND_NS;
 
-/// A quantity over time: its average, deviation and peak since the last look.
+/// Tracks the time-weighted mean, standard deviation and maximum of a value since the last reset.
 #[derive(Debug, Clone)]
 pub(crate) struct Integrator {
     now_ns: u64,
@@ -13,9 +13,9 @@ pub(crate) struct Integrator {
     max: f64,
 }
 
-/// What an [`Integrator`] saw.
+/// The results of an [`Integrator`] for one period.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub(crate) struct Observed {
+pub(crate) struct IntegratorResults {
     pub seconds: f64,
     pub average: f64,
     pub deviation: f64,
@@ -42,19 +42,19 @@ impl Integrator {
         self.squares += self.value * self.value * seconds;
     }
 
-    /// The quantity has this value from now on.
+    /// Sets the value from `now_ns` on.
     pub fn set(&mut self, now_ns: u64, value: f64) {
         self.pass(now_ns);
         self.value = value;
         self.max = self.max.max(value);
     }
 
-    /// What was seen since the last call.
-    pub fn take(&mut self, now_ns: u64) -> Observed {
+    /// Returns the results since the last call, and resets them.
+    pub fn take(&mut self, now_ns: u64) -> IntegratorResults {
         self.pass(now_ns);
-        let mut seen = Observed {
+        let mut seen = IntegratorResults {
             max: self.max,
-            ..Observed::default()
+            ..IntegratorResults::default()
         };
         if self.seconds > 0.0 {
             seen.seconds = self.seconds;
@@ -72,21 +72,21 @@ impl Integrator {
     }
 }
 
-/// What a [`Timed`] histogram is about.
+/// The quantity that a [`TimingHistogram`] measures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum TimedKind {
-    /// Seats a level could use, in parts of its limit.
+pub enum TimingKind {
+    /// Seat demand, as a fraction of the level's limit.
     Demand,
-    /// Seats in use, in parts of the limit.
+    /// Seats in use, as a fraction of the level's limit.
     Seats,
-    /// Requests that wait or are executed, in parts of their limit.
+    /// Waiting or executing requests, as a fraction of their limit.
     Requests,
-    /// Reading and mutating requests of the whole server, in parts of the limit.
+    /// Read-only or mutating requests of the whole server, as a fraction of the limit.
     ReadWrite,
 }
 
-impl TimedKind {
-    /// Upper bounds of the buckets, the last one (infinity) left out.
+impl TimingKind {
+    /// Returns the upper bounds of the buckets, without `+Inf`.
     pub fn bounds(self) -> &'static [f64] {
         match self {
             Self::Demand => &[0.2, 0.4, 0.6, 0.8, 1.0, 1.2, 1.4, 1.7, 2.0, 2.8, 4.0, 6.0],
@@ -99,10 +99,10 @@ impl TimedKind {
     }
 }
 
-/// A ratio over time as a histogram that counts nanoseconds.
+/// A histogram of a ratio, weighted by the nanoseconds spent at each value (upstream `TimingRatioHistogram`).
 #[derive(Debug, Clone)]
-pub struct Timed {
-    kind: TimedKind,
+pub struct TimingHistogram {
+    kind: TimingKind,
     now_ns: u64,
     numerator: f64,
     denominator: f64,
@@ -110,21 +110,21 @@ pub struct Timed {
     sum: f64,
 }
 
-/// A [`Timed`] histogram at one moment.
+/// A snapshot of a [`TimingHistogram`].
 #[derive(Debug, Clone, PartialEq)]
-pub struct Ratio {
+pub struct HistogramSnapshot {
     /// Upper bounds of the buckets.
     pub bounds: &'static [f64],
     /// Nanoseconds at or below each bound.
     pub cumulative: Vec<u64>,
-    /// All nanoseconds.
+    /// Total nanoseconds observed.
     pub count: u64,
-    /// The integral of the ratio.
+    /// The integral of the ratio over time.
     pub sum: f64,
 }
 
-impl Timed {
-    pub(crate) fn new(kind: TimedKind, now_ns: u64) -> Self {
+impl TimingHistogram {
+    pub(crate) fn new(kind: TimingKind, now_ns: u64) -> Self {
         Self {
             kind,
             now_ns,
@@ -154,8 +154,8 @@ impl Timed {
         self.denominator = if denominator > 0.0 { denominator } else { 1.0 };
     }
 
-    /// It as of now.
-    pub fn at(&self, now_ns: u64) -> Ratio {
+    /// Returns a snapshot as of `now_ns`.
+    pub fn at(&self, now_ns: u64) -> HistogramSnapshot {
         let mut copy = self.clone();
         copy.pass(now_ns);
         let mut count = 0;
@@ -168,7 +168,7 @@ impl Timed {
             })
             .collect();
         cumulative.pop();
-        Ratio {
+        HistogramSnapshot {
             bounds: self.kind.bounds(),
             cumulative,
             count,
@@ -189,12 +189,12 @@ mod tests {
         let seen = seats.take(4 * SECOND_NS);
         assert_eq!((seen.seconds, seen.average, seen.max), (4.0, 1.0, 4.0));
         assert!((seen.deviation - 3.0_f64.sqrt()).abs() < 1e-9);
-        assert_eq!(seats.take(4 * SECOND_NS), Observed::default());
+        assert_eq!(seats.take(4 * SECOND_NS), IntegratorResults::default());
     }
 
     #[test]
-    fn time_falls_into_buckets() {
-        let mut seats = Timed::new(TimedKind::Seats, 0);
+    fn histogram_counts_nanoseconds_per_bucket() {
+        let mut seats = TimingHistogram::new(TimingKind::Seats, 0);
         seats.set_denominator(0, 10.0);
         seats.set(10, 5.0);
         seats.set(30, 20.0);

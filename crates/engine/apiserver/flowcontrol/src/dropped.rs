@@ -1,19 +1,19 @@
-//! How long clients of a level that refuses requests are told to stay away.
+//! Adaptive `Retry-After` for rejected requests (upstream `DroppedRequestsTracker`).
 
 use std::collections::{BTreeMap, VecDeque};
 
-/// Longest advice, seconds.
+/// Maximum `Retry-After` in seconds.
 const RETRY_AFTER_MAX_S: u64 = 32;
 
-/// What each level has refused lately.
+/// Tracks the recent rejections of each priority level.
 #[derive(Debug, Default)]
-pub struct Dropped {
+pub struct DroppedRequestsTracker {
     levels: BTreeMap<String, Stats>,
 }
 
 #[derive(Debug)]
 struct Stats {
-    /// Seconds with refusals before the current one, and how many.
+    /// Past seconds that had rejections, as Unix time and count.
     history: VecDeque<(u64, u64)>,
     current: (u64, u64),
     retry_after_s: u64,
@@ -31,22 +31,22 @@ impl Default for Stats {
     }
 }
 
-impl Dropped {
-    /// Notes a refusal of `level` at a Unix time, and gives the seconds after which its sender may try again.
-    pub fn note(&mut self, level: &str, unix_s: u64) -> u64 {
+impl DroppedRequestsTracker {
+    /// Records a rejection by `level` at a Unix time, and returns the `Retry-After` in seconds.
+    pub fn record(&mut self, level: &str, unix_s: u64) -> u64 {
         let stats = self.levels.entry(level.to_owned()).or_default();
-        stats.note(unix_s);
+        stats.record(unix_s);
         stats.retry_after_s
     }
 
-    /// Forgets the levels that are no more.
+    /// Drops the statistics of the levels for which `keep` returns false.
     pub fn retain(&mut self, keep: impl Fn(&str) -> bool) {
         self.levels.retain(|name, _| keep(name));
     }
 }
 
 impl Stats {
-    fn note(&mut self, unix_s: u64) {
+    fn record(&mut self, unix_s: u64) {
         if self.current.0 == unix_s {
             self.current.1 += 1;
             return;
@@ -64,7 +64,7 @@ impl Stats {
         self.adapt(unix_s);
     }
 
-    /// Twice as long under a storm, a second less without one: as TCP does.
+    /// Doubles the delay under sustained rejections, and shortens it by a second when they subside, like TCP's AIMD.
     fn adapt(&mut self, unix_s: u64) {
         let wait = self.retry_after_s;
         let recent = self
@@ -86,19 +86,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn advice_grows_under_a_storm_and_shrinks_after_it() {
-        let mut dropped = Dropped::default();
+    fn retry_after_grows_under_overload_and_then_shrinks() {
+        let mut dropped = DroppedRequestsTracker::default();
         let mut longest = 0;
         for second in 1000..1200 {
             for _ in 0..100 {
-                longest = longest.max(dropped.note("a", second));
+                longest = longest.max(dropped.record("a", second));
             }
         }
         assert_eq!(longest, RETRY_AFTER_MAX_S);
-        assert_eq!(dropped.note("b", 1200), 1);
+        assert_eq!(dropped.record("b", 1200), 1);
         for second in 0..64 {
-            dropped.note("a", 2000 + 40 * second);
+            dropped.record("a", 2000 + 40 * second);
         }
-        assert_eq!(dropped.note("a", 9000), 1);
+        assert_eq!(dropped.record("a", 9000), 1);
     }
 }

@@ -1,19 +1,19 @@
-//! What the debug endpoints show, as tables of text.
+//! The text tables of the `/debug/api_priority_and_fairness` endpoints.
 
 use engenho_apimachinery::duration;
 
 use crate::levels::{Level, Levels};
 use crate::queues::Request;
 
-/// Columns are at least so wide.
+/// Minimum column width.
 const WIDTH_MIN: usize = 8;
 
-/// Rows of cells, each column as wide as its widest cell.
+/// Formats rows as a table in which each column is as wide as its widest cell.
 fn table(rows: &[Vec<String>]) -> String {
     let columns = rows.iter().map(Vec::len).max().unwrap_or(0);
     let width = |column: usize| {
         let cells = rows.iter().filter_map(|row| row.get(column));
-        // The comma belongs to the cell, one space parts it from the next.
+        // Add room for the comma and one space.
         cells
             .map(|cell| cell.chars().count() + 2)
             .max()
@@ -41,7 +41,7 @@ fn row<const N: usize>(cells: [&str; N]) -> Vec<String> {
 }
 
 impl Levels {
-    /// One row a level.
+    /// Returns a table with one row per priority level.
     pub fn dump_priority_levels(&self) -> String {
         let mut rows = vec![row([
             "PriorityLevelName",
@@ -74,7 +74,7 @@ impl Levels {
         table(&rows)
     }
 
-    /// One row a queue that is in use.
+    /// Returns a table with one row per queue in use.
     pub fn dump_queues(&self) -> String {
         let mut rows = vec![row([
             "PriorityLevelName",
@@ -105,7 +105,7 @@ impl Levels {
         table(&rows)
     }
 
-    /// One row a request; `time` writes a moment of the clock that requests are timed with.
+    /// Returns a table with one row per request. `time` formats a reading of the monotonic clock.
     pub fn dump_requests(&self, details: bool, time: &dyn Fn(u64) -> String) -> String {
         let mut header = row([
             "PriorityLevelName",
@@ -160,13 +160,13 @@ fn request_row(
         })
     });
     let index = |index: Option<i64>| index.unwrap_or(-1).to_string();
-    let about = &request.about;
+    let info = &request.info;
     let mut cells = vec![
         name.to_owned(),
         request.schema.to_string(),
         index(request.queue.map(i64::from)),
         index(position.and_then(|position| i64::try_from(position).ok())),
-        about.distinguisher.clone(),
+        info.distinguisher.clone(),
         time(request.arrived_ns),
         request.estimate.initial_seats.to_string(),
         request.estimate.final_seats.to_string(),
@@ -176,18 +176,18 @@ fn request_row(
             .map_or_else(|| "0001-01-01T00:00:00Z".to_owned(), time),
     ];
     if details {
-        let about = [
-            &about.user,
-            &about.verb,
-            &about.path,
-            &about.namespace,
-            &about.name,
-            &about.api_version,
-            &about.resource,
-            &about.subresource,
+        let info = [
+            &info.user,
+            &info.verb,
+            &info.path,
+            &info.namespace,
+            &info.name,
+            &info.api_version,
+            &info.resource,
+            &info.subresource,
         ];
-        // Paths and names are the client's: they do not get to begin a row.
-        cells.extend(about.map(|text| text.replace(|c: char| c.is_control() || c == ',', " ")));
+        // Paths and names come from the client, and must not inject rows or columns.
+        cells.extend(info.map(|text| text.replace(|c: char| c.is_control() || c == ',', " ")));
     }
     cells
 }
@@ -195,16 +195,16 @@ fn request_row(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Digest, WorkEstimate};
+    use crate::{RequestDigest, WorkEstimate};
 
     #[test]
     fn tables_are_aligned() {
         let mut levels = Levels::new(0, 10);
-        let digest = Digest {
+        let digest = RequestDigest {
             user: "u",
             verb: "get",
             path: "/x\n,y",
-            ..Digest::default()
+            ..RequestDigest::default()
         };
         let found = levels.classify(&digest);
         levels.start(0, &found, &digest, WorkEstimate::ONE);

@@ -1,95 +1,95 @@
-//! All priority levels of a server: which requests go where, and who lends seats to whom.
+//! The APF controller: classifies requests into priority levels, and adjusts borrowing between the levels.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::allocate::{Claim, allocate};
-use crate::classify::Digest;
+use crate::allocate::{AllocationInput, allocate};
+use crate::classify::RequestDigest;
 use crate::config::{
     CATCH_ALL, Discipline, EXEMPT, FlowSchema, NamedObject, PriorityLevel, mandatory_level, mandatory_schema,
 };
-use crate::demand::{Observed, Timed, TimedKind};
-use crate::queues::{About, Admission, Arrival, Finished, QueueSet, Rejection};
+use crate::demand::{IntegratorResults, TimingHistogram, TimingKind};
+use crate::queues::{Admission, Arrival, Finished, QueueSet, Rejection, RequestInfo};
 use crate::work::WorkEstimate;
 
-/// How often seats are lent anew, nanoseconds.
+/// Interval between borrowing adjustments, in nanoseconds.
 pub const ADJUSTMENT_PERIOD_NS: u64 = 10_000_000_000;
 
-/// How much of a level's smoothed demand stays from one adjustment to the next: half of it is gone in five minutes.
+/// Smoothing coefficient of seat demand per adjustment. It gives a half-life of five minutes.
 const SMOOTHING: f64 = 0.977;
-/// A request takes at most this part of its level's seats.
-const SEATS_PART: f64 = 0.15;
-/// Adjustments that are made up for after a pause; what came before has no weight any more.
-const MADE_UP_MAX: u64 = 2_000;
+/// Maximum fraction of a level's seats that one request may occupy.
+const REQUEST_SEATS_FRACTION_MAX: f64 = 0.15;
+/// Maximum number of missed adjustments applied after a pause. Older demand has no weight left.
+const MISSED_ADJUSTMENTS_MAX: u64 = 2_000;
 
-/// What classification found.
+/// The result of classifying a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Classified {
-    /// The schema's name.
+pub struct Classification {
+    /// Name of the FlowSchema.
     pub schema: Arc<str>,
-    /// Its uid, empty if it is only imagined.
+    /// UID of the FlowSchema, empty if it is synthesized.
     pub schema_uid: Arc<str>,
-    /// The level's name.
+    /// Name of the priority level.
     pub level: Arc<str>,
-    /// Its uid, empty if it is only imagined.
+    /// UID of the priority level, empty if it is synthesized.
     pub level_uid: Arc<str>,
-    /// Whether the level has no limit.
+    /// True if the level is exempt.
     pub exempt: bool,
-    /// Most seats of one request, 0 for no bound of the level's own.
+    /// Maximum seats per request, or 0 if the level sets no maximum.
     pub seats_max: u64,
-    /// What tells the request's flow from others of the schema.
+    /// The flow distinguisher.
     pub distinguisher: String,
     hash: u64,
 }
 
-/// What becomes of a request.
+/// The outcome of starting a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Started {
-    /// It goes on.
+pub enum StartOutcome {
+    /// The request with this ID is dispatched.
     Executing(u64),
-    /// It waits, in a queue that is so long now.
+    /// The request with this ID is queued. The second field is the length of its queue.
     Waiting(u64, usize),
-    /// It is refused.
+    /// The request is rejected.
     Rejected(Rejection),
 }
 
-/// What a level was given at the last adjustment, and why.
+/// A level's seat demand and target at the last adjustment.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
-pub struct Adjusted {
-    /// Most seats it could have used.
+pub struct DemandStats {
+    /// Maximum seat demand.
     pub high_watermark: u64,
-    /// Seats it could have used on average.
+    /// Time-weighted mean of seat demand.
     pub average: f64,
-    /// Standard deviation of that.
+    /// Standard deviation of seat demand.
     pub deviation: f64,
-    /// The same, smoothed over several periods.
+    /// Mean plus standard deviation, smoothed over several periods.
     pub smoothed: f64,
-    /// What it was to get.
+    /// The target number of seats.
     pub target: f64,
 }
 
-/// One level.
+/// The state of one priority level.
 #[derive(Debug)]
 pub struct Level {
-    /// What it was asked to be.
+    /// The level's configuration.
     pub config: PriorityLevel,
     pub(crate) queues: QueueSet,
-    /// Whether it goes as soon as its last request is answered.
+    /// True if the level was deleted, and is removed when its last request finishes.
     pub quiescing: bool,
-    /// Its part of the seats.
+    /// The nominal concurrency limit.
     pub nominal: u64,
-    /// Seats that nobody else gets.
+    /// Minimum seats: the nominal limit less the lendable seats.
     pub lower: u64,
-    /// Seats that it gets at most.
+    /// Maximum seats, including borrowed ones.
     pub upper: u64,
-    /// Its seats at this moment.
+    /// The current concurrency limit.
     pub current: u64,
-    /// Most seats of one request, 0 for no bound.
+    /// Maximum seats per request, or 0 for no maximum.
     pub seats_max: u64,
-    /// Its demand.
-    pub adjusted: Adjusted,
+    /// Seat demand at the last adjustment.
+    pub adjusted: DemandStats,
 }
 
 impl Level {
@@ -103,22 +103,22 @@ impl Level {
             upper: 0,
             current: 0,
             seats_max: 0,
-            adjusted: Adjusted::default(),
+            adjusted: DemandStats::default(),
         }
     }
 
-    /// Figures of its queues.
+    /// Returns the fair queuing gauges.
     pub fn gauges(&self) -> &crate::queues::Gauges {
         &self.queues.gauges
     }
 
-    /// Figures of its flow schemas.
+    /// Returns the gauges of each FlowSchema.
     pub fn schemas(&self) -> impl Iterator<Item = (&str, crate::queues::SchemaGauges)> {
         self.queues.schemas.iter().map(|(name, gauges)| (&**name, *gauges))
     }
 
-    /// Histograms over time: demand, seats in use, requests waiting, requests executing.
-    pub fn timed(&self) -> [&Timed; 4] {
+    /// Returns the timing histograms of seat demand, seats in use, waiting requests and executing requests.
+    pub fn timed(&self) -> [&TimingHistogram; 4] {
         let queues = &self.queues;
         [
             &queues.timed_demand,
@@ -128,7 +128,7 @@ impl Level {
         ]
     }
 
-    /// The least it gets at the next adjustment.
+    /// Returns the level's minimum allocation at the next adjustment.
     fn least(&self) -> u64 {
         let wanted = self.adjusted.high_watermark;
         match self.config.discipline {
@@ -137,7 +137,7 @@ impl Level {
         }
     }
 
-    fn observe(&mut self, seen: Observed, periods: u64) {
+    fn observe(&mut self, seen: IntegratorResults, periods: u64) {
         let stats = &mut self.adjusted;
         stats.high_watermark = seen.max.round() as u64;
         if seen.seconds <= 0.0 {
@@ -151,21 +151,21 @@ impl Level {
     }
 }
 
-/// The levels and flow schemas of a server.
+/// The priority levels and FlowSchemas of an API server.
 #[derive(Debug)]
 pub struct Levels {
-    /// Seats of the whole server.
+    /// The server's total concurrency limit.
     total: u64,
     schemas: Vec<Schema>,
     levels: BTreeMap<Arc<str>, Level>,
-    /// What was configured last.
+    /// The most recently configured levels.
     configured: Vec<PriorityLevel>,
     nominal_sum: u64,
     adjusted_ns: u64,
     fair_fraction: f64,
     next_id: u64,
-    /// Reading and mutating requests: waiting, then executing.
-    read_write: [Timed; 4],
+    /// Histograms of read-only and mutating requests, in the order of [`Levels::read_write`].
+    read_write: [TimingHistogram; 4],
 }
 
 #[derive(Debug)]
@@ -177,9 +177,9 @@ struct Schema {
 }
 
 impl Levels {
-    /// The mandatory levels alone, for a server that serves `total` requests at once.
+    /// Creates a controller with only the mandatory levels, and a total concurrency limit of `total`.
     pub fn new(now_ns: u64, total: u64) -> Self {
-        let timed = || Timed::new(TimedKind::ReadWrite, now_ns);
+        let timed = || TimingHistogram::new(TimingKind::ReadWrite, now_ns);
         let mut levels = Self {
             total,
             schemas: Vec::new(),
@@ -195,28 +195,28 @@ impl Levels {
         levels
     }
 
-    /// The levels, by name.
+    /// Iterates over the levels in name order.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &Level)> {
         self.levels.iter().map(|(name, level)| (&**name, level))
     }
 
-    /// Whether there is a level of that name.
+    /// Returns true if the level exists.
     pub fn has(&self, level: &str) -> bool {
         self.levels.contains_key(level)
     }
 
-    /// The multiple of their targets that levels got at the last adjustment.
+    /// Returns the multiple of their targets that the levels were allocated at the last adjustment.
     pub fn fair_fraction(&self) -> f64 {
         self.fair_fraction
     }
 
-    /// Requests that wait and are executed, reading and mutating: in the order waiting read, waiting mutating,
-    /// executing read, executing mutating.
-    pub fn read_write(&self) -> &[Timed; 4] {
+    /// Returns the server-wide timing histograms, in this order: waiting read-only, waiting mutating, executing
+    /// read-only, executing mutating.
+    pub fn read_write(&self) -> &[TimingHistogram; 4] {
         &self.read_write
     }
 
-    /// Requests that wait: reading, mutating.
+    /// Returns the numbers of waiting read-only and mutating requests.
     pub fn waiting(&self) -> (u64, u64) {
         let (mut all, mut mutating) = (0, 0);
         for level in self.levels.values() {
@@ -226,7 +226,7 @@ impl Levels {
         (all - mutating, mutating)
     }
 
-    /// Requests that are executed: reading, mutating.
+    /// Returns the numbers of executing read-only and mutating requests.
     pub fn executing(&self) -> (u64, u64) {
         let (mut all, mut mutating) = (0, 0);
         for level in self.levels.values() {
@@ -236,14 +236,14 @@ impl Levels {
         (all - mutating, mutating)
     }
 
-    /// Takes another configuration. Schemas of levels that are not there take nothing; levels that are gone stay until
-    /// their last request is answered; the mandatory ones are imagined if they are missing.
+    /// Applies a new configuration. Dangling schemas match nothing, deleted levels remain until their last request
+    /// finishes, and missing mandatory objects are synthesized.
     pub fn configure(&mut self, now_ns: u64, levels: Vec<PriorityLevel>, schemas: Vec<FlowSchema>) {
         self.configured.clone_from(&levels);
         let mut mandatory = Vec::new();
         for name in [EXEMPT, CATCH_ALL] {
             if !levels.iter().any(|level| level.name() == name)
-                && let Some(level) = imagine(name, mandatory_level(name)).and_then(|o| PriorityLevel::parse(&o))
+                && let Some(level) = synthesize(name, mandatory_level(name)).and_then(|o| PriorityLevel::parse(&o))
             {
                 mandatory.push(level);
             }
@@ -274,18 +274,18 @@ impl Levels {
                 .queues
                 .retain_schemas(|name| names.iter().any(|one| **one == *name));
         }
-        self.divide(now_ns);
+        self.update_nominal_limits(now_ns);
     }
 
     fn take_schemas(&mut self, mut schemas: Vec<FlowSchema>, levels: &BTreeMap<Arc<str>, PriorityLevel>) {
         schemas.retain(|schema| levels.contains_key(schema.level()));
         schemas.sort_by(|a, b| a.rank().cmp(&b.rank()));
-        let imagined = |name: &str| {
+        let synthesized = |name: &str| {
             let missing = !schemas.iter().any(|schema| schema.name() == name);
-            let object = missing.then(|| imagine(name, mandatory_schema(name))).flatten()?;
+            let object = missing.then(|| synthesize(name, mandatory_schema(name))).flatten()?;
             FlowSchema::parse(&object)
         };
-        let (first, last) = (imagined(EXEMPT), imagined(CATCH_ALL));
+        let (first, last) = (synthesized(EXEMPT), synthesized(CATCH_ALL));
         let all = first.into_iter().chain(schemas).chain(last);
         self.schemas = all
             .map(|config| Schema {
@@ -297,8 +297,8 @@ impl Levels {
             .collect();
     }
 
-    /// Divides the server's seats by shares, and lends anew.
-    fn divide(&mut self, now_ns: u64) {
+    /// Computes the nominal limits from the shares, then adjusts borrowing.
+    fn update_nominal_limits(&mut self, now_ns: u64) {
         let shares: u64 = self.levels.values().map(|level| u64::from(level.config.shares)).sum();
         let (mut executing, mut waiting) = (0, 0_u64);
         for level in self.levels.values_mut() {
@@ -315,7 +315,7 @@ impl Levels {
             executing += nominal;
             if let Discipline::Queue(queuing) = config.discipline {
                 waiting += u64::from(queuing.queues) * u64::from(queuing.queue_length_limit);
-                let part = (nominal as f64 * SEATS_PART).ceil() as u64;
+                let part = (nominal as f64 * REQUEST_SEATS_FRACTION_MAX).ceil() as u64;
                 level.seats_max = part.min(nominal / u64::from(queuing.hand_size)).max(1);
             } else {
                 level.seats_max = 0;
@@ -328,25 +328,25 @@ impl Levels {
         for (timed, limit) in self.read_write.iter_mut().zip([waiting, waiting, executing, executing]) {
             timed.set_denominator(now_ns, limit as f64);
         }
-        self.lend(now_ns, 1);
+        self.adjust_borrowing(now_ns, 1);
     }
 
-    /// Whether it is time to lend anew.
+    /// Returns the time of the next borrowing adjustment.
     pub fn adjusts_at_ns(&self) -> u64 {
         self.adjusted_ns.saturating_add(ADJUSTMENT_PERIOD_NS)
     }
 
-    /// Lends anew if it is time.
+    /// Adjusts borrowing if an adjustment is due.
     pub fn adjust(&mut self, now_ns: u64) {
         if now_ns >= self.adjusts_at_ns() {
             let periods = (now_ns - self.adjusted_ns) / ADJUSTMENT_PERIOD_NS;
             self.adjusted_ns = now_ns;
-            self.lend(now_ns, periods.min(MADE_UP_MAX));
+            self.adjust_borrowing(now_ns, periods.min(MISSED_ADJUSTMENTS_MAX));
         }
     }
 
-    /// Divides all seats by what levels could have used lately, within their bounds.
-    fn lend(&mut self, now_ns: u64, periods: u64) {
+    /// Reallocates all seats by recent demand, within each level's bounds.
+    fn adjust_borrowing(&mut self, now_ns: u64, periods: u64) {
         let mut remaining = self.nominal_sum as f64;
         let (mut lower_sum, mut least_sum) = (0.0, 0.0);
         let mut claims = Vec::with_capacity(self.levels.len());
@@ -362,13 +362,13 @@ impl Levels {
             }
             lower_sum += level.lower as f64;
             least_sum += least as f64;
-            claims.push(Claim {
+            claims.push(AllocationInput {
                 target: level.adjusted.target,
                 lower: least as f64,
                 upper: level.upper as f64,
             });
         }
-        // Exempt levels take what they need; only what they leave is divided.
+        // Exempt levels get their full demand. Only the remainder is allocated.
         let divided = (remaining > least_sum)
             .then(|| allocate(self.nominal_sum as f64, &claims))
             .flatten();
@@ -393,14 +393,14 @@ impl Levels {
         }
     }
 
-    /// Finds the schema and level of a request.
-    pub fn classify(&self, digest: &Digest<'_>) -> Classified {
+    /// Returns the FlowSchema and priority level of a request.
+    pub fn classify(&self, digest: &RequestDigest<'_>) -> Classification {
         let found = self.schemas.iter().find(|schema| schema.config.matches(digest));
         self.classified(found.or_else(|| self.schema(CATCH_ALL)), digest)
     }
 
-    /// A request that is never limited, whoever sends it.
-    pub fn classify_exempt(&self, digest: &Digest<'_>) -> Classified {
+    /// Classifies a request as exempt, regardless of its user.
+    pub fn classify_exempt(&self, digest: &RequestDigest<'_>) -> Classification {
         self.classified(self.schema(EXEMPT), digest)
     }
 
@@ -408,8 +408,8 @@ impl Levels {
         self.schemas.iter().find(|schema| &*schema.name == name)
     }
 
-    fn classified(&self, schema: Option<&Schema>, digest: &Digest<'_>) -> Classified {
-        // Both mandatory schemas and levels are always there, so that something is found.
+    fn classified(&self, schema: Option<&Schema>, digest: &RequestDigest<'_>) -> Classification {
+        // The mandatory schemas and levels always exist, so the lookups below succeed.
         let level_name = schema.map_or_else(|| CATCH_ALL.into(), |schema| schema.level.clone());
         let level = self.levels.get(&level_name);
         let queued = level.is_some_and(|l| matches!(l.config.discipline, Discipline::Queue(q) if q.queues > 1));
@@ -417,7 +417,7 @@ impl Levels {
             Some(schema) if queued => schema.config.distinguisher(digest),
             _ => "",
         };
-        Classified {
+        Classification {
             hash: schema.map_or(0, |schema| schema.config.flow_hash(distinguisher)),
             distinguisher: distinguisher.to_owned(),
             schema: schema.map_or_else(|| CATCH_ALL.into(), |schema| schema.name.clone()),
@@ -429,14 +429,14 @@ impl Levels {
         }
     }
 
-    /// Begins a request: it goes on, waits, or is refused.
+    /// Starts a request, which is dispatched, queued or rejected.
     pub fn start(
         &mut self,
         now_ns: u64,
-        classified: &Classified,
-        digest: &Digest<'_>,
+        classified: &Classification,
+        digest: &RequestDigest<'_>,
         estimate: WorkEstimate,
-    ) -> Started {
+    ) -> StartOutcome {
         self.adjust(now_ns);
         let id = self.next_id;
         self.next_id += 1;
@@ -450,7 +450,7 @@ impl Levels {
             hash: classified.hash,
             estimate,
             mutating: !matches!(digest.verb, "get" | "list" | "watch" | "proxy"),
-            about: About {
+            info: RequestInfo {
                 distinguisher: classified.distinguisher.clone(),
                 user: digest.user.into(),
                 verb: digest.verb.into(),
@@ -463,50 +463,50 @@ impl Levels {
             },
         };
         let Some(level) = self.levels.get_mut(&classified.level) else {
-            // The configuration changed since it was classified, and nothing of the level is left.
-            return Started::Rejected(Rejection::ConcurrencyLimit);
+            // The level was removed after the request was classified.
+            return StartOutcome::Rejected(Rejection::ConcurrencyLimit);
         };
         let admission = level.queues.start(now_ns, arrival);
-        self.note(now_ns);
+        self.update_metrics(now_ns);
         match admission {
-            Admission::Executing => Started::Executing(id),
-            Admission::Waiting(length) => Started::Waiting(id, length),
-            Admission::Rejected(why) => Started::Rejected(why),
+            Admission::Executing => StartOutcome::Executing(id),
+            Admission::Waiting(length) => StartOutcome::Waiting(id, length),
+            Admission::Rejected(why) => StartOutcome::Rejected(why),
         }
     }
 
-    /// Takes a waiting request away; says whether it was waiting still.
+    /// Removes a request from its queue. Returns true if it was still waiting.
     pub fn cancel(&mut self, now_ns: u64, level: &str, id: u64) -> bool {
         let cancelled = self.levels.get_mut(level).is_some_and(|l| l.queues.cancel(now_ns, id));
-        self.note(now_ns);
+        self.update_metrics(now_ns);
         self.reap(now_ns, level);
         cancelled
     }
 
-    /// Ends a request that was executed.
+    /// Finishes an executing request.
     pub fn finish(&mut self, now_ns: u64, level: &str, id: u64) -> Option<Finished> {
         let finished = self.levels.get_mut(level)?.queues.finish(now_ns, id);
-        self.note(now_ns);
+        self.update_metrics(now_ns);
         self.reap(now_ns, level);
         finished
     }
 
-    /// Lets time pass: seats that were kept after an answer become free, and seats are lent anew when it is time.
+    /// Advances the time: releases seats whose additional latency has passed, and adjusts borrowing if that is due.
     pub fn advance(&mut self, now_ns: u64) {
         self.adjust(now_ns);
         for level in self.levels.values_mut() {
             level.queues.advance(now_ns);
         }
-        self.note(now_ns);
+        self.update_metrics(now_ns);
     }
 
-    /// When seats become free by themselves in a level that requests wait in.
+    /// Returns the next time at which lingering seats are released in a level that has waiting requests.
     pub fn releases_at_ns(&self) -> Option<u64> {
         let waited_for = self.levels.values().filter(|level| level.queues.waiting > 0);
         waited_for.filter_map(|level| level.queues.next_release_ns()).min()
     }
 
-    /// The waiting requests that may go on since the last call.
+    /// Returns the IDs of the queued requests dispatched since the last call.
     pub fn take_ready(&mut self) -> Vec<u64> {
         self.levels
             .values_mut()
@@ -518,11 +518,11 @@ impl Levels {
         let over = |level: &Level| level.quiescing && level.queues.is_idle();
         if self.levels.get(level).is_some_and(over) {
             self.levels.remove(level);
-            self.divide(now_ns);
+            self.update_nominal_limits(now_ns);
         }
     }
 
-    fn note(&mut self, now_ns: u64) {
+    fn update_metrics(&mut self, now_ns: u64) {
         let mut all = [0_u64; 4];
         for level in self.levels.values() {
             let queues = &level.queues;
@@ -537,7 +537,7 @@ impl Levels {
     }
 }
 
-fn imagine(name: &str, spec: Option<Value>) -> Option<Value> {
+fn synthesize(name: &str, spec: Option<Value>) -> Option<Value> {
     Some(json!({"metadata": {"name": name}, "spec": spec?}))
 }
 
@@ -576,17 +576,17 @@ mod tests {
         .expect("a schema")
     }
 
-    fn digest(user: &str) -> Digest<'_> {
-        Digest {
+    fn digest(user: &str) -> RequestDigest<'_> {
+        RequestDigest {
             user,
             verb: "get",
             path: "/x",
-            ..Digest::default()
+            ..RequestDigest::default()
         }
     }
 
     #[test]
-    fn the_lowest_precedence_wins_and_dangling_schemas_take_nothing() {
+    fn lowest_precedence_wins_and_dangling_schemas_are_ignored() {
         let mut levels = Levels::new(0, 100);
         assert_eq!(&*levels.classify(&digest("a")).level, CATCH_ALL);
         let schemas = vec![
@@ -604,7 +604,7 @@ mod tests {
         assert_eq!(found.distinguisher, "a");
         assert_eq!(&*levels.classify(&digest("b")).schema, "late");
         let masters = ["system:masters".to_owned()];
-        let found = levels.classify(&Digest {
+        let found = levels.classify(&RequestDigest {
             groups: &masters,
             ..digest("m")
         });
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn idle_levels_lend_and_get_back() {
+    fn idle_level_lends_seats_and_reclaims_them() {
         let mut levels = Levels::new(0, 100);
         let all = vec![level("a", 45, 80, queue()), level("b", 50, 80, queue())];
         levels.configure(0, all, vec![schema("s", "a", 1, "*")]);
@@ -647,7 +647,7 @@ mod tests {
             |levels: &Levels, name: &str| levels.iter().find(|(n, _)| *n == name).map_or(0, |(_, l)| l.current);
         assert!(current(&levels, "a") > 60, "{}", current(&levels, "a"));
         assert!(current(&levels, "b") < 30, "{}", current(&levels, "b"));
-        // Its own seats are its own again at the next adjustment after it wants them.
+        // The level reclaims its seats at the first adjustment after its demand returns.
         levels.configure(now, levels.configured.clone(), vec![schema("s", "b", 1, "*")]);
         let found = levels.classify(&digest("u"));
         for _ in 0..60 {
@@ -658,11 +658,11 @@ mod tests {
     }
 
     #[test]
-    fn a_level_that_is_deleted_serves_its_last_requests() {
+    fn deleted_level_remains_until_its_requests_finish() {
         let mut levels = Levels::new(0, 10);
         levels.configure(0, vec![level("l", 10, 0, queue())], vec![schema("s", "l", 1, "*")]);
         let found = levels.classify(&digest("u"));
-        let Started::Executing(id) = levels.start(0, &found, &digest("u"), WorkEstimate::ONE) else {
+        let StartOutcome::Executing(id) = levels.start(0, &found, &digest("u"), WorkEstimate::ONE) else {
             panic!("a seat is free");
         };
         levels.configure(5, Vec::new(), Vec::new());
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_without_queues_refuse() {
+    fn level_without_queues_rejects_over_its_limit() {
         let mut levels = Levels::new(0, 2);
         levels.configure(
             0,
@@ -683,8 +683,8 @@ mod tests {
         );
         let found = levels.classify(&digest("u"));
         let mut start = || levels.start(0, &found, &digest("u"), WorkEstimate::ONE);
-        assert!(matches!(start(), Started::Executing(_)));
-        assert!(matches!(start(), Started::Executing(_)));
-        assert_eq!(start(), Started::Rejected(Rejection::ConcurrencyLimit));
+        assert!(matches!(start(), StartOutcome::Executing(_)));
+        assert!(matches!(start(), StartOutcome::Executing(_)));
+        assert_eq!(start(), StartOutcome::Rejected(Rejection::ConcurrencyLimit));
     }
 }

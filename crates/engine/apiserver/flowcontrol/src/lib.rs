@@ -1,18 +1,19 @@
-//! API Priority and Fairness as the API server of Kubernetes 1.34 has it (KEP-1040): which flow schema a request
-//! belongs to, what it weighs, whether it goes on, waits or is refused, and how priority levels lend each other seats.
+//! API Priority and Fairness (APF, KEP-1040), as in Kubernetes 1.34: request classification, work estimation, fair
+//! queuing, and borrowing of seats between priority levels.
 //!
-//! Nothing here waits or reads a clock. [`Levels`] is a state machine: the caller tells it the time in nanoseconds of a
-//! clock that never goes back, and gets told which waiting requests may go on.
+//! This crate never blocks or reads a clock. [`Levels`] is a state machine: the caller passes the time in nanoseconds
+//! from a monotonic clock, and collects the queued requests that have been dispatched.
 
 mod allocate;
 mod classify;
+mod compat;
 mod config;
-mod deal;
 mod demand;
 mod dropped;
 mod dump;
 mod levels;
 mod queues;
+mod shuffle_sharding;
 mod status;
 mod watchers;
 mod work;
@@ -20,14 +21,16 @@ mod work;
 #[cfg(test)]
 mod properties;
 
-pub use classify::Digest;
+pub use classify::RequestDigest;
+#[allow(deprecated)]
+pub use compat::{Adjusted, Classified, Digest, Dropped, Ratio, Selection, Started, Timed, TimedKind};
 pub use config::{
     CATCH_ALL, Discipline, EXEMPT, FlowSchema, NamedObject, PriorityLevel, Queuing, mandatory_level, mandatory_schema,
 };
-pub use demand::{Ratio, Timed, TimedKind};
-pub use dropped::Dropped;
-pub use levels::{ADJUSTMENT_PERIOD_NS, Adjusted, Classified, Level, Levels, Started};
+pub use demand::{HistogramSnapshot, TimingHistogram, TimingKind};
+pub use dropped::DroppedRequestsTracker;
+pub use levels::{ADJUSTMENT_PERIOD_NS, Classification, DemandStats, Level, Levels, StartOutcome};
 pub use queues::{Finished, Gauges, Rejection, SchemaGauges};
 pub use status::dangling;
 pub use watchers::{WatchKey, Watchers};
-pub use work::{ListStats, Selection, WorkEstimate, estimate};
+pub use work::{ListOptions, ListStats, WorkEstimate, estimate};

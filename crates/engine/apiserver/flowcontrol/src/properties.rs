@@ -1,11 +1,11 @@
-//! What holds for all histories: nobody starves, seats suffice, every request is answered once.
+//! Property tests: no request starves, seat limits hold, and every request completes exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::{ADJUSTMENT_PERIOD_NS, Digest, FlowSchema, Levels, PriorityLevel, Started, WorkEstimate};
+use crate::{ADJUSTMENT_PERIOD_NS, FlowSchema, Levels, PriorityLevel, RequestDigest, StartOutcome, WorkEstimate};
 
 const MS: u64 = 1_000_000;
 
@@ -37,12 +37,12 @@ fn world(total: u64, queues: u32, hand: u32, length: u32) -> Levels {
     levels
 }
 
-fn digest(user: &str) -> Digest<'_> {
-    Digest {
+fn digest(user: &str) -> RequestDigest<'_> {
+    RequestDigest {
         user,
         verb: "get",
         path: "/x",
-        ..Digest::default()
+        ..RequestDigest::default()
     }
 }
 
@@ -76,8 +76,8 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
     proptest::collection::vec(step, 1..200)
 }
 
-/// A server that is driven by steps, with everything that it was told.
-struct Driven {
+/// The controller under test, with a model of its requests.
+struct Model {
     levels: Levels,
     now: u64,
     waiting: BTreeSet<u64>,
@@ -85,10 +85,10 @@ struct Driven {
     answered: BTreeMap<u64, u32>,
 }
 
-impl Driven {
+impl Model {
     fn settle(&mut self) {
         for id in self.levels.take_ready() {
-            assert!(self.waiting.remove(&id), "told to go on without waiting");
+            assert!(self.waiting.remove(&id), "dispatched a request that was not queued");
             assert!(self.executing.insert(id));
         }
         let level = self
@@ -103,11 +103,11 @@ impl Driven {
         assert_eq!(sum(|g| g.waiting), self.waiting.len() as u64);
         assert_eq!(level.queues.seats_in_use, sum(|g| g.seats_in_use));
         assert_eq!(level.queues.seats_waiting, sum(|g| g.seats_waiting));
-        // Seats that are free are free because the next request needs more of them.
+        // Seats may stay free only while the next request needs more than are free.
         if self.executing.is_empty() && level.queues.next_release_ns().is_none() {
             assert!(
                 self.waiting.is_empty() || level.current == 0,
-                "seats are free and requests wait"
+                "requests are queued while all seats are free"
             );
         }
     }
@@ -121,8 +121,8 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_request_is_answered_once_and_seats_suffice(total in 2_u64..20, queues in 1_u32..12, steps in steps()) {
-        let mut driven = Driven {
+    fn every_request_completes_once_within_seat_limits(total in 2_u64..20, queues in 1_u32..12, steps in steps()) {
+        let mut model = Model {
             levels: world(total, queues, 1, 4),
             now: 0,
             waiting: BTreeSet::new(),
@@ -131,8 +131,8 @@ proptest! {
         };
         let mut started = 0;
         for step in steps {
-            let limit = driven.levels.iter().find(|(n, _)| *n == "l").map_or(0, |(_, l)| l.current);
-            let before = driven.levels.iter().find(|(n, _)| *n == "l").map_or(0, |(_, l)| l.queues.seats_in_use);
+            let limit = model.levels.iter().find(|(n, _)| *n == "l").map_or(0, |(_, l)| l.current);
+            let before = model.levels.iter().find(|(n, _)| *n == "l").map_or(0, |(_, l)| l.queues.seats_in_use);
             match step {
                 Step::Arrive { user, seats, after, latency_ms } => {
                     let user = format!("u{user}");
@@ -141,92 +141,92 @@ proptest! {
                         final_seats: after,
                         additional_latency_ns: latency_ms * MS,
                     };
-                    let found = driven.levels.classify(&digest(&user));
-                    match driven.levels.start(driven.now, &found, &digest(&user), estimate) {
-                        Started::Executing(id) => {
+                    let found = model.levels.classify(&digest(&user));
+                    match model.levels.start(model.now, &found, &digest(&user), estimate) {
+                        StartOutcome::Executing(id) => {
                             started += 1;
-                            driven.executing.insert(id);
+                            model.executing.insert(id);
                         }
-                        Started::Waiting(id, length) => {
+                        StartOutcome::Waiting(id, length) => {
                             prop_assert!(length >= 1);
                             started += 1;
-                            driven.waiting.insert(id);
+                            model.waiting.insert(id);
                         }
-                        Started::Rejected(_) => {}
+                        StartOutcome::Rejected(_) => {}
                     }
-                    let level = driven.levels.iter().find(|(n, _)| *n == "l").map(|(_, l)| l).expect("the level");
+                    let level = model.levels.iter().find(|(n, _)| *n == "l").map(|(_, l)| l).expect("the level");
                     let now = level.queues.seats_in_use;
                     prop_assert!(now <= before || now <= limit || level.queues.executing <= 1, "{now} of {limit}");
                 }
                 Step::Finish(at) => {
-                    if let Some(id) = pick(&driven.executing, at) {
-                        prop_assert!(driven.levels.finish(driven.now, "l", id).is_some());
-                        prop_assert_eq!(driven.levels.finish(driven.now, "l", id), None);
-                        driven.executing.remove(&id);
-                        driven.answer(id);
+                    if let Some(id) = pick(&model.executing, at) {
+                        prop_assert!(model.levels.finish(model.now, "l", id).is_some());
+                        prop_assert_eq!(model.levels.finish(model.now, "l", id), None);
+                        model.executing.remove(&id);
+                        model.answer(id);
                     }
                 }
                 Step::Cancel(at) => {
-                    if let Some(id) = pick(&driven.waiting, at) {
-                        prop_assert!(driven.levels.cancel(driven.now, "l", id));
-                        prop_assert!(!driven.levels.cancel(driven.now, "l", id));
-                        driven.waiting.remove(&id);
-                        driven.answer(id);
+                    if let Some(id) = pick(&model.waiting, at) {
+                        prop_assert!(model.levels.cancel(model.now, "l", id));
+                        prop_assert!(!model.levels.cancel(model.now, "l", id));
+                        model.waiting.remove(&id);
+                        model.answer(id);
                     }
                 }
                 Step::Pass(ns) => {
-                    driven.now += ns;
-                    driven.levels.advance(driven.now);
+                    model.now += ns;
+                    model.levels.advance(model.now);
                 }
                 Step::Reshape { queues } => {
                     let (mut levels, schemas) = parts(queues);
-                    driven.levels.configure(driven.now, std::mem::take(&mut levels), schemas);
+                    model.levels.configure(model.now, std::mem::take(&mut levels), schemas);
                 }
             }
-            driven.settle();
+            model.settle();
         }
-        // Everything that waits gets its turn.
+        // Every queued request is eventually dispatched.
         let mut rounds = 0;
-        while !(driven.executing.is_empty() && driven.waiting.is_empty()) {
+        while !(model.executing.is_empty() && model.waiting.is_empty()) {
             rounds += 1;
             prop_assert!(rounds < 5_000, "requests starve");
-            driven.now += MS;
-            if let Some(id) = driven.executing.first().copied() {
-                driven.levels.finish(driven.now, "l", id);
-                driven.executing.remove(&id);
-                driven.answer(id);
+            model.now += MS;
+            if let Some(id) = model.executing.first().copied() {
+                model.levels.finish(model.now, "l", id);
+                model.executing.remove(&id);
+                model.answer(id);
             } else {
-                driven.now += 100 * MS;
+                model.now += 100 * MS;
             }
-            driven.levels.advance(driven.now);
-            driven.settle();
+            model.levels.advance(model.now);
+            model.settle();
         }
-        prop_assert_eq!(driven.answered.len(), started);
-        prop_assert!(driven.answered.values().all(|count| *count == 1));
-        driven.levels.advance(driven.now + ADJUSTMENT_PERIOD_NS);
-        let level = driven.levels.iter().find(|(n, _)| *n == "l").map(|(_, l)| l).expect("the level");
+        prop_assert_eq!(model.answered.len(), started);
+        prop_assert!(model.answered.values().all(|count| *count == 1));
+        model.levels.advance(model.now + ADJUSTMENT_PERIOD_NS);
+        let level = model.levels.iter().find(|(n, _)| *n == "l").map(|(_, l)| l).expect("the level");
         prop_assert_eq!((level.queues.seats_in_use, level.queues.seats_waiting), (0, 0));
         prop_assert!(level.queues.queues.is_empty());
     }
 
-    /// A flow that sends one request at a time is served about as often as one that sends all it can.
+    /// A flow with one request at a time is served about as often as a flow that fills its queues.
     #[test]
-    fn a_modest_flow_is_not_starved_by_a_greedy_one(seats in 1_u64..5, greedy in 20_usize..80) {
+    fn light_flow_is_not_starved_by_heavy_flow(seats in 1_u64..5, greedy in 20_usize..80) {
         let mut levels = world(seats * 100 / 95 + 1, 64, 2, 200);
         let greedy_found = levels.classify(&digest("greedy"));
         let modest_found = levels.classify(&digest("modest"));
         let mut running = Vec::new();
         let mut start = |levels: &mut Levels, now, user: &'static str, found| {
             match levels.start(now, found, &digest(user), WorkEstimate::ONE) {
-                Started::Executing(id) => running.push(id),
-                Started::Waiting(..) => {}
-                Started::Rejected(why) => panic!("{why:?}"),
+                StartOutcome::Executing(id) => running.push(id),
+                StartOutcome::Waiting(..) => {}
+                StartOutcome::Rejected(why) => panic!("{why:?}"),
             }
         };
         for _ in 0..greedy {
             start(&mut levels, 0, "greedy", &greedy_found);
         }
-        let Started::Waiting(mine, _) = levels.start(MS, &modest_found, &digest("modest"), WorkEstimate::ONE) else {
+        let StartOutcome::Waiting(mine, _) = levels.start(MS, &modest_found, &digest("modest"), WorkEstimate::ONE) else {
             return Err(TestCaseError::fail("all seats are taken"));
         };
         let (mut now, mut turns) = (MS, 0);

@@ -1,32 +1,32 @@
-//! The requests of one level: fair queuing over shuffle-sharded queues, with seats.
+//! The queue set of one priority level: fair queuing over shuffle-sharded queues, with seats.
 //!
-//! The method is upstream's "fair queuing for server requests": in a virtual world all queues that are not empty are
-//! served at once, each at the same rate; here the request that ends first there is dispatched first.
+//! This is upstream's "fair queuing for server requests". In the virtual world, all non-empty queues are served
+//! concurrently at the same rate. The request with the earliest virtual finish time is dispatched first.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use crate::config::{Discipline, Queuing};
-use crate::deal;
-use crate::demand::{Integrator, Timed, TimedKind};
+use crate::demand::{Integrator, TimingHistogram, TimingKind};
+use crate::shuffle_sharding;
 use crate::work::{SeatSeconds, WorkEstimate};
 
-/// How long a request is thought to take before it is known.
+/// Estimated service time of a request, used until the real one is known.
 const SERVICE_NS: f64 = 3_000_000.0;
 
-/// Why a request is refused.
+/// The reason why a request is rejected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Rejection {
-    /// No seats, and this level has no queues.
+    /// No seat is free, and the level has no queues.
     ConcurrencyLimit,
-    /// No seats, and its queue is full.
+    /// No seat is free, and the request's queue is full.
     QueueFull,
-    /// It waited too long, or its sender left.
+    /// The request waited too long, or its client disconnected.
     TimeOut,
 }
 
 impl Rejection {
-    /// As metrics name it.
+    /// Returns the value of the `reason` metric label.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::ConcurrencyLimit => "concurrency-limit",
@@ -36,9 +36,9 @@ impl Rejection {
     }
 }
 
-/// Whom a request belongs to and what it is about, for dumps.
+/// The request attributes shown in debug dumps.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(crate) struct About {
+pub(crate) struct RequestInfo {
     pub distinguisher: String,
     pub user: String,
     pub verb: String,
@@ -50,7 +50,7 @@ pub(crate) struct About {
     pub subresource: String,
 }
 
-/// A request that arrives.
+/// A newly arrived request.
 #[derive(Debug, Clone)]
 pub(crate) struct Arrival {
     pub id: u64,
@@ -58,13 +58,13 @@ pub(crate) struct Arrival {
     pub hash: u64,
     pub estimate: WorkEstimate,
     pub mutating: bool,
-    pub about: About,
+    pub info: RequestInfo,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Request {
     pub schema: Arc<str>,
-    pub about: About,
+    pub info: RequestInfo,
     pub estimate: WorkEstimate,
     pub mutating: bool,
     pub arrived_ns: u64,
@@ -75,7 +75,7 @@ pub(crate) struct Request {
     final_work: SeatSeconds,
 }
 
-/// One queue. Those that nothing waits in and nothing is executed from do not exist.
+/// One queue. It is only allocated while it has waiting or executing requests, or occupied seats.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Queue {
     pub waiting: VecDeque<u64>,
@@ -93,51 +93,51 @@ impl Queue {
     }
 }
 
-/// What becomes of an arrival.
+/// The outcome for a newly arrived request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Admission {
     Executing,
-    /// It waits behind others: so many are in its queue now.
+    /// The request is queued. Holds the length of its queue.
     Waiting(usize),
     Rejected(Rejection),
 }
 
-/// What the end of a request means.
+/// The result of finishing a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Finished {
-    /// For how long it was executed, nanoseconds.
+    /// Execution time in nanoseconds.
     pub executed_ns: u64,
-    /// When its last seats become free, if that is later.
+    /// Time at which the request's seats are released, if it has additional latency.
     pub releases_ns: Option<u64>,
 }
 
-/// Requests and seats of one flow schema in one level.
+/// Request and seat counts of one FlowSchema in one priority level.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SchemaGauges {
-    /// Requests in queues.
+    /// Number of queued requests.
     pub waiting: u64,
-    /// Seats they will need.
+    /// Seats that the queued requests need.
     pub seats_waiting: u64,
-    /// Requests that are executed.
+    /// Number of executing requests.
     pub executing: u64,
     /// Seats in use.
     pub seats_in_use: u64,
 }
 
-/// Figures of a level's queues.
+/// The fair queuing gauges of a priority level.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Gauges {
-    /// Progress meter of the virtual world, seat-seconds.
+    /// R, the virtual world's progress meter, in seat-seconds.
     pub current_r: f64,
-    /// The same at the last dispatch.
+    /// R at the last dispatch.
     pub dispatch_r: f64,
-    /// Where the last dispatched request began there.
+    /// S, the virtual start time, of the last dispatched request.
     pub latest_s: f64,
-    /// Earliest and latest beginning of the queues' next requests at the last dispatch.
+    /// Minimum and maximum S of the queues' next requests at the last dispatch.
     pub next_s: (f64, f64),
-    /// The same, less what was being executed.
+    /// Like `next_s`, less the estimated work in progress.
     pub next_discounted_s: (f64, f64),
-    /// Times the next request found too few seats.
+    /// For each FlowSchema, the number of dispatch attempts that failed for lack of seats.
     pub no_accommodation: BTreeMap<Arc<str>, u64>,
 }
 
@@ -148,7 +148,7 @@ struct Lingering {
     queue: Option<u32>,
 }
 
-/// The queues of one level.
+/// The queues of one priority level.
 #[derive(Debug)]
 pub(crate) struct QueueSet {
     discipline: Discipline,
@@ -156,7 +156,7 @@ pub(crate) struct QueueSet {
     pub queues: BTreeMap<u32, Queue>,
     pub requests: BTreeMap<u64, Request>,
     lingering: BTreeMap<(u64, u64), Lingering>,
-    /// Waiting requests that may go on, to be told.
+    /// Queued requests that were dispatched and not yet returned by `take_ready`.
     ready: Vec<u64>,
     current_r: SeatSeconds,
     synced_ns: u64,
@@ -164,7 +164,7 @@ pub(crate) struct QueueSet {
     enqueues: u64,
     pub waiting: u64,
     pub executing: u64,
-    /// Of those waiting and executing: the mutating ones.
+    /// Numbers of waiting and of executing requests that are mutating.
     pub mutating: (u64, u64),
     pub seats_in_use: u64,
     pub seats_waiting: u64,
@@ -174,10 +174,10 @@ pub(crate) struct QueueSet {
     pub schemas: BTreeMap<Arc<str>, SchemaGauges>,
     pub gauges: Gauges,
     pub demand: Integrator,
-    pub timed_demand: Timed,
-    pub timed_seats: Timed,
-    pub timed_waiting: Timed,
-    pub timed_executing: Timed,
+    pub timed_demand: TimingHistogram,
+    pub timed_seats: TimingHistogram,
+    pub timed_waiting: TimingHistogram,
+    pub timed_executing: TimingHistogram,
 }
 
 impl QueueSet {
@@ -204,16 +204,16 @@ impl QueueSet {
             schemas: BTreeMap::new(),
             gauges: Gauges::default(),
             demand: Integrator::new(now_ns),
-            timed_demand: Timed::new(TimedKind::Demand, now_ns),
-            timed_seats: Timed::new(TimedKind::Seats, now_ns),
-            timed_waiting: Timed::new(TimedKind::Requests, now_ns),
-            timed_executing: Timed::new(TimedKind::Requests, now_ns),
+            timed_demand: TimingHistogram::new(TimingKind::Demand, now_ns),
+            timed_seats: TimingHistogram::new(TimingKind::Seats, now_ns),
+            timed_waiting: TimingHistogram::new(TimingKind::Requests, now_ns),
+            timed_executing: TimingHistogram::new(TimingKind::Requests, now_ns),
         };
         set.configure(now_ns, discipline);
         set
     }
 
-    /// Sets what is done with requests over the limit. Queues that are no longer wanted empty by and by.
+    /// Sets the handling of requests over the limit. Queues beyond the new count drain over time.
     pub fn configure(&mut self, now_ns: u64, discipline: Discipline) {
         self.advance(now_ns);
         self.discipline = discipline;
@@ -225,7 +225,7 @@ impl QueueSet {
         self.dispatch(now_ns);
     }
 
-    /// Sets the seats; figures are told in parts of `denominator`.
+    /// Sets the concurrency limit. The histograms report fractions of `denominator`.
     pub fn set_limit(&mut self, now_ns: u64, limit: u64, denominator: u64) {
         self.advance(now_ns);
         self.limit = limit;
@@ -239,17 +239,17 @@ impl QueueSet {
         self.requests.is_empty()
     }
 
-    /// When the next seats become free by themselves.
+    /// Returns the next time at which lingering seats are released.
     pub fn next_release_ns(&self) -> Option<u64> {
         self.lingering.keys().next().map(|(at, _)| *at)
     }
 
-    /// The waiting requests that may go on since the last call.
+    /// Returns the IDs of the queued requests dispatched since the last call.
     pub fn take_ready(&mut self) -> Vec<u64> {
         std::mem::take(&mut self.ready)
     }
 
-    /// Takes or refuses an arrival.
+    /// Dispatches, queues or rejects a new request.
     pub fn start(&mut self, now_ns: u64, arrival: Arrival) -> Admission {
         self.advance(now_ns);
         let id = arrival.id;
@@ -289,7 +289,7 @@ impl QueueSet {
         let final_work = SeatSeconds::of(estimate.final_seats as f64, estimate.additional_latency_ns as f64);
         let request = Request {
             schema: arrival.schema,
-            about: arrival.about,
+            info: arrival.info,
             estimate,
             mutating: arrival.mutating,
             arrived_ns: now_ns,
@@ -303,8 +303,8 @@ impl QueueSet {
     }
 
     fn pick_queue(&mut self, queuing: &Queuing, hash: u64) -> u32 {
-        let hand = deal::hand(hash, queuing.queues, queuing.hand_size);
-        // From another card each time, so that flows whose hands overlap do not all prefer the same queue.
+        let hand = shuffle_sharding::hand(hash, queuing.queues, queuing.hand_size);
+        // Start at a different card each time, so that flows with overlapping hands do not all prefer the same queue.
         let offset = (self.enqueues % hand.len() as u64) as usize;
         self.enqueues = self.enqueues.wrapping_add(1);
         let work = |card: &u32| self.queues.get(card).map_or(SeatSeconds::default(), |q| q.work_waiting);
@@ -330,10 +330,10 @@ impl QueueSet {
         gauges.waiting += 1;
         gauges.seats_waiting += request.estimate.max_seats();
         self.bound_next(at);
-        self.note(now_ns);
+        self.update_metrics(now_ns);
     }
 
-    /// Takes a request out of its queue.
+    /// Removes a request from its queue.
     fn dequeue(&mut self, now_ns: u64, id: u64) {
         let Some(request) = self.requests.get(&id) else { return };
         let Some(at) = request.queue else { return };
@@ -351,10 +351,10 @@ impl QueueSet {
         let gauges = self.schemas.entry(request.schema.clone()).or_default();
         gauges.waiting -= 1;
         gauges.seats_waiting -= request.estimate.max_seats();
-        self.note(now_ns);
+        self.update_metrics(now_ns);
     }
 
-    /// Dispatches while there are seats.
+    /// Dispatches queued requests while seats are free.
     fn dispatch(&mut self, now_ns: u64) {
         while self.waiting > 0 && self.seats_in_use < self.limit {
             let Some((at, id)) = self.find_next() else { return };
@@ -363,7 +363,7 @@ impl QueueSet {
             let Some(request) = self.requests.get_mut(&id) else {
                 return;
             };
-            // What comes after the answer is reshaped to fit: the same work on fewer seats, for longer.
+            // Fit the final seats into the limit: the same work on fewer seats, for longer.
             if request.estimate.final_seats > limit {
                 request.estimate.final_seats = limit;
                 request.estimate.additional_latency_ns = request.final_work.per_seat_ns(limit);
@@ -378,7 +378,8 @@ impl QueueSet {
         }
     }
 
-    /// The queue whose oldest request ends first in the virtual world, and that request, if there are seats for it.
+    /// Returns the queue whose oldest request has the earliest virtual finish time, and that request, if enough seats
+    /// are free.
     fn find_next(&mut self) -> Option<(u32, u64)> {
         let start = self.robin.wrapping_add(1);
         let order = self.queues.range(start..).chain(self.queues.range(..start));
@@ -399,7 +400,7 @@ impl QueueSet {
         let (_, at, id, begin) = best?;
         let request = self.requests.get(&id)?;
         if !self.has_room(request.estimate.max_seats()) {
-            // Nobody overtakes it: the seats that become free are kept until they suffice.
+            // No other request may overtake this one. Freed seats stay idle until there are enough.
             *self.gauges.no_accommodation.entry(request.schema.clone()).or_default() += 1;
             return None;
         }
@@ -415,7 +416,7 @@ impl QueueSet {
         if self.discipline == Discipline::Exempt {
             return true;
         }
-        // One that is wider than all there is goes alone.
+        // A request that needs more seats than the limit executes alone.
         if seats > self.limit {
             return self.executing == 0;
         }
@@ -439,10 +440,10 @@ impl QueueSet {
         let gauges = self.schemas.entry(request.schema.clone()).or_default();
         gauges.executing += 1;
         gauges.seats_in_use += seats;
-        self.note(now_ns);
+        self.update_metrics(now_ns);
     }
 
-    /// Takes a waiting request away. Says whether it was waiting.
+    /// Removes a request from its queue. Returns true if it was waiting.
     pub fn cancel(&mut self, now_ns: u64, id: u64) -> bool {
         self.advance(now_ns);
         let Some(request) = self.requests.get(&id).filter(|r| r.started_ns.is_none()) else {
@@ -461,7 +462,7 @@ impl QueueSet {
         true
     }
 
-    /// Ends the execution of a request; `None` if it was not executed.
+    /// Finishes a request. Returns `None` if it was not executing.
     pub fn finish(&mut self, now_ns: u64, id: u64) -> Option<Finished> {
         self.advance(now_ns);
         let started_ns = self.requests.get(&id)?.started_ns?;
@@ -474,7 +475,7 @@ impl QueueSet {
             && let Some(queue) = self.queues.get_mut(&at)
         {
             queue.executing -= 1;
-            // It took more or less than it was thought to.
+            // Correct the queue's virtual time by the difference between the estimated and real service times.
             let guess = SeatSeconds::of(request.estimate.initial_seats as f64, SERVICE_NS - executed_ns as f64);
             queue.next_dispatch_r = queue.next_dispatch_r - guess;
             self.bound_next(at);
@@ -490,7 +491,7 @@ impl QueueSet {
             Some(at) => drop(self.lingering.insert((at, id), lingering)),
             None => self.release(now_ns, &lingering),
         }
-        self.note(now_ns);
+        self.update_metrics(now_ns);
         self.dispatch(now_ns);
         Some(Finished {
             executed_ns,
@@ -507,10 +508,10 @@ impl QueueSet {
             }
             self.drop_if_unused(at);
         }
-        self.note(now_ns);
+        self.update_metrics(now_ns);
     }
 
-    /// Lets time pass: the virtual world goes on, seats that were kept become free.
+    /// Advances virtual time, and releases the lingering seats that are due.
     pub fn advance(&mut self, now_ns: u64) {
         while let Some((&(at, id), _)) = self.lingering.first_key_value() {
             if at > now_ns {
@@ -538,8 +539,7 @@ impl QueueSet {
         self.gauges.current_r = self.current_r.to_f64();
     }
 
-    /// In the virtual world nothing is dispatched before it arrived: a queue that never uses all it may have does not
-    /// save it up.
+    /// Keeps a request's virtual start time from preceding its arrival, so that a queue cannot save up unused capacity.
     fn bound_next(&mut self, at: u32) {
         let Some(queue) = self.queues.get_mut(&at) else { return };
         if let Some(oldest) = queue.waiting.front().and_then(|id| self.requests.get(id)) {
@@ -557,7 +557,7 @@ impl QueueSet {
         }
     }
 
-    fn note(&mut self, now_ns: u64) {
+    fn update_metrics(&mut self, now_ns: u64) {
         let demand = (self.seats_in_use + self.seats_waiting) as f64;
         self.demand.set(now_ns, demand);
         self.timed_demand.set(now_ns, demand);
@@ -566,7 +566,7 @@ impl QueueSet {
         self.timed_executing.set(now_ns, self.executing as f64);
     }
 
-    /// Forgets the figures of schemas that are no more.
+    /// Drops the gauges of deleted FlowSchemas.
     pub fn retain_schemas(&mut self, keep: impl Fn(&str) -> bool) {
         self.schemas
             .retain(|name, gauges| keep(name) || *gauges != SchemaGauges::default());

@@ -1,9 +1,9 @@
-//! The condition `Dangling` of flow schemas.
+//! The `Dangling` condition of FlowSchemas.
 
 use serde_json::{Value, json};
 
-/// The condition that a FlowSchema should have, if it is not the one it has; `exists` says whether there is the level
-/// that it names, `now` is the time of the change.
+/// Returns the `Dangling` condition to write, or `None` if the current one is correct. `exists` is true if the
+/// referenced priority level exists, and `now` becomes the `lastTransitionTime`.
 pub fn dangling(schema: &Value, exists: bool, now: &str) -> Option<Value> {
     let level = schema
         .pointer("/spec/priorityLevelConfiguration/name")
@@ -17,8 +17,8 @@ pub fn dangling(schema: &Value, exists: bool, now: &str) -> Option<Value> {
     };
     let conditions = schema.pointer("/status/conditions").and_then(Value::as_array);
     let current = conditions.into_iter().flatten().find(|c| c["type"] == "Dangling");
-    let is_told = current.is_some_and(|c| c["status"] == status && c["reason"] == reason && c["message"] == message);
-    (!is_told).then(|| {
+    let is_current = current.is_some_and(|c| c["status"] == status && c["reason"] == reason && c["message"] == message);
+    (!is_current).then(|| {
         json!({
             "type": "Dangling", "status": status, "lastTransitionTime": now, "reason": reason, "message": message,
         })
@@ -30,15 +30,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_condition_is_written_on_change_only() {
+    fn condition_is_written_only_on_change() {
         let mut schema = json!({"spec": {"priorityLevelConfiguration": {"name": "l"}}});
-        let told = dangling(&schema, false, "t1").expect("a condition");
-        assert_eq!((&told["status"], &told["reason"]), (&json!("True"), &json!("NotFound")));
-        schema["status"] = json!({"conditions": [told]});
-        assert_eq!(dangling(&schema, false, "t2"), None);
-        let told = dangling(&schema, true, "t2").expect("a condition");
+        let result = dangling(&schema, false, "t1").expect("a condition");
         assert_eq!(
-            told["message"],
+            (&result["status"], &result["reason"]),
+            (&json!("True"), &json!("NotFound"))
+        );
+        schema["status"] = json!({"conditions": [result]});
+        assert_eq!(dangling(&schema, false, "t2"), None);
+        let result = dangling(&schema, true, "t2").expect("a condition");
+        assert_eq!(
+            result["message"],
             "This FlowSchema references the PriorityLevelConfiguration object named \"l\" and it exists"
         );
     }

@@ -1,10 +1,10 @@
-//! How many watches a change reaches.
+//! The watch tracker, which counts the watches interested in a mutating request.
 
 use std::collections::BTreeMap;
 
-use crate::classify::Digest;
+use crate::classify::RequestDigest;
 
-/// What a watch is about. Watches that differ only in their selectors count as alike: each of them looks at a change.
+/// The scope of a watch. Selectors are ignored, because every watch in scope has to filter each event.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct WatchKey {
     group: String,
@@ -14,9 +14,9 @@ pub struct WatchKey {
 }
 
 impl WatchKey {
-    /// The key of a watch; `None` for one that an index serves, so that only few changes reach it. `node_name` is the
-    /// exact `spec.nodeName` it asks for.
-    pub fn of(digest: &Digest<'_>, node_name: Option<&str>) -> Option<Self> {
+    /// Returns the key of a watch, or `None` if an index serves the watch, so that few events reach it. `node_name` is
+    /// the exact `spec.nodeName` in its field selector.
+    pub fn of(digest: &RequestDigest<'_>, node_name: Option<&str>) -> Option<Self> {
         if digest.resource == "pods" && node_name.is_some_and(|name| !name.is_empty()) {
             return None;
         }
@@ -29,19 +29,19 @@ impl WatchKey {
     }
 }
 
-/// The watches that are open.
+/// Counts of the open watches.
 #[derive(Debug, Default)]
 pub struct Watchers {
     open: BTreeMap<WatchKey, u64>,
 }
 
 impl Watchers {
-    /// Counts a watch.
+    /// Registers a watch.
     pub fn register(&mut self, key: WatchKey) {
         *self.open.entry(key).or_default() += 1;
     }
 
-    /// Counts it no longer.
+    /// Unregisters a watch.
     pub fn forget(&mut self, key: &WatchKey) {
         if let Some(count) = self.open.get_mut(key) {
             *count -= 1;
@@ -51,8 +51,8 @@ impl Watchers {
         }
     }
 
-    /// Watches that a change by this request would reach.
-    pub fn interested(&self, digest: &Digest<'_>) -> u64 {
+    /// Returns the number of watches that a change by this request would reach.
+    pub fn interested(&self, digest: &RequestDigest<'_>) -> u64 {
         let mut key = WatchKey {
             group: digest.group.into(),
             resource: digest.resource.into(),
@@ -78,12 +78,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn watches_of_all_scopes_count() {
-        let digest = |namespace, name| Digest {
+    fn watches_of_all_enclosing_scopes_are_counted() {
+        let digest = |namespace, name| RequestDigest {
             resource: "pods",
             namespace,
             name,
-            ..Digest::default()
+            ..RequestDigest::default()
         };
         let mut watchers = Watchers::default();
         let keys: Vec<_> = [("", ""), ("a", ""), ("a", "x"), ("b", "")]

@@ -1,42 +1,42 @@
-//! What a request weighs: seats it occupies, and for how long after its answer.
+//! The work estimator: the seats that a request occupies, and its additional latency.
 
-use crate::classify::Digest;
+use crate::classify::RequestDigest;
 
-/// Nanoseconds of a second.
+/// Nanoseconds per second.
 pub(crate) const SECOND_NS: u64 = 1_000_000_000;
 
-/// Most seats of a list, and of a mutating request.
+/// Maximum seats of a list request and of a mutating request.
 const LIST_SEATS_MAX: u64 = 100;
 const MUTATING_SEATS_MAX: u64 = 10;
-/// Bytes in memory that one seat stands for.
+/// Bytes of memory per seat.
 const BYTES_PER_SEAT: u64 = 100_000;
-/// Lists out of memory are streamed: they hold no more than this at once.
+/// Maximum memory of a list served from cache, which is streamed.
 const STREAMED_BYTES_MAX: u64 = 1_000_000;
-/// Size of an object of which nothing is known.
+/// Assumed object size when the real one is unknown.
 const OBJECT_BYTES_MAX: u64 = 1_500_000;
-/// Watches that occupy one seat while an event is delivered, and how long that takes.
+/// Number of watches per seat during event delivery, and the duration of a delivery.
 const WATCHES_PER_SEAT: u64 = 10;
 const EVENT_NS: u64 = 5_000_000;
 
-/// An amount of work, in hundred-millionths of a second on one seat.
+/// An amount of work, in units of 10^-8 seat-seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub(crate) struct SeatSeconds(pub i128);
 
 impl SeatSeconds {
     const SCALE: i128 = 100_000_000;
 
-    /// `seats` for `ns`, which may be negative.
+    /// Returns the work of `seats` seats for `ns` nanoseconds, which may be negative.
     pub fn of(seats: f64, ns: f64) -> Self {
         let scaled = seats * ns * (Self::SCALE as f64) / SECOND_NS as f64;
         Self(if scaled.is_finite() { scaled.round() as i128 } else { 0 })
     }
 
-    /// As a number of seat-seconds.
+    /// Converts to seat-seconds.
     pub fn to_f64(self) -> f64 {
         self.0 as f64 / Self::SCALE as f64
     }
 
-    /// For how long `seats` are busy with it.
+    /// Returns the nanoseconds that this work takes on `seats` seats.
     pub fn per_seat_ns(self, seats: u64) -> u64 {
         let ns = self.0 as f64 / seats.max(1) as f64 * (SECOND_NS as f64 / Self::SCALE as f64);
         if ns > 0.0 { ns as u64 } else { 0 }
@@ -68,62 +68,62 @@ impl std::fmt::Display for SeatSeconds {
     }
 }
 
-/// What a request is thought to weigh.
+/// The estimated cost of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WorkEstimate {
-    /// Seats while it is executed.
+    /// Seats occupied while the request executes.
     pub initial_seats: u64,
-    /// Seats after its answer, while watchers are told.
+    /// Seats occupied after the response, while watchers are notified.
     pub final_seats: u64,
-    /// For how long they are occupied after the answer, nanoseconds.
+    /// Duration in nanoseconds for which seats stay occupied after the response.
     pub additional_latency_ns: u64,
 }
 
 impl WorkEstimate {
-    /// A request that occupies one seat until it is answered.
+    /// One seat until the response is sent.
     pub const ONE: Self = Self {
         initial_seats: 1,
         final_seats: 0,
         additional_latency_ns: 0,
     };
 
-    /// Most seats at any time.
+    /// Returns the larger of the initial and final seats.
     pub fn max_seats(&self) -> u64 {
         self.initial_seats.max(self.final_seats)
     }
 }
 
-/// What is stored of the resource that a list is about.
+/// Storage statistics of a listed resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ListStats {
-    /// Objects, in all namespaces.
+    /// Number of objects in all namespaces.
     pub objects: u64,
-    /// Bytes of an object on average.
+    /// Average object size in bytes.
     pub bytes_each: u64,
 }
 
-/// The parts of a list's or watch's query that tell what it costs.
+/// The query parameters that determine the cost of a list or watch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Selection<'a> {
+pub struct ListOptions<'a> {
     /// `resourceVersion`
     pub revision: &'a str,
     /// `resourceVersionMatch`
     pub revision_match: &'a str,
-    /// `limit`; `None` if it is no number.
+    /// `limit`, or `None` if it is not a number.
     pub limit: Option<u64>,
     /// `continue`
     pub token: &'a str,
-    /// Whether a label or field selector is given.
+    /// True if there is a label or field selector.
     pub selects: bool,
     /// `sendInitialEvents`
     pub initial_events: bool,
 }
 
-/// Estimates a request. `seats_max` is the level's bound (0: none), `stats` tells what is stored of the resource
-/// (`None`: it isn't known), `watches` how many watches a change would reach.
+/// Estimates the work of a request. `seats_max` is the level's maximum per request, or 0 for none. `stats` returns the
+/// resource's storage statistics if they are known. `watches` returns the number of interested watches.
 pub fn estimate(
-    digest: &Digest<'_>,
-    selection: &Selection<'_>,
+    digest: &RequestDigest<'_>,
+    selection: &ListOptions<'_>,
     seats_max: u64,
     stats: impl FnOnce() -> Option<ListStats>,
     watches: impl FnOnce() -> u64,
@@ -143,13 +143,13 @@ fn bound(level: u64, limit: u64) -> u64 {
 }
 
 fn list_seats(
-    digest: &Digest<'_>,
-    selection: &Selection<'_>,
+    digest: &RequestDigest<'_>,
+    selection: &ListOptions<'_>,
     seats_max: u64,
     stats: impl FnOnce() -> Option<ListStats>,
 ) -> u64 {
     let Some(limit) = selection.limit else {
-        // It will be refused.
+        // The request is malformed and will be rejected.
         return seats_max;
     };
     let watch = digest.verb == "watch";
@@ -180,8 +180,8 @@ fn list_seats(
     bytes.div_ceil(BYTES_PER_SEAT).clamp(1, seats_max.max(1))
 }
 
-/// Whether a list is answered with what memory holds of the newest state.
-fn is_from_memory(selection: &Selection<'_>, limit: u64) -> bool {
+/// Returns true if a list is served from the in-memory state at the latest revision.
+fn is_from_memory(selection: &ListOptions<'_>, limit: u64) -> bool {
     match selection.revision_match {
         "NotOlderThan" => true,
         "" => {
@@ -192,8 +192,8 @@ fn is_from_memory(selection: &Selection<'_>, limit: u64) -> bool {
     }
 }
 
-fn mutating(digest: &Digest<'_>, seats_max: u64, watches: impl FnOnce() -> u64) -> WorkEstimate {
-    // A token is made for a service account, whose watchers hear nothing of it.
+fn mutating(digest: &RequestDigest<'_>, seats_max: u64, watches: impl FnOnce() -> u64) -> WorkEstimate {
+    // A TokenRequest does not change the ServiceAccount, so it causes no watch events.
     if digest.resource == "serviceaccounts" && digest.subresource == "token" {
         return WorkEstimate::ONE;
     }
@@ -215,40 +215,40 @@ fn mutating(digest: &Digest<'_>, seats_max: u64, watches: impl FnOnce() -> u64) 
 mod tests {
     use super::*;
 
-    fn list(name: &str, selection: Selection<'_>, seats_max: u64, objects: u64, bytes_each: u64) -> u64 {
-        let digest = Digest {
+    fn list(name: &str, selection: ListOptions<'_>, seats_max: u64, objects: u64, bytes_each: u64) -> u64 {
+        let digest = RequestDigest {
             resource_request: true,
             verb: "list",
             resource: "pods",
             name,
-            ..Digest::default()
+            ..RequestDigest::default()
         };
         let stats = || Some(ListStats { objects, bytes_each });
         estimate(&digest, &selection, seats_max, stats, || 0).initial_seats
     }
 
     #[test]
-    fn lists_weigh_what_they_hold_in_memory() {
-        let all = Selection {
+    fn list_seats_follow_memory_use() {
+        let all = ListOptions {
             limit: Some(0),
-            ..Selection::default()
+            ..ListOptions::default()
         };
         assert_eq!(list("", all, 0, 10, 1000), 1);
         assert_eq!(list("", all, 0, 450, 1000), 5);
-        // Streamed out of memory: a megabyte at a time.
+        // A list from cache is streamed, one megabyte at a time.
         assert_eq!(list("", all, 0, 100_000, 10_000), 10);
-        let old = Selection {
+        let old = ListOptions {
             revision: "7",
             revision_match: "Exact",
             ..all
         };
         assert_eq!(list("", old, 0, 100_000, 10_000), 100);
         assert_eq!(list("", old, 8, 100_000, 10_000), 8);
-        assert_eq!(list("", Selection { limit: Some(50), ..old }, 0, 100_000, 10_000), 5);
+        assert_eq!(list("", ListOptions { limit: Some(50), ..old }, 0, 100_000, 10_000), 5);
         assert_eq!(
             list(
                 "",
-                Selection {
+                ListOptions {
                     limit: Some(50),
                     selects: true,
                     ..old
@@ -260,18 +260,18 @@ mod tests {
             50
         );
         assert_eq!(list("one", old, 0, 100_000, 10_000), 1);
-        assert_eq!(list("", Selection::default(), 7, 1, 1), 7);
+        assert_eq!(list("", ListOptions::default(), 7, 1, 1), 7);
     }
 
     #[test]
-    fn watches_weigh_like_the_lists_they_begin_with() {
-        let digest = Digest {
+    fn watch_with_initial_events_is_estimated_as_a_list() {
+        let digest = RequestDigest {
             resource_request: true,
             verb: "watch",
             resource: "pods",
-            ..Digest::default()
+            ..RequestDigest::default()
         };
-        let seats = |selection: Selection<'_>| {
+        let seats = |selection: ListOptions<'_>| {
             let stats = || {
                 Some(ListStats {
                     objects: 500,
@@ -280,14 +280,14 @@ mod tests {
             };
             estimate(&digest, &selection, 0, stats, || 0).initial_seats
         };
-        let plain = Selection {
+        let plain = ListOptions {
             limit: Some(0),
-            ..Selection::default()
+            ..ListOptions::default()
         };
         assert_eq!(seats(plain), 5);
-        assert_eq!(seats(Selection { revision: "9", ..plain }), 1);
+        assert_eq!(seats(ListOptions { revision: "9", ..plain }), 1);
         assert_eq!(
-            seats(Selection {
+            seats(ListOptions {
                 revision: "9",
                 initial_events: true,
                 ..plain
@@ -297,28 +297,28 @@ mod tests {
     }
 
     #[test]
-    fn changes_weigh_as_much_as_those_who_watch() {
+    fn mutating_work_follows_the_number_of_watches() {
         let weigh = |resource, subresource, watches: u64, seats_max| {
-            let digest = Digest {
+            let digest = RequestDigest {
                 resource_request: true,
                 verb: "create",
                 resource,
                 subresource,
-                ..Digest::default()
+                ..RequestDigest::default()
             };
-            estimate(&digest, &Selection::default(), seats_max, || None, || watches)
+            estimate(&digest, &ListOptions::default(), seats_max, || None, || watches)
         };
         assert_eq!(weigh("pods", "", 9, 0), WorkEstimate::ONE);
-        let told = weigh("pods", "", 95, 0);
-        assert_eq!((told.final_seats, told.additional_latency_ns), (10, 5_000_000));
-        // The same work, narrower and longer.
-        let told = weigh("pods", "", 1000, 5);
-        assert_eq!((told.final_seats, told.additional_latency_ns), (5, 100_000_000));
+        let result = weigh("pods", "", 95, 0);
+        assert_eq!((result.final_seats, result.additional_latency_ns), (10, 5_000_000));
+        // The same work on fewer seats takes longer.
+        let result = weigh("pods", "", 1000, 5);
+        assert_eq!((result.final_seats, result.additional_latency_ns), (5, 100_000_000));
         assert_eq!(weigh("serviceaccounts", "token", 1000, 0), WorkEstimate::ONE);
     }
 
     #[test]
-    fn amounts_read_as_upstream_writes_them() {
+    fn seat_seconds_format_as_upstream() {
         assert_eq!(SeatSeconds::of(2.0, 1.5e9).to_string(), "3.00000000ss");
         assert_eq!(SeatSeconds::of(1.0, -3e6).to_string(), "-0.00300000ss");
     }

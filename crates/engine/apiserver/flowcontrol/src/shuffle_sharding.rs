@@ -1,9 +1,9 @@
-//! Shuffle sharding: each flow gets a hand of queues, and few flows share a whole hand.
+//! Shuffle sharding: each flow is dealt a hand of queues, so that few flows share all of their queues.
 
-/// Largest hand.
+/// Maximum hand size.
 const HAND_MAX: usize = 15;
 
-/// Deals a hand of `hand_size` distinct cards out of `deck_size`, as `hash` says.
+/// Deals `hand_size` distinct cards from a deck of `deck_size`, determined by `hash`.
 pub(crate) fn hand(mut hash: u64, deck_size: u32, hand_size: u32) -> Vec<u32> {
     let size = (hand_size.clamp(1, deck_size.max(1)) as usize).min(HAND_MAX);
     let mut drawn: Vec<u32> = Vec::with_capacity(size);
@@ -12,7 +12,7 @@ pub(crate) fn hand(mut hash: u64, deck_size: u32, hand_size: u32) -> Vec<u32> {
         drawn.push(u32::try_from(hash % left).unwrap_or_default());
         hash /= left;
     }
-    // Each draw is out of the cards that are left: count over those drawn before.
+    // Each draw indexes the remaining cards, so skip the cards drawn before it.
     let cards = (0..size).map(|i| {
         let mut card = drawn[i];
         for before in drawn[..i].iter().rev() {
@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn all_cards_are_dealt_alike() {
+    fn cards_are_dealt_uniformly() {
         let mut dealt = [0_u32; 8];
         for hash in 0..(8 * 7 * 6) {
             for card in hand(hash, 8, 3) {
