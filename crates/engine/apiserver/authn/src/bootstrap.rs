@@ -1,27 +1,25 @@
-//! Tokens of machines that join: Secrets of type `bootstrap.kubernetes.io/token` in `kube-system`.
+//! Bootstrap token authenticator. The tokens are Secrets of type `bootstrap.kubernetes.io/token` in `kube-system`.
 
 use engenho_authz::Identity;
 use serde_json::Value;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use crate::objects::{Objects, data, is_deleted, same};
+use crate::objects::{Objects, constant_time_eq, data, is_deleted};
 use crate::verdict::{Accepted, Rejected};
 
-/// Type of the Secrets.
+/// Type of bootstrap token Secrets.
 pub const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
-/// What their names begin with; the token's id follows.
+/// Name prefix of bootstrap token Secrets. The token ID follows it.
 pub const SECRET_PREFIX: &str = "bootstrap-token-";
-/// Where they are.
+/// Namespace of bootstrap token Secrets.
 pub const NAMESPACE: &str = "kube-system";
-/// Group of all who show such a token.
+/// The group of every user authenticated by a bootstrap token.
 const GROUP: &str = "system:bootstrappers";
 const ID_CHARS: usize = 6;
 const SECRET_CHARS: usize = 16;
-/// Most characters of the name after a further group's prefix.
+/// Maximum length of an extra group's name after its prefix.
 const GROUP_CHARS_MAX: usize = 256;
 
-/// Id and secret of a token `abcdef.0123456789abcdef`.
+/// Splits a token of the form `abcdef.0123456789abcdef` into its ID and secret.
 fn parse(token: &str) -> Option<(&str, &str)> {
     let (id, secret) = token.split_once('.')?;
     let of = |text: &str, chars: usize| {
@@ -30,20 +28,19 @@ fn parse(token: &str) -> Option<(&str, &str)> {
     (of(id, ID_CHARS) && of(secret, SECRET_CHARS)).then_some((id, secret))
 }
 
-/// A value of the Secret, without the white space around it.
+/// Returns a value of the Secret with surrounding white space trimmed.
 fn text(secret: &Value, key: &str) -> String {
     let bytes = data(secret, key).unwrap_or_default();
     String::from_utf8_lossy(&bytes).trim().to_owned()
 }
 
-/// Whether the Secret's time is over. One that cannot be read is.
+/// Returns true if the token has expired. A malformed `expiration` counts as expired.
 fn has_expired(secret: &Value, now_s: i64) -> bool {
     let expiration = text(secret, "expiration");
-    !expiration.is_empty()
-        && OffsetDateTime::parse(&expiration, &Rfc3339).map_or(true, |at| at.unix_timestamp() < now_s)
+    !expiration.is_empty() && crate::timestamp::parse(&expiration).is_none_or(|at_s| at_s < now_s)
 }
 
-/// The groups of who shows the token, sorted; `None` if one of them may not be given.
+/// Returns the user's groups, sorted, or `None` if an extra group is not allowed.
 fn groups(secret: &Value) -> Option<Vec<String>> {
     let mut groups = vec![GROUP.to_owned()];
     let further = text(secret, "auth-extra-groups");
@@ -67,7 +64,7 @@ fn groups(secret: &Value) -> Option<Vec<String>> {
     Some(groups)
 }
 
-/// Says who shows the token, if a Secret vouches for it now.
+/// Authenticates a bootstrap token against its Secret at time `now_s`.
 pub fn authenticate<O: Objects>(token: &str, now_s: i64, objects: &O) -> Result<Accepted, Rejected<O::Error>> {
     let (id, secret) = parse(token).ok_or(Rejected::Unknown)?;
     let name = format!("{SECRET_PREFIX}{id}");
@@ -75,11 +72,11 @@ pub fn authenticate<O: Objects>(token: &str, now_s: i64, objects: &O) -> Result<
     let held = stored
         .filter(|held| !is_deleted(held) && held["type"] == SECRET_TYPE)
         .ok_or(Rejected::Unknown)?;
-    let vouches = same(text(&held, "token-secret").as_bytes(), secret.as_bytes())
+    let is_valid = constant_time_eq(text(&held, "token-secret").as_bytes(), secret.as_bytes())
         && text(&held, "token-id") == id
         && !has_expired(&held, now_s)
         && text(&held, "usage-bootstrap-authentication") == "true";
-    let groups = groups(&held).filter(|_| vouches).ok_or(Rejected::Unknown)?;
+    let groups = groups(&held).filter(|_| is_valid).ok_or(Rejected::Unknown)?;
     Ok(Accepted {
         identity: Identity {
             user: format!("system:bootstrap:{id}"),
@@ -98,9 +95,9 @@ mod tests {
 
     use super::*;
 
-    struct One(Value);
+    struct SingleSecret(Value);
 
-    impl Objects for One {
+    impl Objects for SingleSecret {
         type Error = Infallible;
 
         fn get(&self, plural: &str, namespace: &str, name: &str) -> Result<Option<Value>, Infallible> {
@@ -109,7 +106,7 @@ mod tests {
         }
     }
 
-    fn secret(change: impl FnOnce(&mut Value)) -> One {
+    fn secret(change: impl FnOnce(&mut Value)) -> SingleSecret {
         let base64 = |text: &str| data_encoding::BASE64.encode(text.as_bytes());
         let mut secret = json!({
             "metadata": {"name": "bootstrap-token-abc123"},
@@ -123,14 +120,14 @@ mod tests {
             },
         });
         change(&mut secret);
-        One(secret)
+        SingleSecret(secret)
     }
 
     const TOKEN: &str = "abc123.0123456789abcdef";
     const NOW: i64 = 1_700_000_000;
 
     #[test]
-    fn a_secret_vouches_for_its_token() {
+    fn token_matching_its_secret_is_authenticated() {
         let who = authenticate(TOKEN, NOW, &secret(|_| {})).expect("accepted").identity;
         assert_eq!(who.user, "system:bootstrap:abc123");
         assert_eq!(
@@ -144,9 +141,9 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_nobodys() {
+    fn malformed_expired_and_mismatched_tokens_are_rejected() {
         let base64 = |text: &str| Value::from(data_encoding::BASE64.encode(text.as_bytes()));
-        let refused = |token: &str, now: i64, objects: One| {
+        let refused = |token: &str, now: i64, objects: SingleSecret| {
             assert_eq!(
                 authenticate(token, now, &objects),
                 Err(Rejected::Unknown),

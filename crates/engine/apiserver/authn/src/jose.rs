@@ -1,4 +1,4 @@
-//! Signatures of JSON web tokens (RFC 7518), by ring.
+//! JWT signing and verification (RFC 7518), implemented with ring.
 
 use std::sync::Once;
 
@@ -12,7 +12,8 @@ use ring::signature::{
     VerificationAlgorithm,
 };
 
-/// What may sign a token of an identity provider. Keys that both sides share are none of them: they prove nothing.
+/// Signature algorithms accepted from OIDC providers. Symmetric (HMAC) algorithms are excluded, because anyone with the
+/// verification key could sign.
 pub(crate) const ALGORITHMS: [Algorithm; 9] = [
     Algorithm::RS256,
     Algorithm::RS384,
@@ -32,9 +33,9 @@ static PROVIDER: CryptoProvider = CryptoProvider {
 };
 static INSTALLED: Once = Once::new();
 
-/// Makes ring the provider of the process. Whatever signs or verifies calls it first.
+/// Installs ring as the process-wide `jsonwebtoken` provider. Must be called before signing or verifying.
 pub(crate) fn install() {
-    // Another one in the same process would do as well.
+    // An error means that another provider is already installed, which works as well.
     INSTALLED.call_once(|| {
         let _ = PROVIDER.install_default();
     });
@@ -57,7 +58,7 @@ impl JwtSigner for Es256 {
     }
 }
 
-/// Tokens are signed with ECDSA over P-256 and nothing else.
+/// Returns a signer. Only ES256 (ECDSA on P-256) is supported for signing.
 fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>, Error> {
     if *algorithm != Algorithm::ES256 || key.family() != AlgorithmFamily::Ec {
         return Err(ErrorKind::InvalidAlgorithm.into());
@@ -66,7 +67,7 @@ fn signer(algorithm: &Algorithm, key: &EncodingKey) -> Result<Box<dyn JwtSigner>
     Ok(Box::new(Es256(key.map_err(|_| ErrorKind::InvalidEcdsaKey)?)))
 }
 
-/// How a signature is verified.
+/// The ring algorithm that verifies a signature.
 enum Method {
     Rsa(&'static RsaParameters),
     Other(&'static dyn VerificationAlgorithm),
@@ -103,7 +104,7 @@ impl JwtVerifier for Verifying {
     }
 }
 
-/// A number without leading zeros.
+/// Strips the leading zero bytes of a big-endian number.
 fn significant(number: &[u8]) -> &[u8] {
     let zeros = number.iter().take_while(|byte| **byte == 0).count();
     &number[zeros..]

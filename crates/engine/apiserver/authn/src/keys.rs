@@ -1,4 +1,4 @@
-//! The key that signs tokens of service accounts, and those that verify them.
+//! Signing and verification keys for service account tokens.
 
 use std::fmt;
 
@@ -13,41 +13,41 @@ use zeroize::Zeroizing;
 
 use crate::jose;
 
-/// Most keys that verify.
+/// Maximum number of verification keys.
 pub const KEYS_MAX: usize = 16;
 
-/// What stands before the point in the DER of a public key on P-256 (RFC 5480).
+/// DER prefix of a P-256 SubjectPublicKeyInfo, up to the point (RFC 5480).
 const SPKI_P256: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce,
     0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
 ];
-/// An uncompressed point: a mark and two coordinates.
+/// Length of an uncompressed point: a tag byte and two coordinates.
 const POINT_BYTES: usize = 65;
 
-/// Why keys are unusable. Never quotes one.
+/// An error from service account token keys. It never includes key material.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeysError {
-    /// No key could be made.
-    #[error("no key for the tokens of service accounts could be made")]
+    /// Key generation failed.
+    #[error("failed to generate a service account signing key")]
     Make,
-    /// They cannot be read.
-    #[error("the keys for the tokens of service accounts cannot be read: {reason}")]
+    /// The stored keys are malformed.
+    #[error("failed to parse the service account signing keys: {reason}")]
     Read {
-        /// What is wrong.
+        /// Description of the problem.
         reason: &'static str,
     },
-    /// There are too many.
-    #[error("there are more than {KEYS_MAX} keys for the tokens of service accounts")]
+    /// There are more than `KEYS_MAX` keys.
+    #[error("there are more than {KEYS_MAX} service account signing keys")]
     TooMany,
-    /// A token could not be signed.
-    #[error("the token could not be signed")]
+    /// Signing failed.
+    #[error("failed to sign the token")]
     Sign,
 }
 
-/// A public key on P-256.
+/// A P-256 public key.
 #[derive(Clone)]
 struct PublicKey {
-    /// Which key it is, as tokens name it: a hash, from which the key does not follow.
+    /// The key ID (`kid`): a hash of the key, from which the key cannot be derived.
     id: String,
     point: [u8; POINT_BYTES],
 }
@@ -74,7 +74,7 @@ impl PublicKey {
     }
 }
 
-/// A public key as others read it (RFC 7517).
+/// A public key as a JSON Web Key (RFC 7517).
 #[derive(Serialize)]
 struct Jwk<'a> {
     #[serde(rename = "use")]
@@ -92,7 +92,7 @@ struct Jwks<'a> {
     keys: Vec<Jwk<'a>>,
 }
 
-/// As keys are stored: base64 of PKCS #8, and of points.
+/// The stored form of the keys: the PKCS #8 signing key and the public points, in base64url.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Stored {
@@ -101,7 +101,7 @@ struct Stored {
     verifying: Vec<String>,
 }
 
-/// The key that signs, and all that verify: first the public half of the signing one.
+/// The signing key and the verification keys. The first verification key is the signing key's public half.
 #[derive(Clone)]
 pub struct TokenKeys {
     pkcs8: Zeroizing<Vec<u8>>,
@@ -117,7 +117,7 @@ impl fmt::Debug for TokenKeys {
 }
 
 impl TokenKeys {
-    /// A new signing key, on P-256.
+    /// Generates a P-256 signing key.
     pub fn generate() -> Result<Self, KeysError> {
         let pkcs8 = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new())
             .map_err(|_| KeysError::Make)?;
@@ -127,7 +127,7 @@ impl TokenKeys {
     fn of(pkcs8: Vec<u8>) -> Result<Self, KeysError> {
         jose::install();
         let unreadable = |_| KeysError::Read {
-            reason: "the signing key is not one on P-256",
+            reason: "the signing key is not a P-256 key",
         };
         let pkcs8 = Zeroizing::new(pkcs8);
         let pair = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &pkcs8, &SystemRandom::new())
@@ -140,17 +140,17 @@ impl TokenKeys {
         })
     }
 
-    /// A signing key on P-256 that is there already, PKCS #8.
+    /// Loads an existing P-256 signing key from PKCS #8.
     pub fn from_pkcs8(key: &[u8]) -> Result<Self, KeysError> {
         Self::of(key.to_vec())
     }
 
-    /// The same keys with a new one that signs: tokens of the old ones stay valid.
+    /// Returns a new signing key together with the current verification keys, so that existing tokens stay valid.
     pub fn rotated(&self) -> Result<Self, KeysError> {
         Self::generate()?.accepting(self)
     }
 
-    /// Returns these keys, which then also accept the tokens of `other`.
+    /// Adds the verification keys of `other`, so that its tokens are accepted too.
     pub fn accepting(mut self, other: &Self) -> Result<Self, KeysError> {
         self.public.extend(other.public.iter().cloned());
         if self.public.len() > KEYS_MAX {
@@ -159,32 +159,33 @@ impl TokenKeys {
         Ok(self)
     }
 
-    /// Returns the signing key, which then accepts only its own tokens.
+    /// Drops all verification keys except that of the signing key.
     #[must_use]
-    pub fn alone(mut self) -> Self {
+    pub fn without_old_keys(mut self) -> Self {
         self.public.truncate(1);
         self
     }
 
-    /// Returns the id of the signing key, as the `kid` of its tokens has it.
+    /// Returns the ID of the signing key, which is the `kid` of its tokens.
     pub fn signing_id(&self) -> &str {
         &self.public[0].id
     }
 
-    /// Reads what [`TokenKeys::to_json`] wrote.
+    /// Parses the output of [`TokenKeys::to_json`].
     pub fn from_json(text: &str) -> Result<Self, KeysError> {
         let read = |reason| KeysError::Read { reason };
-        let stored: Stored = serde_json::from_str(text).map_err(|_| read("they are no JSON of keys"))?;
+        let stored: Stored = serde_json::from_str(text).map_err(|_| read("not a valid JSON key file"))?;
         let decode = |text: &str| {
             let bytes = BASE64URL_NOPAD.decode(text.as_bytes());
-            bytes.map_err(|_| read("a key is no base64"))
+            bytes.map_err(|_| read("a key is not valid base64"))
         };
         let mut keys = Self::of(decode(&stored.signing)?)?;
         if stored.verifying.len() >= KEYS_MAX {
             return Err(KeysError::TooMany);
         }
         for text in &stored.verifying {
-            let key = PublicKey::of(&decode(text)?).ok_or_else(|| read("a public key is no point on P-256"))?;
+            let key =
+                PublicKey::of(&decode(text)?).ok_or_else(|| read("a public key is not an uncompressed P-256 point"))?;
             if keys.public.iter().all(|known| known.id != key.id) {
                 keys.public.push(key);
             }
@@ -192,7 +193,7 @@ impl TokenKeys {
         Ok(keys)
     }
 
-    /// All keys in one text. Secret.
+    /// Serialises all keys. The result contains the private key.
     pub fn to_json(&self) -> Zeroizing<String> {
         let stored = Stored {
             signing: BASE64URL_NOPAD.encode(&self.pkcs8),
@@ -204,18 +205,18 @@ impl TokenKeys {
         Zeroizing::new(serde_json::to_string(&stored).unwrap_or_default())
     }
 
-    /// The public keys, as a JSON web key set.
+    /// Returns the public keys as a JSON Web Key Set.
     pub fn jwks(&self) -> String {
         let keys = self.public.iter().map(PublicKey::jwk).collect();
         serde_json::to_string(&Jwks { keys }).unwrap_or_default()
     }
 
-    /// What the keys sign with.
+    /// Returns the signature algorithms in use.
     pub fn algorithms(&self) -> &'static [&'static str] {
         &["ES256"]
     }
 
-    /// A signed token of these claims.
+    /// Signs `claims` and returns the JWT.
     pub fn sign(&self, claims: &Value) -> Result<String, KeysError> {
         let mut header = Header::new(Algorithm::ES256);
         header.typ = None;
@@ -223,8 +224,8 @@ impl TokenKeys {
         jsonwebtoken::encode(&header, claims, &self.signing).map_err(|_| KeysError::Sign)
     }
 
-    /// The claims of a token, if one of the keys signed it; otherwise what upstream says. `None` of it is no token of
-    /// this form at all.
+    /// Verifies the signature and returns the claims, or upstream's error message. Returns `None` if the token is not a
+    /// JWT.
     pub(crate) fn verify(&self, token: &str) -> Option<Result<Map<String, Value>, &'static str>> {
         let header = jsonwebtoken::decode_header(token).ok()?;
         let named = header.kid.as_deref().filter(|id| !id.is_empty());
@@ -238,7 +239,7 @@ impl TokenKeys {
         }
         for key in candidates {
             let mut validation = Validation::new(Algorithm::ES256);
-            // Times and audiences are the caller's, who has a clock.
+            // The caller checks times and audiences, because this crate has no clock.
             validation.required_spec_claims.clear();
             validation.validate_exp = false;
             validation.validate_aud = false;
@@ -251,7 +252,7 @@ impl TokenKeys {
         Some(Err("go-jose/go-jose: error in cryptographic primitive"))
     }
 
-    /// The documents of an OpenID provider: what it says of itself.
+    /// Returns the OIDC discovery document (`/.well-known/openid-configuration`).
     pub fn openid_configuration(&self, issuer: &str, jwks_uri: &str) -> String {
         #[derive(Serialize)]
         struct Configuration<'a> {
@@ -272,7 +273,7 @@ impl TokenKeys {
     }
 }
 
-/// The claims of a token that nobody has verified: only to choose who does.
+/// Returns a token's claims without verifying its signature. Use them only to select the authenticator.
 pub(crate) fn unverified(token: &str) -> Option<Map<String, Value>> {
     let mut parts = token.split('.');
     let (_, payload, _) = (parts.next()?, parts.next()?, parts.next()?);
@@ -290,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stored_keys_verify_what_they_signed_before_and_after_a_rotation() {
+    fn stored_keys_verify_tokens_signed_before_and_after_rotation() {
         let keys = TokenKeys::generate().expect("keys");
         let old = keys.sign(&json!({"iss": "x"})).expect("a token");
         let rotated = keys.rotated().expect("keys");
@@ -308,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn changed_tokens_and_foreign_algorithms_are_refused() {
+    fn modified_tokens_and_other_algorithms_are_rejected() {
         let keys = TokenKeys::generate().expect("keys");
         let token = keys.sign(&json!({"iss": "x", "sub": "a"})).expect("a token");
         let parts: Vec<&str> = token.split('.').collect();
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn damaged_keys_are_told_and_not_quoted() {
+    fn malformed_keys_are_a_read_error() {
         for text in ["", "{}", r#"{"signing":"AAAA"}"#, r#"{"signing":"?"}"#] {
             assert!(
                 matches!(TokenKeys::from_json(text), Err(KeysError::Read { .. })),

@@ -1,28 +1,28 @@
-//! Tokens in Secrets of type `kubernetes.io/service-account-token`: without an end, valid as long as the Secret holds
-//! them.
+//! Legacy service account tokens, stored in Secrets of type `kubernetes.io/service-account-token`. They do not expire,
+//! and are valid as long as the Secret contains them.
 
 use engenho_authz::authn::{service_account_of, service_account_user};
 use engenho_authz::service_account_identity;
 use serde_json::{Map, Value, json};
 
 use crate::KeysError;
-use crate::objects::{Objects, data, is_deleted, same, uid};
+use crate::objects::{Objects, constant_time_eq, data, is_deleted, uid};
 use crate::service_account::{Issuer, Reference};
 use crate::verdict::{Accepted, Rejected};
 
-/// Issuer of these tokens.
+/// The `iss` claim of legacy tokens.
 pub const ISSUER: &str = "kubernetes/serviceaccount";
-/// Type of the Secrets.
+/// Type of service account token Secrets.
 pub const SECRET_TYPE: &str = "kubernetes.io/service-account-token";
-/// Annotation that names the account.
+/// Annotation with the service account's name.
 pub const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
-/// Annotation with the account's UID.
+/// Annotation with the service account's UID.
 pub const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
-/// Where the Secret holds its token.
+/// Key of the token in the Secret's `data`.
 pub const TOKEN_KEY: &str = "token";
-/// Label with the day on which the token was last used.
+/// Label with the date on which the token was last used.
 pub const LAST_USED: &str = "kubernetes.io/legacy-token-last-used";
-/// Label with the day since which the token is refused.
+/// Label with the date since which the token is rejected.
 pub const INVALID_SINCE: &str = "kubernetes.io/legacy-token-invalid-since";
 
 const CLAIM_NAMESPACE: &str = "kubernetes.io/serviceaccount/namespace";
@@ -30,7 +30,7 @@ const CLAIM_SECRET: &str = "kubernetes.io/serviceaccount/secret.name";
 const CLAIM_NAME: &str = "kubernetes.io/serviceaccount/service-account.name";
 const CLAIM_UID: &str = "kubernetes.io/serviceaccount/service-account.uid";
 
-/// The token of an account for one of its Secrets.
+/// Issues a legacy token for a service account, bound to the Secret named `secret`.
 pub fn issue(issuer: &Issuer, namespace: &str, account: &Reference, secret: &str) -> Result<String, KeysError> {
     issuer.keys().sign(&json!({
         "iss": ISSUER,
@@ -67,7 +67,7 @@ pub(crate) fn validate<O: Objects>(
     let Some(secret) = secret else {
         return Err(Rejected::unbound("Token has been invalidated"));
     };
-    if !data(&secret, TOKEN_KEY).is_some_and(|held| same(&held, token.as_bytes())) {
+    if !data(&secret, TOKEN_KEY).is_some_and(|held| constant_time_eq(&held, token.as_bytes())) {
         return Err(Rejected::unbound("Token does not match server's copy"));
     }
     let Some(account) = get("serviceaccounts", name)? else {
@@ -113,7 +113,7 @@ pub(crate) fn validate<O: Objects>(
     Ok(accepted)
 }
 
-/// Returns whether `token` is one of these, signed by a key that `issuer` no longer signs with.
+/// Returns true if `token` is a legacy token whose key is no longer the signing key of `issuer`.
 pub fn is_outdated(issuer: &Issuer, token: &str) -> bool {
     let is_legacy =
         crate::keys::unverified(token).is_some_and(|claims| claims.get("iss").is_some_and(|name| name == ISSUER));

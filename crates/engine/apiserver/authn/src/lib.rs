@@ -1,12 +1,12 @@
-//! Bearer tokens: the keys and claims of service accounts, bootstrap tokens, and what they prove.
+//! Bearer token authentication: service account tokens, bootstrap tokens and OIDC ID tokens.
 //!
-//! Nothing here reads a clock, a file or a socket: the time and the objects that a token is bound to come from the
-//! caller. Only keys and signatures take random bytes, from the operating system.
+//! This crate reads no clock, file or socket. The caller passes the time and the objects that a token is bound to. Only
+//! key generation and signing use the operating system's random source.
 //!
-//! - [`TokenKeys`]: the key that signs tokens of service accounts, and those that verify them.
-//! - [`Issuer`]: issues tokens of service accounts and says whose one is.
-//! - [`bootstrap`]: tokens of machines that join.
-//! - [`structured`]: tokens of identity providers, by an AuthenticationConfiguration.
+//! - [`TokenKeys`]: the signing and verification keys for service account tokens.
+//! - [`Issuer`]: issues and authenticates service account tokens.
+//! - [`bootstrap`]: bootstrap tokens, with which nodes join.
+//! - [`structured`]: OIDC/JWT authenticators from an AuthenticationConfiguration.
 
 pub mod bootstrap;
 mod jose;
@@ -17,6 +17,7 @@ mod objects;
 mod properties;
 pub mod service_account;
 pub mod structured;
+mod timestamp;
 mod verdict;
 
 pub use keys::{KeysError, TokenKeys};
@@ -24,5 +25,5 @@ pub use objects::{Objects, data, encode};
 pub use service_account::{Grant, Issuer, Reference};
 pub use verdict::{Accepted, Rejected, common_audiences};
 
-/// Longest token that is looked at, bytes. A longer one is nobody's.
+/// Maximum token length in bytes. A longer token is rejected without being parsed.
 pub const TOKEN_BYTES_MAX: usize = 64 * 1024;

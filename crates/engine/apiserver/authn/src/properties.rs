@@ -1,4 +1,4 @@
-//! What holds whatever is sent: nothing panics, and only what was signed is believed.
+//! Property tests: no input causes a panic, and only correctly signed tokens are accepted.
 
 use std::convert::Infallible;
 use std::sync::OnceLock;
@@ -9,10 +9,10 @@ use serde_json::{Value, json};
 use crate::structured::{AuthenticationConfig, Jwks};
 use crate::{Grant, Issuer, Objects, Reference, TokenKeys, bootstrap, legacy};
 
-/// Has everything, by any name.
-struct Everything;
+/// A lookup in which every object exists.
+struct AllObjects;
 
-impl Objects for Everything {
+impl Objects for AllObjects {
     type Error = Infallible;
 
     fn get(&self, _: &str, _: &str, name: &str) -> Result<Option<Value>, Infallible> {
@@ -46,38 +46,38 @@ fn token() -> String {
 
 fn is_accepted(token: &str) -> bool {
     issuer()
-        .authenticate(token, &issuer().audiences, 0, &Everything)
+        .authenticate(token, &issuer().audiences, 0, &AllObjects)
         .is_ok()
 }
 
 #[test]
-fn the_token_itself_is_accepted() {
+fn unmodified_token_is_accepted() {
     assert!(is_accepted(&token()));
 }
 
 proptest! {
     #[test]
-    fn any_text_is_judged(text in "\\PC{0,60}", parts in proptest::collection::vec("[A-Za-z0-9_-]{0,20}", 0..5)) {
+    fn arbitrary_text_is_rejected_without_panic(text in "\\PC{0,60}", parts in proptest::collection::vec("[A-Za-z0-9_-]{0,20}", 0..5)) {
         prop_assert!(!is_accepted(&text));
         prop_assert!(!is_accepted(&parts.join(".")));
-        prop_assert!(bootstrap::authenticate(&text, 0, &Everything).is_err());
+        prop_assert!(bootstrap::authenticate(&text, 0, &AllObjects).is_err());
         let _ = AuthenticationConfig::parse(&text, &[]);
         let _ = Jwks::parse(text.as_bytes());
         let _ = TokenKeys::from_json(&text);
     }
 
     #[test]
-    fn a_changed_token_is_refused(at in any::<prop::sample::Index>(), to in "[A-Za-z0-9_-]") {
+    fn modified_token_is_rejected(at in any::<prop::sample::Index>(), to in "[A-Za-z0-9_-]") {
         let token = token();
         let at = at.index(token.len());
         let mut changed = token.clone();
         changed.replace_range(at..=at, &to);
-        // The last character of a part has bits that count for nothing, and are refused as well.
+        // The last character of a segment has unused bits. Changing those is rejected too.
         prop_assert!(changed == token || !is_accepted(&changed), "{changed}");
     }
 
     #[test]
-    fn any_signed_claims_are_judged(
+    fn arbitrary_signed_claims_do_not_panic(
         issuer_name in prop::sample::select(vec!["https://i", legacy::ISSUER]),
         value in prop::sample::select(vec![json!(null), json!(1), json!(-1.5e300), json!("x"), json!([1]), json!({"uid": 3})]),
         claim in prop::sample::select(vec!["aud", "exp", "nbf", "iat", "sub", "jti", "kubernetes.io"]),

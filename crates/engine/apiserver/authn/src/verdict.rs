@@ -1,43 +1,43 @@
-//! What is known of a token once it was looked at.
+//! The result of authenticating a token.
 
 use engenho_authz::Identity;
 
-/// A token that names somebody.
+/// A successfully authenticated token.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Accepted {
-    /// Whom it names.
+    /// The authenticated user.
     pub identity: Identity,
-    /// For which of the wanted audiences it is good; empty if its kind knows no audiences.
+    /// The requested audiences that the token is valid for. Empty for token types without audiences.
     pub audiences: Vec<String>,
-    /// What its sender is to be warned of.
+    /// Warnings to return to the client.
     pub warnings: Vec<String>,
-    /// What the audit log is told.
+    /// Audit annotations.
     pub annotations: Vec<(String, String)>,
-    /// The Secret that holds the token, namespace and name, if its use is noted there.
+    /// Namespace and name of the legacy token's Secret, on which the last use is recorded.
     pub used_secret: Option<(String, String)>,
 }
 
-/// A token that names nobody.
+/// The reason why a token is not authenticated.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Rejected<E> {
-    /// It is of no kind that is known here: somebody else may know it.
-    #[error("the token is of another kind")]
+    /// The token is not of this authenticator's type. Another authenticator may accept it.
+    #[error("unrecognized token type")]
     Unknown,
-    /// It is not valid. The text is upstream's, as a TokenReview tells it.
+    /// The token is invalid. The text is upstream's, as reported in a TokenReview.
     #[error("{text}")]
     Invalid {
-        /// Why.
+        /// The error message.
         text: String,
-        /// Whether objects spoke against it: a newer look at them may say otherwise.
+        /// True if the rejection depends on the bound objects. A retry with fresher objects may succeed.
         by_objects: bool,
     },
-    /// The objects cannot be read.
-    #[error("objects cannot be read")]
+    /// An object lookup failed.
+    #[error("failed to look up the objects that the token is bound to")]
     Objects(E),
 }
 
 impl<E> Rejected<E> {
-    /// Not valid, whatever the objects say.
+    /// Returns a rejection that does not depend on any object.
     pub(crate) fn invalid(text: impl Into<String>) -> Self {
         Self::Invalid {
             text: text.into(),
@@ -45,7 +45,7 @@ impl<E> Rejected<E> {
         }
     }
 
-    /// Not valid by the objects that it is bound to.
+    /// Returns a rejection caused by the state of a bound object.
     pub(crate) fn unbound(text: impl Into<String>) -> Self {
         Self::Invalid {
             text: text.into(),
@@ -54,7 +54,7 @@ impl<E> Rejected<E> {
     }
 }
 
-/// The audiences of `own` that are wanted, each once, in the order of `own`.
+/// Returns the audiences in both `own` and `wanted`, without duplicates, in the order of `own`.
 pub fn common_audiences(own: &[String], wanted: &[String]) -> Vec<String> {
     let mut common: Vec<String> = Vec::new();
     for audience in own {

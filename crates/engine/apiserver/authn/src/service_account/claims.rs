@@ -1,19 +1,19 @@
-//! What a token of a service account says.
+//! The claims of a service account token.
 
 use engenho_authz::authn::service_account_user;
 use serde_json::{Value, json};
 
-/// An object that a token is bound to, and no later one of its name.
+/// A reference to an object that a token is bound to. The UID excludes later objects of the same name.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Reference {
-    /// Its name.
+    /// Name of the object.
     pub name: String,
-    /// Its UID; empty if it is only named.
+    /// UID of the object, or empty if only the name is known.
     pub uid: String,
 }
 
 impl Reference {
-    /// The object by its metadata.
+    /// Returns a reference to `object`, from its metadata.
     pub fn to(object: &Value) -> Self {
         Self::of(&object["metadata"])
     }
@@ -41,32 +41,32 @@ impl Reference {
     }
 }
 
-/// What a new token is to say.
+/// The parameters of a new token.
 #[derive(Debug, Clone)]
 pub struct Grant<'a> {
-    /// Namespace of the account.
+    /// Namespace of the service account.
     pub namespace: &'a str,
-    /// The account.
+    /// The service account.
     pub account: Reference,
-    /// For whom the token is.
+    /// The token's audiences.
     pub audiences: &'a [String],
-    /// The Pod that it is bound to.
+    /// The Pod that the token is bound to.
     pub pod: Option<Reference>,
-    /// The Secret that it is bound to.
+    /// The Secret that the token is bound to.
     pub secret: Option<Reference>,
-    /// The Node that it is bound to; with a Pod, where that one is.
+    /// The Node that the token is bound to or, for a pod-bound token, the pod's node.
     pub node: Option<Reference>,
-    /// Now, seconds since the Unix epoch.
+    /// The current time in Unix seconds.
     pub now_s: i64,
-    /// For how long it is valid, seconds.
+    /// Lifetime in seconds.
     pub lifetime_s: i64,
-    /// After how long its use is noted as late, seconds.
+    /// Age in seconds after which use of the token is reported as stale.
     pub warn_after_s: Option<i64>,
-    /// Its own id, a UUID.
+    /// The token ID (`jti`), a UUID.
     pub id: &'a str,
 }
 
-/// The claims of a token.
+/// Builds the claims of a token.
 pub(super) fn of(grant: &Grant<'_>, issuer: &str) -> Value {
     let mut private = json!({"namespace": grant.namespace, "serviceaccount": grant.account.claim()});
     for (kind, bound) in [("pod", &grant.pod), ("secret", &grant.secret), ("node", &grant.node)] {

@@ -1,4 +1,4 @@
-//! Tokens of service accounts: issued by the API, bound to an audience, a time and an object.
+//! Bound service account tokens, as issued by the TokenRequest API: limited to an audience, a lifetime and an object.
 
 mod claims;
 
@@ -16,32 +16,33 @@ use crate::objects::{LEEWAY_S, Objects, is_long_deleted, uid};
 use crate::verdict::{Accepted, Rejected, common_audiences};
 use crate::{KeysError, TOKEN_BYTES_MAX, TokenKeys, legacy};
 
-/// Shortest life of a token that may be asked for, seconds.
+/// Minimum `expirationSeconds` of a TokenRequest.
 pub const EXPIRATION_S_MIN: i64 = 10 * 60;
-/// Longest one.
+/// Maximum `expirationSeconds` of a TokenRequest.
 pub const EXPIRATION_S_MAX: i64 = 1 << 32;
-/// The one of who asks for none.
+/// Default `expirationSeconds` of a TokenRequest.
 pub const EXPIRATION_S_DEFAULT: i64 = 60 * 60;
-/// The life that clients are given which may not know how to renew a token: it is meant as a warning only.
+/// The requested lifetime, in seconds, that is extended for clients that may not reload their token. Use after this
+/// time is only reported.
 pub const WARN_ONLY_S: i64 = 60 * 60 + 7;
-/// The life that such a token really has.
+/// The real lifetime of an extended token, in seconds.
 pub const EXTENDED_S: i64 = 365 * 24 * 60 * 60;
 
 const INVALIDATED: &str = "service account token has been invalidated";
 
-/// Issues tokens of service accounts, and says whose one is.
+/// Issues and authenticates service account tokens.
 #[derive(Debug, Clone)]
 pub struct Issuer {
-    /// Its keys, which a rotation replaces. Clones share them.
+    /// The keys, which are replaced on rotation. Clones of the issuer share them.
     keys: Arc<RwLock<Arc<TokenKeys>>>,
-    /// Its name, a URL; further ones are those of tokens from before it was renamed.
+    /// The issuer URL, followed by former issuer URLs whose tokens are still accepted.
     pub names: Vec<String>,
-    /// The audiences of the API itself.
+    /// The API server's own audiences.
     pub audiences: Vec<String>,
 }
 
 impl Issuer {
-    /// An issuer that is its own audience.
+    /// Creates an issuer whose only audience is its own URL.
     pub fn new(keys: TokenKeys, name: &str) -> Self {
         Self {
             keys: Arc::new(RwLock::new(Arc::new(keys))),
@@ -50,27 +51,27 @@ impl Issuer {
         }
     }
 
-    /// Returns its current keys.
+    /// Returns the current keys.
     pub fn keys(&self) -> Arc<TokenKeys> {
         Arc::clone(&self.keys.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Replaces its keys.
+    /// Replaces the keys.
     pub fn set_keys(&self, keys: TokenKeys) {
         *self.keys.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(keys);
     }
 
-    /// The name that new tokens bear.
+    /// Returns the `iss` claim of new tokens.
     pub fn name(&self) -> &str {
         self.names.first().map_or("", String::as_str)
     }
 
-    /// A signed token.
+    /// Issues a signed token.
     pub fn issue(&self, grant: &Grant<'_>) -> Result<String, KeysError> {
         self.keys().sign(&claims::of(grant, self.name()))
     }
 
-    /// Says whose token this is, if it is one of a service account and good for one of the wanted audiences.
+    /// Authenticates a service account token, which must be valid for one of the `wanted` audiences.
     pub fn authenticate<O: Objects>(
         &self,
         token: &str,
@@ -93,7 +94,8 @@ impl Issuer {
             None => return Err(Rejected::Unknown),
         };
         let mut annotations = Vec::new();
-        let mut own = audiences(&claims).ok_or_else(|| Rejected::invalid("the audiences of the token are no texts"))?;
+        let mut own = audiences(&claims)
+            .ok_or_else(|| Rejected::invalid("the token's aud claim must be a string or a list of strings"))?;
         if own.is_empty() {
             let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
             annotations.push(("authentication.k8s.io/legacy-token".to_owned(), subject.to_owned()));
@@ -119,7 +121,7 @@ impl Issuer {
     }
 }
 
-/// One audience or several; `None` if they are no texts.
+/// Returns the `aud` claim as a list, or `None` if it is neither a string nor a list of strings.
 fn audiences(claims: &Map<String, Value>) -> Option<Vec<String>> {
     match claims.get("aud") {
         None | Some(Value::Null) => Some(Vec::new()),
@@ -129,8 +131,8 @@ fn audiences(claims: &Map<String, Value>) -> Option<Vec<String>> {
     }
 }
 
-/// A moment in seconds. A claim that is no number stands for none that fits.
-fn moment(claims: &Map<String, Value>, claim: &str) -> Result<Option<i64>, ()> {
+/// Returns a time claim in Unix seconds. A claim that is not a number is an error.
+fn time_claim(claims: &Map<String, Value>, claim: &str) -> Result<Option<i64>, ()> {
     match claims.get(claim) {
         None | Some(Value::Null) => Ok(None),
         Some(value) => match (value.as_i64(), value.as_f64()) {
@@ -141,11 +143,11 @@ fn moment(claims: &Map<String, Value>, claim: &str) -> Result<Option<i64>, ()> {
     }
 }
 
-/// Whether the token is valid at this time, with some leeway for clocks.
+/// Checks the `nbf`, `exp` and `iat` claims, allowing for clock skew.
 fn check_times(claims: &Map<String, Value>, now_s: i64) -> Result<(), &'static str> {
     let time = |claim| {
         let damaged = "service account token claims could not be validated due to unexpected validation error";
-        moment(claims, claim).map_err(|()| damaged)
+        time_claim(claims, claim).map_err(|()| damaged)
     };
     let (not_before, expires, issued) = (time("nbf")?, time("exp")?, time("iat")?);
     let (late, early) = (now_s.saturating_add(LEEWAY_S), now_s.saturating_sub(LEEWAY_S));
@@ -169,7 +171,7 @@ fn validate<O: Objects>(claims: &Map<String, Value>, now_s: i64, objects: &O) ->
     let [pod, secret, node] = ["pod", "secret", "node"].map(|kind| Reference::read(&private[kind]));
 
     let get = |plural: &str, namespace: &str, name: &str| {
-        // An empty name would be that of a whole collection.
+        // An empty name would address the whole collection.
         if name.is_empty() {
             return Ok(None);
         }
@@ -215,12 +217,14 @@ fn validate<O: Objects>(claims: &Map<String, Value>, now_s: i64, objects: &O) ->
     if let Some(pod) = &pod {
         bound("pods", "pod", &namespace, pod)?;
     }
-    // The node of a pod's token only says where the pod is.
+    // In a pod-bound token, the node claim is only informational.
     if let (Some(node), None) = (&node, &pod) {
         bound("nodes", "node", "", node)?;
     }
     let mut annotations = Vec::new();
-    let warn_after = private.as_object().and_then(|p| moment(p, "warnafter").ok().flatten());
+    let warn_after = private
+        .as_object()
+        .and_then(|p| time_claim(p, "warnafter").ok().flatten());
     if let Some(after) = warn_after.filter(|at| *at != 0 && now_s > *at) {
         let subject = claims.get("sub").and_then(Value::as_str).unwrap_or_default();
         let text = format!("subject: {subject}, seconds after warning threshold: {}", now_s - after);
@@ -264,7 +268,7 @@ fn identity(
     }
 }
 
-/// How a token's id stands in what its user's identity says of the credential; `None` of no id.
+/// Returns the `credential-id` user extra for a token ID, or `None` if the ID is empty.
 pub fn credential_id(id: &str) -> Option<String> {
     (!id.is_empty()).then(|| format!("JTI={id}"))
 }

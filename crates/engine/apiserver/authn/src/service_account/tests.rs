@@ -1,4 +1,4 @@
-//! Tokens against objects that come and go.
+//! Tests of service account tokens while their bound objects change.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -11,9 +11,9 @@ const NOW: i64 = 1_700_000_000;
 const NAME: &str = "https://issuer.example";
 
 #[derive(Default)]
-struct Kept(RefCell<BTreeMap<String, Value>>);
+struct FakeObjects(RefCell<BTreeMap<String, Value>>);
 
-impl Kept {
+impl FakeObjects {
     fn put(&self, plural: &str, name: &str, uid: &str) -> Reference {
         let object = json!({"metadata": {"name": name, "uid": uid}});
         let reference = Reference::to(&object);
@@ -26,7 +26,7 @@ impl Kept {
     }
 }
 
-impl Objects for Kept {
+impl Objects for FakeObjects {
     type Error = Infallible;
 
     fn get(&self, plural: &str, _: &str, name: &str) -> Result<Option<Value>, Infallible> {
@@ -61,12 +61,12 @@ fn text(result: Result<Accepted, Rejected<Infallible>>) -> String {
 }
 
 #[test]
-fn a_token_names_its_account_pod_and_node() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn identity_includes_service_account_pod_and_node() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let audiences = issuer.audiences.clone();
     let token = issuer.issue(&Grant {
-        pod: Some(kept.put("pods", "p", "u2")),
+        pod: Some(objects.put("pods", "p", "u2")),
         node: Some(Reference {
             name: "n".into(),
             uid: "u3".into(),
@@ -74,7 +74,9 @@ fn a_token_names_its_account_pod_and_node() {
         ..grant(&account, &audiences)
     });
     let token = token.expect("a token");
-    let accepted = issuer.authenticate(&token, &audiences, NOW, &kept).expect("accepted");
+    let accepted = issuer
+        .authenticate(&token, &audiences, NOW, &objects)
+        .expect("accepted");
     assert_eq!(accepted.audiences, audiences);
     let who = accepted.identity;
     assert_eq!(
@@ -88,90 +90,90 @@ fn a_token_names_its_account_pod_and_node() {
 }
 
 #[test]
-fn times_are_held_with_a_minute_of_leeway() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn validity_period_has_one_minute_of_leeway() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let audiences = issuer.audiences.clone();
     let token = issuer.issue(&grant(&account, &audiences)).expect("a token");
-    let at = |now| issuer.authenticate(&token, &audiences, now, &kept);
+    let at = |now| issuer.authenticate(&token, &audiences, now, &objects);
     assert!(at(NOW - 60).is_ok() && at(NOW + 660).is_ok());
     assert_eq!(text(at(NOW - 61)), "service account token is not valid yet");
     assert_eq!(text(at(NOW + 661)), "service account token has expired");
 }
 
 #[test]
-fn audiences_have_to_meet() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn token_must_match_a_requested_audience() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let other = vec!["vault".to_owned(), "b".to_owned()];
     let token = issuer.issue(&grant(&account, &other)).expect("a token");
-    let at = |wanted: &[String]| issuer.authenticate(&token, wanted, NOW, &kept);
+    let at = |wanted: &[String]| issuer.authenticate(&token, wanted, NOW, &objects);
     assert_eq!(at(&["b".into(), "c".into()]).expect("accepted").audiences, ["b"]);
     assert_eq!(
         text(at(&issuer.audiences)),
         r#"token audiences ["vault" "b"] is invalid for the target audiences ["https://issuer.example"]"#
     );
     let foreign = Issuer::new((*issuer.keys()).clone(), "https://other.example");
-    let rejected = foreign.authenticate(&token, &other, NOW, &kept);
+    let rejected = foreign.authenticate(&token, &other, NOW, &objects);
     assert_eq!(rejected, Err(Rejected::Unknown));
 }
 
 #[test]
-fn what_a_token_is_bound_to_has_to_be_there() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn bound_object_must_exist() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let audiences = issuer.audiences.clone();
     let invalidated = "service account token has been invalidated";
     for (plural, kind) in [("pods", "pod"), ("secrets", "secret"), ("nodes", "node")] {
         let mut grant = grant(&account, &audiences);
-        let bound = Some(kept.put(plural, "x", "u2"));
+        let bound = Some(objects.put(plural, "x", "u2"));
         match kind {
             "pod" => grant.pod = bound,
             "secret" => grant.secret = bound,
             _ => grant.node = bound,
         }
         let token = issuer.issue(&grant).expect("a token");
-        let now = || issuer.authenticate(&token, &audiences, NOW, &kept);
+        let now = || issuer.authenticate(&token, &audiences, NOW, &objects);
         assert!(now().is_ok(), "{kind}");
         let key = format!("{plural}/x");
-        kept.change(&key, |o| {
+        objects.change(&key, |o| {
             o["metadata"]["deletionTimestamp"] = "2023-11-14T22:12:20Z".into()
         });
         assert!(now().is_ok(), "{kind} was deleted a minute ago");
-        kept.change(&key, |o| {
+        objects.change(&key, |o| {
             o["metadata"]["deletionTimestamp"] = "2023-11-14T22:12:19Z".into()
         });
         assert_eq!(text(now()), invalidated);
-        kept.put(plural, "x", "u9");
+        objects.put(plural, "x", "u9");
         let expected = format!("{kind} UID (u9) does not match service account {kind} ref claim (u2)");
         assert_eq!(text(now()), expected);
-        kept.0.borrow_mut().remove(&key);
+        objects.0.borrow_mut().remove(&key);
         assert_eq!(text(now()), invalidated);
     }
 }
 
 #[test]
-fn the_account_itself_has_to_be_there() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn service_account_must_exist() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let audiences = issuer.audiences.clone();
     let token = issuer.issue(&grant(&account, &audiences)).expect("a token");
-    let now = || issuer.authenticate(&token, &audiences, NOW, &kept);
-    kept.change("serviceaccounts/bot", |o| {
+    let now = || issuer.authenticate(&token, &audiences, NOW, &objects);
+    objects.change("serviceaccounts/bot", |o| {
         o["metadata"]["deletionTimestamp"] = "2023-11-14T22:00:00Z".into();
     });
     assert_eq!(text(now()), "service account ns/bot has been deleted");
-    kept.put("serviceaccounts", "bot", "u9");
+    objects.put("serviceaccounts", "bot", "u9");
     assert_eq!(text(now()), "service account UID (u9) does not match claim (u1)");
-    kept.0.borrow_mut().clear();
+    objects.0.borrow_mut().clear();
     assert_eq!(text(now()), r#"serviceaccounts "bot" not found"#);
     assert!(matches!(now(), Err(Rejected::Invalid { by_objects: true, .. })));
 }
 
 #[test]
-fn a_late_use_of_an_extended_token_is_noted() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn stale_extended_token_gets_audit_annotation() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let audiences = issuer.audiences.clone();
     let token = issuer.issue(&Grant {
         warn_after_s: Some(WARN_ONLY_S),
@@ -181,7 +183,7 @@ fn a_late_use_of_an_extended_token_is_noted() {
     let token = token.expect("a token");
     let notes = |now| {
         issuer
-            .authenticate(&token, &audiences, now, &kept)
+            .authenticate(&token, &audiences, now, &objects)
             .expect("accepted")
             .annotations
     };
@@ -194,25 +196,25 @@ fn a_late_use_of_an_extended_token_is_noted() {
 }
 
 #[test]
-fn tokens_of_secrets_live_as_long_as_their_secret_holds_them() {
-    let (issuer, kept) = (issuer(), Kept::default());
-    let account = kept.put("serviceaccounts", "bot", "u1");
+fn legacy_token_is_valid_while_its_secret_contains_it() {
+    let (issuer, objects) = (issuer(), FakeObjects::default());
+    let account = objects.put("serviceaccounts", "bot", "u1");
     let token = legacy::issue(&issuer, "ns", &account, "s").expect("a token");
     let audiences = issuer.audiences.clone();
-    let now = || issuer.authenticate(&token, &audiences, NOW, &kept);
+    let now = || issuer.authenticate(&token, &audiences, NOW, &objects);
     assert_eq!(text(now()), "Token has been invalidated");
-    kept.put("secrets", "s", "u2");
+    objects.put("secrets", "s", "u2");
     assert_eq!(text(now()), "Token does not match server's copy");
-    kept.change("secrets/s", |s| {
+    objects.change("secrets/s", |s| {
         s["data"]["token"] = data_encoding::BASE64.encode(token.as_bytes()).into();
     });
     let accepted = now().expect("accepted");
     assert_eq!(accepted.identity.user, "system:serviceaccount:ns:bot");
     assert_eq!(accepted.used_secret, Some(("ns".into(), "s".into())));
     assert!(accepted.warnings.is_empty());
-    kept.change("serviceaccounts/bot", |a| a["secrets"] = json!([{"name": "s"}]));
+    objects.change("serviceaccounts/bot", |a| a["secrets"] = json!([{"name": "s"}]));
     assert_eq!(now().expect("accepted").warnings.len(), 1);
-    kept.change("secrets/s", |s| {
+    objects.change("secrets/s", |s| {
         s["metadata"]["labels"] = json!({legacy::INVALID_SINCE: "2023-01-01"})
     });
     assert!(text(now()).starts_with("the token in secret ns/s for service account ns/bot has been marked invalid"));

@@ -1,4 +1,4 @@
-//! The public keys of an identity provider (RFC 7517).
+//! The JSON Web Key Set (JWKS, RFC 7517) of an OIDC provider.
 
 use std::str::FromStr as _;
 
@@ -8,51 +8,51 @@ use serde_json::{Map, Value};
 
 use crate::jose;
 
-/// Most keys of one provider; further ones are left out.
+/// Maximum number of keys per provider. Further keys are ignored.
 pub const KEYS_MAX: usize = 256;
 
-/// Why keys cannot be read.
+/// A malformed JWKS.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the key set cannot be read: {reason}")]
+#[error("failed to parse the JWKS: {reason}")]
 pub struct JwksError {
-    /// What is wrong.
+    /// Description of the problem.
     pub reason: String,
 }
 
 #[derive(Clone)]
 struct Key {
     id: Option<String>,
-    /// What it signs with, if it says so.
+    /// The key's `alg`, if it has one.
     algorithm: Option<Algorithm>,
     key: DecodingKey,
 }
 
-/// Keys that verify.
+/// A provider's verification keys.
 #[derive(Clone, Default)]
 pub struct Jwks {
     keys: Vec<Key>,
 }
 
-/// How a token stands to keys.
+/// The result of verifying a token's signature.
 #[derive(Debug, PartialEq)]
 pub(super) enum Verified {
-    /// One of them signed it.
+    /// The signature is valid. Holds the claims.
     Yes(Map<String, Value>),
-    /// None of them is the one that it names.
+    /// No key has the token's key ID.
     NoKey,
-    /// It is signed with none of them, or in a way that proves nothing.
+    /// The signature is invalid, or its algorithm is not accepted.
     No,
 }
 
 impl Jwks {
-    /// Reads a key set. Keys of other kinds, and for other uses, are left out.
+    /// Parses a JWKS. Symmetric keys, encryption keys and keys of unknown types are skipped.
     pub fn parse(text: &[u8]) -> Result<Self, JwksError> {
         jose::install();
         let set: Value = serde_json::from_slice(text).map_err(|error| JwksError {
             reason: error.to_string(),
         })?;
         let keys = set["keys"].as_array().ok_or_else(|| JwksError {
-            reason: "it has no keys".to_owned(),
+            reason: "missing keys array".to_owned(),
         })?;
         let read = |value: &Value| {
             let jwk: Jwk = serde_json::from_value(value.clone()).ok()?;
@@ -62,7 +62,7 @@ impl Jwks {
                 return None;
             }
             let algorithm = match &jwk.common.key_algorithm {
-                // A key that signs in an unknown way verifies nothing.
+                // Skip a key with an unknown algorithm.
                 Some(name) => Some(Algorithm::from_str(&name.to_string()).ok()?),
                 None => None,
             };
@@ -93,7 +93,7 @@ impl Jwks {
                 continue;
             }
             let mut validation = Validation::new(header.alg);
-            // Times and audiences are checked by who has a clock.
+            // The caller checks times and audiences, because this crate has no clock.
             validation.required_spec_claims.clear();
             validation.validate_exp = false;
             validation.validate_aud = false;

@@ -1,34 +1,33 @@
-//! Tokens of one identity provider.
+//! The JWT authenticator for one OIDC provider.
 
 use engenho_apimachinery::quote::go_quoted_list;
 use serde_json::{Map, Value};
-use time::OffsetDateTime;
-use time::macros::format_description;
 
 use super::jwks::{Jwks, Verified};
 use super::mapping::Claims;
 use crate::TOKEN_BYTES_MAX;
 use crate::keys::unverified;
+use crate::timestamp;
 use crate::verdict::Accepted;
 
-/// How far a provider's clock may be ahead, seconds.
+/// Allowed clock skew for the `nbf` claim, in seconds.
 const NOT_BEFORE_LEEWAY_S: i64 = 5 * 60;
 
-/// Where an identity provider is.
+/// The `issuer` settings of a JWT authenticator.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Provider {
-    /// Its name, as its tokens bear it.
+    /// The issuer URL, which must match the `iss` claim.
     pub url: String,
-    /// Where it tells of itself, if not below its name.
+    /// URL of the discovery document, if it is not under the issuer URL.
     pub discovery_url: Option<String>,
-    /// Certificates that vouch for it, PEM; otherwise those that the machine trusts.
+    /// PEM CA bundle for connections to the provider. `None` uses the host's trust store.
     pub certificate_authority: Option<String>,
-    /// Tokens have to be for one of these.
+    /// A token must have one of these audiences.
     pub audiences: Vec<String>,
 }
 
 impl Provider {
-    /// The URL at which it tells of itself.
+    /// Returns the URL of the OIDC discovery document.
     pub fn configuration_url(&self) -> String {
         match &self.discovery_url {
             Some(url) => url.clone(),
@@ -37,27 +36,27 @@ impl Provider {
     }
 }
 
-/// A token names a key that is not among those of the provider: it may have new ones.
+/// The token's key ID is not in the JWKS. The provider may have rotated its keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct KeyMissing;
 
-/// Accepts tokens of one identity provider.
+/// Authenticates the ID tokens of one OIDC provider.
 #[derive(Debug)]
 pub struct JwtAuthenticator {
-    /// The provider.
+    /// The provider's settings.
     pub provider: Provider,
     pub(super) claims: Claims,
 }
 
 impl JwtAuthenticator {
-    /// Whether a token says that it is of this provider.
-    pub fn concerns(&self, token: &str) -> bool {
+    /// Returns true if the token's unverified `iss` claim is this provider's issuer URL.
+    pub fn matches_issuer(&self, token: &str) -> bool {
         token.len() <= TOKEN_BYTES_MAX
             && unverified(token)
                 .is_some_and(|claims| claims.get("iss").and_then(Value::as_str) == Some(self.provider.url.as_str()))
     }
 
-    /// Whose token it is, or why it is nobody's, in upstream's words.
+    /// Authenticates a token. The inner error is upstream's rejection message.
     pub fn authenticate(&self, token: &str, keys: &Jwks, now_s: i64) -> Result<Result<Accepted, String>, KeyMissing> {
         let refused = |reason: String| Ok(Err(format!("oidc: verify token: {reason}")));
         let claims = match keys.verify(token) {
@@ -77,7 +76,7 @@ impl JwtAuthenticator {
         }))
     }
 
-    /// Issuer, audience and times.
+    /// Checks the issuer, the audience and the validity period.
     fn check(&self, claims: &Map<String, Value>, now_s: i64) -> Result<(), String> {
         let issuer = claims.get("iss").and_then(Value::as_str).unwrap_or_default();
         if issuer != self.provider.url {
@@ -104,26 +103,23 @@ impl JwtAuthenticator {
             ));
         }
         let time = |claim: &str| claims.get(claim).and_then(Value::as_f64).map(|seconds| seconds as i64);
-        // A token without an end has ended long ago.
+        // A token without `exp` counts as expired.
         let expires = time("exp").unwrap_or(0);
         if expires < now_s {
-            return Err(format!("oidc: token is expired (Token Expiry: {})", shown(expires)));
+            return Err(format!(
+                "oidc: token is expired (Token Expiry: {})",
+                timestamp::go_string(expires)
+            ));
         }
         if let Some(from) = time("nbf")
             && now_s.saturating_add(NOT_BEFORE_LEEWAY_S) < from
         {
             return Err(format!(
                 "oidc: current time {} before the nbf (not before) time: {}",
-                shown(now_s),
-                shown(from)
+                timestamp::go_string(now_s),
+                timestamp::go_string(from)
             ));
         }
         Ok(())
     }
-}
-
-fn shown(unix_s: i64) -> String {
-    let form = format_description!("[year]-[month]-[day] [hour]:[minute]:[second] +0000 UTC");
-    let at = OffsetDateTime::from_unix_timestamp(unix_s).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    at.format(form).unwrap_or_default()
 }

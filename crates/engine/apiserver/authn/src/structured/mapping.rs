@@ -1,4 +1,4 @@
-//! From claims to an identity: by name, or by expressions.
+//! Claim mappings and validation rules, by claim name or CEL expression.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use serde_json::{Map, Value, json};
 
 use crate::service_account::credential_id;
 
-/// Where a fact about the user comes from.
+/// The source of a user attribute.
 #[derive(Debug)]
 pub(super) enum Source {
     Claim { claim: String, prefix: String },
     Expression(Program),
 }
 
-/// What must be true.
+/// A CEL validation rule.
 #[derive(Debug)]
 pub(super) struct Rule {
     source: String,
@@ -45,7 +45,7 @@ impl Rule {
     }
 }
 
-/// Expressions about claims, and about users.
+/// Compiles CEL expressions over `claims` or `user`.
 pub(super) struct Compiler {
     claims: Environment,
     user: Environment,
@@ -94,21 +94,21 @@ fn evaluate<'a>(program: &Program, name: &str, value: &'a Value) -> Result<Cel<'
         .map_err(|error| error.to_string())
 }
 
-/// What is made of claims.
+/// The compiled claim mappings and validation rules of an authenticator.
 #[derive(Debug, Default)]
 pub(super) struct Claims {
     pub username: Option<Source>,
     pub groups: Option<Source>,
     pub uid: Option<Source>,
-    /// Key, expression as it was written, and what runs.
+    /// Extra mappings: the key, the expression's source and its program.
     pub extra: Vec<(String, String, Program)>,
-    /// Claims that must have these values.
+    /// Required claims and their values.
     pub required: Vec<(String, String)>,
     pub rules: Vec<Rule>,
     pub user_rules: Vec<Rule>,
 }
 
-/// A text, texts, or nothing.
+/// Converts a string, a list of strings or null to a list. Empty strings are dropped.
 fn texts(value: &Cel<'_>) -> Result<Vec<String>, String> {
     let wrong = || "expression must return a string or a list of strings".to_owned();
     let mut found = Vec::new();
@@ -130,12 +130,12 @@ fn text_claim<'a>(claims: &'a Map<String, Value>, claim: &str) -> Result<&'a str
     match claims.get(claim) {
         None => Err("claim not present".to_owned()),
         Some(Value::String(text)) => Ok(text),
-        Some(_) => Err("the claim is no string".to_owned()),
+        Some(_) => Err("the claim is not a string".to_owned()),
     }
 }
 
 impl Claims {
-    /// The identity that verified claims stand for, or why they stand for none, in upstream's words.
+    /// Maps verified claims to an identity and applies the validation rules. The error is upstream's message.
     pub fn identity(&self, claims: &Map<String, Value>) -> Result<Identity, String> {
         let all = Value::Object(claims.clone());
         let identity = Identity {
@@ -195,7 +195,7 @@ impl Claims {
                         None | Some(Value::Bool(true)) => {}
                         Some(Value::Bool(false)) => return Err("oidc: email not verified".to_owned()),
                         Some(_) => {
-                            return Err("oidc: parse 'email_verified' claim: the claim is no boolean".to_owned());
+                            return Err("oidc: parse 'email_verified' claim: the claim is not a boolean".to_owned());
                         }
                     }
                 }
@@ -208,7 +208,8 @@ impl Claims {
     fn user_groups(&self, claims: &Map<String, Value>, all: &Value) -> Result<Vec<String>, String> {
         match &self.groups {
             Some(Source::Claim { claim, prefix }) => {
-                let wrong = || format!("oidc: parse groups claim {claim:?}: the claim is neither a string nor strings");
+                let wrong =
+                    || format!("oidc: parse groups claim {claim:?}: the claim is not a string or a list of strings");
                 let groups: Vec<String> = match claims.get(claim) {
                     None => Vec::new(),
                     Some(Value::String(one)) => vec![one.clone()],

@@ -1,4 +1,4 @@
-//! AuthenticationConfiguration: identity providers whose tokens are accepted, and where the anonymous may go.
+//! Structured authentication configuration (AuthenticationConfiguration): JWT authenticators and anonymous access.
 
 mod jwks;
 mod jwt;
@@ -10,67 +10,67 @@ use serde::Deserialize;
 pub use jwks::{Jwks, JwksError};
 pub use jwt::{JwtAuthenticator, KeyMissing, Provider};
 
-/// Most providers.
+/// Maximum number of JWT authenticators.
 pub const PROVIDERS_MAX: usize = 64;
-/// Longest file, bytes.
+/// Maximum size of the configuration file in bytes.
 pub const CONFIG_BYTES_MAX: usize = 1024 * 1024;
 
-/// Why a configuration cannot be used.
+/// The reason why an AuthenticationConfiguration is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// It is too long.
-    #[error("it is longer than {CONFIG_BYTES_MAX} bytes")]
+    /// The file is too large.
+    #[error("the file is larger than {CONFIG_BYTES_MAX} bytes")]
     TooLong,
-    /// It is no such configuration.
-    #[error("it cannot be read: {reason}")]
+    /// The file is malformed.
+    #[error("failed to parse the file: {reason}")]
     Read {
-        /// What is wrong.
+        /// The parser's error message.
         reason: String,
     },
-    /// It is of another kind or version.
+    /// The kind or API version is not supported.
     #[error(
-        "{kind} of {api_version} is not known: write an AuthenticationConfiguration of apiserver.config.k8s.io/v1 or \
-         v1beta1"
+        "unsupported kind {kind} in {api_version}: expected AuthenticationConfiguration in apiserver.config.k8s.io/v1 \
+         or v1beta1"
     )]
     Kind {
-        /// Its `apiVersion`.
+        /// The file's `apiVersion`.
         api_version: String,
-        /// Its `kind`.
+        /// The file's `kind`.
         kind: String,
     },
-    /// What it says makes no sense.
+    /// Validation failed.
     #[error("{}", .errors.join("; "))]
     Invalid {
-        /// Field and reason of each finding.
+        /// The field errors.
         errors: Vec<String>,
     },
 }
 
-/// Who proves who he is how.
+/// A validated and compiled AuthenticationConfiguration.
 #[derive(Debug)]
 pub struct AuthenticationConfig {
-    /// The identity providers, in the order in which they are asked.
+    /// The JWT authenticators, in the order in which they are tried.
     pub jwt: Vec<JwtAuthenticator>,
-    /// Requests without credentials; `None` leaves that to other settings.
+    /// Anonymous authentication. `None` leaves it to the server's other settings.
     pub anonymous: Option<AnonymousConfig>,
 }
 
-/// Requests without credentials.
+/// Settings for anonymous requests.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AnonymousConfig {
-    /// Whether they are let in at all.
+    /// Allows anonymous requests.
     pub enabled: bool,
-    /// Where; nothing means everywhere.
+    /// Restricts anonymous requests to these paths. Empty allows all paths.
     #[serde(default)]
     pub conditions: Vec<AnonymousCondition>,
 }
 
-/// Where requests without credentials are let in.
+/// A path on which anonymous requests are allowed.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct AnonymousCondition {
-    /// The path of the URL.
+    /// The URL path.
     pub path: String,
 }
 
@@ -150,8 +150,8 @@ struct UserRule {
 }
 
 impl AuthenticationConfig {
-    /// Reads a configuration, YAML or JSON. `own_issuers` are names under which the cluster itself issues tokens: no
-    /// provider may have one of them.
+    /// Parses and validates a configuration in YAML or JSON. `own_issuers` are the cluster's service account issuers,
+    /// which no JWT authenticator may use.
     pub fn parse(text: &str, own_issuers: &[String]) -> Result<Self, ConfigError> {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLong);

@@ -1,4 +1,4 @@
-//! Configurations, and tokens of the providers in them.
+//! Tests of AuthenticationConfiguration and its JWT authenticators.
 
 use serde_json::{Value, json};
 
@@ -52,12 +52,14 @@ fn ask(authenticator: &JwtAuthenticator, claims: &Value) -> Result<crate::Accept
     let keys = TokenKeys::generate().expect("keys");
     let set = Jwks::parse(keys.jwks().as_bytes()).expect("a key set");
     let token = keys.sign(claims).expect("a token");
-    assert!(authenticator.concerns(&token));
-    authenticator.authenticate(&token, &set, NOW).expect("the key is there")
+    assert!(authenticator.matches_issuer(&token));
+    authenticator
+        .authenticate(&token, &set, NOW)
+        .expect("the key is in the JWKS")
 }
 
 #[test]
-fn claims_by_name_are_prefixed() {
+fn claim_mappings_apply_prefixes() {
     let who = ask(&one(PLAIN), &claims(|_| {})).expect("accepted").identity;
     assert_eq!((who.user.as_str(), who.uid.as_str()), ("idp:jane", "7"));
     assert_eq!(who.groups, ["idp/dev", "idp/none"]);
@@ -65,7 +67,7 @@ fn claims_by_name_are_prefixed() {
 }
 
 #[test]
-fn expressions_map_and_judge() {
+fn cel_expressions_map_and_validate_claims() {
     let authenticator = one(EXPRESSIONS);
     let who = ask(&authenticator, &claims(|_| {})).expect("accepted").identity;
     assert_eq!((who.user.as_str(), who.uid.as_str()), ("jane:external", "7"));
@@ -87,7 +89,7 @@ fn expressions_map_and_judge() {
 }
 
 #[test]
-fn tokens_have_to_be_for_us_and_now() {
+fn wrong_audience_issuer_or_time_is_rejected() {
     let authenticator = one(PLAIN);
     let refused = |change: &dyn Fn(&mut Value)| ask(&authenticator, &claims(change)).expect_err("refused");
     assert_eq!(
@@ -112,11 +114,11 @@ fn tokens_have_to_be_for_us_and_now() {
         authenticator.authenticate(&foreign, &Jwks::default(), NOW),
         Err(KeyMissing)
     );
-    assert!(!authenticator.concerns("nonsense"));
+    assert!(!authenticator.matches_issuer("nonsense"));
 }
 
 #[test]
-fn keys_that_both_sides_share_prove_nothing() {
+fn symmetric_keys_are_rejected() {
     let text = br#"{"keys":[{"kty":"oct","k":"AAAA","alg":"HS256","kid":"a"},{"kty":"zzz"},{"kty":"EC"}]}"#;
     let set = Jwks::parse(text).expect("a key set");
     let header = data_encoding::BASE64URL_NOPAD.encode(br#"{"alg":"HS256","kid":"a"}"#);
@@ -127,7 +129,7 @@ fn keys_that_both_sides_share_prove_nothing() {
 }
 
 #[test]
-fn wrong_configurations_are_told() {
+fn invalid_configurations_report_field_errors() {
     let errors = |text: &str| match AuthenticationConfig::parse(&config(text), &["https://own".to_owned()]) {
         Err(ConfigError::Invalid { errors }) => errors.join("\n"),
         other => panic!("{other:?}"),
@@ -172,7 +174,7 @@ fn wrong_configurations_are_told() {
 }
 
 #[test]
-fn the_anonymous_may_be_kept_to_paths() {
+fn anonymous_access_can_be_limited_to_paths() {
     let text = config("  []\nanonymous: {enabled: true, conditions: [{path: /livez}]}\n");
     let anonymous = AuthenticationConfig::parse(&text, &[])
         .expect("a configuration")

@@ -1,14 +1,14 @@
-//! Whether a configuration makes sense, in upstream's words; what does is compiled.
+//! Validation and compilation of an AuthenticationConfiguration, with upstream's error messages.
 
 use super::jwt::{JwtAuthenticator, Provider};
 use super::mapping::{Claims, Compiler, Rule, Source};
 use super::{AuthenticationConfig, Document, IssuerConfig, JwtConfig, Mapping, PROVIDERS_MAX};
 
-/// Collects findings.
+/// Collects formatted field errors.
 #[derive(Default)]
-pub(super) struct Findings(Vec<String>);
+pub(super) struct ErrorList(Vec<String>);
 
-impl Findings {
+impl ErrorList {
     fn invalid(&mut self, field: &str, value: &str, detail: &str) {
         self.0.push(format!("{field}: Invalid value: {value:?}: {detail}"));
     }
@@ -27,9 +27,9 @@ impl Findings {
     }
 }
 
-/// Compiles a document, or gives all that is wrong with it.
+/// Compiles a document, or returns all of its validation errors.
 pub(super) fn compile(document: Document, own_issuers: &[String]) -> Result<AuthenticationConfig, Vec<String>> {
-    let mut findings = Findings::default();
+    let mut errors = ErrorList::default();
     let many = document.jwt.len();
     if many > PROVIDERS_MAX {
         let text = format!("jwt: Too many: {many}: must have at most {PROVIDERS_MAX} items");
@@ -40,14 +40,14 @@ pub(super) fn compile(document: Document, own_issuers: &[String]) -> Result<Auth
     for (at, one) in document.jwt.into_iter().enumerate() {
         let field = format!("jwt[{at}]");
         let (url, discovery) = (one.issuer.url.clone(), one.issuer.discovery_url.clone());
-        if let Some(compiled) = authenticator(one, &field, own_issuers, &mut findings) {
+        if let Some(compiled) = authenticator(one, &field, own_issuers, &mut errors) {
             jwt.push(compiled);
         }
         if urls.contains(&url) {
-            findings.duplicate(&format!("{field}.issuer.url"), &url);
+            errors.duplicate(&format!("{field}.issuer.url"), &url);
         }
         if !discovery.is_empty() && discoveries.contains(&discovery) {
-            findings.duplicate(&format!("{field}.issuer.discoveryURL"), &discovery);
+            errors.duplicate(&format!("{field}.issuer.discoveryURL"), &discovery);
         }
         urls.push(url);
         discoveries.push(discovery);
@@ -58,15 +58,15 @@ pub(super) fn compile(document: Document, own_issuers: &[String]) -> Result<Auth
     {
         let paths: Vec<&str> = anonymous.conditions.iter().map(|c| c.path.as_str()).collect();
         let detail = "enabled should be set to true when conditions are defined";
-        findings.invalid("anonymous.conditions", &paths.join(","), detail);
+        errors.invalid("anonymous.conditions", &paths.join(","), detail);
     }
-    if findings.0.is_empty() {
+    if errors.0.is_empty() {
         Ok(AuthenticationConfig {
             jwt,
             anonymous: document.anonymous,
         })
     } else {
-        Err(findings.0)
+        Err(errors.0)
     }
 }
 
@@ -74,9 +74,9 @@ fn authenticator(
     config: JwtConfig,
     field: &str,
     own_issuers: &[String],
-    findings: &mut Findings,
+    errors: &mut ErrorList,
 ) -> Option<JwtAuthenticator> {
-    issuer(&config.issuer, &format!("{field}.issuer"), own_issuers, findings);
+    issuer(&config.issuer, &format!("{field}.issuer"), own_issuers, errors);
     let compiler = Compiler::new();
     let mut claims = Claims::default();
     let mut expressions: Vec<String> = Vec::new();
@@ -85,15 +85,15 @@ fn authenticator(
     for (at, rule) in config.claim_validation_rules.into_iter().enumerate() {
         let field = format!("{field}.claimValidationRules[{at}]");
         match (rule.claim.is_empty(), rule.expression.is_empty()) {
-            (false, false) => findings.invalid(&field, &rule.claim, "claim and expression can't both be set"),
-            (true, true) => findings.required(&field, "claim or expression is required"),
+            (false, false) => errors.invalid(&field, &rule.claim, "claim and expression can't both be set"),
+            (true, true) => errors.required(&field, "claim or expression is required"),
             (false, true) => {
                 if !rule.message.is_empty() {
                     let detail = "may not be specified when claim is set";
-                    findings.invalid(&format!("{field}.message"), &rule.message, detail);
+                    errors.invalid(&format!("{field}.message"), &rule.message, detail);
                 }
                 if seen_claims.contains(&rule.claim) {
-                    findings.duplicate(&format!("{field}.claim"), &rule.claim);
+                    errors.duplicate(&format!("{field}.claim"), &rule.claim);
                 }
                 seen_claims.push(rule.claim.clone());
                 claims.required.push((rule.claim, rule.required_value));
@@ -101,18 +101,18 @@ fn authenticator(
             (true, false) => {
                 if !rule.required_value.is_empty() {
                     let detail = "may not be specified when expression is set";
-                    findings.invalid(&format!("{field}.requiredValue"), &rule.required_value, detail);
+                    errors.invalid(&format!("{field}.requiredValue"), &rule.required_value, detail);
                 }
                 let field = format!("{field}.expression");
                 if seen_rules.contains(&rule.expression) {
-                    findings.duplicate(&field, &rule.expression);
+                    errors.duplicate(&field, &rule.expression);
                     continue;
                 }
                 seen_rules.push(rule.expression.clone());
                 expressions.push(rule.expression.clone());
                 match compiler.claims_rule(&rule.expression) {
                     Ok(program) => claims.rules.push(Rule::new(rule.expression, rule.message, program)),
-                    Err(error) => findings.invalid(&field, &rule.expression, &error),
+                    Err(error) => errors.invalid(&field, &rule.expression, &error),
                 }
             }
         }
@@ -121,38 +121,32 @@ fn authenticator(
     let mappings = config.claim_mappings;
     let base = format!("{field}.claimMappings");
     let username = mappings.username.expression.clone();
-    claims.username = source(
-        &mappings.username,
-        &format!("{base}.username"),
-        true,
-        &compiler,
-        findings,
-    );
-    claims.groups = source(&mappings.groups, &format!("{base}.groups"), false, &compiler, findings);
+    claims.username = source(&mappings.username, &format!("{base}.username"), true, &compiler, errors);
+    claims.groups = source(&mappings.groups, &format!("{base}.groups"), false, &compiler, errors);
     let uid = Mapping {
-        // A UID has no prefix.
+        // A UID mapping has no prefix.
         prefix: Some(String::new()).filter(|_| mappings.uid.expression.is_empty()),
         ..mappings.uid
     };
-    claims.uid = source(&uid, &format!("{base}.uid"), false, &compiler, findings);
+    claims.uid = source(&uid, &format!("{base}.uid"), false, &compiler, errors);
     let mut keys: Vec<String> = Vec::new();
     for (at, one) in mappings.extra.into_iter().enumerate() {
         let field = format!("{base}.extra[{at}]");
-        extra_key(&one.key, &format!("{field}.key"), findings);
+        extra_key(&one.key, &format!("{field}.key"), errors);
         if keys.contains(&one.key) {
-            findings.duplicate(&format!("{field}.key"), &one.key);
+            errors.duplicate(&format!("{field}.key"), &one.key);
             continue;
         }
         keys.push(one.key.clone());
         let field = format!("{field}.valueExpression");
         if one.value_expression.is_empty() {
-            findings.required(&field, "");
+            errors.required(&field, "");
             continue;
         }
         expressions.push(one.value_expression.clone());
         match compiler.claims(&one.value_expression) {
             Ok(program) => claims.extra.push((one.key, one.value_expression, program)),
-            Err(error) => findings.invalid(&field, &one.value_expression, &error),
+            Err(error) => errors.invalid(&field, &one.value_expression, &error),
         }
     }
     expressions.push(username.clone());
@@ -160,27 +154,27 @@ fn authenticator(
         let detail = "claims.email_verified must be used in claimMappings.username.expression or \
                       claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is \
                       used in claimMappings.username.expression";
-        findings.invalid(&format!("{base}.username.expression"), &username, detail);
+        errors.invalid(&format!("{base}.username.expression"), &username, detail);
     }
 
     let mut seen = Vec::new();
     for (at, rule) in config.user_validation_rules.into_iter().enumerate() {
         let field = format!("{field}.userValidationRules[{at}].expression");
         if rule.expression.is_empty() {
-            findings.required(&field, "");
+            errors.required(&field, "");
         } else if seen.contains(&rule.expression) {
-            findings.duplicate(&field, &rule.expression);
+            errors.duplicate(&field, &rule.expression);
         } else {
             seen.push(rule.expression.clone());
             match compiler.user_rule(&rule.expression) {
                 Ok(program) => claims
                     .user_rules
                     .push(Rule::new(rule.expression, rule.message, program)),
-                Err(error) => findings.invalid(&field, &rule.expression, &error),
+                Err(error) => errors.invalid(&field, &rule.expression, &error),
             }
         }
     }
-    findings.0.is_empty().then(|| {
+    errors.0.is_empty().then(|| {
         let issuer = config.issuer;
         JwtAuthenticator {
             provider: Provider {
@@ -199,20 +193,20 @@ fn source(
     field: &str,
     required: bool,
     compiler: &Compiler,
-    findings: &mut Findings,
+    errors: &mut ErrorList,
 ) -> Option<Source> {
     match (mapping.claim.is_empty(), mapping.expression.is_empty()) {
-        (false, false) => findings.invalid(field, "", "claim and expression can't both be set"),
-        (true, true) if required => findings.required(field, "claim or expression is required"),
+        (false, false) => errors.invalid(field, "", "claim and expression can't both be set"),
+        (true, true) if required => errors.required(field, "claim or expression is required"),
         (true, true) => {}
         (true, false) => {
             if let Some(prefix) = &mapping.prefix {
                 let detail = "may not be specified when expression is set";
-                findings.invalid(&format!("{field}.prefix"), prefix, detail);
+                errors.invalid(&format!("{field}.prefix"), prefix, detail);
             }
             match compiler.claims(&mapping.expression) {
                 Ok(program) => return Some(Source::Expression(program)),
-                Err(error) => findings.invalid(&format!("{field}.expression"), &mapping.expression, &error),
+                Err(error) => errors.invalid(&format!("{field}.expression"), &mapping.expression, &error),
             }
         }
         (false, true) => match &mapping.prefix {
@@ -225,39 +219,39 @@ fn source(
             None => {
                 let detail =
                     "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
-                findings.required(&format!("{field}.prefix"), detail);
+                errors.required(&format!("{field}.prefix"), detail);
             }
         },
     }
     None
 }
 
-fn issuer(issuer: &IssuerConfig, field: &str, own_issuers: &[String], findings: &mut Findings) {
+fn issuer(issuer: &IssuerConfig, field: &str, own_issuers: &[String], errors: &mut ErrorList) {
     let at = format!("{field}.url");
     if issuer.url.is_empty() {
-        findings.required(&at, "");
+        errors.required(&at, "");
     } else {
         if own_issuers.contains(&issuer.url) {
             let detail = format!(
                 "URL must not overlap with disallowed issuers: [{}]",
                 own_issuers.join(" ")
             );
-            findings.invalid(&at, &issuer.url, &detail);
+            errors.invalid(&at, &issuer.url, &detail);
         }
-        url(&issuer.url, &at, findings);
+        url(&issuer.url, &at, errors);
     }
     let at = format!("{field}.discoveryURL");
     if !issuer.discovery_url.is_empty() {
         if issuer.discovery_url.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
-            findings.invalid(&at, &issuer.discovery_url, "discoveryURL must be different from URL");
+            errors.invalid(&at, &issuer.discovery_url, "discoveryURL must be different from URL");
         }
-        url(&issuer.discovery_url, &at, findings);
+        url(&issuer.discovery_url, &at, errors);
     }
-    audiences(issuer, field, findings);
+    audiences(issuer, field, errors);
     if !issuer.egress_selector_type.is_empty() {
         let detail = "egress selector is not supported when StructuredAuthenticationConfigurationEgressSelector feature \
                       gate is disabled";
-        findings.invalid(
+        errors.invalid(
             &format!("{field}.egressSelectorType"),
             &issuer.egress_selector_type,
             detail,
@@ -265,18 +259,18 @@ fn issuer(issuer: &IssuerConfig, field: &str, own_issuers: &[String], findings: 
     }
 }
 
-fn audiences(issuer: &IssuerConfig, field: &str, findings: &mut Findings) {
+fn audiences(issuer: &IssuerConfig, field: &str, errors: &mut ErrorList) {
     let at = format!("{field}.audiences");
     if issuer.audiences.is_empty() {
-        return findings.required(&at, &format!("at least one {at} is required"));
+        return errors.required(&at, &format!("at least one {at} is required"));
     }
     for (number, audience) in issuer.audiences.iter().enumerate() {
         let at = format!("{at}[{number}]");
         if audience.is_empty() {
-            findings.required(&at, "");
+            errors.required(&at, "");
         }
         if issuer.audiences[..number].contains(audience) {
-            findings.duplicate(&at, audience);
+            errors.duplicate(&at, audience);
         }
     }
     let (policy, at) = (
@@ -284,7 +278,7 @@ fn audiences(issuer: &IssuerConfig, field: &str, findings: &mut Findings) {
         format!("{field}.audienceMatchPolicy"),
     );
     if issuer.audiences.len() > 1 && policy != "MatchAny" {
-        findings.invalid(
+        errors.invalid(
             &at,
             policy,
             "audienceMatchPolicy must be MatchAny for multiple audiences",
@@ -292,11 +286,11 @@ fn audiences(issuer: &IssuerConfig, field: &str, findings: &mut Findings) {
     }
     if issuer.audiences.len() == 1 && !policy.is_empty() && policy != "MatchAny" {
         let detail = "audienceMatchPolicy must be empty or MatchAny for single audience";
-        findings.invalid(&at, policy, detail);
+        errors.invalid(&at, policy, detail);
     }
 }
 
-fn url(text: &str, field: &str, findings: &mut Findings) {
+fn url(text: &str, field: &str, errors: &mut ErrorList) {
     let rest = text.strip_prefix("https://");
     let authority = rest.map(|rest| rest.split(['/', '?', '#']).next().unwrap_or_default());
     let checks = [
@@ -309,28 +303,28 @@ fn url(text: &str, field: &str, findings: &mut Findings) {
         (text.contains('#'), "URL must not contain a fragment"),
     ];
     for (_, detail) in checks.iter().filter(|(wrong, _)| *wrong) {
-        findings.invalid(field, text, detail);
+        errors.invalid(field, text, detail);
     }
 }
 
-fn extra_key(key: &str, field: &str, findings: &mut Findings) {
+fn extra_key(key: &str, field: &str, errors: &mut ErrorList) {
     match key.split_once('/') {
-        _ if key.is_empty() => findings.required(field, ""),
+        _ if key.is_empty() => errors.required(field, ""),
         Some((domain, path)) if !domain.is_empty() && !path.is_empty() => {
             let of = |base: &str| domain == base || domain.ends_with(&format!(".{base}"));
             if of("kubernetes.io") || of("k8s.io") {
                 let detail = "k8s.io, kubernetes.io and their subdomains are reserved for Kubernetes use";
-                findings.invalid(field, key, detail);
+                errors.invalid(field, key, detail);
             }
         }
-        _ => findings.invalid(field, key, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
+        _ => errors.invalid(field, key, "must be a domain-prefixed path (such as \"acme.io/foo\")"),
     }
     if key.to_lowercase() != key {
-        findings.invalid(field, key, "must be lowercase");
+        errors.invalid(field, key, "must be lowercase");
     }
 }
 
-/// Whether an expression selects a claim.
+/// Returns true if a CEL expression references `claim`.
 fn selects(expression: &str, claim: &str) -> bool {
     ["claims.", "claims.?"].iter().any(|start| {
         expression.match_indices(start).any(|(at, found)| {
