@@ -1,12 +1,15 @@
-//! The resource metrics API, `metrics.k8s.io/v1beta1`: what nodes and pods use of CPU and memory right now.
+//! The resource metrics API (`metrics.k8s.io/v1beta1`): current CPU and memory usage of nodes and pods.
 //!
-//! [`Usage`] is read from what a node's agent tells of its machine and pods. [`node`] and [`pod`] make objects of it, and
-//! [`cells`] rows of tables. [`resources`] is what the API server says of all that.
+//! [`Usage`] is parsed from a kubelet's stats summary. [`node`] and [`pod`] convert it to API objects, and [`cells`] to
+//! table rows. [`resources`] describes the API for discovery and OpenAPI.
 
+mod compat;
 mod objects;
 mod resources;
 mod usage;
 
+#[allow(deprecated)]
+pub use compat::Reading;
 pub use objects::{cells, columns, node, pod};
 pub use resources::{GROUP, VERSION, resources};
-pub use usage::{PodUsage, Reading, Usage, UsageError};
+pub use usage::{PodUsage, Sample, Usage, UsageError};

@@ -1,18 +1,17 @@
-//! Usage as objects of the API, and as rows of tables.
+//! NodeMetrics and PodMetrics objects, and their table rows.
 
 use engenho_apimachinery::quantity::Quantity;
+use jiff::Timestamp;
 use serde_json::{Value, json};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-use crate::usage::{PodUsage, Reading};
+use crate::usage::{PodUsage, Sample};
 
-/// Over so long processor time is told: agents look at least every ten seconds.
+/// The reported CPU usage window. Kubelets sample at least every ten seconds.
 const WINDOW: &str = "10s";
 
 fn timestamp(at_unix_s: i64) -> String {
-    let at = OffsetDateTime::from_unix_timestamp(at_unix_s).unwrap_or(OffsetDateTime::UNIX_EPOCH);
-    at.format(&Rfc3339).unwrap_or_default()
+    let at = Timestamp::from_second(at_unix_s);
+    at.unwrap_or(Timestamp::UNIX_EPOCH).to_string()
 }
 
 fn usage(cpu_nano_cores: u64, memory_bytes: u64) -> Value {
@@ -20,22 +19,22 @@ fn usage(cpu_nano_cores: u64, memory_bytes: u64) -> Value {
     json!({"cpu": cpu.to_string(), "memory": memory.to_string()})
 }
 
-/// NodeMetrics without kind and version, as they stand in a list.
-pub fn node(metadata: Value, machine: Reading) -> Value {
+/// Returns a NodeMetrics object without `kind` and `apiVersion`, as in a list.
+pub fn node(metadata: Value, node_sample: Sample) -> Value {
     json!({
         "metadata": metadata,
-        "timestamp": timestamp(machine.at_unix_s),
+        "timestamp": timestamp(node_sample.at_unix_s),
         "window": WINDOW,
-        "usage": usage(machine.cpu_nano_cores, machine.memory_bytes),
+        "usage": usage(node_sample.cpu_nano_cores, node_sample.memory_bytes),
     })
 }
 
-/// PodMetrics without kind and version, as they stand in a list.
+/// Returns a PodMetrics object without `kind` and `apiVersion`, as in a list.
 pub fn pod(metadata: Value, pod: &PodUsage) -> Value {
     let containers = pod.containers.iter();
-    let earliest = containers.clone().map(|(_, reading)| reading.at_unix_s).min();
-    let containers = containers.map(|(name, reading)| {
-        let usage = usage(reading.cpu_nano_cores, reading.memory_bytes);
+    let earliest = containers.clone().map(|(_, sample)| sample.at_unix_s).min();
+    let containers = containers.map(|(name, sample)| {
+        let usage = usage(sample.cpu_nano_cores, sample.memory_bytes);
         json!({"name": name, "usage": usage})
     });
     json!({
@@ -46,7 +45,7 @@ pub fn pod(metadata: Value, pod: &PodUsage) -> Value {
     })
 }
 
-/// Definitions of the columns of tables.
+/// Returns the table column definitions.
 pub fn columns() -> Value {
     json!([
         {"name": "Name", "type": "string", "format": "name", "description": "Name of the resource", "priority": 0},
@@ -56,12 +55,12 @@ pub fn columns() -> Value {
     ])
 }
 
-/// The cells of a machine, or of a pod with all of its containers together.
-pub fn cells<'a>(name: &str, readings: impl IntoIterator<Item = &'a Reading>) -> Value {
-    let sum = readings.into_iter().fold((0_u64, 0_u64), |(cpu, memory), reading| {
+/// Returns the table cells of a node, or of a pod summed over its containers.
+pub fn cells<'a>(name: &str, readings: impl IntoIterator<Item = &'a Sample>) -> Value {
+    let sum = readings.into_iter().fold((0_u64, 0_u64), |(cpu, memory), sample| {
         (
-            cpu.saturating_add(reading.cpu_nano_cores),
-            memory.saturating_add(reading.memory_bytes),
+            cpu.saturating_add(sample.cpu_nano_cores),
+            memory.saturating_add(sample.memory_bytes),
         )
     });
     let (cpu, memory) = (Quantity::from_nanos(sum.0), Quantity::from_bytes(sum.1));
@@ -74,7 +73,7 @@ mod tests {
     use crate::Usage;
 
     #[test]
-    fn objects_are_upstreams() {
+    fn metrics_objects_match_upstream() {
         let at = |time: &str, nano_cores: u64| json!({"time": time, "usageNanoCores": nano_cores});
         let memory = json!({"workingSetBytes": 3_690_496});
         let summary = json!({
@@ -85,11 +84,11 @@ mod tests {
             ]}],
         });
         let known = Usage::read(summary.to_string().as_bytes()).expect("a summary");
-        let machine = known.machine.expect("it is known");
+        let node_sample = known.node.expect("a sample");
         let expected = json!({"metadata": {"name": "n"}, "timestamp": "2025-01-01T00:00:20Z", "window": "10s",
             "usage": {"cpu": "250m", "memory": "3604Ki"}});
-        assert_eq!(node(json!({"name": "n"}), machine), expected);
-        let found = known.pod("ns", "p").expect("it is known");
+        assert_eq!(node(json!({"name": "n"}), node_sample), expected);
+        let found = known.pod("ns", "p").expect("a sample");
         let expected = json!({"metadata": {"name": "p"}, "timestamp": "2025-01-01T00:00:11Z", "window": "10s",
         "containers": [
             {"name": "a", "usage": {"cpu": "5m", "memory": "3604Ki"}},
@@ -98,6 +97,6 @@ mod tests {
         assert_eq!(pod(json!({"name": "p"}), found), expected);
         assert_eq!(cells("p", found.readings()), json!(["p", "5000001n", "7208Ki", "10s"]));
         let width = columns().as_array().map(Vec::len);
-        assert_eq!(width, cells("n", [&machine]).as_array().map(Vec::len));
+        assert_eq!(width, cells("n", [&node_sample]).as_array().map(Vec::len));
     }
 }

@@ -1,4 +1,4 @@
-//! What discovery and OpenAPI documents say of metrics.
+//! Discovery and OpenAPI definitions of the resource metrics API.
 
 use std::sync::Arc;
 
@@ -8,14 +8,14 @@ use engenho_catalog::schema::Dialect;
 use engenho_catalog::{Node, Resource, Str, Verb};
 use serde_json::{Value, json};
 
-/// The group.
+/// The API group.
 pub const GROUP: &str = "metrics.k8s.io";
-/// The version.
+/// The API version.
 pub const VERSION: &str = "v1beta1";
 
 const METADATA: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.ObjectMeta";
 
-/// The resources of the API: `nodes` and `pods`.
+/// Returns the API's resources, `nodes` and `pods`.
 pub fn resources() -> [Resource; 2] {
     [
         resource("nodes", "NodeMetrics", "NodeMetricsList", false),
@@ -46,7 +46,7 @@ fn resource(plural: &'static str, kind: &'static str, list_kind: &'static str, n
     }
 }
 
-/// The schema of a kind of this API.
+/// The OpenAPI schema of NodeMetrics or PodMetrics.
 #[derive(Debug)]
 struct Kind(&'static str);
 
@@ -55,19 +55,19 @@ impl Published for Kind {
         let text = |description: &str| json!({"type": "string", "description": description});
         let usage = json!({
             "type": "object",
-            "description": "Amounts of cpu and memory in use.",
+            "description": "CPU and memory usage.",
             "additionalProperties": {"type": "string"},
         });
         let mut schema = json!({
             "type": "object",
-            "description": "What is used of cpu and memory at a time.",
+            "description": "Resource usage metrics at a point in time.",
             "required": ["timestamp", "window"],
             "properties": {
                 "apiVersion": text(API_VERSION),
                 "kind": text(KIND),
                 "metadata": {"$ref": format!("{}{METADATA}", dialect.reference_prefix())},
-                "timestamp": {"type": "string", "format": "date-time", "description": "When it was looked at."},
-                "window": text("Over how long cpu was looked at, up to the timestamp."),
+                "timestamp": {"type": "string", "format": "date-time", "description": "Time of the sample."},
+                "window": text("Interval over which CPU usage was measured, ending at the timestamp."),
             },
             "x-kubernetes-group-version-kind": [{"group": GROUP, "version": VERSION, "kind": self.0}],
         });
@@ -77,7 +77,7 @@ impl Published for Kind {
         } else {
             properties["containers"] = json!({
                 "type": "array",
-                "description": "What each container uses.",
+                "description": "Resource usage of each container.",
                 "items": {
                     "type": "object",
                     "required": ["name", "usage"],
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn documents_show_the_kinds() {
+    fn openapi_document_includes_the_metrics_kinds() {
         let mut catalog = Catalog::builtin().clone();
         for resource in resources() {
             catalog.insert(Arc::new(resource));

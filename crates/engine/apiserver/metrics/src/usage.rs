@@ -1,39 +1,38 @@
-//! What a node's agent tells at `/stats/summary`, as far as metrics need it.
+//! Parsing of the kubelet's `/stats/summary`, limited to the fields that resource metrics need.
 
+use jiff::Timestamp;
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-/// Why a summary cannot be used.
+/// A malformed stats summary.
 #[derive(Debug, thiserror::Error)]
-#[error("a summary of a node cannot be read: {0}")]
+#[error("failed to parse the kubelet's stats summary: {0}")]
 pub struct UsageError(#[from] serde_json::Error);
 
-/// What something used when it was looked at.
+/// A sample of the CPU and memory usage of a node or container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Reading {
-    /// When that was, seconds since the Unix epoch.
+pub struct Sample {
+    /// Time of the sample in Unix seconds.
     pub at_unix_s: i64,
-    /// Processor time over the last seconds; 10^9 is one core.
+    /// Recent CPU usage in nanocores. 10^9 is one core.
     pub cpu_nano_cores: u64,
-    /// Memory that could not be given back at once.
+    /// The memory working set in bytes.
     pub memory_bytes: u64,
 }
 
-/// What the containers of a pod use.
+/// The usage of a pod's containers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodUsage {
     namespace: Box<str>,
     name: Box<str>,
-    pub(crate) containers: Box<[(Box<str>, Reading)]>,
+    pub(crate) containers: Box<[(Box<str>, Sample)]>,
 }
 
-/// What a machine and its pods use.
+/// The usage of a node and its pods.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Usage {
-    /// All of the machine; `None` as long as its agent does not know.
-    pub machine: Option<Reading>,
-    /// By namespace and name.
+    /// Usage of the whole node, or `None` if the kubelet has no sample yet.
+    pub node: Option<Sample>,
+    /// Sorted by namespace and name.
     pods: Vec<PodUsage>,
 }
 
@@ -82,24 +81,24 @@ struct MemoryStats {
     working_set_bytes: Option<u64>,
 }
 
-/// Nothing unless all is known.
-fn reading(cpu: Option<&CpuStats>, memory: Option<&MemoryStats>) -> Option<Reading> {
+/// Returns a sample, or `None` if any field is missing.
+fn sample(cpu: Option<&CpuStats>, memory: Option<&MemoryStats>) -> Option<Sample> {
     let cpu = cpu?;
-    let at = OffsetDateTime::parse(cpu.time.as_deref()?, &Rfc3339).ok()?;
-    Some(Reading {
-        at_unix_s: at.unix_timestamp(),
+    let at: Timestamp = cpu.time.as_deref()?.parse().ok()?;
+    Some(Sample {
+        at_unix_s: at.as_second(),
         cpu_nano_cores: cpu.usage_nano_cores?,
         memory_bytes: memory?.working_set_bytes?,
     })
 }
 
 impl PodStats {
-    /// Nothing unless all of its containers are known: a part would look like the whole.
+    /// Returns `None` unless every container has a sample, because a partial sum would look like the pod's total.
     fn usage(self) -> Option<PodUsage> {
         let containers = self.containers.unwrap_or_default().into_iter();
         let read = containers.map(|one| {
-            let reading = reading(one.cpu.as_ref(), one.memory.as_ref())?;
-            Some((one.name, reading))
+            let sample = sample(one.cpu.as_ref(), one.memory.as_ref())?;
+            Some((one.name, sample))
         });
         let containers: Box<[_]> = read.collect::<Option<_>>()?;
         (!containers.is_empty()).then_some(PodUsage {
@@ -111,22 +110,22 @@ impl PodStats {
 }
 
 impl Usage {
-    /// Reads a summary.
+    /// Parses a stats summary.
     ///
     /// # Errors
-    /// It is none.
+    /// The summary is malformed.
     pub fn read(summary: &[u8]) -> Result<Self, UsageError> {
         let summary: Summary = serde_json::from_slice(summary)?;
-        let machine = summary
+        let node = summary
             .node
-            .and_then(|node| reading(node.cpu.as_ref(), node.memory.as_ref()));
+            .and_then(|node| sample(node.cpu.as_ref(), node.memory.as_ref()));
         let pods = summary.pods.unwrap_or_default().into_iter();
         let mut pods: Vec<PodUsage> = pods.filter_map(PodStats::usage).collect();
         pods.sort_by(|one, other| one.key().cmp(&other.key()));
-        Ok(Self { machine, pods })
+        Ok(Self { node, pods })
     }
 
-    /// What a pod uses, if the agent knows.
+    /// Returns a pod's usage, if the summary has it.
     pub fn pod(&self, namespace: &str, name: &str) -> Option<&PodUsage> {
         let at = self.pods.binary_search_by(|pod| pod.key().cmp(&(namespace, name)));
         self.pods.get(at.ok()?)
@@ -138,9 +137,9 @@ impl PodUsage {
         (&self.namespace, &self.name)
     }
 
-    /// What each of its containers uses.
-    pub fn readings(&self) -> impl Iterator<Item = &Reading> {
-        self.containers.iter().map(|(_, reading)| reading)
+    /// Returns the sample of each container.
+    pub fn readings(&self) -> impl Iterator<Item = &Sample> {
+        self.containers.iter().map(|(_, sample)| sample)
     }
 }
 
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_known_of_a_node() {
+    fn summary_is_parsed_and_incomplete_samples_are_skipped() {
         let cpu = json!({"time": "2025-01-01T00:00:10Z", "usageNanoCores": 5, "usageCoreNanoSeconds": 50});
         let memory = json!({"time": "2025-01-01T00:00:10Z", "workingSetBytes": 7, "usageBytes": 70});
         let whole = |name: &str| json!({"name": name, "startTime": null, "cpu": cpu, "memory": memory});
@@ -171,14 +170,14 @@ mod tests {
                 pod("empty", json!(null)),
             ],
         }));
-        let reading = Reading {
+        let sample = Sample {
             at_unix_s: 1_735_689_610,
             cpu_nano_cores: 5,
             memory_bytes: 7,
         };
-        assert_eq!(usage.machine, Some(reading));
-        assert_eq!(usage.pod("ns", "z").expect("it is known").containers.len(), 2);
-        assert_eq!(usage.pod("ns", "a").expect("it is known").containers[0].1, reading);
+        assert_eq!(usage.node, Some(sample));
+        assert_eq!(usage.pod("ns", "z").expect("a sample").containers.len(), 2);
+        assert_eq!(usage.pod("ns", "a").expect("a sample").containers[0].1, sample);
         for unknown in [("ns", "new"), ("ns", "empty"), ("other", "a")] {
             assert_eq!(usage.pod(unknown.0, unknown.1), None);
         }
@@ -191,7 +190,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_are_read_or_not(bytes: Vec<u8>) {
+        fn arbitrary_bytes_do_not_panic(bytes: Vec<u8>) {
             let _ = Usage::read(&bytes);
         }
     }
