@@ -8,7 +8,7 @@ use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::eviction::{Least, Signal, Soft, Thresholds};
+use crate::eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 use crate::options::Tuning;
 use crate::shutdown::ShutdownGrace;
 
@@ -68,7 +68,7 @@ impl Default for KubeletConfig {
 /// The file format.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Written {
+struct RawConfig {
     api_version: String,
     kind: String,
     max_pods: Option<u32>,
@@ -109,28 +109,28 @@ impl KubeletConfig {
     /// # Errors
     /// A field is unsupported or has an invalid value. The error names the field.
     pub fn read(value: Value) -> Result<Self, ConfigError> {
-        let written: Written = serde_json::from_value(value)?;
-        if written.api_version != API_VERSION {
+        let raw: RawConfig = serde_json::from_value(value)?;
+        if raw.api_version != API_VERSION {
             return Err(invalid("apiVersion", format!("must be {API_VERSION}")));
         }
-        if written.kind != KIND {
+        if raw.kind != KIND {
             return Err(invalid("kind", format!("must be {KIND}")));
         }
         let mut config = Self::default();
-        config.tuning.eviction = written.eviction()?;
-        config.tuning.shutdown = written.shutdown()?;
-        if let Some(most) = written.max_pods {
+        config.tuning.eviction = raw.eviction()?;
+        config.tuning.shutdown = raw.shutdown()?;
+        if let Some(most) = raw.max_pods {
             config.pods_max = most;
         }
-        config.pod_pids_max = written.pod_pids_limit.filter(|most| *most > 0);
+        config.pod_pids_max = raw.pod_pids_limit.filter(|most| *most > 0);
         for (field, reserved) in [
-            ("systemReserved", written.system_reserved),
-            ("kubeReserved", written.kube_reserved),
+            ("systemReserved", raw.system_reserved),
+            ("kubeReserved", raw.kube_reserved),
         ] {
             amounts::add(&mut config.reserved, &reserve(field, reserved)?);
         }
-        config.seccomp_default = written.seccomp_default.unwrap_or_default();
-        config.allowed_sysctls = written.allowed_unsafe_sysctls.unwrap_or_default();
+        config.seccomp_default = raw.seccomp_default.unwrap_or_default();
+        config.allowed_sysctls = raw.allowed_unsafe_sysctls.unwrap_or_default();
 
         let Tuning {
             images,
@@ -145,35 +145,31 @@ impl KubeletConfig {
         };
         images.high_percent = percent(
             "imageGCHighThresholdPercent",
-            written.images_high_percent,
+            raw.images_high_percent,
             images.high_percent,
         )?;
-        images.low_percent = percent(
-            "imageGCLowThresholdPercent",
-            written.images_low_percent,
-            images.low_percent,
-        )?;
+        images.low_percent = percent("imageGCLowThresholdPercent", raw.images_low_percent, images.low_percent)?;
         if images.low_percent >= images.high_percent {
             return Err(invalid(
                 "imageGCLowThresholdPercent",
                 format!("must be less than imageGCHighThresholdPercent, {}", images.high_percent),
             ));
         }
-        if let Some(age) = written.image_age_min {
+        if let Some(age) = raw.image_age_min {
             images.age_ms_min = millis("imageMinimumGCAge", age)?;
         }
-        if let Some(size) = written.container_log_max_size {
+        if let Some(size) = raw.container_log_max_size {
             let size = Quantity::read(&size).map_err(|error| invalid("containerLogMaxSize", error.to_string()))?;
             let bytes = u64::try_from(size.value()).ok().filter(|bytes| *bytes > 0);
             logs.bytes_max = bytes.ok_or_else(|| invalid("containerLogMaxSize", "must be positive"))?;
         }
-        if let Some(files) = written.container_log_max_files {
+        if let Some(files) = raw.container_log_max_files {
             if files < LOG_FILES_MIN {
                 return Err(invalid("containerLogMaxFiles", "must be greater than 1"));
             }
             logs.files_max = files;
         }
-        if let Some(pulls) = written.max_parallel_image_pulls {
+        if let Some(pulls) = raw.max_parallel_image_pulls {
             if pulls == 0 {
                 return Err(invalid("maxParallelImagePulls", "must be positive"));
             }
@@ -183,20 +179,20 @@ impl KubeletConfig {
     }
 }
 
-impl Written {
+impl RawConfig {
     fn eviction(&self) -> Result<Thresholds, ConfigError> {
         let mut eviction = Thresholds::default();
-        if let Some(least) = &self.eviction_hard {
-            let read = least.iter().map(|(name, least)| threshold("evictionHard", name, least));
-            eviction.least = read.collect::<Result<_, _>>()?;
+        if let Some(value) = &self.eviction_hard {
+            let read = value.iter().map(|(name, value)| threshold("evictionHard", name, value));
+            eviction.hard = read.collect::<Result<_, _>>()?;
         }
-        for (name, least) in self.eviction_soft.iter().flatten() {
-            let (signal, least) = threshold("evictionSoft", name, least)?;
+        for (name, value) in self.eviction_soft.iter().flatten() {
+            let (signal, value) = threshold("evictionSoft", name, value)?;
             let field = format!("evictionSoftGracePeriod.{name}");
-            let patience = self.eviction_soft_grace_period.as_ref().and_then(|all| all.get(name));
-            let patience = patience.ok_or_else(|| invalid(&field, "must be given for a soft threshold"))?;
-            let patience_ms = millis(&field, *patience)?;
-            eviction.soft.insert(signal, Soft { least, patience_ms });
+            let grace_period = self.eviction_soft_grace_period.as_ref().and_then(|all| all.get(name));
+            let grace_period = grace_period.ok_or_else(|| invalid(&field, "must be given for a soft threshold"))?;
+            let grace_period_ms = millis(&field, *grace_period)?;
+            eviction.soft.insert(signal, SoftThreshold { value, grace_period_ms });
         }
         eviction.soft_grace_s_max = self.eviction_max_pod_grace_period.unwrap_or_default();
         if let Some(period) = self.eviction_pressure_transition_period {
@@ -208,14 +204,14 @@ impl Written {
     fn shutdown(&self) -> Result<ShutdownGrace, ConfigError> {
         const CRITICAL: &str = "shutdownGracePeriodCriticalPods";
         let mut grace = ShutdownGrace::default();
-        if let Some(whole) = self.shutdown_grace_period {
-            grace.whole = Duration::from_millis(millis("shutdownGracePeriod", whole)?);
+        if let Some(total) = self.shutdown_grace_period {
+            grace.total = Duration::from_millis(millis("shutdownGracePeriod", total)?);
             grace.for_critical = Duration::ZERO;
         }
         if let Some(period) = self.shutdown_grace_period_critical_pods {
             grace.for_critical = Duration::from_millis(millis(CRITICAL, period)?);
         }
-        match grace.for_critical <= grace.whole {
+        match grace.for_critical <= grace.total {
             true => Ok(grace),
             false => Err(invalid(CRITICAL, "must not be longer than shutdownGracePeriod")),
         }
@@ -243,24 +239,26 @@ fn reserve(field: &str, amounts: Option<Value>) -> Result<Amounts, ConfigError> 
     amounts.into_iter().map(read).collect()
 }
 
-fn threshold(field: &str, signal: &str, least: &str) -> Result<(Signal, Least), ConfigError> {
+fn threshold(field: &str, signal: &str, value: &str) -> Result<(Signal, ThresholdValue), ConfigError> {
     let field = format!("{field}.{signal}");
     let Some(signal) = Signal::ALL.into_iter().find(|known| known.name() == signal) else {
         let known = Signal::ALL.map(Signal::name).join(", ");
         return Err(invalid(&field, format!("must be one of {known}")));
     };
-    let least = match least.strip_suffix('%') {
+    let value = match value.strip_suffix('%') {
         Some(percent) => {
             let percent = percent.parse().ok().filter(|percent| *percent <= 100);
-            Least::Percent(percent.ok_or_else(|| invalid(&field, "must be a whole percentage between 0% and 100%"))?)
+            ThresholdValue::Percent(
+                percent.ok_or_else(|| invalid(&field, "must be a whole percentage between 0% and 100%"))?,
+            )
         }
         None => {
-            let amount = Quantity::parse(least).map_err(|error| invalid(&field, error.to_string()))?;
+            let amount = Quantity::parse(value).map_err(|error| invalid(&field, error.to_string()))?;
             let amount = u64::try_from(amount.value()).map_err(|_| invalid(&field, "must not be negative"))?;
-            Least::Amount(amount)
+            ThresholdValue::Amount(amount)
         }
     };
-    Ok((signal, least))
+    Ok((signal, value))
 }
 
 fn millis(field: &str, duration: kube::core::Duration) -> Result<u64, ConfigError> {
@@ -309,17 +307,20 @@ mod tests {
         assert_eq!(config.reserved["memory"].value(), 2 << 30);
         let tuning = config.tuning;
         assert_eq!(
-            tuning.eviction.least,
+            tuning.eviction.hard,
             BTreeMap::from([
-                (Signal::MemoryAvailable, Least::Amount(200 << 20)),
-                (Signal::NodefsAvailable, Least::Percent(3)),
+                (Signal::MemoryAvailable, ThresholdValue::Amount(200 << 20)),
+                (Signal::NodefsAvailable, ThresholdValue::Percent(3)),
             ])
         );
         assert_eq!((tuning.eviction.transition_ms, tuning.images.age_ms_min), (90_000, 0));
         let soft = tuning.eviction.soft[&Signal::MemoryAvailable];
-        assert_eq!((soft.least, soft.patience_ms), (Least::Percent(10), 60_000));
         assert_eq!(
-            (tuning.eviction.soft_grace_s_max, tuning.shutdown.whole.as_secs()),
+            (soft.value, soft.grace_period_ms),
+            (ThresholdValue::Percent(10), 60_000)
+        );
+        assert_eq!(
+            (tuning.eviction.soft_grace_s_max, tuning.shutdown.total.as_secs()),
             (20, 60)
         );
         assert_eq!((tuning.logs.bytes_max, tuning.logs.files_max), (1 << 20, 3));
@@ -327,7 +328,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_field() {
-        for (fields, told) in [
+        for (fields, expected) in [
             (json!({"kind": "Kubelet"}), "kind: must be KubeletConfiguration"),
             (
                 json!({"evictionHard": {"disk": "1"}}),
@@ -363,7 +364,7 @@ mod tests {
             ),
         ] {
             let error = read(fields).unwrap_err();
-            assert!(error.starts_with(told), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

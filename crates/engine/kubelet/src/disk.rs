@@ -9,7 +9,7 @@ const ENTRIES_MAX: usize = 1_000_000;
 
 /// Capacity of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Space {
+pub(crate) struct FsSpace {
     /// Total bytes.
     pub capacity: u64,
     /// Bytes available for writing.
@@ -20,7 +20,7 @@ pub(crate) struct Space {
     pub inodes_free: u64,
 }
 
-impl Space {
+impl FsSpace {
     /// Returns the bytes in use.
     pub fn used(&self) -> u64 {
         self.capacity.saturating_sub(self.available)
@@ -37,9 +37,9 @@ pub(crate) struct Usage {
 }
 
 /// Returns the capacity of the file system that contains `path`.
-pub(crate) fn space(path: &Path) -> io::Result<Space> {
+pub(crate) fn space(path: &Path) -> io::Result<FsSpace> {
     let status = rustix::fs::statvfs(path)?;
-    Ok(Space {
+    Ok(FsSpace {
         capacity: status.f_blocks.saturating_mul(status.f_frsize),
         available: status.f_bavail.saturating_mul(status.f_frsize),
         inodes: status.f_files,

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::clock;
 
 /// Capacity of the Event queue.
-const WAITING_MAX: usize = 1024;
+const QUEUE_CAPACITY: usize = 1024;
 /// Timeout of one API request. The request is then retried.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between retries.
@@ -32,7 +32,7 @@ const COMPONENT: &str = "kubelet";
 
 /// An Event that has not been written yet.
 #[derive(Debug, Clone, PartialEq)]
-struct Seen {
+struct QueuedEvent {
     object: ObjectReference,
     kind: Kind,
     reason: Cow<'static, str>,
@@ -41,7 +41,7 @@ struct Seen {
     at_ms: u64,
 }
 
-impl Seen {
+impl QueuedEvent {
     fn occurrence(&self) -> Occurrence<'_> {
         Occurrence {
             component: COMPONENT,
@@ -60,7 +60,7 @@ impl Seen {
 /// Records Events. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct Recorder {
-    sender: mpsc::Sender<Seen>,
+    sender: mpsc::Sender<QueuedEvent>,
     dropped: Arc<AtomicU64>,
 }
 
@@ -71,7 +71,7 @@ impl Recorder {
         node: String,
         stop: CancellationToken,
     ) -> (Self, impl Future<Output = ()> + Send + 'static) {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let dropped = Arc::new(AtomicU64::new(0));
         let recorder = Self {
             sender,
@@ -88,12 +88,12 @@ impl Recorder {
 
     /// Records a Normal Event for a pod. Reasons are CamelCase.
     pub fn normal(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
-        self.about(reference(pod, None), Kind::Normal, reason, message);
+        self.record(reference(pod, None), Kind::Normal, reason, message);
     }
 
     /// Records a Warning Event for a pod.
     pub fn warning(&self, pod: &Pod, reason: impl Into<Cow<'static, str>>, message: impl Into<String>) {
-        self.about(reference(pod, None), Kind::Warning, reason, message);
+        self.record(reference(pod, None), Kind::Warning, reason, message);
     }
 
     /// Records an Event for a container. `path` is the field path, such as `spec.containers{web}`.
@@ -105,7 +105,7 @@ impl Recorder {
         reason: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) {
-        self.about(reference(pod, Some(path.to_owned())), kind, reason, message);
+        self.record(reference(pod, Some(path.to_owned())), kind, reason, message);
     }
 
     /// Records an Event for the Node.
@@ -117,24 +117,24 @@ impl Recorder {
             uid: Some(node.to_owned()),
             ..ObjectReference::default()
         };
-        self.about(object, kind, reason, message);
+        self.record(object, kind, reason, message);
     }
 
-    fn about(
+    fn record(
         &self,
         object: ObjectReference,
         kind: Kind,
         reason: impl Into<Cow<'static, str>>,
         message: impl Into<String>,
     ) {
-        let seen = Seen {
+        let queued = QueuedEvent {
             object,
             kind,
             reason: reason.into(),
             message: message.into(),
             at_ms: clock::now_ms(),
         };
-        if self.sender.try_send(seen).is_err() {
+        if self.sender.try_send(queued).is_err() {
             self.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -152,12 +152,17 @@ fn reference(pod: &Pod, field_path: Option<String>) -> ObjectReference {
     }
 }
 
-async fn write_all(client: kube::Client, node: String, mut receiver: mpsc::Receiver<Seen>, dropped: Arc<AtomicU64>) {
+async fn write_all(
+    client: kube::Client,
+    node: String,
+    mut receiver: mpsc::Receiver<QueuedEvent>,
+    dropped: Arc<AtomicU64>,
+) {
     let mut correlator = Correlator::default();
-    while let Some(seen) = receiver.recv().await {
-        let action = correlator.correlate(&seen.occurrence(), seen.at_ms);
-        if let Err(problem) = patiently(&client, &node, &seen, &action).await {
-            tracing::debug!(problem, reason = %seen.reason, "failed to write Event");
+    while let Some(queued) = receiver.recv().await {
+        let action = correlator.correlate(&queued.occurrence(), queued.at_ms);
+        if let Err(problem) = write_with_retries(&client, &node, &queued, &action).await {
+            tracing::debug!(problem, reason = %queued.reason, "failed to write Event");
         }
         let dropped = dropped.swap(0, Ordering::Relaxed);
         if dropped > 0 {
@@ -167,9 +172,14 @@ async fn write_all(client: kube::Client, node: String, mut receiver: mpsc::Recei
 }
 
 /// Writes an Event, retrying until it is too old or the API server rejects it.
-async fn patiently(client: &kube::Client, node: &str, seen: &Seen, action: &Action) -> Result<(), String> {
+async fn write_with_retries(
+    client: &kube::Client,
+    node: &str,
+    queued: &QueuedEvent,
+    action: &Action,
+) -> Result<(), String> {
     loop {
-        let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, seen, action)).await {
+        let problem = match tokio::time::timeout(WRITE_TIMEOUT, write(client, node, queued, action)).await {
             Ok(Ok(())) => return Ok(()),
             Ok(Err(kube::Error::Api(status))) if status.code < 500 && status.code != 429 => {
                 return Err(status.message.clone());
@@ -177,17 +187,17 @@ async fn patiently(client: &kube::Client, node: &str, seen: &Seen, action: &Acti
             Ok(Err(error)) => error.to_string(),
             Err(_) => "request timed out".to_owned(),
         };
-        if clock::now_ms().saturating_sub(seen.at_ms) > AGE_MS_MAX {
+        if clock::now_ms().saturating_sub(queued.at_ms) > AGE_MS_MAX {
             return Err(problem);
         }
         tokio::time::sleep(RETRY).await;
     }
 }
 
-async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) -> Result<(), kube::Error> {
-    let namespace = seen.object.namespace.as_deref().unwrap_or("default");
+async fn write(client: &kube::Client, node: &str, queued: &QueuedEvent, action: &Action) -> Result<(), kube::Error> {
+    let namespace = queued.object.namespace.as_deref().unwrap_or("default");
     let events: Api<Event> = Api::namespaced(client.clone(), namespace);
-    let at = clock::time(seen.at_ms / 1000 * 1000);
+    let at = clock::time(queued.at_ms / 1000 * 1000);
     let (name, message, count) = match action {
         Action::Drop => return Ok(()),
         Action::Create { name, message } => (name, message, 1),
@@ -206,8 +216,8 @@ async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) 
             namespace: Some(namespace.to_owned()),
             ..ObjectMeta::default()
         },
-        involved_object: seen.object.clone(),
-        reason: Some(seen.reason.clone().into_owned()),
+        involved_object: queued.object.clone(),
+        reason: Some(queued.reason.clone().into_owned()),
         message: Some(message.clone()),
         source: Some(EventSource {
             component: Some(COMPONENT.to_owned()),
@@ -218,7 +228,7 @@ async fn write(client: &kube::Client, node: &str, seen: &Seen, action: &Action) 
         first_timestamp: Some(at.clone()),
         last_timestamp: Some(at),
         count: Some(count),
-        type_: Some(format!("{:?}", seen.kind)),
+        type_: Some(format!("{:?}", queued.kind)),
         ..Event::default()
     };
     match events.create(&PostParams::default(), &event).await {

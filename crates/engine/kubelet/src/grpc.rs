@@ -122,7 +122,8 @@ impl Rewriter {
         }
     }
 
-    /// Returns the block as literals that leave the server's dynamic table alone, and whether its authority was invalid.
+    /// Returns the block as literals that leave the server's dynamic table alone, and whether its authority was
+    /// invalid.
     fn rewrite(&mut self, block: &[u8]) -> io::Result<(Vec<u8>, bool)> {
         let (mut literals, mut is_invalid) = (Vec::new(), false);
         let decoded = self.hpack.decode_with_cb(block, |name, value| {

@@ -4,17 +4,22 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
+use engenho_mounts::Volumes;
 use engenho_podspec::NodeSettings;
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ContainerStatus, Node, Pod};
 use tokio::sync::watch;
 
 use crate::clock;
-use crate::node::{NodeFacts, sick};
-use crate::pods::Pods;
-use crate::relist::LastSeen;
-use crate::shared::Shared;
-use crate::shutdown;
-use crate::stats::Summary;
+use crate::metrics::Metrics;
+use crate::mirror_pods::MirrorPods;
+use crate::node_state::NodeState;
+use crate::node_status::{NodeStatusReport, pleg_problem};
+use crate::pleg::LastRelist;
+use crate::pod_cache::PodCache;
+use crate::server::ServerDeps;
+use crate::shutdown::ShutdownManager;
+use crate::stats::{StatsProvider, Summary};
 
 /// The kubelet's current view of a pod on this node.
 #[derive(Debug, Clone)]
@@ -26,9 +31,9 @@ pub struct PodView {
     /// The containers that still exist in the runtime, newest first.
     pub containers: Vec<ContainerView>,
     /// The pod with its allocated resources.
-    pub(crate) granted: Arc<Pod>,
+    pub(crate) allocated: Arc<Pod>,
     /// True once termination of the pod has begun.
-    pub(crate) is_ending: bool,
+    pub(crate) is_terminating: bool,
 }
 
 /// One instance of a container. Each restart creates a new instance.
@@ -93,44 +98,49 @@ pub enum LookupError {
 
 /// Handle of a running kubelet. Cheap to clone.
 #[derive(Clone)]
-pub struct AgentHandle {
-    pub(crate) pods: Arc<Pods>,
-    pub(crate) seen: Arc<LastSeen>,
+pub struct KubeletHandle {
+    pub(crate) runtime: Arc<dyn Runtime>,
+    pub(crate) node: Arc<NodeState>,
+    pub(crate) node_object: watch::Receiver<Option<Arc<Node>>>,
+    pub(crate) pod_cache: Arc<PodCache>,
+    pub(crate) mirror_pods: Arc<MirrorPods>,
+    pub(crate) volumes: Volumes,
+    pub(crate) stats: Arc<StatsProvider>,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) last_relist: Arc<LastRelist>,
+    pub(crate) shutdown: Arc<ShutdownManager>,
+    pub(crate) server: Arc<ServerDeps>,
 }
 
-impl AgentHandle {
-    fn shared(&self) -> &Shared {
-        self.pods.shared()
-    }
-
+impl KubeletHandle {
     /// Renews the service account tokens of pods that were not signed by the key with this ID.
     pub fn set_token_key(&self, key_id: &str) {
-        self.shared().volumes.set_token_key(key_id);
+        self.volumes.set_token_key(key_id);
     }
 
     /// Returns the name of the Node.
     pub fn node_name(&self) -> String {
-        self.shared().node_name()
+        self.node.name()
     }
 
     /// Returns the UID of the Node, once observed. A Node that is deleted and recreated gets a new UID.
     pub fn node_uid(&self) -> Option<String> {
-        self.shared().objects.node().borrow().as_ref()?.metadata.uid.clone()
+        self.node_object.borrow().as_ref()?.metadata.uid.clone()
     }
 
     /// Watches the Node object; `None` until it is first seen.
     pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
-        self.shared().objects.node()
+        self.node_object.clone()
     }
 
     /// Returns the container runtime, for exec, attach and port-forward.
     pub fn runtime(&self) -> &Arc<dyn Runtime> {
-        &self.pods.shared().runtime
+        &self.runtime
     }
 
     /// Returns all pods on this node, including terminal ones, sorted by namespace and name.
     pub fn pods(&self) -> Vec<Arc<PodView>> {
-        let mut views = self.shared().table.all();
+        let mut views = self.pod_cache.all();
         views.sort_by(|one, other| {
             let key = |view: &PodView| (view.pod.metadata.namespace.clone(), view.pod.metadata.name.clone());
             key(one).cmp(&key(other))
@@ -143,21 +153,20 @@ impl AgentHandle {
     /// # Errors
     /// The pod is not on this node.
     pub fn pod(&self, namespace: &str, name: &str, uid: Option<&str>) -> Result<Arc<PodView>, LookupError> {
-        let shared = self.shared();
-        let is_meant = |view: &Arc<PodView>| {
+        let is_match = |view: &Arc<PodView>| {
             let metadata = &view.pod.metadata;
             let own = metadata.uid.as_deref().unwrap_or_default();
             metadata.namespace.as_deref() == Some(namespace)
                 && metadata.name.as_deref() == Some(name)
                 && uid.is_none_or(|uid| {
                     uid == own
-                        || shared
-                            .mirrors
+                        || self
+                            .mirror_pods
                             .uid_in_api(&view.pod, own)
                             .is_some_and(|mirror| mirror == uid)
                 })
         };
-        let found = shared.table.all().into_iter().filter(is_meant);
+        let found = self.pod_cache.all().into_iter().filter(is_match);
         // A pod that is being replaced may still be here, so take the newest.
         let newest = found.max_by_key(|view| view.pod.metadata.creation_timestamp.clone());
         newest.ok_or_else(|| LookupError::NoPod {
@@ -183,8 +192,7 @@ impl AgentHandle {
 
     /// Returns the resource usage of the node, pods and containers (`/stats/summary`), at most a few seconds old.
     pub async fn statistics(&self) -> Arc<Summary> {
-        let shared = self.shared();
-        shared.gatherer.summary(shared).await
+        self.stats.summary().await
     }
 
     /// Checks the kubelet's health, for `/healthz`.
@@ -192,39 +200,39 @@ impl AgentHandle {
     /// # Errors
     /// The PLEG has not completed a relist for three minutes, or ever.
     pub fn health(&self) -> Result<(), String> {
-        sick(self.seen.get(), clock::now_ms()).map_or(Ok(()), Err)
+        pleg_problem(self.last_relist.get(), clock::now_ms()).map_or(Ok(()), Err)
     }
 
     /// Returns the registry behind `/metrics`. Metric names are upstream's.
     pub fn metrics(&self) -> &prometheus::Registry {
-        &self.shared().metrics.registry
+        &self.metrics.registry
     }
 
     /// Watches the kubelet's part of the Node status: runtime, images, volumes and pressure conditions. The caller
     /// writes each change to the Node.
-    pub fn facts(&self) -> watch::Receiver<Arc<NodeFacts>> {
-        self.shared().facts.subscribe()
+    pub fn node_status(&self) -> watch::Receiver<Arc<NodeStatusReport>> {
+        self.node.watch_status()
     }
 
     /// Confirms that the Node's `volumesInUse` now lists these volumes. Attachable volumes are mounted only after that.
     pub fn reported_in_use(&self, names: &[String]) {
-        self.shared().volumes.reported_in_use(names);
+        self.volumes.reported_in_use(names);
     }
 
     /// Returns the current node settings.
     pub fn settings(&self) -> Arc<NodeSettings> {
-        self.shared().settings()
+        self.node.settings()
     }
 
     /// Replaces the host's resolvers and search domains, for the sandboxes that are created from now on.
     pub fn set_host_dns(&self, dns: v1::DnsConfig) {
-        Arc::make_mut(&mut self.shared().settings.write()).host_dns = Some(dns);
+        self.node.set_host_dns(dns);
     }
 
     /// Runs a graceful node shutdown: terminates all pods within the [`ShutdownGrace`](crate::ShutdownGrace). Keep the
     /// kubelet running until this completes, then stop it.
-    pub async fn shutdown(&self) {
-        shutdown::run(&self.pods).await;
+    pub fn shutdown(&self) -> BoxFuture<'_, ()> {
+        Box::pin(self.shutdown.run())
     }
 }
 
@@ -308,11 +316,11 @@ mod tests {
             log: PathBuf::new(),
         });
         PodView {
-            granted: pod.clone(),
+            allocated: pod.clone(),
             pod,
             sandbox: None,
             containers: runs.collect(),
-            is_ending: false,
+            is_terminating: false,
         }
     }
 

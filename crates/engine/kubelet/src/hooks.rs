@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::LifecycleHandler;
 
-use crate::probes::{Target, fetch, page};
+use crate::prober::{Target, fetch, probe_url};
 
 /// Timeout of an httpGet hook.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -24,7 +24,7 @@ pub(crate) async fn run(target: &Target, hook: &LifecycleHandler) -> Result<(), 
         };
     }
     if let Some(get) = &hook.http_get {
-        let page = page(
+        let probe_url = probe_url(
             target,
             get.host.as_deref(),
             &get.port,
@@ -33,7 +33,7 @@ pub(crate) async fn run(target: &Target, hook: &LifecycleHandler) -> Result<(), 
         )?;
         let headers = get.http_headers.as_deref().unwrap_or_default();
         // Any HTTP status counts as success.
-        return fetch(&page, headers, HTTP_TIMEOUT).await.map(drop);
+        return fetch(&probe_url, headers, HTTP_TIMEOUT).await.map(drop);
     }
     if let Some(sleep) = &hook.sleep {
         tokio::time::sleep(Duration::from_secs(u64::try_from(sleep.seconds).unwrap_or_default())).await;

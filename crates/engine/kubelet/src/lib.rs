@@ -1,19 +1,34 @@
-//! The node agent in the place of the kubelet: runs the pods that are bound to this machine.
+//! The kubelet: runs the pods that are bound to this node.
 //!
-//! [`Agent::start`] starts it, [`AgentHandle`] is what others see of it. Inside, one thing leads to the other:
+//! [`Kubelet::start`] starts it, [`KubeletHandle`] queries it, and [`Server`] serves its HTTP API. A pod passes through
+//! these modules:
 //!
-//! 1. `sources` tell which pods are wanted: the API, manifests on the disk, and what was known before a restart.
-//! 2. `pods` has a worker for each. It looks at the runtime (`observe.rs`), asks what to do (`plan/`, pure), does it
-//!    (`act.rs`, `start.rs`, `stop.rs`), and tells how the pod is (`publish.rs`).
-//! 3. `probes` and `relist` wake it when something changes.
-//! 4. `statuses` and `events` write to the API, as soon as that is there.
+//! 1. `sources` supply the desired pods: the pod informer and static pod manifests. `checkpoint` restores the pods from
+//!    before a restart.
+//! 2. `pods` admits each pod and runs a pod worker for it (`pods/worker.rs`). Each sync reads the pod's sandboxes and
+//!    containers over the CRI, publishes the pod status, computes the next actions (`pods/plan/`, pure), and executes
+//!    them.
+//! 3. `pleg` and `prober` wake the pod worker when a container's state or a probe result changes.
+//! 4. `status_manager` and `events` write to the API server whenever it is reachable.
 //!
-//! `eviction`, `collect`, `devices`, `dra` and `node` look after the machine. Pods run on whatever becomes of the agent or the API.
+//! | module | job |
+//! |---|---|
+//! | `kubelet` | builds the components and starts their loops |
+//! | `eviction`, `shutdown` | eviction manager; graceful node shutdown |
+//! | `images` | image pulls, registry credentials, image GC |
+//! | `logs` | log rotation, termination messages |
+//! | `devices`, `dra` | device plugins; dynamic resource allocation |
+//! | `cgroups`, `qos` | pod and QoS cgroups |
+//! | `node_status`, `stats` | the Node's status; resource usage |
+//! | `housekeeping` | periodic image GC and cleanup of orphaned pods |
+//!
+//! Containers keep running when the kubelet stops or the API server is unavailable.
 
-mod agent;
+mod api_objects;
 mod cgroups;
+mod checkpoint;
 mod clock;
-mod collect;
+mod compat;
 mod config;
 mod devices;
 mod disk;
@@ -23,40 +38,44 @@ mod eviction;
 pub mod grpc;
 mod handle;
 mod hooks;
+mod housekeeping;
 mod images;
 mod instrumented;
-mod known;
+mod kubelet;
 mod logs;
 mod metrics;
-mod mirrors;
-mod node;
-mod objects;
+mod mirror_pods;
+mod node_state;
+mod node_status;
 mod oom;
 mod options;
+mod pleg;
+mod pod_cache;
 mod pod_resources;
 mod pods;
-mod probes;
-mod relist;
+mod prober;
+mod qos;
 mod server;
-mod shared;
 mod shutdown;
 mod sources;
 pub mod stats;
-mod statuses;
-mod table;
+mod status_manager;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod user_namespaces;
 
-pub use agent::{Agent, AgentError};
 pub use cgroups::stop_slice;
+#[allow(deprecated)]
+pub use compat::{Agent, AgentError, AgentHandle, AgentOptions, Least, Marks, NodeFacts, Rotation, Soft};
 pub use config::{ConfigError, KubeletConfig};
 pub use devices::DeviceCount;
-pub use eviction::{Least, Pressure, Signal, Soft, Thresholds};
-pub use handle::{AgentHandle, ContainerView, LookupError, PodView};
-pub use images::collect::Marks;
+pub use eviction::{Pressure, Signal, SoftThreshold, ThresholdValue, Thresholds};
+pub use handle::{ContainerView, KubeletHandle, LookupError, PodView};
+pub use images::gc_policy::ImageGcPolicy;
 pub use images::providers::CredentialProvider;
-pub use logs::Rotation;
-pub use node::NodeFacts;
-pub use options::{AgentOptions, Tuning};
+pub use kubelet::{Kubelet, KubeletError};
+pub use logs::LogRotation;
+pub use node_status::NodeStatusReport;
+pub use options::{KubeletOptions, Tuning};
 pub use server::{Body, Caller, Server, ServerOptions};
 pub use shutdown::ShutdownGrace;

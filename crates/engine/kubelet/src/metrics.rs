@@ -6,7 +6,7 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 
-use crate::probes::Verdict;
+use crate::prober::ProbeResult;
 
 /// Buckets for the time from first seeing a pod until it is running, in seconds.
 const START_SECONDS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
@@ -46,10 +46,10 @@ impl Metrics {
     /// A name is registered twice.
     pub fn new() -> Result<Self, prometheus::Error> {
         let registry = Registry::new();
-        let maker = Maker(&registry);
+        let registrar = Registrar(&registry);
         let seconds = |name: &str, help: &str, buckets: &[f64]| {
             let histogram = Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec()))?;
-            maker.0.register(Box::new(histogram.clone()))?;
+            registrar.0.register(Box::new(histogram.clone()))?;
             Ok::<_, prometheus::Error>(histogram)
         };
         let running_pods = IntGauge::new("kubelet_running_pods", "Number of pods with a ready sandbox")?;
@@ -62,20 +62,20 @@ impl Metrics {
         Ok(Self {
             running_pods,
             running_containers,
-            started_pods: maker.counter(
+            started_pods: registrar.counter(
                 "kubelet_started_pods_total",
                 "Number of attempts to create a pod sandbox",
             )?,
-            failed_sandboxes: maker.counter(
+            failed_sandboxes: registrar.counter(
                 "kubelet_started_pods_errors_total",
                 "Number of failed attempts to create a pod sandbox",
             )?,
-            started_containers: maker.counters(
+            started_containers: registrar.counters(
                 "kubelet_started_containers_total",
                 "Number of attempts to start a container",
                 &["container_type"],
             )?,
-            failed_containers: maker.counters(
+            failed_containers: registrar.counters(
                 "kubelet_started_containers_errors_total",
                 "Number of failed attempts to start a container",
                 &["container_type", "code"],
@@ -95,47 +95,47 @@ impl Metrics {
                 "Interval between PLEG relists",
                 &OPERATION_SECONDS,
             )?,
-            worker_seconds: maker.operations(
+            worker_seconds: registrar.operations(
                 "kubelet_pod_worker_duration_seconds",
                 "Duration of one sync of a pod",
                 &["operation_type"],
             )?,
-            cgroup_seconds: maker.operations(
+            cgroup_seconds: registrar.operations(
                 "kubelet_cgroup_manager_duration_seconds",
                 "Duration of operations on pod cgroups",
                 &["operation_type"],
             )?,
-            runtime_operations: maker.counters(
+            runtime_operations: registrar.counters(
                 "kubelet_runtime_operations_total",
                 "Number of container runtime calls",
                 &["operation_type"],
             )?,
-            runtime_errors: maker.counters(
+            runtime_errors: registrar.counters(
                 "kubelet_runtime_operations_errors_total",
                 "Number of failed container runtime calls",
                 &["operation_type"],
             )?,
-            runtime_seconds: maker.operations(
+            runtime_seconds: registrar.operations(
                 "kubelet_runtime_operations_duration_seconds",
                 "Duration of calls to the container runtime",
                 &["operation_type"],
             )?,
-            storage_errors: maker.counters(
+            storage_errors: registrar.counters(
                 "storage_operation_errors_total",
                 "Number of failed attempts to mount or unmount the volumes of a pod",
                 &["operation_name"],
             )?,
-            storage_seconds: maker.operations(
+            storage_seconds: registrar.operations(
                 "storage_operation_duration_seconds",
                 "Time to mount or unmount the volumes of a pod",
                 &["operation_name", "status"],
             )?,
-            evictions: maker.counters(
+            evictions: registrar.counters(
                 "kubelet_evictions",
                 "Number of pod evictions by eviction signal",
                 &["eviction_signal"],
             )?,
-            probes: maker.counters(
+            probes: registrar.counters(
                 "prober_probe_total",
                 "Number of probes by type and result",
                 &["probe_type", "result"],
@@ -145,10 +145,10 @@ impl Metrics {
     }
 
     /// Counts one probe result.
-    pub fn probed(&self, kind: &str, verdict: Option<Verdict>) {
+    pub fn probed(&self, kind: &str, verdict: Option<ProbeResult>) {
         let result = match verdict {
-            Some(Verdict::Success) => "successful",
-            Some(Verdict::Failure) => "failed",
+            Some(ProbeResult::Success) => "successful",
+            Some(ProbeResult::Failure) => "failed",
             None => "unknown",
         };
         self.probes.with_label_values(&[kind, result]).inc();
@@ -180,9 +180,9 @@ impl Metrics {
     }
 }
 
-struct Maker<'r>(&'r Registry);
+struct Registrar<'r>(&'r Registry);
 
-impl Maker<'_> {
+impl Registrar<'_> {
     fn operations(&self, name: &str, help: &str, labels: &[&str]) -> Result<HistogramVec, prometheus::Error> {
         let histograms = HistogramVec::new(HistogramOpts::new(name, help).buckets(OPERATION_SECONDS.into()), labels)?;
         self.0.register(Box::new(histograms.clone()))?;

@@ -5,26 +5,24 @@
 use std::fs::File;
 use std::io::{self, Seek, SeekFrom};
 use std::os::unix::fs::OpenOptionsExt;
-use std::sync::Arc;
 
 use rustix::fs::OFlags;
 use rustix::io::Errno;
 
-use crate::events::Kind;
-use crate::shared::Shared;
+use crate::events::{Kind, Recorder};
 
 const LOG: &str = "/dev/kmsg";
 /// The kernel's limit on the length of a log record, in bytes.
 const RECORD_BYTES_MAX: usize = 8192;
 
 /// Follows the kernel log until the future is dropped.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    if let Err(error) = follow(&shared).await {
+pub(crate) async fn run(recorder: Recorder, node_name: String) {
+    if let Err(error) = follow(&recorder, &node_name).await {
         tracing::debug!(%error, "failed to read the kernel log; SystemOOM Events are disabled");
     }
 }
 
-async fn follow(shared: &Shared) -> io::Result<()> {
+async fn follow(recorder: &Recorder, node_name: &str) -> io::Result<()> {
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).map_err(io::Error::other)?;
     let mut log = File::options().read(true).custom_flags(flags).open(LOG)?;
     log.seek(SeekFrom::End(0))?;
@@ -36,8 +34,7 @@ async fn follow(shared: &Shared) -> io::Result<()> {
             Ok(Ok(length)) => {
                 if let Some((process, pid)) = victim(&String::from_utf8_lossy(&record[..length])) {
                     let message = format!("System OOM encountered, victim process: {process}, pid: {pid}");
-                    let recorder = &shared.recorder;
-                    recorder.node(&shared.node_name(), Kind::Warning, "SystemOOM", message);
+                    recorder.node(node_name, Kind::Warning, "SystemOOM", message);
                 }
             }
             // Records were overwritten before they were read.

@@ -8,13 +8,13 @@ use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
 use crate::eviction::Thresholds;
-use crate::images::collect::Marks;
+use crate::images::gc_policy::ImageGcPolicy;
 use crate::images::providers::CredentialProvider;
-use crate::logs::Rotation;
+use crate::logs::LogRotation;
 use crate::shutdown::ShutdownGrace;
 
 /// Options for [`Kubelet::start`](crate::Kubelet::start).
-pub struct AgentOptions {
+pub struct KubeletOptions {
     /// API client, authenticated as `system:node:NAME`.
     pub client: kube::Client,
     /// The container runtime.
@@ -39,9 +39,9 @@ pub struct Tuning {
     /// Eviction thresholds.
     pub eviction: Thresholds,
     /// Image garbage collection policy.
-    pub images: Marks,
+    pub images: ImageGcPolicy,
     /// Container log rotation.
-    pub logs: Rotation,
+    pub logs: LogRotation,
     /// Maximum number of parallel image pulls.
     pub parallel_pulls: usize,
     /// Grace periods for graceful node shutdown.
@@ -54,8 +54,8 @@ impl Default for Tuning {
     fn default() -> Self {
         Self {
             eviction: Thresholds::default(),
-            images: Marks::default(),
-            logs: Rotation::default(),
+            images: ImageGcPolicy::default(),
+            logs: LogRotation::default(),
             parallel_pulls: 4,
             shutdown: ShutdownGrace::default(),
             credential_providers: Vec::new(),

@@ -2,15 +2,19 @@
 //! plugins.
 
 use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, Pod};
 use tokio::net::UnixListener;
+use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
 use self::v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
-use crate::shared::Shared;
+use crate::devices::DeviceManager;
+use crate::dra::Dra;
+use crate::pod_cache::PodCache;
 
 /// Generated messages and service.
 pub(crate) mod v1 {
@@ -23,38 +27,47 @@ const RETRY: Duration = Duration::from_secs(60);
 /// Concurrent calls on one connection.
 const CALLS_MAX: usize = 8;
 
-/// Serves the API until the future is dropped.
-pub(crate) async fn run(shared: Arc<Shared>) {
-    while let Err(error) = serve(&shared).await {
-        tracing::warn!(%error, "failed to serve the pod resources API");
-        tokio::time::sleep(RETRY).await;
-    }
+/// The `PodResourcesLister` gRPC service.
+#[derive(Clone)]
+pub(crate) struct Lister {
+    pub pod_cache: Arc<PodCache>,
+    pub devices: Arc<DeviceManager>,
+    pub dra: Arc<Dra>,
 }
-
-async fn serve(shared: &Arc<Shared>) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
-    let dir = shared.dir.join("pod-resources");
-    std::fs::DirBuilder::new().recursive(true).mode(0o750).create(&dir)?;
-    let socket = dir.join("kubelet.sock");
-    let _ = std::fs::remove_file(&socket);
-    let incoming = crate::grpc::incoming(UnixListener::bind(socket)?);
-    tonic::transport::Server::builder()
-        .concurrency_limit_per_connection(CALLS_MAX)
-        .add_service(PodResourcesListerServer::new(Lister(Arc::clone(shared))))
-        .serve_with_incoming_shutdown(incoming, shared.stop.clone().cancelled_owned())
-        .await?;
-    Ok(())
-}
-
-struct Lister(Arc<Shared>);
 
 impl Lister {
+    /// Serves the API on `kubelet.sock` in `dir` until `stop` is cancelled.
+    pub async fn run(self, dir: PathBuf, stop: CancellationToken) {
+        while let Err(error) = self.serve(&dir, &stop).await {
+            tracing::warn!(%error, "failed to serve the pod resources API");
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+
+    async fn serve(
+        &self,
+        dir: &Path,
+        stop: &CancellationToken,
+    ) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
+        std::fs::DirBuilder::new().recursive(true).mode(0o750).create(dir)?;
+        let socket = dir.join("kubelet.sock");
+        let _ = std::fs::remove_file(&socket);
+        let incoming = crate::grpc::incoming(UnixListener::bind(socket)?);
+        tonic::transport::Server::builder()
+            .concurrency_limit_per_connection(CALLS_MAX)
+            .add_service(PodResourcesListerServer::new(self.clone()))
+            .serve_with_incoming_shutdown(incoming, stop.clone().cancelled_owned())
+            .await?;
+        Ok(())
+    }
+
     /// Returns the pods that have not finished.
     fn pods(&self) -> impl Iterator<Item = v1::PodResources> {
         let is_active = |pod: &Pod| {
             let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
             !matches!(phase, Some("Succeeded" | "Failed"))
         };
-        let views = self.0.table.all().into_iter();
+        let views = self.pod_cache.all().into_iter();
         views
             .filter(move |view| is_active(&view.pod))
             .map(|view| self.pod(&view.pod))
@@ -72,10 +85,10 @@ impl Lister {
         });
         let resources = |container: &Container| v1::ContainerResources {
             name: container.name.clone(),
-            devices: (self.0.devices.of(uid, &container.name).into_iter())
-                .map(|grant| devices((grant.resource, grant.ids.into_iter().collect())))
+            devices: (self.devices.of(uid, &container.name).into_iter())
+                .map(|allocation| devices((allocation.resource, allocation.ids.into_iter().collect())))
                 .collect(),
-            dynamic_resources: self.0.dra.resources(uid, container),
+            dynamic_resources: self.dra.resources(uid, container),
         };
         v1::PodResources {
             name: pod.metadata.name.clone().unwrap_or_default(),
@@ -106,7 +119,7 @@ impl PodResourcesLister for Lister {
         &self,
         _: Request<v1::AllocatableResourcesRequest>,
     ) -> Result<Response<v1::AllocatableResourcesResponse>, Status> {
-        let devices = self.0.devices.healthy().into_iter().map(devices).collect();
+        let devices = self.devices.healthy().into_iter().map(devices).collect();
         Ok(Response::new(v1::AllocatableResourcesResponse { devices }))
     }
 

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::v1;
-use engenho_podspec::Devices as Given;
+use engenho_podspec::Devices as CriDevices;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -23,10 +23,10 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status};
 
-use self::plugin::{Plugin, told};
+use self::plugin::{Plugin, device_health};
 pub use self::pool::DeviceCount;
-pub(crate) use self::pool::{Grant, Held};
-use self::pool::{Pool, Wish, choose};
+pub(crate) use self::pool::{Allocation, PodDevices};
+use self::pool::{DevicePool, DeviceRequest, choose};
 use self::v1beta1::registration_server::{Registration, RegistrationServer};
 use self::v1beta1::{Empty, RegisterRequest};
 
@@ -48,7 +48,7 @@ const RESOURCES_MAX: usize = 256;
 /// Maximum length of a resource or socket name, in bytes.
 const NAME_BYTES_MAX: usize = 317;
 /// Time for a disconnected plugin to return before its resource is removed.
-const ABSENCE: Duration = Duration::from_secs(300);
+const DISCONNECT_GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// Maximum time that a pod waits for a plugin that is still starting.
 const PLUGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Delay before the registration socket is created again after a failure.
@@ -63,25 +63,25 @@ struct Registered {
 }
 
 /// Tracks device plugins and allocates their devices to pods.
-pub(crate) struct Devices {
+pub(crate) struct DeviceManager {
     dir: PathBuf,
-    pool: Mutex<Pool>,
+    pool: Mutex<DevicePool>,
     /// Plugins by resource name.
     plugins: Mutex<BTreeMap<String, Registered>>,
     counts: watch::Sender<BTreeMap<String, DeviceCount>>,
     /// Serialises allocation, so that each pod sees the allocations of earlier pods.
-    claiming: tokio::sync::Mutex<()>,
+    allocating: tokio::sync::Mutex<()>,
     stop: CancellationToken,
 }
 
-impl Devices {
+impl DeviceManager {
     /// Creates a manager for the device plugin directory `dir`. It is idle until [`DeviceManager::run`].
     pub fn new(dir: PathBuf, stop: CancellationToken) -> Arc<Self> {
         let known = std::fs::read(dir.join(RESOURCES)).ok();
         let known: BTreeSet<String> = known
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
-        let mut pool = Pool::default();
+        let mut pool = DevicePool::default();
         known
             .iter()
             .take(RESOURCES_MAX)
@@ -91,7 +91,7 @@ impl Devices {
             counts: watch::channel(pool.counts()).0,
             pool: Mutex::new(pool),
             plugins: Mutex::default(),
-            claiming: tokio::sync::Mutex::default(),
+            allocating: tokio::sync::Mutex::default(),
             stop,
         })
     }
@@ -110,7 +110,7 @@ impl Devices {
     pub async fn run(self: Arc<Self>) {
         let known = self.pool.lock().resources();
         for resource in known {
-            tokio::spawn(self.clone().forget_later(resource));
+            tokio::spawn(self.clone().remove_later(resource));
         }
         while !self.stop.is_cancelled() {
             if let Err(error) = self.serve().await {
@@ -133,7 +133,7 @@ impl Devices {
     }
 
     /// Updates the pool, persists the resource names if they changed, and notifies watchers.
-    fn change(&self, how: impl FnOnce(&mut Pool)) {
+    fn change(&self, how: impl FnOnce(&mut DevicePool)) {
         let (before, after, counts) = {
             let mut pool = self.pool.lock();
             let before = pool.resources();
@@ -157,7 +157,7 @@ impl Devices {
         let problem = match plugin.watch().await {
             Ok(mut messages) => loop {
                 match messages.message().await {
-                    Ok(Some(message)) => self.change(|pool| pool.set(&resource, told(message))),
+                    Ok(Some(message)) => self.change(|pool| pool.set(&resource, device_health(message))),
                     Ok(None) => break "ListAndWatch stream ended".to_owned(),
                     Err(status) => break status.message().to_owned(),
                 }
@@ -165,14 +165,16 @@ impl Devices {
             Err(problem) => problem,
         };
         tracing::warn!(resource, problem, "device plugin disconnected");
-        self.change(|pool| pool.lose(&resource));
-        self.forget_later(resource).await;
+        self.change(|pool| pool.mark_unhealthy(&resource));
+        self.remove_later(resource).await;
     }
 
     /// Removes a resource unless its plugin returns in time. A new registration for the resource cancels this.
-    async fn forget_later(self: Arc<Self>, resource: String) {
-        let until = self.stop.run_until_cancelled(tokio::time::sleep(ABSENCE));
-        if until.await.is_some() && !self.pool.lock().is_told(&resource) {
+    async fn remove_later(self: Arc<Self>, resource: String) {
+        let until = self
+            .stop
+            .run_until_cancelled(tokio::time::sleep(DISCONNECT_GRACE_PERIOD));
+        if until.await.is_some() && !self.pool.lock().has_healthy(&resource) {
             self.change(|pool| pool.remove(&resource));
         }
     }
@@ -181,57 +183,62 @@ impl Devices {
     ///
     /// # Errors
     /// The devices are unavailable. The messages are upstream's.
-    pub async fn claim(&self, pod: &Pod) -> Result<bool, String> {
+    pub async fn allocate(&self, pod: &Pod) -> Result<bool, String> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-        let wishes = {
+        let requests = {
             let pool = self.pool.lock();
             if pool.held(uid).is_some() {
                 return Ok(true);
             }
-            pool.wishes(pod)
+            pool.requests(pod)
         };
-        if wishes.is_empty() {
+        if requests.is_empty() {
             return Ok(false);
         }
         let mut counts = self.counts();
         let is_there = |resource: &str| {
-            let is_told = self.pool.lock().is_told(resource);
-            is_told && self.plugins.lock().contains_key(resource)
+            let has_healthy = self.pool.lock().has_healthy(resource);
+            has_healthy && self.plugins.lock().contains_key(resource)
         };
-        let all = counts.wait_for(|_| wishes.iter().all(|wish| is_there(&wish.resource)));
+        let all = counts.wait_for(|_| requests.iter().all(|request| is_there(&request.resource)));
         // On timeout, the allocation below reports the error.
         let _ = tokio::time::timeout(PLUGIN_TIMEOUT, all).await.map(drop);
-        let _claiming = self.claiming.lock().await;
-        let (mut held, mut spare) = (Held::new(), BTreeMap::new());
-        for wish in wishes {
-            let grant = self.grant(&wish, &held, spare.entry(wish.resource.clone()).or_default());
-            let grant = grant.await?;
-            held.entry(wish.container).or_default().push(grant);
+        let _allocating = self.allocating.lock().await;
+        let (mut held, mut spare) = (PodDevices::new(), BTreeMap::new());
+        for request in requests {
+            let allocation = self.allocate_for(&request, &held, spare.entry(request.resource.clone()).or_default());
+            let allocation = allocation.await?;
+            held.entry(request.container).or_default().push(allocation);
         }
         self.pool.lock().hold(uid, held);
         Ok(true)
     }
 
     /// Allocates devices for one container. `spare` holds the reusable devices of earlier init containers.
-    async fn grant(&self, wish: &Wish, held: &Held, spare: &mut BTreeSet<String>) -> Result<Grant, String> {
-        let resource = &wish.resource;
+    async fn allocate_for(
+        &self,
+        request: &DeviceRequest,
+        held: &PodDevices,
+        spare: &mut BTreeSet<String>,
+    ) -> Result<Allocation, String> {
+        let resource = &request.resource;
         let plugin = self.plugins.lock().get(resource).map(|found| found.plugin.clone());
         let plugin = plugin.ok_or_else(|| format!("cannot allocate unregistered device {resource}"))?;
         let free = self.pool.lock().free(resource, held)?;
-        let must: BTreeSet<String> = spare.iter().take(wish.count).cloned().collect();
-        let preferred = if must.len() < wish.count {
-            plugin.preferred(&free, &must, wish.count).await
+        let must: BTreeSet<String> = spare.iter().take(request.count).cloned().collect();
+        let preferred = if must.len() < request.count {
+            plugin.preferred(&free, &must, request.count).await
         } else {
             Vec::new()
         };
-        let ids = choose(resource, wish.count, &must, &preferred, &free)?;
+        let ids = choose(resource, request.count, &must, &preferred, &free)?;
         let needs = plugin.allocate(&ids).await?;
-        if wish.is_passing {
+        if request.is_reusable {
             spare.extend(ids.iter().cloned());
         } else {
             spare.retain(|id| !ids.contains(id));
         }
-        Ok(Grant {
+        Ok(Allocation {
             resource: resource.clone(),
             ids,
             needs,
@@ -239,12 +246,12 @@ impl Devices {
     }
 
     /// Returns a pod's allocations, for its checkpoint.
-    pub fn held(&self, uid: &str) -> Held {
+    pub fn held(&self, uid: &str) -> PodDevices {
         self.pool.lock().held(uid).cloned().unwrap_or_default()
     }
 
     /// Restores a pod's allocations from its checkpoint.
-    pub fn restore(&self, uid: &str, held: &Held) {
+    pub fn restore(&self, uid: &str, held: &PodDevices) {
         self.pool.lock().hold(uid, held.clone());
     }
 
@@ -254,7 +261,7 @@ impl Devices {
     }
 
     /// Returns the allocations of one container.
-    pub fn of(&self, uid: &str, container: &str) -> Vec<Grant> {
+    pub fn of(&self, uid: &str, container: &str) -> Vec<Allocation> {
         let pool = self.pool.lock();
         let own = pool.held(uid).and_then(|held| held.get(container));
         own.cloned().unwrap_or_default()
@@ -264,16 +271,16 @@ impl Devices {
     ///
     /// # Errors
     /// A call failed.
-    pub async fn prepare(&self, grants: &[Grant]) -> Result<(), String> {
-        for grant in grants {
+    pub async fn prepare(&self, allocations: &[Allocation]) -> Result<(), String> {
+        for allocation in allocations {
             let plugin = self
                 .plugins
                 .lock()
-                .get(&grant.resource)
+                .get(&allocation.resource)
                 .map(|found| found.plugin.clone());
             // Without the plugin, the container starts with the saved Allocate response.
             if let Some(plugin) = plugin {
-                plugin.prepare(&grant.ids).await?;
+                plugin.prepare(&allocation.ids).await?;
             }
         }
         Ok(())
@@ -292,7 +299,7 @@ fn clean(dir: &Path) -> io::Result<()> {
 }
 
 /// The `Registration` gRPC service.
-struct Registrar(Arc<Devices>);
+struct Registrar(Arc<DeviceManager>);
 
 #[tonic::async_trait]
 impl Registration for Registrar {
@@ -328,13 +335,13 @@ impl Registration for Registrar {
         }
         let (devices, socket, options) = (devices.clone(), devices.dir.join(name), request.options);
         // The plugin may start serving its socket only after it receives this response.
-        tokio::spawn(async move { devices.meet(resource, &socket, options).await });
+        tokio::spawn(async move { devices.connect(resource, &socket, options).await });
         Ok(Response::new(Empty {}))
     }
 }
 
-impl Devices {
-    async fn meet(self: Arc<Self>, resource: String, socket: &Path, options: Option<v1beta1::DevicePluginOptions>) {
+impl DeviceManager {
+    async fn connect(self: Arc<Self>, resource: String, socket: &Path, options: Option<v1beta1::DevicePluginOptions>) {
         let plugin = match Plugin::new(socket, options).await {
             Ok(plugin) => plugin,
             Err(problem) => {
@@ -373,9 +380,9 @@ fn is_extended(resource: &str) -> bool {
 }
 
 /// Converts a container's allocations to CRI devices, mounts, CDI devices and annotations.
-pub(crate) fn given(grants: &[Grant]) -> Given {
-    let mut all = Given::default();
-    for needs in grants.iter().map(|grant| grant.needs.clone()) {
+pub(crate) fn to_cri(allocations: &[Allocation]) -> CriDevices {
+    let mut all = CriDevices::default();
+    for needs in allocations.iter().map(|allocation| allocation.needs.clone()) {
         all.devices.extend(needs.devices.into_iter().map(|device| v1::Device {
             container_path: device.container_path,
             host_path: device.host_path,
@@ -394,8 +401,8 @@ pub(crate) fn given(grants: &[Grant]) -> Given {
 }
 
 /// Returns the environment variables from a container's allocations.
-pub(crate) fn variables(grants: &[Grant]) -> Vec<(String, String)> {
-    let variables = grants.iter().flat_map(|grant| grant.needs.envs.clone());
+pub(crate) fn variables(allocations: &[Allocation]) -> Vec<(String, String)> {
+    let variables = allocations.iter().flat_map(|allocation| allocation.needs.envs.clone());
     variables.collect()
 }
 

@@ -30,9 +30,9 @@ pub(super) struct Plugin {
     options: DevicePluginOptions,
 }
 
-async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
+async fn call_with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
     let status = match timeout(CALL_TIMEOUT, call).await {
-        Ok(Ok(answer)) => return Ok(answer.into_inner()),
+        Ok(Ok(call_with_timeout)) => return Ok(call_with_timeout.into_inner()),
         Ok(Err(status)) => status,
         Err(_) => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
     };
@@ -52,14 +52,14 @@ impl Plugin {
         let mut client = DevicePluginClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let options = match options {
             Some(options) => options,
-            None => answer(client.get_device_plugin_options(Empty {})).await?,
+            None => call_with_timeout(client.get_device_plugin_options(Empty {})).await?,
         };
         Ok(Self { client, options })
     }
 
     /// Starts the ListAndWatch stream.
     pub async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, String> {
-        answer(self.client.clone().list_and_watch(Empty {})).await
+        call_with_timeout(self.client.clone().list_and_watch(Empty {})).await
     }
 
     /// Calls GetPreferredAllocation. Returns an empty list if the plugin does not support the call or fails.
@@ -74,7 +74,7 @@ impl Plugin {
                 allocation_size: i32::try_from(count).unwrap_or(i32::MAX),
             }],
         };
-        match answer(self.client.clone().get_preferred_allocation(request)).await {
+        match call_with_timeout(self.client.clone().get_preferred_allocation(request)).await {
             Ok(response) => response
                 .container_responses
                 .into_iter()
@@ -94,7 +94,7 @@ impl Plugin {
                 device_ids: ids.iter().cloned().collect(),
             }],
         };
-        let response = answer(self.client.clone().allocate(request)).await?;
+        let response = call_with_timeout(self.client.clone().allocate(request)).await?;
         let mut all = response.container_responses.into_iter();
         all.next()
             .ok_or_else(|| "device plugin returned no container in its Allocate response".to_owned())
@@ -108,7 +108,7 @@ impl Plugin {
         let request = PreStartContainerRequest {
             device_ids: ids.iter().cloned().collect(),
         };
-        let prepared = answer(self.client.clone().pre_start_container(request)).await;
+        let prepared = call_with_timeout(self.client.clone().pre_start_container(request)).await;
         prepared
             .map(drop)
             .map_err(|problem| format!("device plugin PreStartContainer rpc failed with err: {problem}"))
@@ -116,7 +116,7 @@ impl Plugin {
 }
 
 /// Returns the health of each device in a ListAndWatch response, by device ID.
-pub(super) fn told(message: ListAndWatchResponse) -> BTreeMap<String, bool> {
+pub(super) fn device_health(message: ListAndWatchResponse) -> BTreeMap<String, bool> {
     let devices = message.devices.into_iter().take(DEVICES_MAX);
     devices.map(|device| (device.id, device.health == HEALTHY)).collect()
 }

@@ -11,7 +11,7 @@ use super::v1beta1::ContainerAllocateResponse;
 
 /// Devices of one resource that are allocated to a container. Field names are part of the checkpoint format.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Grant {
+pub(crate) struct Allocation {
     /// Resource name, such as `example.com/gpu`.
     pub resource: String,
     /// Device IDs, as reported by the plugin.
@@ -21,7 +21,7 @@ pub(crate) struct Grant {
 }
 
 /// A pod's allocations by container name.
-pub(crate) type Held = BTreeMap<String, Vec<Grant>>;
+pub(crate) type PodDevices = BTreeMap<String, Vec<Allocation>>;
 
 /// Number of devices of one resource.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -34,26 +34,26 @@ pub struct DeviceCount {
 
 /// A container's request for devices of one resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Wish {
+pub(super) struct DeviceRequest {
     pub container: String,
     pub resource: String,
     pub count: usize,
     /// True for a regular init container: it exits before the next container starts, which can then reuse its devices.
-    pub is_passing: bool,
+    pub is_reusable: bool,
 }
 
 /// All devices of the node.
 #[derive(Debug, Default)]
-pub(super) struct Pool {
+pub(super) struct DevicePool {
     /// Health of each device, by resource name and device ID.
     devices: BTreeMap<String, BTreeMap<String, bool>>,
     /// Removed resources. The Node status reports them with a count of 0.
     former: BTreeSet<String>,
     /// Allocations by pod UID.
-    held: BTreeMap<String, Held>,
+    held: BTreeMap<String, PodDevices>,
 }
 
-impl Pool {
+impl DevicePool {
     /// Returns the IDs of the healthy devices by resource.
     pub fn healthy(&self) -> BTreeMap<String, Vec<String>> {
         let ids = |devices: &BTreeMap<String, bool>| {
@@ -73,7 +73,7 @@ impl Pool {
     }
 
     /// Marks all devices of a resource unhealthy, because their plugin disconnected.
-    pub fn lose(&mut self, resource: &str) {
+    pub fn mark_unhealthy(&mut self, resource: &str) {
         let devices = self.devices.get_mut(resource).into_iter().flatten();
         devices.for_each(|(_, is_healthy)| *is_healthy = false);
     }
@@ -91,7 +91,7 @@ impl Pool {
     }
 
     /// Returns true if a resource has at least one healthy device.
-    pub fn is_told(&self, resource: &str) -> bool {
+    pub fn has_healthy(&self, resource: &str) -> bool {
         let devices = self.devices.get(resource);
         devices.is_some_and(|devices| devices.values().any(|is_healthy| *is_healthy))
     }
@@ -110,24 +110,24 @@ impl Pool {
     }
 
     /// Returns the device requests of a pod's containers, in start order.
-    pub fn wishes(&self, pod: &Pod) -> Vec<Wish> {
+    pub fn requests(&self, pod: &Pod) -> Vec<DeviceRequest> {
         let Some(spec) = &pod.spec else { return Vec::new() };
         let inits = spec.init_containers.iter().flatten();
         let inits = inits.map(|container| (container, !is_sidecar(container)));
         let all = inits.chain(spec.containers.iter().map(|container| (container, false)));
-        all.flat_map(|(container, is_passing)| self.wishes_of(container, is_passing))
+        all.flat_map(|(container, is_reusable)| self.requests_of(container, is_reusable))
             .collect()
     }
 
-    fn wishes_of(&self, container: &Container, is_passing: bool) -> Vec<Wish> {
+    fn requests_of(&self, container: &Container, is_reusable: bool) -> Vec<DeviceRequest> {
         let limits = container.resources.as_ref().and_then(|own| own.limits.as_ref());
         let own = limits.into_iter().flatten().filter_map(|(resource, amount)| {
             let count = usize::try_from(Quantity::parse(&amount.0).ok()?.value()).ok()?;
-            (count > 0 && self.devices.contains_key(resource)).then(|| Wish {
+            (count > 0 && self.devices.contains_key(resource)).then(|| DeviceRequest {
                 container: container.name.clone(),
                 resource: resource.clone(),
                 count,
-                is_passing,
+                is_reusable,
             })
         });
         own.collect()
@@ -137,7 +137,7 @@ impl Pool {
     ///
     /// # Errors
     /// The resource is unregistered or has no healthy device. The messages are upstream's.
-    pub fn free(&self, resource: &str, also: &Held) -> Result<BTreeSet<String>, String> {
+    pub fn free(&self, resource: &str, also: &PodDevices) -> Result<BTreeSet<String>, String> {
         let devices = self.devices.get(resource);
         let devices = devices.ok_or_else(|| format!("cannot allocate unregistered device {resource}"))?;
         let mut free: BTreeSet<String> = devices
@@ -151,21 +151,21 @@ impl Pool {
             ));
         }
         let held = self.held.values().chain([also]).flat_map(BTreeMap::values).flatten();
-        for grant in held.filter(|grant| grant.resource == resource) {
-            free.retain(|id| !grant.ids.contains(id));
+        for allocation in held.filter(|allocation| allocation.resource == resource) {
+            free.retain(|id| !allocation.ids.contains(id));
         }
         Ok(free)
     }
 
     /// Records a pod's allocations.
-    pub fn hold(&mut self, uid: &str, held: Held) {
+    pub fn hold(&mut self, uid: &str, held: PodDevices) {
         if !held.is_empty() {
             self.held.insert(uid.to_owned(), held);
         }
     }
 
     /// Returns a pod's allocations.
-    pub fn held(&self, uid: &str) -> Option<&Held> {
+    pub fn held(&self, uid: &str) -> Option<&PodDevices> {
         self.held.get(uid)
     }
 
@@ -218,35 +218,35 @@ mod tests {
         names.iter().map(|name| (*name).to_owned()).collect()
     }
 
-    fn pool() -> Pool {
-        let mut pool = Pool::default();
+    fn pool() -> DevicePool {
+        let mut pool = DevicePool::default();
         let devices = [("a", true), ("b", true), ("c", false)];
         let devices = devices.map(|(id, is_healthy)| (id.to_owned(), is_healthy));
         pool.set(GPU, devices.into());
         pool
     }
 
-    fn held(container: &str, names: &[&str]) -> Held {
-        let grant = Grant {
+    fn held(container: &str, names: &[&str]) -> PodDevices {
+        let allocation = Allocation {
             resource: GPU.to_owned(),
             ids: ids(names),
             needs: ContainerAllocateResponse::default(),
         };
-        [(container.to_owned(), vec![grant])].into()
+        [(container.to_owned(), vec![allocation])].into()
     }
 
     #[test]
     fn only_healthy_unallocated_devices_are_free() {
         let mut pool = pool();
-        assert_eq!(pool.free(GPU, &Held::new()), Ok(ids(&["a", "b"])));
+        assert_eq!(pool.free(GPU, &PodDevices::new()), Ok(ids(&["a", "b"])));
         pool.hold("u", held("c", &["a"]));
-        assert_eq!(pool.free(GPU, &Held::new()), Ok(ids(&["b"])));
+        assert_eq!(pool.free(GPU, &PodDevices::new()), Ok(ids(&["b"])));
         assert_eq!(pool.free(GPU, &held("d", &["b"])), Ok(ids(&[])));
         let count = |capacity, allocatable| DeviceCount { capacity, allocatable };
         assert_eq!(pool.counts()[GPU], count(3, 2));
-        pool.lose(GPU);
+        pool.mark_unhealthy(GPU);
         assert_eq!(pool.counts()[GPU], count(3, 0));
-        let problem = pool.free(GPU, &Held::new()).unwrap_err();
+        let problem = pool.free(GPU, &PodDevices::new()).unwrap_err();
         assert!(problem.starts_with("no healthy devices present"), "{problem}");
         pool.remove(GPU);
         assert_eq!(pool.counts()[GPU], count(0, 0));
@@ -262,13 +262,13 @@ mod tests {
         sidecar["restartPolicy"] = "Always".into();
         let spec = json!({"initContainers": [with("i", 2), sidecar], "containers": [with("a", 1), with("b", 0)]});
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).unwrap();
-        let wishes = pool().wishes(&pod);
-        let told: Vec<_> = wishes
+        let requests = pool().requests(&pod);
+        let reported: Vec<_> = requests
             .iter()
-            .map(|wish| (wish.container.as_str(), wish.count, wish.is_passing))
+            .map(|request| (request.container.as_str(), request.count, request.is_reusable))
             .collect();
-        assert_eq!(told, [("i", 2, true), ("s", 1, false), ("a", 1, false)]);
-        assert!(wishes.iter().all(|wish| wish.resource == GPU));
+        assert_eq!(reported, [("i", 2, true), ("s", 1, false), ("a", 1, false)]);
+        assert!(requests.iter().all(|request| request.resource == GPU));
     }
 
     proptest! {

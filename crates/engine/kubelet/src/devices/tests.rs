@@ -16,11 +16,11 @@ use super::*;
 const GPU: &str = "example.com/gpu";
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-type Told = Vec<(&'static str, bool)>;
+type DeviceList = Vec<(&'static str, bool)>;
 
 /// A plugin that streams the devices from a channel, and prefers the last ones.
 struct Fake {
-    devices: watch::Receiver<Told>,
+    devices: watch::Receiver<DeviceList>,
     prepared: Arc<Mutex<Vec<String>>>,
 }
 
@@ -41,8 +41,8 @@ impl DevicePlugin for Fake {
             health: if is_healthy { "Healthy" } else { "Unhealthy" }.to_owned(),
             topology: None,
         };
-        let messages = WatchStream::new(self.devices.clone()).map(move |told| {
-            let devices = told.into_iter().map(device).collect();
+        let messages = WatchStream::new(self.devices.clone()).map(move |reported| {
+            let devices = reported.into_iter().map(device).collect();
             Ok(ListAndWatchResponse { devices })
         });
         Ok(Response::new(messages.boxed()))
@@ -82,16 +82,16 @@ impl DevicePlugin for Fake {
     }
 }
 
-struct Ground {
+struct Fixture {
     dir: tempfile::TempDir,
-    devices: Arc<Devices>,
+    devices: Arc<DeviceManager>,
     prepared: Arc<Mutex<Vec<String>>>,
 }
 
-impl Ground {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let devices = Devices::new(dir.path().to_owned(), CancellationToken::new());
+        let devices = DeviceManager::new(dir.path().to_owned(), CancellationToken::new());
         tokio::spawn(devices.clone().run());
         Self {
             dir,
@@ -101,7 +101,7 @@ impl Ground {
     }
 
     /// Starts and registers a plugin. Its ListAndWatch stream ends when the sender is dropped.
-    async fn plug(&self, devices: &watch::Sender<Told>) {
+    async fn plug(&self, devices: &watch::Sender<DeviceList>) {
         // The kubelet removes sockets that exist before it listens.
         let listens = async {
             while !self.dir.path().join(SOCKET).exists() {
@@ -125,10 +125,10 @@ impl Ground {
 
     async fn register(&self, version: &str, resource: &str, endpoint: &str) -> Result<(), String> {
         let socket = format!("unix:{}", self.dir.path().join(SOCKET).display());
-        let agent = tonic::transport::Endpoint::from_shared(socket).unwrap();
+        let kubelet = tonic::transport::Endpoint::from_shared(socket).unwrap();
         let connect = async {
             loop {
-                if let Ok(channel) = agent.connect().await {
+                if let Ok(channel) = kubelet.connect().await {
                     return RegistrationClient::new(channel);
                 }
                 tokio::time::sleep(Duration::from_millis(5)).await;
@@ -148,8 +148,8 @@ impl Ground {
     async fn has(&self, capacity: u64, allocatable: u64) {
         let wanted = DeviceCount { capacity, allocatable };
         let mut counts = self.devices.counts();
-        let told = counts.wait_for(|counts| counts.get(GPU) == Some(&wanted));
-        tokio::time::timeout(TIMEOUT, told).await.unwrap().unwrap();
+        let reported = counts.wait_for(|counts| counts.get(GPU) == Some(&wanted));
+        tokio::time::timeout(TIMEOUT, reported).await.unwrap().unwrap();
     }
 }
 
@@ -163,50 +163,50 @@ fn asking(name: &str, count: u32) -> serde_json::Value {
 
 #[tokio::test]
 async fn devices_are_allocated_released_and_restored() {
-    let ground = Ground::new();
-    let told = watch::channel(vec![("a", true), ("b", true), ("c", false)]).0;
-    ground.plug(&told).await;
-    ground.has(3, 2).await;
+    let fixture = Fixture::new();
+    let reported = watch::channel(vec![("a", true), ("b", true), ("c", false)]).0;
+    fixture.plug(&reported).await;
+    fixture.has(3, 2).await;
 
-    let devices = &ground.devices;
+    let devices = &fixture.devices;
     let one = pod("one", json!({"containers": [asking("web", 1)]}));
-    assert_eq!(devices.claim(&one).await, Ok(true));
-    let grants = devices.of("one", "web");
-    assert_eq!(variables(&grants), [("GPUS".to_owned(), "b".to_owned())]);
-    assert_eq!(given(&grants).devices[0].host_path, "/dev/host-b");
-    devices.prepare(&grants).await.unwrap();
-    assert_eq!(*ground.prepared.lock(), ["b"]);
+    assert_eq!(devices.allocate(&one).await, Ok(true));
+    let allocations = devices.of("one", "web");
+    assert_eq!(variables(&allocations), [("GPUS".to_owned(), "b".to_owned())]);
+    assert_eq!(to_cri(&allocations).devices[0].host_path, "/dev/host-b");
+    devices.prepare(&allocations).await.unwrap();
+    assert_eq!(*fixture.prepared.lock(), ["b"]);
     let plain = pod("plain", json!({"containers": [{"name": "web"}]}));
-    assert_eq!(devices.claim(&plain).await, Ok(false));
+    assert_eq!(devices.allocate(&plain).await, Ok(false));
 
     // App containers reuse the devices of an init container.
     let spec = json!({"initContainers": [asking("init", 1)], "containers": [asking("web", 1)]});
     let two = pod("two", spec);
-    assert_eq!(devices.claim(&two).await, Ok(true));
+    assert_eq!(devices.allocate(&two).await, Ok(true));
     assert_eq!(devices.of("two", "init")[0].ids, devices.of("two", "web")[0].ids);
     let third = pod("three", json!({"containers": [asking("web", 1)]}));
     let expected = "requested number of devices unavailable for example.com/gpu. Requested: 1, Available: 0";
-    assert_eq!(devices.claim(&third).await, Err(expected.to_owned()));
+    assert_eq!(devices.allocate(&third).await, Err(expected.to_owned()));
     devices.release("one");
-    assert_eq!(devices.claim(&third).await, Ok(true));
+    assert_eq!(devices.allocate(&third).await, Ok(true));
 
     // The plugin disconnects, and returns with a different device.
-    drop(told);
-    ground.has(3, 0).await;
-    let told = watch::channel(vec![("d", true)]).0;
-    ground.plug(&told).await;
-    ground.has(1, 1).await;
+    drop(reported);
+    fixture.has(3, 0).await;
+    let reported = watch::channel(vec![("d", true)]).0;
+    fixture.plug(&reported).await;
+    fixture.has(1, 1).await;
 
     // A restarted kubelet restores the resources and allocations.
-    let again = Devices::new(ground.dir.path().to_owned(), CancellationToken::new());
+    let again = DeviceManager::new(fixture.dir.path().to_owned(), CancellationToken::new());
     again.restore("three", &devices.held("three"));
-    assert_eq!(again.claim(&third).await, Ok(true));
+    assert_eq!(again.allocate(&third).await, Ok(true));
     assert!(again.counts().borrow().contains_key(GPU));
 }
 
 #[tokio::test]
 async fn invalid_registrations_are_rejected() {
-    let ground = Ground::new();
+    let fixture = Fixture::new();
     for (version, resource, endpoint, expected) in [
         ("v1", GPU, "a.sock", "requested API version \"v1\" is not supported"),
         ("v1beta1", "cpu", "a.sock", "the ResourceName \"cpu\" is invalid"),
@@ -214,8 +214,8 @@ async fn invalid_registrations_are_rejected() {
         ("v1beta1", GPU, "../a.sock", "the endpoint \"../a.sock\""),
         ("v1beta1", GPU, SOCKET, "the endpoint \"kubelet.sock\""),
     ] {
-        let problem = ground.register(version, resource, endpoint).await.unwrap_err();
+        let problem = fixture.register(version, resource, endpoint).await.unwrap_err();
         assert!(problem.starts_with(expected), "{problem}");
     }
-    assert!(ground.devices.counts().borrow().is_empty());
+    assert!(fixture.devices.counts().borrow().is_empty());
 }

@@ -23,7 +23,8 @@ pub(super) struct Checkpoint {
 }
 
 impl Checkpoint {
-    /// Reads the checkpoint in `dir`. An unreadable one is renamed and ignored, because it must not stop the whole member.
+    /// Reads the checkpoint in `dir`. An unreadable one is renamed and ignored, because it must not stop the whole
+    /// member.
     pub fn load(dir: &Path) -> Arc<Self> {
         let path = dir.join(FILE);
         let claims = read(&path).unwrap_or_else(|error| {

@@ -281,8 +281,8 @@ impl Claims {
         self.of_pod(pod).filter(is_wanted).map(of_claim).collect()
     }
 
-    /// Returns the NodeUnprepareResources calls for the claims that only this pod uses. They count as unprepared from now
-    /// on, since even a failed call may have undone some of the work.
+    /// Returns the NodeUnprepareResources calls for the claims that only this pod uses. They count as unprepared from
+    /// now on, since even a failed call may have undone some of the work.
     pub fn begin_unprepare(&mut self, pod: &str) -> Batches {
         let mut batches = Batches::new();
         for claim in self.claims.iter_mut().filter(|claim| claim.pods.keys().eq([pod])) {

@@ -1,5 +1,5 @@
-//! Dynamic resource allocation (DRA) on the node: has drivers prepare a pod's ResourceClaims before its sandbox is created,
-//! and unprepare them once the last pod that uses them has stopped.
+//! Dynamic resource allocation (DRA) on the node: has drivers prepare a pod's ResourceClaims before its sandbox is
+//! created, and unprepare them once the last pod that uses them has stopped.
 //!
 //! `plugins` tracks the registered drivers and `client` calls them. `claims` records which pod uses which claim, and
 //! `checkpoint` keeps that across restarts. Error texts are upstream's, because they appear in pod events.
@@ -179,7 +179,8 @@ impl Dra {
         self.checkpoint.claims().resources(pod_uid, wanted.unwrap_or_default())
     }
 
-    /// Releases the claims of a stopped pod, and unprepares those that no other pod uses. Needs no API server. Cancel-safe.
+    /// Releases the claims of a stopped pod, and unprepares those that no other pod uses. Needs no API server.
+    /// Cancel-safe.
     ///
     /// # Errors
     /// A driver is missing or failed. The caller retries.
@@ -202,7 +203,8 @@ impl Dra {
                 this.plugins.get(&driver)?.unprepare(batch, &this.metrics).await?;
             }
             this.checkpoint.claims().remove_pod(&uid);
-            // A stale checkpoint only causes a repeated call after a restart, so a full disk must not block the deletion.
+            // A stale checkpoint only causes a repeated call after a restart, so a full disk must not block the
+            // deletion.
             if let Err(error) = this.checkpoint.save().await {
                 tracing::warn!(uid, error, "failed to remove a pod from the DRA checkpoint");
             }
@@ -233,8 +235,8 @@ impl Dra {
         guards
     }
 
-    /// Runs driver calls in their own task, which holds the locks. If the calls were cancelled with a deleted pod's worker,
-    /// the driver could finish NodePrepareResources after it had answered NodeUnprepareResources.
+    /// Runs driver calls in their own task, which holds the locks. If the calls were cancelled with a deleted pod's
+    /// worker, the driver could finish NodePrepareResources after it had answered NodeUnprepareResources.
     async fn run_detached(
         &self,
         locks: Vec<KeyGuard>,

@@ -90,8 +90,8 @@ impl Plugins {
         }
     }
 
-    /// Keeps an idle HTTP/2 connection to a plugin, to notice a crash that leaves its sockets behind. The gRPC channel does
-    /// not report its state.
+    /// Keeps an idle HTTP/2 connection to a plugin, to notice a crash that leaves its sockets behind. The gRPC channel
+    /// does not report its state.
     async fn monitor(self: Arc<Self>, socket: PathBuf, endpoint: PathBuf, cancel: CancellationToken) {
         let set_connected = |is_connected: bool| {
             let mut state = self.state.lock();

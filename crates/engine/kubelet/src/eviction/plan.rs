@@ -60,14 +60,14 @@ impl Signal {
 
 /// The value of an eviction threshold: the minimum that must remain available.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Least {
+pub enum ThresholdValue {
     /// An absolute number of bytes, inodes or PIDs.
     Amount(u64),
     /// A percentage of the capacity.
     Percent(u8),
 }
 
-impl Least {
+impl ThresholdValue {
     /// Returns the absolute value for a capacity.
     fn of(self, capacity: u64) -> u64 {
         match self {
@@ -81,20 +81,20 @@ impl Least {
 
 /// A soft eviction threshold, which may be met for a grace period before pods are evicted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Soft {
+pub struct SoftThreshold {
     /// The minimum that should remain available.
-    pub least: Least,
+    pub value: ThresholdValue,
     /// `evictionSoftGracePeriod`, in milliseconds.
-    pub patience_ms: u64,
+    pub grace_period_ms: u64,
 }
 
 /// Eviction thresholds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Thresholds {
     /// Hard thresholds (`evictionHard`). Signals that are not listed have none.
-    pub least: BTreeMap<Signal, Least>,
+    pub hard: BTreeMap<Signal, ThresholdValue>,
     /// Soft thresholds (`evictionSoft`). Pods evicted for these terminate gracefully.
-    pub soft: BTreeMap<Signal, Soft>,
+    pub soft: BTreeMap<Signal, SoftThreshold>,
     /// Maximum termination grace period of a soft eviction (`evictionMaxPodGracePeriod`), in seconds.
     pub soft_grace_s_max: u32,
     /// Time that a pressure condition stays true after the pressure has ended (`evictionPressureTransitionPeriod`), in
@@ -106,12 +106,12 @@ impl Default for Thresholds {
     /// Upstream's defaults, except for disk space: 10% of a disk is a hundred gigabytes on many machines.
     fn default() -> Self {
         Self {
-            least: BTreeMap::from([
-                (Signal::MemoryAvailable, Least::Amount(100 << 20)),
-                (Signal::NodefsAvailable, Least::Percent(5)),
-                (Signal::NodefsInodesFree, Least::Percent(5)),
-                (Signal::ImagefsAvailable, Least::Percent(5)),
-                (Signal::ImagefsInodesFree, Least::Percent(5)),
+            hard: BTreeMap::from([
+                (Signal::MemoryAvailable, ThresholdValue::Amount(100 << 20)),
+                (Signal::NodefsAvailable, ThresholdValue::Percent(5)),
+                (Signal::NodefsInodesFree, ThresholdValue::Percent(5)),
+                (Signal::ImagefsAvailable, ThresholdValue::Percent(5)),
+                (Signal::ImagefsInodesFree, ThresholdValue::Percent(5)),
             ]),
             soft: BTreeMap::new(),
             soft_grace_s_max: 0,
@@ -129,33 +129,33 @@ pub(super) struct Observation {
 
 /// A threshold that is met.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Shortage {
+pub(super) struct MetThreshold {
     pub signal: Signal,
     pub available: u64,
-    pub least: u64,
+    pub value: u64,
     /// Grace period of a soft threshold; `None` for a hard one.
-    pub patience_ms: Option<u64>,
+    pub grace_period_ms: Option<u64>,
 }
 
 impl Thresholds {
     /// Returns the absolute hard threshold of a signal for a capacity, or 0 if the signal has none.
-    pub fn least(&self, signal: Signal, capacity: u64) -> u64 {
-        self.least.get(&signal).map_or(0, |least| least.of(capacity))
+    pub fn hard_threshold(&self, signal: Signal, capacity: u64) -> u64 {
+        self.hard.get(&signal).map_or(0, |value| value.of(capacity))
     }
 
     /// Returns the thresholds that are met, most urgent first.
-    pub(super) fn met(&self, observations: &BTreeMap<Signal, Observation>) -> Vec<Shortage> {
-        let hard = self.least.iter().map(|(signal, least)| (*signal, *least, None));
+    pub(super) fn met(&self, observations: &BTreeMap<Signal, Observation>) -> Vec<MetThreshold> {
+        let hard = self.hard.iter().map(|(signal, value)| (*signal, *value, None));
         let soft = self.soft.iter();
-        let soft = soft.map(|(signal, soft)| (*signal, soft.least, Some(soft.patience_ms)));
-        let passed = |(signal, least, patience_ms): (Signal, Least, Option<u64>)| {
+        let soft = soft.map(|(signal, soft)| (*signal, soft.value, Some(soft.grace_period_ms)));
+        let passed = |(signal, value, grace_period_ms): (Signal, ThresholdValue, Option<u64>)| {
             let seen = observations.get(&signal)?;
-            let least = least.of(seen.capacity);
-            (seen.available < least).then_some(Shortage {
+            let value = value.of(seen.capacity);
+            (seen.available < value).then_some(MetThreshold {
                 signal,
                 available: seen.available,
-                least,
-                patience_ms,
+                value,
+                grace_period_ms,
             })
         };
         hard.chain(soft).filter_map(passed).collect()
@@ -175,7 +175,7 @@ pub struct Pressure {
 
 /// The last time that each kind of threshold was met, in milliseconds since the Unix epoch.
 #[derive(Debug, Default)]
-pub(super) struct Met {
+pub(super) struct ThresholdHistory {
     memory_ms: Option<u64>,
     disk_ms: Option<u64>,
     pids_ms: Option<u64>,
@@ -183,13 +183,13 @@ pub(super) struct Met {
     soft_since_ms: BTreeMap<Signal, u64>,
 }
 
-impl Met {
+impl ThresholdHistory {
     /// Records the thresholds that are met now, and returns the Node's pressure conditions.
-    pub fn note(&mut self, low: &[Shortage], transition_ms: u64, now_ms: u64) -> Pressure {
-        let soft = low.iter().filter(|shortage| shortage.patience_ms.is_some());
+    pub fn record(&mut self, met: &[MetThreshold], transition_ms: u64, now_ms: u64) -> Pressure {
+        let soft = met.iter().filter(|threshold| threshold.grace_period_ms.is_some());
         let since = |signal| (signal, self.soft_since_ms.get(&signal).copied().unwrap_or(now_ms));
-        self.soft_since_ms = soft.map(|shortage| since(shortage.signal)).collect();
-        for Shortage { signal, .. } in low {
+        self.soft_since_ms = soft.map(|threshold| since(threshold.signal)).collect();
+        for MetThreshold { signal, .. } in met {
             let last = match signal {
                 Signal::MemoryAvailable => &mut self.memory_ms,
                 Signal::PidAvailable => &mut self.pids_ms,
@@ -206,12 +206,12 @@ impl Met {
     }
 
     /// Returns the first of the thresholds just recorded whose grace period has elapsed.
-    pub fn due(&self, low: &[Shortage], now_ms: u64) -> Option<Shortage> {
-        let is_due = |shortage: &Shortage| {
-            let since_ms = self.soft_since_ms.get(&shortage.signal).copied().unwrap_or(now_ms);
-            now_ms.saturating_sub(since_ms) >= shortage.patience_ms.unwrap_or(0)
+    pub fn due(&self, met: &[MetThreshold], now_ms: u64) -> Option<MetThreshold> {
+        let is_due = |threshold: &MetThreshold| {
+            let since_ms = self.soft_since_ms.get(&threshold.signal).copied().unwrap_or(now_ms);
+            now_ms.saturating_sub(since_ms) >= threshold.grace_period_ms.unwrap_or(0)
         };
-        low.iter().copied().find(is_due)
+        met.iter().copied().find(is_due)
     }
 }
 
@@ -232,21 +232,21 @@ mod tests {
             (Signal::MemoryAvailable, seen(99 << 20, 4 << 30)),
             (Signal::PidAvailable, seen(0, 100)),
         ]);
-        let low: Vec<Signal> = thresholds.met(&all).into_iter().map(|low| low.signal).collect();
-        assert_eq!(low, [Signal::MemoryAvailable, Signal::NodefsAvailable]);
+        let met: Vec<Signal> = thresholds.met(&all).into_iter().map(|met| met.signal).collect();
+        assert_eq!(met, [Signal::MemoryAvailable, Signal::NodefsAvailable]);
     }
 
     #[test]
     fn soft_threshold_must_be_met_for_its_whole_grace_period() {
         let mut thresholds = Thresholds::default();
-        let soft = Soft {
-            least: Least::Percent(20),
-            patience_ms: 30,
+        let soft = SoftThreshold {
+            value: ThresholdValue::Percent(20),
+            grace_period_ms: 30,
         };
         thresholds.soft.insert(Signal::NodefsAvailable, soft);
-        let mut met = Met::default();
+        let mut history = ThresholdHistory::default();
         // Time, available space, DiskPressure, and the threshold that triggers an eviction.
-        for (now_ms, available, is_told, due) in [
+        for (now_ms, available, has_pressure, due) in [
             (0, 19, true, None),
             (29, 19, true, None),
             (30, 20, false, None),
@@ -255,18 +255,18 @@ mod tests {
             (69, 19, true, None),
             (70, 19, true, Some(20)),
         ] {
-            let low = thresholds.met(&BTreeMap::from([(Signal::NodefsAvailable, seen(available, 100))]));
-            assert_eq!(met.note(&low, 0, now_ms).disk, is_told, "at {now_ms}");
-            assert_eq!(met.due(&low, now_ms).map(|low| low.least), due, "at {now_ms}");
+            let met = thresholds.met(&BTreeMap::from([(Signal::NodefsAvailable, seen(available, 100))]));
+            assert_eq!(history.record(&met, 0, now_ms).disk, has_pressure, "at {now_ms}");
+            assert_eq!(history.due(&met, now_ms).map(|met| met.value), due, "at {now_ms}");
         }
     }
 
     #[test]
     fn pressure_condition_lasts_for_the_transition_period() {
-        let mut met = Met::default();
-        let low = Thresholds::default().met(&BTreeMap::from([(Signal::ImagefsAvailable, seen(0, 100))]));
-        assert!(met.note(&low, 300_000, 1_000).disk);
-        assert!(met.note(&[], 300_000, 300_999).disk);
-        assert_eq!(met.note(&[], 300_000, 301_000), Pressure::default());
+        let mut history = ThresholdHistory::default();
+        let met = Thresholds::default().met(&BTreeMap::from([(Signal::ImagefsAvailable, seen(0, 100))]));
+        assert!(history.record(&met, 300_000, 1_000).disk);
+        assert!(history.record(&[], 300_000, 300_999).disk);
+        assert_eq!(history.record(&[], 300_000, 301_000), Pressure::default());
     }
 }

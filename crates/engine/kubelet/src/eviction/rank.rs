@@ -15,61 +15,61 @@ use crate::stats::{ContainerStats, PodStats};
 pub(super) struct Candidate {
     pub uid: String,
     pub priority: i32,
-    pub memory: Use,
-    pub disk: Use,
+    pub memory: Usage,
+    pub disk: Usage,
     pub inodes: u64,
     pub processes: u64,
     /// Name, memory usage and disk usage of each container.
-    pub containers: Vec<(String, Use, Use)>,
+    pub containers: Vec<(String, Usage, Usage)>,
 }
 
 /// Usage and request of one resource, in bytes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Use {
+pub(super) struct Usage {
     pub used: u64,
-    pub asked: u64,
+    pub requested: u64,
 }
 
-impl Use {
-    fn new(used: Option<u64>, asked: &Amounts, resource: &str) -> Self {
-        let asked = asked.get(resource).map_or(0, |amount| amount.value());
+impl Usage {
+    fn new(used: Option<u64>, requested: &Amounts, resource: &str) -> Self {
+        let requested = requested.get(resource).map_or(0, |amount| amount.value());
         Self {
             used: used.unwrap_or(0),
-            asked: u64::try_from(asked).unwrap_or(0),
+            requested: u64::try_from(requested).unwrap_or(0),
         }
     }
 
     fn is_over(self) -> bool {
-        self.used > self.asked
+        self.used > self.requested
     }
 
     fn excess(self) -> i128 {
-        i128::from(self.used) - i128::from(self.asked)
+        i128::from(self.used) - i128::from(self.requested)
     }
 }
 
 impl Candidate {
     /// Builds a candidate from a pod and its stats, if any.
     pub fn new(pod: &Pod, stats: Option<&PodStats>) -> Self {
-        let asked = requests(pod);
+        let requested = requests(pod);
         let memory = stats.and_then(|stats| stats.memory.as_ref()?.working_set_bytes);
         let ephemeral = stats.and_then(|stats| stats.ephemeral_storage.as_ref());
         let containers = stats.into_iter().flat_map(|stats| &stats.containers);
         let containers = containers.map(|container| {
-            let asked = of_container(pod, &container.name);
+            let requested = of_container(pod, &container.name);
             let memory = container.memory.as_ref().and_then(|memory| memory.working_set_bytes);
-            let memory = Use::new(memory, &asked, "memory");
+            let memory = Usage::new(memory, &requested, "memory");
             (
                 container.name.clone(),
                 memory,
-                Use::new(Some(disk_of(container)), &asked, "ephemeral-storage"),
+                Usage::new(Some(disk_of(container)), &requested, "ephemeral-storage"),
             )
         });
         Self {
             uid: pod.metadata.uid.clone().unwrap_or_default(),
             priority: pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or(0),
-            memory: Use::new(memory, &asked, "memory"),
-            disk: Use::new(ephemeral.and_then(|fs| fs.used_bytes), &asked, "ephemeral-storage"),
+            memory: Usage::new(memory, &requested, "memory"),
+            disk: Usage::new(ephemeral.and_then(|fs| fs.used_bytes), &requested, "ephemeral-storage"),
             inodes: ephemeral.and_then(|fs| fs.inodes_used).unwrap_or(0),
             processes: stats
                 .and_then(|stats| stats.process_stats.as_ref())
@@ -107,19 +107,19 @@ pub(super) fn first(candidates: Vec<Candidate>, signal: Signal) -> Option<Candid
 }
 
 /// Returns upstream's status message for an evicted pod.
-pub(super) fn message(pod: &Candidate, signal: Signal, least: u64, available: u64) -> String {
+pub(super) fn message(pod: &Candidate, signal: Signal, threshold: u64, available: u64) -> String {
     let resource = signal.resource();
     let is_bytes = matches!(
         signal,
         Signal::MemoryAvailable | Signal::NodefsAvailable | Signal::ImagefsAvailable
     );
-    let (least, available) = if is_bytes {
-        (bytes(least), bytes(available))
+    let (threshold, available) = if is_bytes {
+        (bytes(threshold), bytes(available))
     } else {
-        (least.to_string(), available.to_string())
+        (threshold.to_string(), available.to_string())
     };
     let mut message =
-        format!("The node was low on resource: {resource}. Threshold quantity: {least}, available: {available}. ");
+        format!("The node was low on resource: {resource}. Threshold quantity: {threshold}, available: {available}. ");
     for (name, memory, disk) in &pod.containers {
         let own = match signal {
             Signal::MemoryAvailable => memory,
@@ -127,9 +127,9 @@ pub(super) fn message(pod: &Candidate, signal: Signal, least: u64, available: u6
             _ => continue,
         };
         if own.is_over() {
-            let (used, asked) = (bytes(own.used), bytes(own.asked));
+            let (used, requested) = (bytes(own.used), bytes(own.requested));
             message += &format!(
-                "Container {name} was using {used}, request is {asked}, has larger consumption of {resource}. "
+                "Container {name} was using {used}, request is {requested}, has larger consumption of {resource}. "
             );
         }
     }
@@ -150,12 +150,12 @@ pub(super) fn bytes(number: u64) -> String {
 mod tests {
     use super::*;
 
-    fn pod(uid: &str, priority: i32, used: u64, asked: u64) -> Candidate {
+    fn pod(uid: &str, priority: i32, used: u64, requested: u64) -> Candidate {
         Candidate {
             uid: uid.to_owned(),
             priority,
-            memory: Use { used, asked },
-            containers: vec![("c".to_owned(), Use { used, asked }, Use::default())],
+            memory: Usage { used, requested },
+            containers: vec![("c".to_owned(), Usage { used, requested }, Usage::default())],
             ..Candidate::default()
         }
     }

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 
-use data_encoding::BASE64_NOPAD;
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
 use engenho_cri::v1::AuthConfig;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
@@ -140,7 +141,7 @@ fn auth(entry: Entry, registry: &str) -> Option<AuthConfig> {
     if !entry.auth.is_empty() {
         // `base64` wraps long passwords, and some tools leave the padding out.
         let unwrapped: String = entry.auth.split_whitespace().collect();
-        let decoded = BASE64_NOPAD.decode(unwrapped.trim_end_matches('=').as_bytes()).ok()?;
+        let decoded = STANDARD_NO_PAD.decode(unwrapped.trim_end_matches('=')).ok()?;
         let text = String::from_utf8(decoded).ok()?;
         let (user, secret) = text.trim_end_matches('\0').split_once(':')?;
         (username, password) = (user.to_owned(), secret.to_owned());
@@ -215,7 +216,7 @@ fn is_like(pattern: &str, text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use data_encoding::BASE64;
+    use base64::engine::general_purpose::STANDARD;
 
     use k8s_openapi::ByteString;
     use serde_json::json;
@@ -237,7 +238,7 @@ mod tests {
     #[test]
     fn most_specific_registry_key_comes_first() {
         let config = json!({"auths": {
-            "https://index.docker.io/v1/": {"auth": BASE64.encode(b"hub:secret")},
+            "https://index.docker.io/v1/": {"auth": STANDARD.encode(b"hub:secret")},
             "registry.example.com": {"username": "all", "password": "p"},
             "registry.example.com/team": {"username": "team", "password": "p"},
             "*.example.com": {"username": "any", "password": "p"},

@@ -1,7 +1,8 @@
 //! Image manager: applies the image pull policy, pulls images with back-off, and records the pull Events.
 
-pub(crate) mod collect;
 mod credentials;
+pub(crate) mod gc;
+pub(crate) mod gc_policy;
 mod name;
 pub(crate) mod providers;
 
@@ -24,7 +25,7 @@ use crate::events::{Kind, Recorder};
 use crate::pods::backoff::Backoff;
 
 /// The image that a container needs.
-pub(crate) struct Request<'a> {
+pub(crate) struct ImageRequest<'a> {
     /// The pod.
     pub pod: &'a Arc<Pod>,
     /// Field path of the container, for Events.
@@ -41,7 +42,7 @@ pub(crate) struct Request<'a> {
 
 /// An image that is present on the node.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Present {
+pub(crate) struct LocalImage {
     /// The image reference to create containers from.
     pub reference: String,
     /// The image status from the runtime.
@@ -50,7 +51,7 @@ pub(crate) struct Present {
 
 /// A failure to get an image, as the container's waiting reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Missing {
+pub(crate) struct ImageError {
     pub reason: &'static str,
     pub message: String,
     /// Time of the next attempt, in milliseconds since the Unix epoch; `None` for the default delay.
@@ -58,12 +59,12 @@ pub(crate) struct Missing {
 }
 
 /// Image reference and duration of a pull, shared by all its waiters.
-type Pulled = Result<(String, Duration), RuntimeError>;
+type PullResult = Result<(String, Duration), RuntimeError>;
 /// Image, runtime handler, and the UIDs and resource versions of the pull secrets.
 type PullKey = (String, String, Vec<(String, String)>);
 
 /// Pulls images in parallel. Concurrent requests for the same image share one pull.
-pub(crate) struct Images {
+pub(crate) struct ImageManager {
     runtime: Arc<dyn Runtime>,
     /// Path of the node's registry credentials, which are tried after the pod's own.
     config: PathBuf,
@@ -71,19 +72,19 @@ pub(crate) struct Images {
     recorder: Recorder,
     permits: Arc<Semaphore>,
     /// Pulls in progress. A pull is cancelled when its last waiter is dropped.
-    pulling: Mutex<BTreeMap<PullKey, WeakShared<BoxFuture<'static, Pulled>>>>,
-    failed: Mutex<Failed>,
+    pulling: Mutex<BTreeMap<PullKey, WeakShared<BoxFuture<'static, PullResult>>>>,
+    failed: Mutex<PullFailures>,
 }
 
 /// Failed pulls, by pod UID and image.
 #[derive(Default)]
-struct Failed {
+struct PullFailures {
     backoff: Backoff,
     /// The last error, and the time at which the back-off ends.
     problems: BTreeMap<String, (String, u64)>,
 }
 
-impl Images {
+impl ImageManager {
     /// Creates a manager that runs at most `parallel` pulls at once. `config` is the path of an optional file in the
     /// format of Docker's `config.json`.
     pub fn new(runtime: Arc<dyn Runtime>, recorder: Recorder, config: PathBuf, parallel: usize) -> Self {
@@ -124,9 +125,9 @@ impl Images {
     /// and is awaited only if a pull is needed.
     pub async fn ensure(
         &self,
-        request: &Request<'_>,
+        request: &ImageRequest<'_>,
         secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,
-    ) -> Result<Present, Missing> {
+    ) -> Result<LocalImage, ImageError> {
         let named = match name::parse(request.image) {
             Ok(named) => named,
             Err(problem) => {
@@ -144,8 +145,8 @@ impl Images {
             match self.runtime.image_status(&spec).await {
                 Ok(Some(image)) => {
                     let message = format!("Container image {:?} already present on machine", request.image);
-                    self.tell(request, Kind::Normal, "Pulled", message);
-                    return Ok(Present {
+                    self.record_event(request, Kind::Normal, "Pulled", message);
+                    return Ok(LocalImage {
                         reference: image.id.clone(),
                         image,
                     });
@@ -169,25 +170,25 @@ impl Images {
 
     async fn pull(
         &self,
-        request: &Request<'_>,
-        named: &name::Named,
+        request: &ImageRequest<'_>,
+        named: &name::ImageName,
         spec: v1::ImageSpec,
         secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,
-    ) -> Result<Present, Missing> {
+    ) -> Result<LocalImage, ImageError> {
         let uid = request.pod.metadata.uid.as_deref().unwrap_or_default();
         let key = format!("{uid}_{}", named.image);
         let held = self.failed.lock().problems.get(&key).cloned();
         if let Some((problem, until_ms)) = held.filter(|(_, until)| *until > clock::now_ms()) {
             let message = format!("Back-off pulling image {:?}", request.image);
-            self.tell(request, Kind::Normal, "BackOff", message.clone());
-            return Err(Missing {
+            self.record_event(request, Kind::Normal, "BackOff", message.clone());
+            return Err(ImageError {
                 reason: "ImagePullBackOff",
                 message: format!("{message}: {problem}"),
                 until_ms: Some(until_ms),
             });
         }
         let secrets = secrets.await;
-        self.tell(
+        self.record_event(
             request,
             Kind::Normal,
             "Pulling",
@@ -221,18 +222,18 @@ impl Images {
             "Successfully pulled image {:?} in {alone} ({whole} including waiting). Image size: {} bytes.",
             request.image, image.size
         );
-        self.tell(request, Kind::Normal, "Pulled", message);
-        Ok(Present { reference, image })
+        self.record_event(request, Kind::Normal, "Pulled", message);
+        Ok(LocalImage { reference, image })
     }
 
     /// Pulls an image, or joins an identical pull in progress.
     async fn pulled(
         &self,
-        request: &Request<'_>,
-        named: &name::Named,
+        request: &ImageRequest<'_>,
+        named: &name::ImageName,
         spec: v1::ImageSpec,
         secrets: &[Arc<Secret>],
-    ) -> Pulled {
+    ) -> PullResult {
         let versions = secrets.iter().map(|secret| {
             let metadata = &secret.metadata;
             let text = |part: &Option<String>| part.clone().unwrap_or_default();
@@ -243,8 +244,8 @@ impl Images {
         of_node.insert(0, credentials::of_file(&self.config).await);
         let pulling = {
             let mut all = self.pulling.lock();
-            let goes_on = |pulling: &Shared<_>| pulling.peek().is_none();
-            all.retain(|_, weak| weak.upgrade().as_ref().is_some_and(goes_on));
+            let is_in_progress = |pulling: &Shared<_>| pulling.peek().is_none();
+            all.retain(|_, weak| weak.upgrade().as_ref().is_some_and(is_in_progress));
             match all.get(&key).and_then(WeakShared::upgrade) {
                 Some(pulling) => pulling,
                 None => {
@@ -266,40 +267,46 @@ impl Images {
         pulling.await
     }
 
-    fn pull_failed(&self, request: &Request<'_>, key: String, error: &RuntimeError) -> Missing {
+    fn pull_failed(&self, request: &ImageRequest<'_>, key: String, error: &RuntimeError) -> ImageError {
         let message = format!("Failed to pull image {:?}: {error}", request.image);
-        self.tell(request, Kind::Warning, "Failed", message);
-        let (reason, message) = judge(request.image, &error.to_string());
+        self.record_event(request, Kind::Warning, "Failed", message);
+        let (reason, message) = classify_pull_error(request.image, &error.to_string());
         let now = clock::now_ms();
         let mut failed = self.failed.lock();
         failed.backoff.next(&key, now, now);
         let until_ms = failed.backoff.until_ms(&key, now);
         failed.problems.insert(key, (format!("{reason}: {message}"), until_ms));
         // Retry soon, because the next attempt changes the reason to ImagePullBackOff.
-        Missing {
+        ImageError {
             reason,
             message,
-            until_ms: Some(now + FIRST_MS),
+            until_ms: Some(now + PULL_ERROR_MS),
         }
     }
 
-    fn missing(&self, request: &Request<'_>, event: &'static str, reason: &'static str, message: String) -> Missing {
-        self.tell(request, Kind::Warning, event, message.clone());
-        Missing {
+    fn missing(
+        &self,
+        request: &ImageRequest<'_>,
+        event: &'static str,
+        reason: &'static str,
+        message: String,
+    ) -> ImageError {
+        self.record_event(request, Kind::Warning, event, message.clone());
+        ImageError {
             reason,
             message,
             until_ms: None,
         }
     }
 
-    fn tell(&self, request: &Request<'_>, kind: Kind, reason: &'static str, message: String) {
+    fn record_event(&self, request: &ImageRequest<'_>, kind: Kind, reason: &'static str, message: String) {
         self.recorder
             .container(request.pod, request.path, kind, reason, message);
     }
 }
 
 /// Time for which a container shows the pull error before it shows ImagePullBackOff, in milliseconds.
-const FIRST_MS: u64 = 2_000;
+const PULL_ERROR_MS: u64 = 2_000;
 
 /// Pulls with each credential in turn, or anonymously if there is none.
 async fn pull(
@@ -308,7 +315,7 @@ async fn pull(
     spec: v1::ImageSpec,
     auths: Vec<v1::AuthConfig>,
     sandbox: v1::PodSandboxConfig,
-) -> Pulled {
+) -> PullResult {
     // The semaphore is never closed.
     let _permit = permits.acquire().await.ok();
     let began = Instant::now();
@@ -327,7 +334,7 @@ async fn pull(
 }
 
 /// Maps a pull error to the container's waiting reason and message.
-fn judge(image: &str, error: &str) -> (&'static str, String) {
+fn classify_pull_error(image: &str, error: &str) -> (&'static str, String) {
     let special = [
         ("RegistryUnavailable", "the registry is unavailable"),
         ("SignatureValidationFailed", "the signature validation failed"),
@@ -346,9 +353,9 @@ mod tests {
 
     #[test]
     fn pull_errors_map_to_waiting_reasons() {
-        let (reason, message) = judge("a/b", "RegistryUnavailable: no route");
+        let (reason, message) = classify_pull_error("a/b", "RegistryUnavailable: no route");
         let expected = "image pull failed for a/b because the registry is unavailable: no route";
         assert_eq!((reason, message.as_str()), ("RegistryUnavailable", expected));
-        assert_eq!(judge("a/b", "not found").0, "ErrImagePull");
+        assert_eq!(classify_pull_error("a/b", "not found").0, "ErrImagePull");
     }
 }

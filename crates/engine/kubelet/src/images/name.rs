@@ -4,7 +4,7 @@ use oci_spec::distribution::Reference;
 
 /// A parsed image reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Named {
+pub(super) struct ImageName {
     /// The reference as written, with the tag `latest` added if it has neither a tag nor a digest.
     pub image: String,
     /// Host and port of the registry.
@@ -17,7 +17,7 @@ pub(super) struct Named {
 ///
 /// # Errors
 /// The reference is invalid. The message is upstream's.
-pub(super) fn parse(image: &str) -> Result<Named, String> {
+pub(super) fn parse(image: &str) -> Result<ImageName, String> {
     let reference: Reference = image
         .parse()
         .map_err(|error| format!("couldn't parse image name {image:?}: invalid reference format: {error}"))?;
@@ -28,7 +28,7 @@ pub(super) fn parse(image: &str) -> Result<Named, String> {
         full.push(':');
         full.push_str(tag);
     }
-    Ok(Named {
+    Ok(ImageName {
         image: full,
         registry: reference.registry().to_owned(),
         repository: reference.repository().to_owned(),

@@ -116,8 +116,8 @@ impl CredentialProvider {
         let (stdout, stderr) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
         let status = child.wait().await.map_err(|error| error.to_string())?;
         if !status.success() {
-            let said: String = String::from_utf8_lossy(&stderr).trim().chars().take(500).collect();
-            return Err(format!("{status}: {said}"));
+            let output: String = String::from_utf8_lossy(&stderr).trim().chars().take(500).collect();
+            return Err(format!("{status}: {output}"));
         }
         // The parser's message could quote a password.
         let response = serde_json::from_slice::<Response>(&stdout).ok();

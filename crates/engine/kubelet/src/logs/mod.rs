@@ -3,14 +3,14 @@
 //! The path is `LOGS/NAMESPACE_POD_UID/CONTAINER/ATTEMPT.log`, and the content is in the CRI log format.
 
 mod rotate;
-mod words;
+mod termination_message;
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-pub use self::rotate::Rotation;
-pub(crate) use self::rotate::rotate_all;
-pub(crate) use self::words::last_words;
+pub use self::rotate::LogRotation;
+pub(crate) use self::rotate::LogRotator;
+pub(crate) use self::termination_message::read_termination_message;
 
 /// Maximum length of a file name, in bytes.
 const NAME_BYTES_MAX: usize = 255;
@@ -39,7 +39,7 @@ pub(crate) fn link_name(pod: &str, namespace: &str, container: &str, id: &str) -
 
 /// Removes a log and its rotated files.
 pub(crate) fn remove(log: &Path) -> io::Result<()> {
-    for old in moved_away(log)? {
+    for old in rotated_files(log)? {
         std::fs::remove_file(old)?;
     }
     match std::fs::remove_file(log) {
@@ -60,7 +60,7 @@ pub(crate) fn remove_dead_links(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the rotated files of a log, oldest first.
-pub(crate) fn moved_away(log: &Path) -> io::Result<Vec<PathBuf>> {
+pub(crate) fn rotated_files(log: &Path) -> io::Result<Vec<PathBuf>> {
     let (Some(dir), Some(name)) = (log.parent(), log.file_name()) else {
         return Ok(Vec::new());
     };

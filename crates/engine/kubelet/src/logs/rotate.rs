@@ -4,24 +4,31 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use engenho_cri::v1::ContainerState;
 use engenho_cri::{Runtime, RuntimeError};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use k8s_openapi::jiff::Timestamp;
 
-use super::moved_away;
+use super::rotated_files;
+use crate::pod_cache::PodCache;
+use crate::sources::Progress;
+
+/// Interval between checks of the log sizes. A container can write a hundred megabytes a second.
+const PERIOD: Duration = Duration::from_secs(1);
 
 /// Limits for container log rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Rotation {
+pub struct LogRotation {
     /// Size in bytes above which a log is rotated (`containerLogMaxSize`).
     pub bytes_max: u64,
     /// Maximum number of files per container instance, including the current one (`containerLogMaxFiles`); at least 2.
     pub files_max: usize,
 }
 
-impl Default for Rotation {
+impl Default for LogRotation {
     /// Upstream's defaults.
     fn default() -> Self {
         Self {
@@ -31,8 +38,47 @@ impl Default for Rotation {
     }
 }
 
+/// Rotates the logs of running containers.
+pub(crate) struct LogRotator {
+    pub runtime: Arc<dyn Runtime>,
+    pub pod_cache: Arc<PodCache>,
+    pub rotation: LogRotation,
+    pub progress: Arc<Progress>,
+}
+
+impl LogRotator {
+    /// Runs until the future is dropped.
+    pub async fn run(self) {
+        loop {
+            // Sleep a full period after each pass, because rotated files are named by the second.
+            tokio::time::sleep(PERIOD).await;
+            let mut running: Vec<(String, PathBuf)> = Vec::new();
+            if self.progress.borrow().is_complete() {
+                for view in self.pod_cache.all() {
+                    let own = view
+                        .containers
+                        .iter()
+                        .filter(|one| one.state == ContainerState::ContainerRunning);
+                    running.extend(own.map(|one| (one.id.clone(), one.log.clone())));
+                }
+            } else {
+                // Containers keep writing while the API server is unavailable and their pods are unknown.
+                for container in self.runtime.list_containers(None).await.unwrap_or_default() {
+                    if container.state() == ContainerState::ContainerRunning
+                        && let Ok(status) = self.runtime.container_status(&container.id).await
+                    {
+                        running.push((container.id, status.log_path.into()));
+                    }
+                }
+            }
+            running.retain(|(_, log)| !log.as_os_str().is_empty());
+            rotate_all(&self.runtime, self.rotation, running).await;
+        }
+    }
+}
+
 /// Rotates the oversized logs among these, one at a time. `logs` holds the ID and log path of each running container.
-pub(crate) async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: Rotation, logs: Vec<(String, PathBuf)>) {
+async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: LogRotation, logs: Vec<(String, PathBuf)>) {
     let long = tokio::task::spawn_blocking(move || {
         let is_long = |log: &PathBuf| std::fs::metadata(log).is_ok_and(|metadata| metadata.len() > rotation.bytes_max);
         let long = logs.into_iter().filter(|(_, log)| is_long(log));
@@ -45,7 +91,7 @@ pub(crate) async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: Rotation, l
     }
 }
 
-async fn rotate(runtime: &Arc<dyn Runtime>, rotation: Rotation, id: &str, log: PathBuf) -> Result<(), String> {
+async fn rotate(runtime: &Arc<dyn Runtime>, rotation: LogRotation, id: &str, log: PathBuf) -> Result<(), String> {
     let moving = log.clone();
     let moved = tokio::task::spawn_blocking(move || {
         make_room(&moving, rotation.files_max)?;
@@ -75,7 +121,7 @@ async fn rotate(runtime: &Arc<dyn Runtime>, rotation: Rotation, id: &str, log: P
 
 /// Removes the oldest rotated files and compresses the others, to make room for one more.
 fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
-    let (torn, mut old): (Vec<_>, Vec<_>) = moved_away(log)?
+    let (torn, mut old): (Vec<_>, Vec<_>) = rotated_files(log)?
         .into_iter()
         .partition(|path| path.extension().is_some_and(|extension| extension == "tmp"));
     for path in torn {
@@ -88,13 +134,13 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
     }
     for path in old {
         if path.extension().is_none_or(|extension| extension != "gz") {
-            pack(&path)?;
+            compress(&path)?;
         }
     }
     Ok(())
 }
 
-fn pack(path: &Path) -> io::Result<()> {
+fn compress(path: &Path) -> io::Result<()> {
     let (new, packed) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
     // Compress fast, because the live log grows until this is done.
     let mut encoder = GzEncoder::new(File::create(&new)?, Compression::fast());
@@ -132,7 +178,7 @@ mod tests {
         }
         make_room(&log, 5).unwrap();
         let names = |log: &Path| -> Vec<String> {
-            let old = moved_away(log).unwrap();
+            let old = rotated_files(log).unwrap();
             old.iter()
                 .map(|path| path.file_name().unwrap().to_string_lossy().into_owned())
                 .collect()

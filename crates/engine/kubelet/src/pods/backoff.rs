@@ -9,7 +9,7 @@ pub const INITIAL_MS: u64 = 10_000;
 /// Maximum delay.
 pub const LONGEST_MS: u64 = 300_000;
 /// Number of entries at which expired ones are dropped.
-const REMEMBERED_MAX: usize = 4096;
+const ENTRIES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Entry {
@@ -34,7 +34,7 @@ impl Backoff {
         let forgotten = self
             .entries
             .get(name)
-            .is_none_or(|entry| Self::is_over(*entry, event_ms));
+            .is_none_or(|entry| Self::is_expired(*entry, event_ms));
         if forgotten {
             return event_ms;
         }
@@ -43,11 +43,11 @@ impl Backoff {
 
     /// Advances the back-off: the failure at `event_ms` is being retried at `now_ms`.
     pub fn next(&mut self, name: &str, event_ms: u64, now_ms: u64) {
-        if self.entries.len() >= REMEMBERED_MAX {
-            self.entries.retain(|_, entry| !Self::is_over(*entry, now_ms));
+        if self.entries.len() >= ENTRIES_MAX {
+            self.entries.retain(|_, entry| !Self::is_expired(*entry, now_ms));
         }
         let delay_ms = match self.entries.get(name) {
-            Some(entry) if !Self::is_over(*entry, event_ms) => (entry.delay_ms * 2).min(LONGEST_MS),
+            Some(entry) if !Self::is_expired(*entry, event_ms) => (entry.delay_ms * 2).min(LONGEST_MS),
             _ => INITIAL_MS,
         };
         let entry = Entry {
@@ -63,7 +63,7 @@ impl Backoff {
     }
 
     /// An entry expires after twice the maximum delay without a failure.
-    fn is_over(entry: Entry, event_ms: u64) -> bool {
+    fn is_expired(entry: Entry, event_ms: u64) -> bool {
         event_ms.saturating_sub(entry.since_ms) > 2 * LONGEST_MS
     }
 }

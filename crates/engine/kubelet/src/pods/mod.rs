@@ -1,95 +1,102 @@
-//! The pods of this machine: one worker each, and who gives them orders.
+//! Pod workers: one task per pod that syncs the pod's sandbox and containers with its spec.
+//!
+//! [`PodWorkers`] admits new pods (`admission`), starts a worker for each, and passes it updates (`update`). `worker`
+//! only coordinates: `plan` decides the next actions, the types in `state` own the per-pod state, and `sandbox`,
+//! `start`, `kill` and `cleanup` do the work on the host and over the CRI.
 
-mod act;
+mod admission;
 pub(crate) mod backoff;
-mod dra;
-mod observe;
-pub(crate) mod observed;
-mod order;
-mod parts;
+mod cleanup;
+mod containers;
+mod deps;
+mod kill;
 pub(crate) mod plan;
-mod publish;
-mod resize;
+mod runtime_status;
+mod sandbox;
 mod start;
-mod stop;
+mod state;
+mod update;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engenho_podspec::status::Failure;
-use engenho_podspec::{Refusal, admit, is_critical, is_static, make_room};
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use engenho_podspec::{AdmissionError, is_static};
+use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio_util::task::TaskTracker;
 
-use self::order::{Order, Signal};
-use self::plan::End;
-pub(crate) use self::stop::grace_within;
-use self::worker::Worker;
-use crate::handle::PodView;
-use crate::known::Record;
-use crate::shared::Shared;
+pub(crate) use self::admission::Admission;
+pub(crate) use self::cleanup::PodCleanup;
+pub(crate) use self::deps::WorkerDeps;
+pub(crate) use self::kill::{Killer, grace_within};
+use self::plan::Termination;
+pub(crate) use self::sandbox::SandboxCreator;
+pub(crate) use self::start::ContainerStarter;
+pub(crate) use self::state::{CheckpointDeps, ResizeDeps, StatusDeps};
+use self::update::{PodUpdate, Wakeup};
+use self::worker::PodWorker;
+use crate::checkpoint::PodCheckpoint;
 
-/// So long the first pods wait for the Node, whose labels and conditions they may need.
-const NODE_TIMEOUT: Duration = Duration::from_secs(10);
-/// A worker that failed begins anew after so long.
-const FAULT_DELAY: Duration = Duration::from_secs(10);
+/// Delay before a pod worker that panicked is restarted.
+const PANIC_RESTART_DELAY: Duration = Duration::from_secs(10);
+/// Maximum time for which a deferred resize whose worker is busy delays those of lower priority.
+const RESIZE_EVALUATION_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Longest time that a deferred resize may hold up those of lower priority while its worker is busy.
-const RESIZE_TURN: Duration = Duration::from_secs(1);
-
-/// All workers.
-pub(crate) struct Pods {
-    shared: Arc<Shared>,
-    workers: Mutex<BTreeMap<String, Entry>>,
-    /// What was known of pods when the agent ended last, by uid, until they come back.
-    records: Mutex<BTreeMap<String, Record>>,
-    /// One pod after the other is taken: each sees what the others were granted.
-    taking: tokio::sync::Mutex<()>,
-    /// The Node was waited for in vain: no other pod waits for it.
-    is_nodeless: AtomicBool,
+/// The pod workers of this node.
+pub(crate) struct PodWorkers {
+    deps: Arc<WorkerDeps>,
+    admission: Admission,
+    tasks: TaskTracker,
+    /// Workers by pod UID.
+    workers: Mutex<BTreeMap<String, WorkerHandle>>,
+    /// Checkpoints from before the restart by pod UID, until a worker claims them.
+    checkpoints: Mutex<BTreeMap<String, PodCheckpoint>>,
+    /// Serialises admission, so that each pod sees the resources allocated to earlier pods.
+    admitting: tokio::sync::Mutex<()>,
 }
 
-struct Entry {
-    order: watch::Sender<Order>,
-    signal: Arc<Signal>,
-    /// The same pod again, once nothing is left of this one. Only static pods come back.
+struct WorkerHandle {
+    updates: watch::Sender<PodUpdate>,
+    wakeup: Arc<Wakeup>,
+    /// A new pod with the same UID, to start once this one is cleaned up. Only static pods reuse a UID.
     next: Option<Arc<Pod>>,
 }
 
-impl Pods {
-    /// None yet. `records` is what was known of pods when the agent ended last.
-    pub fn new(shared: Arc<Shared>, records: Vec<Record>) -> Arc<Self> {
-        let uid = |record: &Record| record.pod.metadata.uid.clone().unwrap_or_default();
+impl PodWorkers {
+    /// Creates an empty set of workers. `checkpoints` are the pods from before the restart.
+    pub fn new(
+        deps: Arc<WorkerDeps>,
+        admission: Admission,
+        checkpoints: Vec<PodCheckpoint>,
+        tasks: TaskTracker,
+    ) -> Arc<Self> {
+        let by_uid = |checkpoint: PodCheckpoint| (checkpoint.pod.metadata.uid.clone().unwrap_or_default(), checkpoint);
         Arc::new(Self {
-            shared,
+            deps,
+            admission,
+            tasks,
             workers: Mutex::default(),
-            records: Mutex::new(records.into_iter().map(|record| (uid(&record), record)).collect()),
-            taking: tokio::sync::Mutex::default(),
-            is_nodeless: AtomicBool::new(false),
+            checkpoints: Mutex::new(checkpoints.into_iter().map(by_uid).collect()),
+            admitting: tokio::sync::Mutex::default(),
         })
     }
 
-    /// What the workers share.
-    pub fn shared(&self) -> &Arc<Shared> {
-        &self.shared
-    }
-
-    /// Brings back the pods that were known when the agent ended: they run on, or again after a reboot, without the API.
-    /// Static ones come from their manifests.
+    /// Starts workers for the checkpointed pods, so that they keep running, or start again after a reboot, without the
+    /// API server. Static pods are restored from their manifests instead.
     pub async fn restore(self: &Arc<Self>) {
         let mut pods = Vec::new();
-        for (uid, record) in &*self.records.lock() {
-            // What any of them has, no other pod can have.
-            self.shared.devices.restore(uid, &record.devices);
-            if let Some(range) = record.ids() {
-                self.shared.ids.lock().insert(uid.clone(), range);
+        for (uid, checkpoint) in &*self.checkpoints.lock() {
+            // Restore all allocations first, so that no other pod gets them.
+            self.deps.devices.restore(uid, &checkpoint.devices);
+            if let Some(range) = checkpoint.ids() {
+                self.deps.user_namespaces.restore(uid, range);
             }
-            if !is_static(&record.pod) {
-                pods.push(record.pod.clone());
+            if !is_static(&checkpoint.pod) {
+                pods.push(checkpoint.pod.clone());
             }
         }
         pods.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
@@ -98,262 +105,216 @@ impl Pods {
         }
     }
 
-    /// Uids of pods that were known and didn't come back.
-    pub fn unclaimed(&self) -> Vec<String> {
-        std::mem::take(&mut *self.records.lock()).into_keys().collect()
+    /// Drops the checkpoints that no worker has claimed, and returns their pod UIDs.
+    pub fn take_unclaimed_checkpoints(&self) -> Vec<String> {
+        std::mem::take(&mut *self.checkpoints.lock()).into_keys().collect()
     }
 
-    /// A pod as it is wanted now. One that is new is taken or refused.
+    /// Adds or updates a pod. A new pod goes through admission.
     pub async fn apply(self: &Arc<Self>, pod: Arc<Pod>) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         if self.update(&uid, &pod) {
             return;
         }
-        let _taking = self.taking.lock().await;
-        let record = self.records.lock().remove(&uid);
-        let has_run = record.is_some() || phase(&pod).is_some_and(|phase| phase != "Pending");
+        let _admitting = self.admitting.lock().await;
+        let checkpoint = self.checkpoints.lock().remove(&uid);
+        let has_run = checkpoint.is_some() || phase(&pod).is_some_and(|phase| phase != "Pending");
         let is_new = !has_run && pod.metadata.deletion_timestamp.is_none();
-        let refusal = if is_new { self.judge(&pod).await.err() } else { None };
-        self.begin(uid, pod, record, refusal, false);
+        let mut rejection = None;
+        if is_new {
+            match self.admission.admit(&pod).await {
+                Ok(victims) => self.preempt(&victims),
+                Err(refusal) => rejection = Some(refusal),
+            }
+        }
+        self.spawn_worker(uid, pod, checkpoint, rejection, false);
     }
 
-    /// Gives a worker the pod's newest state. `false` if there is none.
+    /// Passes an update to the pod's worker. Returns false if the pod has no worker.
     fn update(&self, uid: &str, pod: &Arc<Pod>) -> bool {
         let mut workers = self.workers.lock();
-        let Some(entry) = workers.get_mut(uid) else {
+        let Some(worker) = workers.get_mut(uid) else {
             return false;
         };
-        if entry.order.borrow().is_gone {
-            entry.next = Some(pod.clone());
+        if worker.updates.borrow().is_removed {
+            worker.next = Some(pod.clone());
         } else {
-            entry.order.send_modify(|order| order.pod = pod.clone());
+            worker.updates.send_modify(|update| update.pod = pod.clone());
         }
         true
     }
 
-    /// Whether the node takes a pod. Others make room for critical ones.
-    async fn judge(&self, pod: &Arc<Pod>) -> Result<(), Refusal> {
-        if self.shared.going_down.is_cancelled() {
-            return Err(Refusal {
-                reason: "NodeShutdown".to_owned(),
-                message: "Pod was rejected as the node is shutting down.".to_owned(),
-                shortages: Vec::new(),
-            });
-        }
-        let Some(node) = self.node().await else {
-            tracing::warn!("a pod is taken without a look at the Node, which the API doesn't tell");
-            return Ok(());
-        };
-        let settings = self.shared.settings();
-        let views = self.shared.table.active();
-        let others: Vec<&Pod> = views.iter().map(|view| &*view.granted).collect();
-        let mut admitted = admit(pod, &others, &node, &settings);
-        // A rejection is final, and the watch of the Node may lag behind the labels or resources that the scheduler saw.
-        if admitted.is_err()
-            && let Some(node) = self.shared.objects.live_node(&settings.name).await
-        {
-            admitted = admit(pod, &others, &node, &settings);
-        }
-        let Err(refusal) = admitted else { return Ok(()) };
-        if refusal.shortages.is_empty() || !is_critical(pod) {
-            return Err(refusal);
-        }
-        let Some(victims) = make_room(pod, &others, &refusal.shortages) else {
-            return Err(refusal);
-        };
+    /// Terminates pods to make room for a critical pod.
+    fn preempt(&self, victims: &[Pod]) {
         for victim in victims {
             let message = "Preempted in order to admit critical pod";
-            self.shared.recorder.warning(victim, "Preempting", message);
-            let failure = Failure {
-                reason: "Preempting".to_owned(),
-                message: message.to_owned(),
-                is_disruption: true,
-            };
-            let end = End {
+            self.deps.recorder.warning(victim, "Preempting", message);
+            let termination = Termination {
                 grace_s: None,
-                failure: Some(failure),
+                failure: Some(Failure {
+                    reason: "Preempting".to_owned(),
+                    message: message.to_owned(),
+                    is_disruption: true,
+                }),
             };
-            self.end(victim.metadata.uid.as_deref().unwrap_or_default(), end);
+            self.terminate(victim.metadata.uid.as_deref().unwrap_or_default(), termination);
         }
-        Ok(())
     }
 
-    /// The own Node. It is waited for once after the agent's start.
-    async fn node(&self) -> Option<Arc<Node>> {
-        let mut node = self.shared.objects.node();
-        if let Some(node) = &*node.borrow() {
-            return Some(node.clone());
-        }
-        if self.is_nodeless.load(Ordering::Relaxed) {
-            return None;
-        }
-        let seen = tokio::time::timeout(NODE_TIMEOUT, node.wait_for(Option::is_some)).await;
-        let seen = seen.ok().and_then(|seen| seen.ok()?.clone());
-        self.is_nodeless.store(seen.is_none(), Ordering::Relaxed);
-        seen
-    }
-
-    fn begin(
+    fn spawn_worker(
         self: &Arc<Self>,
         uid: String,
         pod: Arc<Pod>,
-        record: Option<Record>,
-        refusal: Option<Refusal>,
-        is_gone: bool,
+        checkpoint: Option<PodCheckpoint>,
+        rejection: Option<AdmissionError>,
+        is_removed: bool,
     ) {
-        let (order, receiver) = watch::channel(Order {
+        let (updates, receiver) = watch::channel(PodUpdate {
             pod,
-            end: None,
-            is_gone,
-            refusal,
+            termination: None,
+            is_removed,
+            rejection,
         });
-        let signal = Arc::new(Signal::default());
-        let mut worker = Worker::new(self.shared.clone(), receiver, signal.clone(), record);
-        worker.take_order(true);
-        // Whoever asks next has to see it, also whoever is judged next.
-        worker.publish();
-        let entry = Entry {
-            order,
-            signal,
+        let wakeup = Arc::new(Wakeup::default());
+        let worker = PodWorker::new(self.deps.clone(), receiver, wakeup.clone(), checkpoint);
+        let handle = WorkerHandle {
+            updates,
+            wakeup,
             next: None,
         };
-        self.workers.lock().insert(uid.clone(), entry);
-        let pods = self.clone();
-        self.shared.tasks.spawn(async move {
-            // In a task of its own, so that a fault in it ends neither the pod nor the agent.
+        self.workers.lock().insert(uid.clone(), handle);
+        let workers = self.clone();
+        self.tasks.spawn(async move {
+            // The inner task contains a panic, so that it stops neither the pod nor the kubelet.
             match tokio::spawn(worker.run()).await {
-                Ok(()) => pods.ended(&uid).await,
-                Err(error) => pods.failed(uid, &error).await,
+                Ok(()) => workers.worker_finished(&uid).await,
+                Err(error) => workers.worker_panicked(uid, &error).await,
             }
         });
     }
 
-    /// The worker of a pod has a fault: another one looks after the pod, which runs on.
-    async fn failed(self: &Arc<Self>, uid: String, error: &tokio::task::JoinError) {
-        tracing::error!(uid, %error, "the worker of a pod failed, and begins anew");
-        let stop = &self.shared.stop;
+    /// Replaces a worker that panicked. The pod keeps running meanwhile.
+    async fn worker_panicked(self: &Arc<Self>, uid: String, error: &tokio::task::JoinError) {
+        tracing::error!(uid, %error, "pod worker panicked; restarting it");
+        let stop = &self.deps.stop;
         if stop
-            .run_until_cancelled(tokio::time::sleep(FAULT_DELAY))
+            .run_until_cancelled(tokio::time::sleep(PANIC_RESTART_DELAY))
             .await
             .is_none()
         {
             return;
         }
-        let order = self.workers.lock().get(&uid).map(|entry| entry.order.borrow().clone());
-        if let Some(order) = order {
-            self.begin(uid, order.pod, None, order.refusal, order.is_gone);
+        let update = self
+            .workers
+            .lock()
+            .get(&uid)
+            .map(|worker| worker.updates.borrow().clone());
+        if let Some(update) = update {
+            self.spawn_worker(uid, update.pod, None, update.rejection, update.is_removed);
         }
     }
 
-    /// Has resizes that wait for room tried again whenever there is more, in upstream's order.
-    pub async fn follow_room(self: Arc<Self>) {
-        loop {
-            self.shared.room.notified().await;
-            let pending = |view: &Arc<PodView>| {
-                let status = view.pod.status.as_ref();
-                let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
-                let found = conditions.find(|one| one.type_ == "PodResizePending")?;
-                let since = found.last_transition_time.as_ref().map_or(0, |time| time.0.as_second());
-                let granted = engenho_podspec::resize::granted(&view.granted);
-                let order = engenho_podspec::resize::order(&view.pod, &granted, since);
-                Some((order, view.pod.metadata.uid.clone()?))
-            };
-            let mut waiting: Vec<_> = self.shared.table.all().iter().filter_map(pending).collect();
-            waiting.sort();
-            for (_, uid) in waiting {
-                let signal = self.workers.lock().get(&uid).map(|entry| entry.signal.clone());
-                let Some(signal) = signal else { continue };
-                let evaluated = signal.evaluated.notified();
-                signal.room();
-                let _ = tokio::time::timeout(RESIZE_TURN, evaluated).await;
-            }
-        }
-    }
-
-    /// Nothing is left of a pod, or the agent ends.
-    async fn ended(self: &Arc<Self>, uid: &str) {
-        if self.shared.stop.is_cancelled() {
+    /// Forgets a worker that has cleaned up its pod, and starts the pod's successor if there is one.
+    async fn worker_finished(self: &Arc<Self>, uid: &str) {
+        if self.deps.stop.is_cancelled() {
             return;
         }
-        let next = self.workers.lock().remove(uid).and_then(|entry| entry.next);
+        let next = self.workers.lock().remove(uid).and_then(|worker| worker.next);
         if let Some(next) = next {
-            // Boxed, since this is a part of what it begins.
+            // Boxed because the call is recursive: `apply` spawns the task that calls this function.
             Box::pin(self.apply(next)).await;
         }
     }
 
-    /// Nobody wants a pod any more. `last` is its last state, with the grace period that it was deleted with.
-    pub fn gone(&self, uid: &str, last: Option<Arc<Pod>>) {
-        if let Some(entry) = self.workers.lock().get_mut(uid) {
-            entry.next = None;
-            entry.order.send_modify(|order| {
-                order.is_gone = true;
-                order.pod = last.unwrap_or_else(|| order.pod.clone());
+    /// Retries the deferred resizes in upstream's order whenever a pod frees resources, until the future is dropped.
+    pub async fn retry_deferred_resizes(self: Arc<Self>) {
+        loop {
+            self.deps.resize.capacity_freed.notified().await;
+            for uid in self.deps.resize.pending_pods() {
+                let wakeup = self.workers.lock().get(&uid).map(|worker| worker.wakeup.clone());
+                let Some(wakeup) = wakeup else { continue };
+                let evaluated = wakeup.resize_evaluated.notified();
+                wakeup.capacity_freed();
+                let _ = tokio::time::timeout(RESIZE_EVALUATION_TIMEOUT, evaluated).await;
+            }
+        }
+    }
+
+    /// Handles the removal of a pod from its source. `last` is its final state, which has the deletion grace period.
+    pub fn remove(&self, uid: &str, last: Option<Arc<Pod>>) {
+        if let Some(worker) = self.workers.lock().get_mut(uid) {
+            worker.next = None;
+            worker.updates.send_modify(|update| {
+                update.is_removed = true;
+                update.pod = last.unwrap_or_else(|| update.pod.clone());
             });
         }
         // The containers may still run, but the node has no access to the pod or to its volume sources any more.
-        self.shared.statuses.forget(uid);
-        self.shared.volumes.stop_refreshing(uid);
+        self.deps.status.manager.forget(uid);
+        self.deps.volumes.stop_refreshing(uid);
     }
 
-    /// The runtime has something of a pod that nobody knows: it ends.
-    pub fn orphan(self: &Arc<Self>, pod: Pod) {
+    /// Terminates and cleans up a pod that was found in the runtime or on disk, unless it has a worker.
+    pub fn terminate_if_orphaned(self: &Arc<Self>, pod: Pod) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
         if !self.workers.lock().contains_key(&uid) {
-            tracing::info!(
-                uid,
-                name = pod.metadata.name,
-                "the runtime has a pod that isn't wanted here any more"
-            );
-            self.begin(uid, Arc::new(pod), None, None, true);
+            tracing::info!(uid, name = pod.metadata.name, "cleaning up orphaned pod");
+            self.spawn_worker(uid, Arc::new(pod), None, None, true);
         }
     }
 
-    /// Ends a pod for the node's sake. `false` if it isn't here.
-    pub fn end(&self, uid: &str, end: End) -> bool {
+    /// Terminates a pod for eviction, preemption or node shutdown. Returns false if the pod has no worker.
+    pub fn terminate(&self, uid: &str, termination: Termination) -> bool {
         let workers = self.workers.lock();
-        let Some(entry) = workers.get(uid) else {
+        let Some(worker) = workers.get(uid) else {
             return false;
         };
-        entry.order.send_modify(|order| order.end = Some(end));
+        worker
+            .updates
+            .send_modify(|update| update.termination = Some(termination));
         true
     }
 
-    /// The runtime has something new of a pod. `false` if nobody looks after it.
-    pub fn changed(&self, uid: &str) -> bool {
-        let workers = self.workers.lock();
-        let Some(entry) = workers.get(uid) else {
-            return false;
-        };
-        entry.signal.changed();
-        true
+    /// Wakes the pod's worker, if it has one, because its sandboxes or containers changed.
+    pub fn runtime_changed(&self, uid: &str) {
+        if let Some(worker) = self.workers.lock().get(uid) {
+            worker.wakeup.runtime_changed();
+        }
     }
 
-    /// The uids of all pods that have a worker and are wanted.
-    pub fn wanted(&self) -> BTreeMap<String, Arc<Pod>> {
+    /// Returns the pods that have a worker and are still in their source, by UID.
+    pub fn desired_pods(&self) -> BTreeMap<String, Arc<Pod>> {
         let workers = self.workers.lock();
-        let wanted = workers.iter().filter_map(|(uid, entry)| {
-            let order = entry.order.borrow();
-            (!order.is_gone).then(|| (uid.clone(), order.pod.clone()))
+        let desired = workers.iter().filter_map(|(uid, worker)| {
+            let update = worker.updates.borrow();
+            (!update.is_removed).then(|| (uid.clone(), update.pod.clone()))
         });
-        wanted.collect()
+        desired.collect()
     }
 
-    /// Ends all pods of one source but these.
-    pub fn keep_only(&self, uids: &BTreeSet<String>, is_source: impl Fn(&Pod) -> bool) {
-        for (uid, pod) in self.wanted() {
-            if is_source(&pod) && !uids.contains(&uid) {
-                self.gone(&uid, None);
+    /// Removes all pods of one source except those in `uids`.
+    pub fn retain(&self, uids: &BTreeSet<String>, is_from_source: impl Fn(&Pod) -> bool) {
+        for (uid, pod) in self.desired_pods() {
+            if is_from_source(&pod) && !uids.contains(&uid) {
+                self.remove(&uid, None);
             }
         }
     }
 }
 
-/// A container of a pod by name.
+/// Returns the spec of a pod's container.
 pub(crate) fn container(pod: &Pod, name: &str) -> Option<Arc<Container>> {
-    parts::find(pod, name).map(|found| found.container)
+    containers::find(pod, name).map(|found| found.container)
 }
 
 fn phase(pod: &Pod) -> Option<&str> {
     pod.status.as_ref()?.phase.as_deref()
+}
+
+/// Formats a pod as upstream's messages do: `NAME_NAMESPACE(UID)`.
+fn format_pod(pod: &Pod) -> String {
+    let metadata = &pod.metadata;
+    let [name, namespace, uid] =
+        [&metadata.name, &metadata.namespace, &metadata.uid].map(|part| part.as_deref().unwrap_or_default());
+    format!("{name}_{namespace}({uid})")
 }

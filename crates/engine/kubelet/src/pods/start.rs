@@ -1,4 +1,4 @@
-//! Starts a container: image, configuration, creation, start, hook.
+//! Container start: image pull, CRI container config, CreateContainer, StartContainer and the postStart hook.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -6,280 +6,162 @@ use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
-use engenho_cri::v1;
 use engenho_cri::v1::ContainerState;
-use engenho_mounts::SubPath;
-use engenho_podspec::status::Waiting;
+use engenho_cri::{Runtime, v1};
+use engenho_mounts::{PodVolumes, SubPath, Volumes};
 use engenho_podspec::{
-    ContainerContext, ImageUser, NodeSettings, Sources, container_config, environment, hosts_file, is_sidecar,
-    referenced, sandbox_config, sub_paths,
+    ContainerContext, ImageUser, NodeSettings, PodContext, Sources, container_config, environment, hosts_file,
+    referenced, sub_paths,
 };
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::api::core::v1::{ImageVolumeSource, LifecycleHandler, Pod, Secret};
 
-use super::act::{Patience, described};
-use super::observed::{Run, attempt as sandbox_attempt};
-use super::parts::{self, Found};
-use super::plan::{Part, Reason};
-use super::stop::{self, Killing};
-use super::worker::Worker;
-use crate::events::Kind;
-use crate::images::{Present, Request};
-use crate::probes::Target;
-use crate::shared::Shared;
-use crate::{clock, devices, hooks, logs};
+use super::containers::PodContainer;
+use super::format_pod;
+use super::runtime_status::RuntimeStatus;
+use crate::api_objects::ApiObjects;
+use crate::devices::DeviceManager;
+use crate::dra::Dra;
+use crate::events::{Kind, Recorder};
+use crate::images::{ImageManager, ImageRequest, LocalImage};
+use crate::node_state::NodeState;
+use crate::prober::Target;
+use crate::{devices, hooks, logs};
 
-/// A container that could not be started is tried again after so long, milliseconds.
-const RETRY_MS: u64 = 10_000;
-/// The hosts file of the machine.
+/// The node's hosts file.
 const HOSTS: &str = "/etc/hosts";
 
-/// Why a container didn't start: what it waits for.
-struct Problem {
-    reason: &'static str,
-    message: String,
-    /// When it is tried again, milliseconds since the Unix epoch; `None` for the usual delay.
-    until_ms: Option<u64>,
+/// A failure to start a container, as its waiting reason and message.
+pub(super) struct StartError {
+    pub reason: &'static str,
+    pub message: String,
+    /// Time of the next attempt, in milliseconds since the Unix epoch; `None` for the default delay.
+    pub until_ms: Option<u64>,
 }
 
-impl Problem {
-    fn new(reason: &'static str, message: impl ToString) -> Self {
+impl StartError {
+    pub fn new(reason: &'static str, message: impl ToString) -> Self {
         Self {
             reason,
             message: message.to_string(),
             until_ms: None,
         }
     }
+
+    /// Returns a `CreateContainerConfigError`.
+    pub fn config(message: impl ToString) -> Self {
+        Self::new("CreateContainerConfigError", message)
+    }
 }
 
-/// Whether something else came between.
-struct Interrupted;
+/// The inputs of a container's CRI config.
+pub(super) struct ConfigInput<'a> {
+    pub context: PodContext<'a>,
+    pub spec: &'a PodContainer,
+    /// Restart count; `None` if the runtime has no earlier instance.
+    pub attempt: Option<u32>,
+    pub image: LocalImage,
+    /// Image references of the image volumes that the runtime mounts, by volume name.
+    pub image_volumes: BTreeMap<String, String>,
+    pub sandbox: &'a v1::PodSandboxConfig,
+    pub runtime_status: &'a RuntimeStatus,
+    pub volumes: Option<&'a PodVolumes>,
+}
 
-type Tried<T> = Result<Result<T, Interrupted>, Problem>;
+/// The steps of starting a container, in the order in which the pod worker calls them.
+pub(crate) struct ContainerStarter {
+    pub runtime: Arc<dyn Runtime>,
+    pub node: Arc<NodeState>,
+    pub recorder: Recorder,
+    pub objects: Arc<ApiObjects>,
+    pub images: Arc<ImageManager>,
+    pub devices: Arc<DeviceManager>,
+    pub dra: Arc<Dra>,
+    pub volumes: Volumes,
+    /// The directory that has one subdirectory per pod UID.
+    pub pods_dir: PathBuf,
+    /// Directory of the container log symlinks.
+    pub log_links: Option<PathBuf>,
+}
 
-impl Worker {
-    /// Starts a container. Gives whether the plan goes on: not after an init container that failed.
-    pub(super) async fn start(&mut self, part: Part, attempt: Option<u32>, ended_ms: Option<u64>) -> bool {
-        let Some(found) = parts::at(&self.pod, part) else {
-            return false;
-        };
-        let name = found.container.name.clone();
-        let kind = match part {
-            Part::Init(_) => "init_container",
-            Part::Main(_) => "container",
-            Part::Ephemeral(_) => "ephemeral_container",
-        };
-        let metrics = self.shared.metrics.clone();
-        metrics.started_containers.with_label_values(&[kind]).inc();
-        match self.try_start(&found, attempt, ended_ms).await {
-            Ok(Ok(())) => {
-                self.failures.remove(&name);
-                self.holds.remove(&name);
-                self.told.remove(&name);
-                true
+impl ContainerStarter {
+    /// Ensures that an image is present, pulling it with the pod's image pull secrets if needed. Cancel-safe.
+    pub(super) async fn ensure_image(&self, request: &ImageRequest<'_>) -> Result<LocalImage, StartError> {
+        let ensured = self.images.ensure(request, self.pull_secrets(request.pod)).await;
+        ensured.map_err(|error| {
+            // Only the reason, because the image manager has already recorded an Event with the details.
+            let message = format!("Error: {}", error.reason);
+            self.recorder
+                .container(request.pod, request.path, Kind::Warning, "Failed", message);
+            StartError {
+                reason: error.reason,
+                message: error.message,
+                until_ms: error.until_ms,
             }
-            Ok(Err(Interrupted)) => false,
-            Err(problem) => {
-                let labels = [kind, problem.reason];
-                metrics.failed_containers.with_label_values(&labels).inc();
-                let until_ms = problem.until_ms.unwrap_or_else(|| clock::now_ms() + RETRY_MS);
-                self.holds.insert(name.clone(), until_ms);
-                let waiting = Waiting {
-                    reason: problem.reason.to_owned(),
-                    message: problem.message,
-                };
-                self.restarting.retain(|run| run.name() != name);
-                self.failures.insert(name, waiting);
-                self.publish();
-                !matches!(part, Part::Init(_)) || is_sidecar(&found.container)
-            }
-        }
+        })
     }
 
-    async fn try_start(&mut self, found: &Found, attempt: Option<u32>, ended_ms: Option<u64>) -> Tried<()> {
-        let Some(sandbox) = self.observed.ready() else {
-            return Ok(Err(Interrupted));
-        };
-        let (sandbox_id, sandbox_attempt) = (sandbox.id.clone(), sandbox_attempt(sandbox));
-        let settings = self.shared.settings();
-        let config = sandbox_config(&self.context(&settings), sandbox_attempt);
-        let config = config
-            .map_err(|error| Problem::new("CreateContainerConfigError", error))?
-            .config;
-        let Some(image) = self.image(found, &config).await? else {
-            return Ok(Err(Interrupted));
-        };
-        let Some(images) = self.image_volumes(found, &config).await? else {
-            return Ok(Err(Interrupted));
-        };
-        let created = self.configure(found, attempt, image, images, &settings, &config).await;
-        let created = created.map_err(|problem| self.failed(found, problem))?;
-        let (name, log) = (
-            &found.container.name,
-            Path::new(&config.log_directory).join(&created.log_path),
-        );
-        if let Some(ended_ms) = ended_ms {
-            self.backoff.next(name, ended_ms, clock::now_ms());
-        }
-        let (runtime, recorder) = (self.shared.runtime.clone(), self.shared.recorder.clone());
-        self.is_stale = true;
-        let id = runtime.create_container(&sandbox_id, created, config).await;
-        let id = id.map_err(|error| self.failed(found, Problem::new("CreateContainerError", error)))?;
-        recorder.container(
-            &self.pod,
-            &found.path,
-            Kind::Normal,
-            "Created",
-            format!("Created container: {name}"),
-        );
-        let started = runtime.start_container(&id).await;
-        started.map_err(|error| self.failed(found, Problem::new("RunContainerError", error)))?;
-        recorder.container(
-            &self.pod,
-            &found.path,
-            Kind::Normal,
-            "Started",
-            format!("Started container {name}"),
-        );
-        let resources = found.container.resources.clone().unwrap_or_default();
-        self.given.insert(name.clone(), resources);
-        self.link(&found.container.name, &id, log).await;
-        self.after_start(found, id).await
-    }
-
-    /// Tells users that a container failed.
-    fn failed(&self, found: &Found, problem: Problem) -> Problem {
-        let message = format!("Error: {}", problem.message);
-        let recorder = &self.shared.recorder;
-        recorder.container(&self.pod, &found.path, Kind::Warning, "Failed", message);
-        problem
-    }
-
-    /// Gets the container's image. Nothing if something else came between.
-    async fn image(&mut self, found: &Found, config: &v1::PodSandboxConfig) -> Result<Option<Present>, Problem> {
-        let container = &found.container;
-        let (image, policy) = (
-            container.image.clone().unwrap_or_default(),
-            container.image_pull_policy.clone(),
-        );
-        self.get_image(found, config, image, policy).await
-    }
-
-    /// Gets the images that a container has as volumes, where the runtime mounts them itself: references by the names of
-    /// the volumes. Nothing if something else came between.
-    async fn image_volumes(
-        &mut self,
-        found: &Found,
-        config: &v1::PodSandboxConfig,
-    ) -> Result<Option<BTreeMap<String, String>>, Problem> {
-        let mounts = found.container.volume_mounts.iter().flatten();
-        let mounted: BTreeSet<&str> = mounts.map(|mount| mount.name.as_str()).collect();
-        let volumes = self.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
-        let has_path = |name: &str| {
-            self.volumes
-                .as_ref()
-                .is_some_and(|volumes| volumes.volumes.contains_key(name))
-        };
-        let wanted = volumes.filter_map(|volume| {
-            let image = volume.image.clone()?;
-            let name = volume.name.clone();
-            (mounted.contains(name.as_str()) && !has_path(&name)).then_some((name, image))
-        });
-        let wanted: Vec<_> = wanted.collect();
-        let mut references = BTreeMap::new();
-        for (name, image) in wanted {
-            let reference = image.reference.unwrap_or_default();
-            match self.get_image(found, config, reference, image.pull_policy).await? {
-                Some(present) => references.insert(name, present.reference),
-                None => return Ok(None),
-            };
-        }
-        Ok(Some(references))
-    }
-
-    async fn get_image(
-        &mut self,
-        found: &Found,
-        config: &v1::PodSandboxConfig,
-        image: String,
-        policy: Option<String>,
-    ) -> Result<Option<Present>, Problem> {
-        let handler = self
-            .handler()
-            .await
-            .map_err(|problem| Problem::new("CreateContainerConfigError", problem))?;
-        let (shared, pod, path, config) = (
-            self.shared.clone(),
-            self.pod.clone(),
-            found.path.clone(),
-            config.clone(),
-        );
-        let getting = async move {
-            let request = Request {
-                pod: &pod,
-                path: &path,
-                image: &image,
-                policy: policy.as_deref(),
-                handler: &handler,
-                sandbox: &config,
-            };
-            shared.images.ensure(&request, pull_secrets(&shared, &pod)).await
-        };
-        match self.patiently(Patience::Change, getting).await {
-            None => Ok(None),
-            Some(Ok(image)) => Ok(Some(image)),
-            Some(Err(missing)) => {
-                // The reason in one word: the whole story was told already.
-                let message = format!("Error: {}", missing.reason);
-                let recorder = &self.shared.recorder;
-                recorder.container(&self.pod, &found.path, Kind::Warning, "Failed", message);
-                Err(Problem {
-                    reason: missing.reason,
-                    message: missing.message,
-                    until_ms: missing.until_ms,
-                })
+    /// Fetches the pod's image pull secrets. A missing one is only a warning, because the pull may not need it.
+    async fn pull_secrets(&self, pod: &Pod) -> Vec<Arc<Secret>> {
+        let named = pod
+            .spec
+            .iter()
+            .flat_map(|spec| spec.image_pull_secrets.iter().flatten());
+        let names: Vec<&str> = named
+            .map(|reference| reference.name.as_str())
+            .filter(|name| !name.is_empty())
+            .collect();
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let (mut secrets, mut missing) = (Vec::new(), Vec::new());
+        for name in names {
+            match self.objects.secret(namespace, name).await {
+                Ok(Some(secret)) => secrets.push(secret),
+                _ => missing.push(name),
             }
         }
+        if !missing.is_empty() {
+            let missing = missing.join(", ");
+            let message = format!(
+                "Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
+            );
+            self.recorder.warning(pod, "FailedToRetrieveImagePullSecret", message);
+        }
+        secrets
     }
 
-    /// What the runtime is told, with all that has to be there on the host.
-    async fn configure(
-        &self,
-        found: &Found,
-        attempt: Option<u32>,
-        image: Present,
-        image_volumes: BTreeMap<String, String>,
-        settings: &NodeSettings,
-        sandbox: &v1::PodSandboxConfig,
-    ) -> Result<v1::ContainerConfig, Problem> {
-        let wrong = |error: &dyn ToString| Problem::new("CreateContainerConfigError", error.to_string());
-        let (shared, container) = (&self.shared, &*found.container);
-        let namespace = self.pod.metadata.namespace.as_deref().unwrap_or_default();
-        let objects = shared.objects.sources(namespace, &referenced(container)).await;
-        let objects = objects.map_err(|error| wrong(&error))?;
-        let services = shared.objects.services().await;
-        let grants = shared.devices.of(&self.uid, &container.name);
-        shared.devices.prepare(&grants).await.map_err(|error| wrong(&error))?;
+    /// Builds a container's CRI config, and prepares the devices, subpaths and files that it refers to.
+    pub(super) async fn configure(&self, input: ConfigInput<'_>) -> Result<v1::ContainerConfig, StartError> {
+        let (pod, spec) = (input.context.pod, input.spec);
+        let config = Box::pin(self.build_config(input)).await;
+        config.map_err(|error| self.record_failure(pod, spec, error))
+    }
+
+    async fn build_config(&self, input: ConfigInput<'_>) -> Result<v1::ContainerConfig, StartError> {
+        let (pod, container) = (input.context.pod, &*input.spec.container);
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let objects = self.objects.env_sources(namespace, &referenced(container)).await;
+        let objects = objects.map_err(StartError::config)?;
+        let services = self.objects.services().await;
+        let allocations = self.devices.of(uid, &container.name);
+        self.devices.prepare(&allocations).await.map_err(StartError::config)?;
         let sources = Sources {
             services: &services,
             config_maps: objects.config_maps,
             secrets: objects.secrets,
-            granted: devices::variables(&grants),
+            granted: devices::variables(&allocations),
         };
-        let addresses = self.addresses(settings);
-        let pod = self.context(settings);
-        let variables = environment(&pod, container, &addresses, &sources).map_err(|error| wrong(&error))?;
-
-        let mut context = ContainerContext::new(pod, container, &image.reference);
-        context.user = ImageUser::of(&image.image);
-        context.image_volumes = image_volumes;
-        context.target = self.target(found)?;
-        context.devices = devices::given(&grants);
-        let claimed = shared.dra.cdi_devices(&self.pod, container).await;
-        context.devices.cdi.extend(claimed.map_err(|error| wrong(&error))?);
-        context.recursive_read_only = shared.facts.borrow().recursive_read_only;
-        let volumes = self.volumes.as_ref().map(|volumes| &volumes.volumes);
+        let addresses = pod_ips(pod, input.runtime_status, input.context.node);
+        let variables = environment(&input.context, container, &addresses, &sources).map_err(StartError::config)?;
+        let mut context = ContainerContext::new(input.context, container, &input.image.reference);
+        context.user = ImageUser::of(&input.image.image);
+        context.image_volumes = input.image_volumes;
+        context.target = target_container(input.spec, input.runtime_status)?;
+        context.devices = devices::to_cri(&allocations);
+        let claimed = self.dra.cdi_devices(pod, container).await;
+        context.devices.cdi.extend(claimed.map_err(StartError::config)?);
+        context.recursive_read_only = self.node.status().recursive_read_only;
+        let volumes = input.volumes.map(|volumes| &volumes.volumes);
         for (name, volume) in volumes.into_iter().flatten() {
             let path = engenho_podspec::VolumePath {
                 path: volume.path.clone(),
@@ -287,7 +169,7 @@ impl Worker {
             };
             context.volumes.insert(name.clone(), path);
         }
-        for sub in sub_paths(container, &variables).map_err(|error| wrong(&error))? {
+        for sub in sub_paths(container, &variables).map_err(StartError::config)? {
             let Some(volume) = volumes.and_then(|volumes| volumes.get(&sub.volume)) else {
                 continue;
             };
@@ -296,212 +178,199 @@ impl Worker {
                 mount_index: sub.mount,
                 path: &sub.path,
             };
-            let path = shared.volumes.sub_path(&self.uid, volume, mount).await;
-            context
-                .sub_paths
-                .insert(sub.mount, path.map_err(|error| wrong(&error))?);
+            let path = self.volumes.sub_path(uid, volume, mount).await;
+            context.sub_paths.insert(sub.mount, path.map_err(StartError::config)?);
         }
         let host_hosts = tokio::fs::read_to_string(HOSTS).await.unwrap_or_default();
-        let hosts = hosts_file(&context.pod, &addresses, &host_hosts).map_err(|error| wrong(&error))?;
-        let files = Files {
-            dir: shared.pod_dir(&self.uid),
-            logs: Path::new(&sandbox.log_directory).join(&container.name),
-            name: container.name.clone(),
-            attempt,
+        let hosts = hosts_file(&context.pod, &addresses, &host_hosts).map_err(StartError::config)?;
+        let files = HostFiles {
+            pod_dir: self.pods_dir.join(uid),
+            log_dir: Path::new(&input.sandbox.log_directory).join(&container.name),
+            container: container.name.clone(),
+            attempt: input.attempt,
             hosts: (!addresses.is_empty()).then_some(hosts),
         };
-        let made = tokio::task::spawn_blocking(move || files.make()).await;
-        let made = made.map_err(|error| wrong(&error))?.map_err(|error| wrong(&error))?;
-        context.restart_count = made.attempt;
-        context.hosts_file = made.hosts;
+        let created = tokio::task::spawn_blocking(move || files.create()).await;
+        let created = created.map_err(StartError::config)?.map_err(StartError::config)?;
+        context.restart_count = created.attempt;
+        context.hosts_file = created.hosts;
         if container
             .termination_message_path
             .as_deref()
             .is_some_and(|path| !path.is_empty())
         {
-            context.termination_file = Some(made.termination);
+            context.termination_file = Some(created.termination_message);
         }
-        container_config(&context, &variables).map_err(|error| wrong(&error))
+        container_config(&context, &variables).map_err(StartError::config)
     }
 
-    /// Addresses of the pod as its containers see them.
-    pub(super) fn addresses(&self, settings: &NodeSettings) -> Vec<IpAddr> {
-        let is_host = self
-            .pod
-            .spec
-            .as_ref()
-            .is_some_and(|spec| spec.host_network == Some(true));
-        if is_host {
-            return settings.addresses.clone();
-        }
-        let own = self.observed.addresses();
-        let own: Vec<IpAddr> = own.iter().filter_map(|ip| ip.parse().ok()).collect();
-        settings.sorted(&own)
+    /// Creates and starts a container, and links its log for collectors. Returns the container ID.
+    pub(super) async fn create_and_start(
+        &self,
+        pod: &Pod,
+        spec: &PodContainer,
+        sandbox_id: &str,
+        sandbox: v1::PodSandboxConfig,
+        config: v1::ContainerConfig,
+    ) -> Result<String, StartError> {
+        let name = &spec.container.name;
+        let log = Path::new(&sandbox.log_directory).join(&config.log_path);
+        let id = self.runtime.create_container(sandbox_id, config, sandbox).await;
+        let id = id.map_err(|error| self.record_failure(pod, spec, StartError::new("CreateContainerError", error)))?;
+        let message = format!("Created container: {name}");
+        self.recorder
+            .container(pod, &spec.path, Kind::Normal, "Created", message);
+        let started = self.runtime.start_container(&id).await;
+        started.map_err(|error| self.record_failure(pod, spec, StartError::new("RunContainerError", error)))?;
+        let message = format!("Started container {name}");
+        self.recorder
+            .container(pod, &spec.path, Kind::Normal, "Started", message);
+        self.link_log(pod, name, &id, log).await;
+        Ok(id)
     }
 
-    /// The container whose processes an ephemeral one sees.
-    fn target(&self, found: &Found) -> Result<Option<String>, Problem> {
-        let Some(name) = &found.target else {
-            return Ok(None);
-        };
-        let run = self.observed.last(name);
-        match run.filter(|run| run.state() == ContainerState::ContainerRunning) {
-            Some(run) => Ok(Some(run.status.id.clone())),
-            None => {
-                let message = format!("unable to find target container {name}");
-                Err(Problem::new("CreateContainerConfigError", message))
-            }
-        }
-    }
-
-    /// Makes the link that collectors of logs look for.
-    async fn link(&self, container: &str, id: &str, log: PathBuf) {
-        let Some(dir) = self.shared.log_links.clone() else {
+    /// Creates the symlink that log collectors look for.
+    async fn link_log(&self, pod: &Pod, container: &str, id: &str, log: PathBuf) {
+        let Some(dir) = self.log_links.clone() else {
             return;
         };
-        let metadata = &self.pod.metadata;
-        let (pod, namespace) = (metadata.name.clone(), metadata.namespace.clone());
-        let (pod, namespace) = (pod.unwrap_or_default(), namespace.unwrap_or_default());
-        let name = logs::link_name(&pod, &namespace, container, id);
+        let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
+        let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let name = logs::link_name(pod_name, namespace, container, id);
         let linked = tokio::task::spawn_blocking(move || {
             std::fs::create_dir_all(&dir)?;
             std::os::unix::fs::symlink(log, dir.join(name))
         });
         if let Ok(Err(error)) = linked.await {
-            tracing::debug!(container, %error, "a log has no link for collectors");
+            tracing::debug!(container, %error, "failed to create container log symlink");
         }
     }
 
-    /// Runs the postStart hook. The container doesn't count as running before it is through.
-    async fn after_start(&mut self, found: &Found, id: String) -> Tried<()> {
-        let hook = found
-            .container
-            .lifecycle
-            .as_ref()
-            .and_then(|lifecycle| lifecycle.post_start.clone());
-        let Some(hook) = hook else { return Ok(Ok(())) };
+    /// Runs a container's postStart hook, and records an Event if it fails. Cancel-safe.
+    pub(super) async fn run_post_start(
+        &self,
+        pod: &Pod,
+        spec: &PodContainer,
+        id: &str,
+        address: Option<IpAddr>,
+        hook: &LifecycleHandler,
+    ) -> Result<(), StartError> {
         let target = Target {
-            runtime: self.shared.runtime.clone(),
-            id: id.clone(),
-            container: found.container.clone(),
-            address: self.addresses(&self.shared.settings()).first().copied(),
+            runtime: self.runtime.clone(),
+            id: id.to_owned(),
+            container: spec.container.clone(),
+            address,
         };
-        self.hooked = Some(id.clone());
-        let ran = self
-            .patiently(Patience::End, async move { hooks::run(&target, &hook).await })
-            .await;
-        self.hooked = None;
-        self.is_stale = true;
-        let problem = match ran {
-            None => return Ok(Err(Interrupted)),
-            Some(Ok(())) => return Ok(Ok(())),
-            Some(Err(problem)) => problem,
+        let Err(problem) = hooks::run(&target, hook).await else {
+            return Ok(());
         };
-        let name = &found.container.name;
-        // The reason may hold secrets, and events are read by many.
+        // The error may contain secrets, and Events are widely readable.
+        let name = &spec.container.name;
         tracing::info!(
-            pod = described(&self.pod),
+            pod = format_pod(pod),
             container = name,
             problem,
-            "a postStart hook failed"
+            "postStart hook failed"
         );
-        let recorder = &self.shared.recorder;
         let message = "PostStartHook failed";
-        recorder.container(&self.pod, &found.path, Kind::Warning, "FailedPostStartHook", message);
-        let run = Run {
-            sandbox: String::new(),
-            status: v1::ContainerStatus {
-                id,
-                metadata: Some(v1::ContainerMetadata {
-                    name: name.clone(),
-                    attempt: 0,
-                }),
-                ..v1::ContainerStatus::default()
-            },
-        };
-        let killing = Killing {
-            shared: self.shared.clone(),
-            pod: self.pod.clone(),
-            run,
-            message: "FailedPostStartHook".to_owned(),
-            grace: Duration::from_secs(stop::grace_s(&self.pod, &found.container, Reason::Other, None)),
-        };
-        if let Some(Err(error)) = self.patiently(Patience::End, killing.go(None)).await {
-            tracing::info!(container = name, %error, "a container whose hook failed goes on for now");
-        }
-        Err(Problem::new("PostStartHookError", "PostStart handler failed"))
+        self.recorder
+            .container(pod, &spec.path, Kind::Warning, "FailedPostStartHook", message);
+        Err(StartError::new("PostStartHookError", "PostStart handler failed"))
+    }
+
+    /// Records the `Failed` Event for an error, and returns the error.
+    fn record_failure(&self, pod: &Pod, spec: &PodContainer, error: StartError) -> StartError {
+        let message = format!("Error: {}", error.message);
+        self.recorder
+            .container(pod, &spec.path, Kind::Warning, "Failed", message);
+        error
     }
 }
 
-/// The pod's pull secrets. Those that aren't there may not be needed.
-async fn pull_secrets(shared: &Shared, pod: &Pod) -> Vec<Arc<Secret>> {
-    let named = pod
-        .spec
-        .iter()
-        .flat_map(|spec| spec.image_pull_secrets.iter().flatten());
-    let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-    let (mut secrets, mut missing) = (Vec::new(), Vec::new());
-    for name in named
-        .map(|reference| reference.name.as_str())
-        .filter(|name| !name.is_empty())
+/// Returns the container's image volumes that the runtime mounts itself, with their names. They have no host path.
+pub(super) fn image_volumes(
+    pod: &Pod,
+    spec: &PodContainer,
+    mounted: Option<&PodVolumes>,
+) -> Vec<(String, ImageVolumeSource)> {
+    let mounts = spec.container.volume_mounts.iter().flatten();
+    let used: BTreeSet<&str> = mounts.map(|mount| mount.name.as_str()).collect();
+    let has_host_path = |name: &str| mounted.is_some_and(|mounted| mounted.volumes.contains_key(name));
+    let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
+    let images = volumes.filter_map(|volume| {
+        let image = volume.image.clone()?;
+        let name = volume.name.clone();
+        (used.contains(name.as_str()) && !has_host_path(&name)).then_some((name, image))
+    });
+    images.collect()
+}
+
+/// Returns the pod IPs as its containers see them: the node's addresses for a host-network pod.
+pub(super) fn pod_ips(pod: &Pod, status: &RuntimeStatus, settings: &NodeSettings) -> Vec<IpAddr> {
+    let is_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+    if is_host {
+        return settings.addresses.clone();
+    }
+    let own: Vec<IpAddr> = status.addresses().iter().filter_map(|ip| ip.parse().ok()).collect();
+    settings.sorted(&own)
+}
+
+/// Returns the ID of the container whose PID namespace an ephemeral container joins, if it has a target.
+fn target_container(spec: &PodContainer, status: &RuntimeStatus) -> Result<Option<String>, StartError> {
+    let Some(name) = &spec.target else {
+        return Ok(None);
+    };
+    match status
+        .last(name)
+        .filter(|target| target.state() == ContainerState::ContainerRunning)
     {
-        match shared.objects.secret(namespace, name).await {
-            Ok(Some(secret)) => secrets.push(secret),
-            _ => missing.push(name),
-        }
+        Some(target) => Ok(Some(target.status.id.clone())),
+        None => Err(StartError::config(format!("unable to find target container {name}"))),
     }
-    if !missing.is_empty() {
-        let missing = missing.join(", ");
-        let message = format!(
-            "Unable to retrieve some image pull secrets ({missing}); attempting to pull the image may not succeed."
-        );
-        shared.recorder.warning(pod, "FailedToRetrieveImagePullSecret", message);
-    }
-    secrets
 }
 
-/// What a container needs on the host.
-struct Files {
-    dir: PathBuf,
-    logs: PathBuf,
-    name: String,
+/// The host files that a container needs: its log directory, its termination message file and the pod's `/etc/hosts`.
+struct HostFiles {
+    pod_dir: PathBuf,
+    log_dir: PathBuf,
+    container: String,
     attempt: Option<u32>,
     hosts: Option<String>,
 }
 
-struct Made {
+struct CreatedFiles {
     attempt: u32,
     hosts: Option<PathBuf>,
-    termination: PathBuf,
+    termination_message: PathBuf,
 }
 
-impl Files {
-    fn make(self) -> io::Result<Made> {
-        std::fs::create_dir_all(&self.logs)?;
-        // A runtime that forgot its containers, after a reboot, must not write into their logs.
+impl HostFiles {
+    fn create(self) -> io::Result<CreatedFiles> {
+        std::fs::create_dir_all(&self.log_dir)?;
+        // After a reboot the runtime may have lost its containers, and the new one must not write into their logs.
         let attempt = match self.attempt {
             Some(attempt) => attempt,
-            None => logs::next_attempt(&self.logs)?,
+            None => logs::next_attempt(&self.log_dir)?,
         };
-        let own = self.dir.join("containers").join(&self.name);
+        let own = self.pod_dir.join("containers").join(&self.container);
         std::fs::create_dir_all(&own)?;
-        let termination = own.join(attempt.to_string());
-        std::fs::write(&termination, "")?;
-        std::fs::set_permissions(&termination, std::fs::Permissions::from_mode(0o666))?;
+        let termination_message = own.join(attempt.to_string());
+        std::fs::write(&termination_message, "")?;
+        std::fs::set_permissions(&termination_message, std::fs::Permissions::from_mode(0o666))?;
         let mut hosts = None;
         if let Some(text) = self.hosts {
-            let path = self.dir.join("etc-hosts");
-            // Containers that run have this very file mounted: it is written over, not replaced.
+            let path = self.pod_dir.join("etc-hosts");
+            // Running containers have this file bind-mounted, so overwrite it in place.
             if std::fs::read_to_string(&path).ok().as_ref() != Some(&text) {
                 std::fs::write(&path, text)?;
                 std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644))?;
             }
             hosts = Some(path);
         }
-        Ok(Made {
+        Ok(CreatedFiles {
             attempt,
             hosts,
-            termination,
+            termination_message,
         })
     }
 }

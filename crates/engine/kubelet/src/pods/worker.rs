@@ -1,368 +1,788 @@
-//! Runs one pod: looks at what there is, asks `plan.rs` what to do, does it, and tells how the pod is.
+//! The pod worker: the sync loop of one pod (upstream's `SyncPod`, `SyncTerminatingPod` and `SyncTerminatedPod`).
+//!
+//! Each sync refreshes the runtime status, applies the latest pod update, publishes the pod status, and executes the
+//! actions from `plan`. This file has only the order of those steps and the handling of interruptions.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Instant;
 
-use engenho_cri::RuntimeError;
-use engenho_cri::v1::ContainerState;
-use engenho_mounts::PodVolumes;
-use engenho_podspec::resize::{self, Granted};
-use engenho_podspec::status::Waiting;
-use engenho_podspec::{ContainerRecord, PodContext, container_hash};
-use k8s_openapi::api::core::v1::{Pod, PodCondition, PodStatus};
+use engenho_cri::{RuntimeError, v1};
+use engenho_podspec::{AdmissionError, NodeSettings, PodContext, is_sidecar, log_directory, sandbox_config};
+use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
-use super::backoff::Backoff;
-use super::observed::{Observed, Run};
-use super::order::{Order, Signal};
-use super::parts;
-use super::plan::{self, End, View};
-use super::publish::Saved;
+use super::containers::{self, PodContainer};
+use super::deps::WorkerDeps;
+use super::kill::KillRequest;
+use super::plan::{self, Action, ContainerIndex, KillReason, MOUNT, RESIZE, SANDBOX, SyncInput, Termination};
+use super::runtime_status::{self, ContainerInstance};
+use super::sandbox::SandboxError;
+use super::start::{self, ConfigInput, StartError};
+use super::state::{
+    CheckpointState, Inbox, InterruptOn, ProbeState, RETRY_MS_MAX, Received, ResizeState, RestartState, Retries,
+    RuntimeState, StartSpan, StatusInput, StatusState, TerminationState, VolumeState,
+};
+use super::update::{PodUpdate, Wakeup};
+use crate::checkpoint::PodCheckpoint;
 use crate::clock;
-use crate::known::Record;
-use crate::probes::{Health, Probes};
-use crate::shared::Shared;
-use crate::table::is_over;
+use crate::images::{ImageRequest, LocalImage};
 
-/// Looks at the runtime again at the latest after so long, milliseconds.
-const LOOK_MS: u64 = 60_000;
-/// Delay after the runtime could not be asked, milliseconds.
-const RUNTIME_AWAY_MS: u64 = 1_000;
+/// Maximum time between two refreshes of an idle pod's runtime status, in milliseconds.
+const RESYNC_MS: u64 = 60_000;
+/// Delay after the runtime status could not be read, in milliseconds.
+const RUNTIME_RETRY_MS: u64 = 1_000;
+/// Delay after the cleanup of a removed pod failed, in milliseconds.
+const CLEANUP_RETRY_MS: u64 = 5_000;
+/// Key in [`Retries`] for killing containers and releasing resources.
+const TERMINATE: &str = "/terminate";
 
-/// Runs one pod.
-pub(super) struct Worker {
-    pub shared: Arc<Shared>,
-    pub order: watch::Receiver<Order>,
-    pub signal: Arc<Signal>,
-    pub uid: String,
-    /// As the API or the manifest has it.
-    pub wanted: Arc<Pod>,
-    /// With the resources that the node granted: what all but the API works with.
-    pub pod: Arc<Pod>,
-    pub observed: Observed,
-    /// Whether the runtime was ever asked.
-    pub is_observed: bool,
-    pub is_stale: bool,
-    pub volumes: Option<Arc<PodVolumes>>,
-    /// The pod that its volumes were set up for, and when it is tried again for a newer one.
-    pub mounted_for: Option<Arc<Pod>>,
-    pub refresh_ms: u64,
-    pub end: Option<End>,
-    pub is_stopped: bool,
-    pub is_held: bool,
-    pub backoff: Backoff,
-    /// Times before which something isn't tried again, by the names that `plan` has for it.
-    pub holds: BTreeMap<String, u64>,
-    /// Failures in a row of what isn't a container.
-    pub tries: BTreeMap<&'static str, u32>,
-    /// Why containers wait.
-    pub failures: BTreeMap<String, Waiting>,
-    /// Last words of containers by id.
-    pub messages: BTreeMap<String, String>,
-    /// Back-offs that users were told of: until when, by container.
-    pub told: BTreeMap<String, u64>,
-    pub probes: Probes,
-    /// What was known of running containers before the agent was started, by id.
-    pub before: BTreeMap<String, Health>,
-    /// A container whose postStart hook runs: it doesn't count as running yet.
-    pub hooked: Option<String>,
-    pub granted: Granted,
-    pub given: Granted,
-    /// Conditions of a resize.
-    pub resize: Vec<PodCondition>,
-    /// Why the pod doesn't get what it asks for, and when it is tried again.
-    pub resize_pending: Option<resize::Pending>,
-    pub resize_until_ms: Option<u64>,
-    /// The error of the last attempt to actuate the allocated resources.
-    pub resize_error: Option<String>,
-    /// True if the pod's cgroup may not have the limits of the allocated resources yet.
-    pub is_cgroup_stale: bool,
-    /// Containers that are being restarted, as they were before the kill. Like upstream's kubelet, the status goes from the
-    /// old container to the new one without a state in between.
-    pub restarting: Vec<Run>,
-    /// Statuses are coalesced until this time, milliseconds since the Unix epoch.
-    pub coalesce_until_ms: u64,
-    /// The status that was worked out last.
-    pub status: PodStatus,
-    /// Whether that is the last one.
-    pub is_settled: bool,
-    pub first_seen: Instant,
-    /// Whether the API was asked to forget the pod.
-    pub is_deleted: bool,
-    /// What is in the pod's record on the disk.
-    pub saved: Option<Saved>,
+/// Syncs one pod.
+pub(super) struct PodWorker {
+    deps: Arc<WorkerDeps>,
+    inbox: Inbox,
+    uid: String,
+    /// The pod from the API server or from its manifest.
+    desired: Arc<Pod>,
+    /// The pod with its allocated resources. Everything except writes to the API server uses this one.
+    pod: Arc<Pod>,
+    runtime: RuntimeState,
+    volumes: VolumeState,
+    restarts: RestartState,
+    retries: Retries,
+    probes: ProbeState,
+    resize: ResizeState,
+    termination: TerminationState,
+    status: StatusState,
+    checkpoint: CheckpointState,
+    start_span: StartSpan,
 }
 
-/// What follows after a plan was carried out.
+/// The worker's next step after a sync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Next {
-    /// Look again at once.
-    Again,
-    /// Nothing to do before this time, or before something happens.
-    Rest(Option<u64>),
-    /// The pod is no more.
-    Gone,
+enum Next {
+    /// Sync again at once.
+    Sync,
+    /// Wait for an update or a wake-up, at most until this time.
+    Wait(Option<u64>),
+    /// The pod is cleaned up, so the worker exits.
+    Exit,
 }
 
-impl Worker {
-    /// A worker of a pod; `record` is what the agent remembered of it.
+impl PodWorker {
+    /// Creates a worker and publishes the pod at once, so that the admission of the next pod counts its resources.
     pub fn new(
-        shared: Arc<Shared>,
-        mut order: watch::Receiver<Order>,
-        signal: Arc<Signal>,
-        record: Option<Record>,
+        deps: Arc<WorkerDeps>,
+        mut updates: watch::Receiver<PodUpdate>,
+        wakeup: Arc<Wakeup>,
+        checkpoint: Option<PodCheckpoint>,
     ) -> Self {
-        let wanted = order.borrow_and_update().pod.clone();
-        let status = wanted.status.clone().unwrap_or_default();
-        let is_settled = is_over(&wanted);
-        let granted = record
-            .as_ref()
-            .map_or_else(|| resize::granted(&wanted), |record| record.granted.clone());
-        let given = record
-            .as_ref()
-            .map_or_else(|| granted.clone(), |record| record.given.clone());
-        let mut conditions = status.conditions.iter().flatten();
-        let is_cgroup_stale = given != granted || conditions.any(|one| one.type_ == "PodResizeInProgress");
-        let uid = wanted.metadata.uid.clone().unwrap_or_default();
-        let probes = Probes::new(shared.probes.clone(), signal.notify.clone());
-        Self {
-            probes,
-            shared,
-            order,
-            signal,
-            uid,
-            pod: wanted.clone(),
-            wanted,
-            observed: Observed::default(),
-            is_observed: false,
-            is_stale: true,
-            volumes: None,
-            mounted_for: None,
-            refresh_ms: 0,
-            end: None,
-            is_stopped: false,
-            is_held: true,
-            backoff: Backoff::default(),
-            holds: BTreeMap::new(),
-            tries: BTreeMap::new(),
-            failures: BTreeMap::new(),
-            messages: BTreeMap::new(),
-            told: BTreeMap::new(),
-            before: health_of(&status),
-            hooked: None,
-            granted,
-            given,
-            resize: Vec::new(),
-            resize_pending: None,
-            resize_until_ms: None,
-            resize_error: None,
-            is_cgroup_stale,
-            restarting: Vec::new(),
-            coalesce_until_ms: 0,
+        let first = updates.borrow_and_update().clone();
+        let desired = first.pod;
+        let start_span = StartSpan::new(&desired, first.is_removed);
+        let status = StatusState::new(deps.status.clone(), &desired);
+        let mut worker = Self {
+            uid: desired.metadata.uid.clone().unwrap_or_default(),
+            pod: desired.clone(),
+            runtime: RuntimeState::new(deps.runtime.clone()),
+            volumes: VolumeState::new(deps.volumes.clone(), deps.metrics.clone()),
+            restarts: RestartState::default(),
+            retries: Retries::default(),
+            probes: ProbeState::new(deps.prober.clone(), wakeup.notify.clone(), status.current()),
+            resize: ResizeState::new(deps.resize.clone(), &desired, checkpoint.as_ref()),
+            termination: TerminationState::default(),
+            checkpoint: CheckpointState::new(deps.checkpoint.clone(), checkpoint.as_ref()),
+            inbox: Inbox::new(updates, wakeup, deps.stop.clone()),
             status,
-            is_settled,
-            first_seen: Instant::now(),
-            is_deleted: false,
-            saved: record.as_ref().map(Saved::of),
-        }
+            start_span,
+            desired,
+            deps,
+        };
+        worker.apply_update(true);
+        worker.publish();
+        worker
     }
 
-    /// Runs the pod until nothing of it is left, or the agent ends.
+    /// Syncs the pod until it is cleaned up or the kubelet stops.
     pub async fn run(mut self) {
-        self.get_devices().await;
-        while !self.shared.stop.is_cancelled() {
+        self.allocate_devices().await;
+        while !self.deps.stop.is_cancelled() {
             let timer = self
-                .shared
+                .deps
                 .metrics
                 .worker_seconds
                 .with_label_values(&["sync"])
                 .start_timer();
-            let stepped = self.step().await;
+            let synced = self.sync().await;
             timer.observe_duration();
-            let next = match stepped {
+            let next = match synced {
                 Ok(next) => next,
                 Err(error) => {
-                    tracing::debug!(uid = self.uid, %error, "the runtime cannot be asked for a pod");
-                    self.is_stale = true;
-                    Next::Rest(Some(clock::now_ms() + RUNTIME_AWAY_MS))
+                    tracing::debug!(uid = self.uid, %error, "failed to get pod status from the container runtime");
+                    self.runtime.invalidate();
+                    Next::Wait(Some(clock::now_ms() + RUNTIME_RETRY_MS))
                 }
             };
             match next {
-                Next::Again => {}
-                Next::Rest(until_ms) => self.rest(until_ms).await,
-                Next::Gone => return,
+                Next::Sync => {}
+                Next::Wait(until_ms) => self.wait(until_ms).await,
+                Next::Exit => return,
             }
         }
     }
 
-    async fn step(&mut self) -> Result<Next, RuntimeError> {
-        self.is_stale |= self.signal.take();
-        let has_room = self.signal.take_room();
-        if has_room {
-            self.resize_until_ms = None;
+    async fn sync(&mut self) -> Result<Next, RuntimeError> {
+        if self.inbox.wakeup().take_runtime_changed() {
+            self.runtime.invalidate();
         }
-        if self.is_stale {
-            self.observe().await?;
+        let is_capacity_freed = self.inbox.wakeup().take_capacity_freed();
+        if is_capacity_freed {
+            self.resize.retry_now();
         }
-        self.restarting.clear();
-        if self.order.has_changed().unwrap_or(false) {
-            self.take_order(false);
+        if self.runtime.is_stale() {
+            self.refresh().await?;
+        }
+        self.restarts.end_restarts();
+        if self.inbox.has_update() {
+            self.apply_update(false);
         }
         self.refresh_volumes().await;
-        self.follow_resize();
+        self.sync_resize();
         self.publish();
-        if has_room {
-            self.signal.evaluated.notify_waiters();
+        if is_capacity_freed {
+            self.inbox.wakeup().resize_evaluated.notify_waiters();
         }
         let actions = self.plan();
-        self.carry_out(actions).await
+        Ok(self.execute(actions).await)
     }
 
-    /// Waits until there may be something to do.
-    async fn rest(&mut self, until_ms: Option<u64>) {
-        let started_ms = self.status.start_time.as_ref().map(clock::unix_ms);
-        let deadline = plan::deadline_ms(&self.pod, started_ms).filter(|_| self.end.is_none());
-        let latest = clock::now_ms() + LOOK_MS;
-        let next = [until_ms, deadline, Some(latest)]
-            .into_iter()
-            .flatten()
-            .min()
-            .unwrap_or(latest);
-        let stop = self.shared.stop.clone();
-        tokio::select! {
-            () = stop.cancelled() => {}
-            // A supervisor that is gone has no more orders.
-            changed = self.order.changed() => {
-                if changed.is_err() {
-                    stop.cancelled().await;
-                }
-                self.order.mark_changed();
-            }
-            () = self.signal.notify.notified() => {}
-            () = clock::until(next) => self.is_stale |= next == latest,
+    /// Refreshes the runtime status, and probes the containers that are running now.
+    async fn refresh(&mut self) -> Result<(), RuntimeError> {
+        self.runtime.refresh(&self.uid).await?;
+        self.probes
+            .sync(&self.pod, self.runtime.status(), &self.deps.node.settings());
+        if self.termination.is_terminating() {
+            self.probes.stop_startup_and_liveness();
         }
+        Ok(())
     }
 
-    /// Makes the last order the worker's own.
-    pub fn take_order(&mut self, is_first: bool) {
-        let order = self.order.borrow_and_update().clone();
-        if is_first || !Arc::ptr_eq(&order.pod, &self.wanted) {
-            let generation = |pod: &Pod| pod.metadata.generation;
-            if generation(&order.pod) != generation(&self.wanted) {
-                // What failed may go well now.
-                self.holds.clear();
-                self.resize_until_ms = None;
-                self.shared.images.forget(&self.uid);
+    /// Adopts the latest pod update.
+    fn apply_update(&mut self, is_first: bool) {
+        let update = self.inbox.take_update();
+        if is_first || !Arc::ptr_eq(&update.pod, &self.desired) {
+            if update.pod.metadata.generation != self.desired.metadata.generation {
+                // Steps that failed may succeed with the new spec.
+                self.retries.retry_now();
+                self.resize.retry_now();
+                self.deps.starter.images.forget(&self.uid);
             }
-            self.wanted = order.pod.clone();
-            self.update_allocated();
-            if !is_first && !order.is_gone {
-                self.shared.statuses.compare(&self.wanted, &self.wanted, &self.status);
+            self.desired = update.pod.clone();
+            self.update_allocated_pod();
+            if !is_first && !update.is_removed {
+                self.status.reconcile(&self.desired);
             }
         }
-        if let Some(refusal) = &order.refusal
-            && self.end.is_none()
+        if let Some(rejection) = &update.rejection
+            && !self.termination.is_terminating()
         {
-            self.refuse(refusal);
+            self.reject(rejection);
         }
-        let is_over = is_over(&order.pod);
-        let is_deleted = order.pod.metadata.deletion_timestamp.is_some();
-        let ended = order
-            .end
-            .or_else(|| (is_over || is_deleted || order.is_gone).then(End::default));
-        if let Some(ended) = ended {
-            self.ends(ended);
+        if update.requires_termination() {
+            self.terminate(update.termination.unwrap_or_default());
         }
     }
 
-    /// The pod ends from now on. A shorter grace period replaces a longer one; the first reason stays.
-    pub fn ends(&mut self, new: End) {
-        self.probes.quiet();
-        match &mut self.end {
-            Some(end) => {
-                end.grace_s = [end.grace_s, new.grace_s].into_iter().flatten().min();
-                end.failure = end.failure.take().or(new.failure);
-            }
-            None => self.end = Some(new),
-        }
-    }
-
-    /// Recomputes the pod with its allocated resources. A container with a new image or new resources loses its crash backoff.
-    pub fn update_allocated(&mut self) {
-        let pod = resize::allocated(&self.wanted, &self.granted).map_or_else(|| self.wanted.clone(), Arc::new);
-        for (old, new) in parts::specified(&self.pod).zip(parts::specified(&pod)) {
-            if (&old.image, &old.resources) != (&new.image, &new.resources) {
-                self.backoff.forget(&new.name);
-            }
-        }
+    /// Recomputes the pod with its allocated resources. A container with a new image or new resources loses its
+    /// back-off.
+    fn update_allocated_pod(&mut self) {
+        let pod = self.resize.allocated_pod(&self.desired);
+        self.restarts.reset_changed(&self.pod, &pod);
         self.pod = pod;
     }
 
-    fn plan(&self) -> Vec<plan::Action> {
-        let (mut changed, health) = (BTreeSet::new(), self.probes.health());
-        for run in &self.observed.containers {
-            if run.state() != ContainerState::ContainerRunning {
-                continue;
-            }
-            let had = ContainerRecord::read(&run.status.labels, &run.status.annotations).hash;
-            let is_other = |found: parts::Found| container_hash(&found.container) != had;
-            if had != 0 && parts::find(&self.pod, run.name()).is_some_and(is_other) {
-                changed.insert(run.status.id.clone());
-            }
+    /// Allocates the resources in the pod's spec if they fit on the node, and updates the resize conditions.
+    fn sync_resize(&mut self) {
+        let is_terminating = self.termination.is_terminating();
+        let is_newly_allocated = self.resize.allocate(&self.desired, is_terminating);
+        if is_newly_allocated {
+            self.update_allocated_pod();
+            self.retries.reset(RESIZE);
         }
-        let resized = self.resizes().into_iter();
+        self.resize.update_conditions(
+            &self.desired,
+            &self.pod,
+            self.status.current(),
+            self.runtime.status(),
+            is_newly_allocated,
+            is_terminating,
+        );
+    }
+
+    /// Generates and publishes the pod status.
+    fn publish(&mut self) {
+        self.status.publish(&StatusInput {
+            uid: &self.uid,
+            desired: &self.desired,
+            pod: &self.pod,
+            inbox: &self.inbox,
+            runtime: &self.runtime,
+            restarts: &self.restarts,
+            probes: &self.probes,
+            resize: &self.resize,
+            termination: &self.termination,
+        });
+        self.start_span
+            .update(self.status.current(), self.termination.is_terminating());
+    }
+
+    async fn save_checkpoint(&mut self) {
+        self.checkpoint
+            .save(&self.uid, &self.desired, self.status.current(), &self.resize)
+            .await;
+    }
+
+    fn plan(&self) -> Vec<Action> {
+        let resized = self.resize.changes(&self.pod, self.runtime.status()).into_iter();
         let resized = resized
             .map(|(container, change)| (container.name.clone(), change))
             .collect();
-        plan::plan(&View {
+        plan::plan(&SyncInput {
             pod: &self.pod,
-            runtime: &self.observed,
-            is_mounted: self.volumes.is_some(),
-            is_stopped: self.is_stopped,
-            is_held: self.is_held,
-            end: self.end.as_ref(),
-            started_ms: self.status.start_time.as_ref().map(clock::unix_ms),
-            health: &health,
-            changed: &changed,
+            runtime: self.runtime.status(),
+            is_mounted: self.volumes.mounted().is_some(),
+            is_stopped: self.termination.is_stopped(),
+            holds_resources: !self.termination.is_released(),
+            termination: self.termination.get(),
+            started_ms: self.status.start_time_ms(),
+            health: &self.probes.health(),
+            changed: &self.runtime.changed_containers(&self.pod),
             resized: &resized,
-            is_cgroup_stale: self.is_cgroup_stale,
-            backoff: &self.backoff,
-            holds: &self.holds,
+            is_cgroup_stale: self.resize.is_cgroup_stale(),
+            backoff: self.restarts.backoff(),
+            retry_at_ms: self.retries.retry_at_ms(),
             now_ms: clock::now_ms(),
         })
     }
 
-    /// What settings of the node and volumes mean for this pod.
-    pub fn context<'a>(&'a self, settings: &'a engenho_podspec::NodeSettings) -> PodContext<'a> {
+    /// Executes a plan in order. A failed step sets its retry time, which the next plan respects.
+    async fn execute(&mut self, actions: Vec<Action>) -> Next {
+        let mut until_ms: Option<u64> = None;
+        let mut has_acted = false;
+        let starts = actions.iter().filter_map(|action| match action {
+            Action::Start { part, .. } => Some(*part),
+            _ => None,
+        });
+        let starts: BTreeSet<ContainerIndex> = starts.collect();
+        // Containers that were killed and are not started again yet.
+        let mut restarting = BTreeSet::new();
+        for action in actions {
+            let wait = match action {
+                Action::Wait { until_ms } => Some(until_ms),
+                Action::BackOff { part, until_ms } => {
+                    self.report_back_off(part, until_ms);
+                    Some(until_ms)
+                }
+                _ => None,
+            };
+            if let Some(wait) = wait {
+                until_ms = Some(until_ms.map_or(wait, |until| until.min(wait)));
+                continue;
+            }
+            has_acted = true;
+            let continues = match action {
+                Action::Mount => self.mount_volumes().await,
+                Action::Sandbox { attempt, is_change } => self.create_sandbox(attempt, is_change).await,
+                Action::Kill {
+                    id,
+                    part,
+                    reason,
+                    message,
+                } => {
+                    if starts.contains(&part) {
+                        restarting.insert(part);
+                        if let Some(instance) = self.runtime.instance(&id) {
+                            self.restarts.begin_restart(instance.clone());
+                        }
+                    }
+                    self.kill_container(&id, part, reason, message).await
+                }
+                Action::Start {
+                    part,
+                    attempt,
+                    ended_ms,
+                } => {
+                    let continues = self.start_container(part, attempt, ended_ms).await;
+                    if restarting.remove(&part) {
+                        self.status.coalesce_after_restart();
+                    }
+                    continues
+                }
+                Action::Resize => {
+                    if self.resize.actuate(&self.pod, &mut self.runtime).await {
+                        self.retries.reset(RESIZE);
+                    } else {
+                        self.retries.failed(RESIZE);
+                    }
+                    true
+                }
+                Action::Terminate(termination) => {
+                    self.terminate(termination);
+                    false
+                }
+                Action::Stop => {
+                    self.kill_pod().await;
+                    false
+                }
+                Action::Release => {
+                    self.release().await;
+                    false
+                }
+                Action::Finish => return self.finish().await,
+                Action::Wait { .. } | Action::BackOff { .. } => true,
+            };
+            // A pod update does not split a restart: the next plan would apply the restart policy to the killed
+            // container.
+            let is_outdated =
+                self.inbox.has_update() && (restarting.is_empty() || self.is_interrupted(InterruptOn::Termination));
+            if !continues || is_outdated {
+                return Next::Sync;
+            }
+        }
+        if has_acted {
+            return Next::Sync;
+        }
+        self.save_checkpoint().await;
+        self.runtime.collect_garbage(self.status.is_evicted()).await;
+        Next::Wait(until_ms.into_iter().chain(self.resize.retry_at_ms()).min())
+    }
+
+    /// Waits for a pod update, a wake-up, `until_ms`, the active deadline or the periodic resync.
+    async fn wait(&mut self, until_ms: Option<u64>) {
+        let deadline = plan::deadline_ms(&self.pod, self.status.start_time_ms());
+        let deadline = deadline.filter(|_| !self.termination.is_terminating());
+        let resync = clock::now_ms() + RESYNC_MS;
+        let next = [until_ms, deadline].into_iter().flatten().fold(resync, u64::min);
+        if self.inbox.wait(next).await && next == resync {
+            self.runtime.invalidate();
+        }
+    }
+
+    /// Awaits a long operation, and keeps the status of the pod's other containers up to date meanwhile. Returns `None`
+    /// if a pod update or the kubelet's stop interrupts it.
+    async fn interruptible<T: Send>(
+        &mut self,
+        on: InterruptOn,
+        operation: impl Future<Output = T> + Send,
+    ) -> Option<T> {
+        let mut operation = Box::pin(operation);
+        let mut has_update = false;
+        let done = loop {
+            let received = tokio::select! {
+                biased;
+                done = &mut operation => break Some(done),
+                received = self.inbox.receive() => received,
+            };
+            match received {
+                Received::Stop => break None,
+                Received::Update => {
+                    has_update = true;
+                    if self.is_interrupted(on) {
+                        break None;
+                    }
+                }
+                Received::Wakeup => {
+                    if self.inbox.wakeup().take_runtime_changed() && self.refresh().await.is_err() {
+                        self.runtime.invalidate();
+                    }
+                    self.publish();
+                }
+            }
+        };
+        if has_update {
+            // The update was only inspected, so the next sync still has to apply it.
+            self.inbox.mark_unread();
+        }
+        done
+    }
+
+    fn is_interrupted(&self, on: InterruptOn) -> bool {
+        self.inbox.interrupts(on, &self.desired, &self.termination)
+    }
+
+    /// Returns the pod together with the node settings, its user namespace and the groups of its volumes.
+    fn context<'a>(&'a self, settings: &'a NodeSettings) -> PodContext<'a> {
         PodContext {
             pod: &self.pod,
             node: settings,
-            ids: self.shared.ids_of(&self.pod),
-            groups: self
-                .volumes
-                .as_ref()
-                .map_or(&[], |volumes| &volumes.supplemental_groups),
+            ids: self.deps.user_namespaces.allocate(&self.pod),
+            groups: self.volumes.supplemental_groups(),
         }
     }
 }
 
-/// What a status says of containers that run, by their ids.
-pub(super) fn health_of(status: &PodStatus) -> BTreeMap<String, Health> {
-    use crate::probes::Verdict::{Failure, Success};
-    let lists = [&status.container_statuses, &status.init_container_statuses];
-    let running = lists.into_iter().flatten().flatten().filter(|one| {
-        let state = one.state.as_ref();
-        state.is_some_and(|state| state.running.is_some())
-    });
-    let health = running.filter_map(|one| {
-        let id = one.container_id.as_ref()?.rsplit('/').next()?.to_owned();
-        let health = Health {
-            startup: (one.started == Some(true)).then_some(Success),
-            liveness: None,
-            readiness: Some(if one.ready { Success } else { Failure }),
+// Starting the pod. A step that returns `bool` returns true if the rest of the plan can be executed.
+impl PodWorker {
+    /// Allocates the pod's device plugin devices, before anything of it starts.
+    async fn allocate_devices(&mut self) {
+        if self.termination.is_terminating() {
+            return;
+        }
+        let (devices, pod) = (self.deps.devices.clone(), self.pod.clone());
+        match self
+            .interruptible(InterruptOn::Termination, devices.allocate(&pod))
+            .await
+        {
+            // A restarted kubelet must not give the devices to another pod.
+            Some(Ok(true)) => self.save_checkpoint().await,
+            Some(Ok(false)) | None => {}
+            Some(Err(problem)) => self.reject(&AdmissionError {
+                reason: "UnexpectedAdmissionError".to_owned(),
+                message: format!("Allocate failed due to {problem}, which is unexpected"),
+                shortages: Vec::new(),
+            }),
+        }
+    }
+
+    async fn mount_volumes(&mut self) -> bool {
+        let setting_up = self.volumes.set_up(self.pod.clone());
+        match self.interruptible(InterruptOn::Termination, setting_up).await {
+            None => false,
+            Some(Ok(volumes)) => {
+                self.volumes.set_mounted(volumes, self.pod.clone());
+                self.retries.reset(MOUNT);
+                true
+            }
+            Some(Err(error)) => {
+                for failure in error.failures {
+                    self.deps.recorder.warning(&self.pod, failure.reason, failure.message);
+                }
+                self.retries.failed(MOUNT);
+                false
+            }
+        }
+    }
+
+    /// Sets up the mounted volumes again after a pod update.
+    async fn refresh_volumes(&mut self) {
+        if self.termination.is_terminating() || !self.volumes.needs_refresh(&self.pod) {
+            return;
+        }
+        if !self.mount_volumes().await {
+            self.retries.reset(MOUNT);
+            self.volumes.delay_refresh(RETRY_MS_MAX);
+        }
+    }
+
+    async fn create_sandbox(&mut self, attempt: u32, is_change: bool) -> bool {
+        match Box::pin(self.try_create_sandbox(attempt, is_change)).await {
+            Ok(Some(())) => {
+                self.retries.reset(SANDBOX);
+                true
+            }
+            Ok(None) => false,
+            Err(error) => {
+                self.deps.recorder.warning(&self.pod, error.reason, error.message);
+                self.retries.failed(SANDBOX);
+                false
+            }
+        }
+    }
+
+    /// Returns `None` if interrupted.
+    async fn try_create_sandbox(&mut self, attempt: u32, is_change: bool) -> Result<Option<()>, SandboxError> {
+        let (deps, pod) = (self.deps.clone(), self.pod.clone());
+        if is_change {
+            let message = "Pod sandbox changed, it will be killed and re-created.";
+            deps.recorder.normal(&pod, "SandboxChanged", message);
+            let killing = deps
+                .killer
+                .kill_pod(pod.clone(), self.runtime.status().clone(), Termination::default());
+            self.runtime.invalidate();
+            let Some(killed) = self.interruptible(InterruptOn::Termination, killing).await else {
+                return Ok(None);
+            };
+            killed.map_err(|error| SandboxError {
+                reason: "FailedKillPod",
+                message: format!("error killing pod: {error}"),
+            })?;
+        }
+        let preparing = deps.sandboxes.prepare_claims(&pod);
+        let Some(prepared) = self.interruptible(InterruptOn::Termination, preparing).await else {
+            return Ok(None);
         };
-        Some((id, health))
-    });
-    health.collect()
+        prepared?;
+        let settings = deps.node.settings();
+        let handler = deps.sandboxes.runtime_handler(&pod).await?;
+        let config = deps.sandboxes.prepare(self.context(&settings), attempt).await?;
+        if deps.user_namespaces.allocate(&pod).is_some() {
+            // Checkpoint the ID range before it is in use, or a restarted kubelet could give it to another pod.
+            self.save_checkpoint().await;
+        }
+        // Even a failed call may leave a sandbox behind.
+        self.runtime.invalidate();
+        deps.sandboxes.run(config, &handler).await.map(Some)
+    }
+
+    /// Starts a container. The plan continues after a failure, unless a regular init container failed.
+    async fn start_container(&mut self, part: ContainerIndex, attempt: Option<u32>, ended_ms: Option<u64>) -> bool {
+        let Some(spec) = containers::at(&self.pod, part) else {
+            return false;
+        };
+        let name = &spec.container.name;
+        let kind = part.metric_label();
+        self.deps.metrics.started_containers.with_label_values(&[kind]).inc();
+        match Box::pin(self.try_start_container(&spec, attempt, ended_ms)).await {
+            Ok(Some(())) => {
+                self.restarts.started(name);
+                self.retries.reset(name);
+                true
+            }
+            Ok(None) => false,
+            Err(error) => {
+                let labels = [kind, error.reason];
+                self.deps.metrics.failed_containers.with_label_values(&labels).inc();
+                self.retries.container_failed(name, error.until_ms);
+                self.restarts.start_failed(name, error.reason, error.message);
+                self.publish();
+                !matches!(part, ContainerIndex::Init(_)) || is_sidecar(&spec.container)
+            }
+        }
+    }
+
+    /// Returns `None` if interrupted.
+    async fn try_start_container(
+        &mut self,
+        spec: &PodContainer,
+        attempt: Option<u32>,
+        ended_ms: Option<u64>,
+    ) -> Result<Option<()>, StartError> {
+        let Some(ready) = self.runtime.status().ready() else {
+            return Ok(None);
+        };
+        let (sandbox_id, sandbox_attempt) = (ready.id.clone(), runtime_status::attempt(ready));
+        let (deps, container) = (self.deps.clone(), &*spec.container);
+        let settings = deps.node.settings();
+        let sandbox = sandbox_config(&self.context(&settings), sandbox_attempt)
+            .map_err(StartError::config)?
+            .config;
+        let (name, policy) = (container.image.as_deref(), container.image_pull_policy.as_deref());
+        let Some(image) = self.ensure_image(spec, &sandbox, name, policy).await? else {
+            return Ok(None);
+        };
+        let mut image_volumes = BTreeMap::new();
+        let sources = start::image_volumes(&self.pod, spec, self.volumes.mounted());
+        for (volume, source) in sources {
+            let (name, policy) = (source.reference.as_deref(), source.pull_policy.as_deref());
+            let Some(image) = self.ensure_image(spec, &sandbox, name, policy).await? else {
+                return Ok(None);
+            };
+            image_volumes.insert(volume, image.reference);
+        }
+        let input = ConfigInput {
+            context: self.context(&settings),
+            spec,
+            attempt,
+            image,
+            image_volumes,
+            sandbox: &sandbox,
+            runtime_status: self.runtime.status(),
+            volumes: self.volumes.mounted(),
+        };
+        let config = deps.starter.configure(input).await?;
+        if let Some(ended_ms) = ended_ms {
+            self.restarts.advance_backoff(&container.name, ended_ms);
+        }
+        self.runtime.invalidate();
+        let id = deps
+            .starter
+            .create_and_start(&self.pod, spec, &sandbox_id, sandbox, config)
+            .await?;
+        self.resize.set_actuated(container);
+        self.run_post_start(spec, id).await
+    }
+
+    /// Ensures that the image of a container or of one of its image volumes is present. Returns `None` if interrupted.
+    async fn ensure_image(
+        &mut self,
+        spec: &PodContainer,
+        sandbox: &v1::PodSandboxConfig,
+        image: Option<&str>,
+        policy: Option<&str>,
+    ) -> Result<Option<LocalImage>, StartError> {
+        let (deps, pod) = (self.deps.clone(), self.pod.clone());
+        let handler = deps.sandboxes.runtime_handler(&pod).await;
+        let handler = handler.map_err(|error| StartError::config(error.message))?;
+        let request = ImageRequest {
+            pod: &pod,
+            path: &spec.path,
+            image: image.unwrap_or_default(),
+            policy,
+            handler: &handler,
+            sandbox,
+        };
+        let ensuring = Box::pin(deps.starter.ensure_image(&request));
+        self.interruptible(InterruptOn::SpecChange, ensuring).await.transpose()
+    }
+
+    /// Runs a started container's postStart hook, and kills the container if the hook fails. Returns `None` if
+    /// interrupted.
+    async fn run_post_start(&mut self, spec: &PodContainer, id: String) -> Result<Option<()>, StartError> {
+        let lifecycle = spec.container.lifecycle.as_ref();
+        let Some(hook) = lifecycle.and_then(|lifecycle| lifecycle.post_start.as_ref()) else {
+            return Ok(Some(()));
+        };
+        let (deps, pod) = (self.deps.clone(), self.pod.clone());
+        let address = start::pod_ips(&pod, self.runtime.status(), &deps.node.settings())
+            .first()
+            .copied();
+        self.probes.set_in_post_start(Some(id.clone()));
+        let running = Box::pin(deps.starter.run_post_start(&pod, spec, &id, address, hook));
+        let ran = self.interruptible(InterruptOn::Termination, running).await;
+        self.probes.set_in_post_start(None);
+        self.runtime.invalidate();
+        let failure = match ran {
+            None => return Ok(None),
+            Some(Ok(())) => return Ok(Some(())),
+            Some(Err(failure)) => failure,
+        };
+        let name = &spec.container.name;
+        let instance = ContainerInstance::unobserved(id, name.clone());
+        let message = "FailedPostStartHook".to_owned();
+        let request = KillRequest::new(&pod, &spec.container, instance, KillReason::Other, message);
+        let killing = Box::pin(deps.killer.kill_container(request));
+        if let Some(Err(error)) = self.interruptible(InterruptOn::Termination, killing).await {
+            tracing::info!(container = name, %error, "failed to kill container after its postStart hook failed");
+        }
+        Err(failure)
+    }
+
+    fn report_back_off(&mut self, part: ContainerIndex, until_ms: u64) {
+        if let Some(spec) = containers::at(&self.pod, part)
+            && self
+                .restarts
+                .report_back_off(&self.deps.recorder, &self.pod, &spec, until_ms)
+        {
+            self.publish();
+        }
+    }
+}
+
+// Killing containers and terminating the pod.
+impl PodWorker {
+    /// Fails a pod that did not pass admission. Nothing of it has run.
+    fn reject(&mut self, rejection: &AdmissionError) {
+        self.deps
+            .recorder
+            .warning(&self.pod, rejection.reason.clone(), rejection.message.clone());
+        self.status.reject(&self.desired, &self.pod, rejection);
+        self.terminate(Termination::default());
+    }
+
+    /// Begins the pod's termination, or shortens its grace period.
+    fn terminate(&mut self, termination: Termination) {
+        self.probes.stop_startup_and_liveness();
+        self.termination.begin(termination);
+    }
+
+    /// Kills one container. Returns true if it has stopped.
+    async fn kill_container(&mut self, id: &str, part: ContainerIndex, reason: KillReason, message: String) -> bool {
+        self.runtime.invalidate();
+        let (Some(instance), Some(spec)) = (self.runtime.instance(id).cloned(), containers::at(&self.pod, part)) else {
+            return false;
+        };
+        let request = KillRequest::new(&self.pod, &spec.container, instance, reason, message);
+        let deps = self.deps.clone();
+        let killing = Box::pin(deps.killer.kill_container(request));
+        match self.interruptible(InterruptOn::Termination, killing).await {
+            Some(Ok(())) => true,
+            Some(Err(error)) => {
+                let message = format!("error killing container {}: {error}", spec.container.name);
+                deps.recorder.warning(&self.pod, "FailedKillPod", message);
+                self.back_off_termination().await;
+                false
+            }
+            None => false,
+        }
+    }
+
+    /// Stops all containers and sandboxes of the terminating pod.
+    async fn kill_pod(&mut self) {
+        let deps = self.deps.clone();
+        let termination = self.termination.get().cloned().unwrap_or_default();
+        let killing = deps
+            .killer
+            .kill_pod(self.pod.clone(), self.runtime.status().clone(), termination);
+        self.runtime.invalidate();
+        match self.interruptible(InterruptOn::ShorterGrace, killing).await {
+            Some(Ok(())) => {
+                self.termination.mark_stopped();
+                self.retries.reset(TERMINATE);
+            }
+            Some(Err(error)) => {
+                deps.recorder
+                    .warning(&self.pod, "FailedKillPod", format!("error killing pod: {error}"));
+                self.back_off_termination().await;
+            }
+            None => {}
+        }
+    }
+
+    /// Releases the node resources of the stopped pod.
+    async fn release(&mut self) {
+        let (deps, uid) = (self.deps.clone(), self.uid.clone());
+        match self
+            .interruptible(InterruptOn::ShorterGrace, deps.cleanup.release(&uid))
+            .await
+        {
+            Some(Ok(())) => {
+                self.termination.mark_released();
+                self.volumes.set_unmounted();
+                self.retries.reset(TERMINATE);
+            }
+            Some(Err(problem)) => {
+                tracing::info!(uid = self.uid, problem, "failed to release pod resources; retrying");
+                self.back_off_termination().await;
+            }
+            None => {}
+        }
+    }
+
+    /// Waits before a failed kill or release is retried.
+    async fn back_off_termination(&mut self) {
+        let until_ms = self.retries.next_retry_ms(TERMINATE);
+        self.interruptible(InterruptOn::ShorterGrace, clock::until(until_ms))
+            .await;
+    }
+
+    /// Publishes the final status of a terminated pod. Its dead containers and logs stay until the pod is removed.
+    async fn finish(&mut self) -> Next {
+        self.publish();
+        self.status.finalize();
+        let update = self.inbox.peek_update();
+        if update.is_removed {
+            if let Err(problem) = self.remove().await {
+                tracing::info!(uid = self.uid, problem, "failed to clean up removed pod; retrying");
+                self.runtime.invalidate();
+                return Next::Wait(Some(clock::now_ms() + CLEANUP_RETRY_MS));
+            }
+            return Next::Exit;
+        }
+        self.save_checkpoint().await;
+        if update.pod.metadata.deletion_timestamp.is_some() {
+            self.status.delete_pod(&self.desired);
+        }
+        self.runtime.collect_garbage(self.status.is_evicted()).await;
+        Next::Wait(None)
+    }
+
+    /// Deletes everything that is left of a removed pod.
+    async fn remove(&self) -> Result<(), String> {
+        self.runtime.remove_all().await.map_err(|error| error.to_string())?;
+        let settings = self.deps.node.settings();
+        let log_dir = PathBuf::from(log_directory(&self.context(&settings)));
+        self.deps.cleanup.remove(&self.uid, log_dir).await?;
+        self.status.forget(&self.uid);
+        Ok(())
+    }
 }

@@ -2,15 +2,15 @@
 
 use std::net::IpAddr;
 
+use engenho_podspec::NodeSettings;
 use http::Response;
 use serde_json::{Value, json};
 
-use super::answer::{self, Body, Problem};
-use crate::eviction::{Least, Signal};
-use crate::shared::Shared;
+use super::response::{self, Body, RequestError};
+use crate::eviction::{Signal, ThresholdValue};
+use crate::options::Tuning;
 
-pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
-    let (settings, tuning) = (shared.settings(), &shared.tuning);
+pub(super) fn handle(settings: &NodeSettings, tuning: &Tuning) -> Result<Response<Body>, RequestError> {
     let dns: Vec<String> = settings.cluster_dns.iter().map(IpAddr::to_string).collect();
     let reserved: serde_json::Map<String, Value> = settings
         .reserved
@@ -19,19 +19,19 @@ pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
         .collect();
     let eviction = &tuning.eviction;
     let named = |signal: &Signal, text: String| (signal.name(), text);
-    let written = |least: Least| match least {
-        Least::Amount(amount) => amount.to_string(),
-        Least::Percent(percent) => format!("{percent}%"),
+    let written = |value: ThresholdValue| match value {
+        ThresholdValue::Amount(amount) => amount.to_string(),
+        ThresholdValue::Percent(percent) => format!("{percent}%"),
     };
     let hard = eviction
-        .least
+        .hard
         .iter()
-        .map(|(signal, least)| named(signal, written(*least)));
+        .map(|(signal, value)| named(signal, written(*value)));
     let soft = || eviction.soft.iter();
-    let patience = soft().map(|(signal, soft)| named(signal, format!("{}s", soft.patience_ms / 1000)));
-    let soft = soft().map(|(signal, soft)| named(signal, written(soft.least)));
+    let grace_period = soft().map(|(signal, soft)| named(signal, format!("{}s", soft.grace_period_ms / 1000)));
+    let soft = soft().map(|(signal, soft)| named(signal, written(soft.value)));
     let pods = settings.capacity.get("pods").map(|pods| pods.value());
-    answer::json(&json!({"kubeletconfig": {
+    response::json(&json!({"kubeletconfig": {
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "clusterDomain": settings.cluster_domain,
@@ -46,9 +46,9 @@ pub(super) fn answer(shared: &Shared) -> Result<Response<Body>, Problem> {
         "maxPods": pods,
         "evictionHard": Value::from_iter(hard),
         "evictionSoft": Value::from_iter(soft),
-        "evictionSoftGracePeriod": Value::from_iter(patience),
+        "evictionSoftGracePeriod": Value::from_iter(grace_period),
         "evictionMaxPodGracePeriod": eviction.soft_grace_s_max,
-        "shutdownGracePeriod": format!("{}s", tuning.shutdown.whole.as_secs()),
+        "shutdownGracePeriod": format!("{}s", tuning.shutdown.total.as_secs()),
         "shutdownGracePeriodCriticalPods": format!("{}s", tuning.shutdown.for_critical.as_secs()),
         "evictionPressureTransitionPeriod": format!("{}s", eviction.transition_ms / 1000),
         "imageGCHighThresholdPercent": tuning.images.high_percent,

@@ -2,17 +2,17 @@
 
 use http::{Response, StatusCode};
 
-use super::answer::{Body, text};
-use crate::handle::AgentHandle;
+use super::response::{Body, text};
+use crate::handle::KubeletHandle;
 
 /// Names of the checks. `ping` and `log` always pass.
 pub(super) const CHECKS: [&str; 3] = ["ping", "log", "syncloop"];
 
 /// Runs all checks, or only the one named by `part`.
-pub(super) fn answer(agent: &AgentHandle, part: &str, query: &str) -> Response<Body> {
+pub(super) fn handle(kubelet: &KubeletHandle, part: &str, query: &str) -> Response<Body> {
     let problem = |check: &str| {
         let is_own = check == "syncloop";
-        if is_own { agent.health().err() } else { None }
+        if is_own { kubelet.health().err() } else { None }
     };
     if !part.is_empty() {
         return match CHECKS.iter().find(|check| **check == part) {

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -25,21 +26,33 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(90);
 /// Delay after a failed accept, for example because of too many open files.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
+/// A type-erased connection, so that the HTTP server is compiled only once.
+trait Connection: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Connection for T {}
+
 impl Server {
     /// Serves an HTTP/1.1 connection from this cluster's API server, whose requests are already authorised. Completes
     /// when the connection closes or is upgraded; upgraded streams continue in their own task.
-    pub async fn serve_trusted(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) {
-        self.serve(connection, Caller::ApiServer).await;
+    pub fn serve_trusted(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static) -> BoxFuture<'_, ()> {
+        self.serve(Box::new(connection), Caller::ApiServer)
     }
 
     /// Serves a port, such as 10250, until `stop` is cancelled, then closes all connections. `tls` must request a
     /// client certificate signed by the cluster CA without requiring one, and should offer only `http/1.1` in ALPN.
-    pub async fn listen(&self, listener: TcpListener, tls: Arc<rustls::ServerConfig>, stop: CancellationToken) {
-        let connections = TaskTracker::new();
-        stop.run_until_cancelled(self.accept(&listener, &TlsAcceptor::from(tls), &stop, &connections))
-            .await;
-        connections.close();
-        connections.wait().await;
+    pub fn listen(
+        &self,
+        listener: TcpListener,
+        tls: Arc<rustls::ServerConfig>,
+        stop: CancellationToken,
+    ) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let connections = TaskTracker::new();
+            stop.run_until_cancelled(self.accept(&listener, &TlsAcceptor::from(tls), &stop, &connections))
+                .await;
+            connections.close();
+            connections.wait().await;
+        })
     }
 
     async fn accept(
@@ -49,9 +62,9 @@ impl Server {
         stop: &CancellationToken,
         connections: &TaskTracker,
     ) {
-        let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
         // The semaphore is never closed.
-        while let Ok(place) = places.clone().acquire_owned().await {
+        while let Ok(permit) = permits.clone().acquire_owned().await {
             let tcp = match listener.accept().await {
                 Ok((tcp, _)) => tcp,
                 Err(error) => {
@@ -62,7 +75,7 @@ impl Server {
             };
             let (server, tls, stop) = (self.clone(), tls.clone(), stop.clone());
             connections.spawn(async move {
-                let _place = place;
+                let _permit = permit;
                 stop.run_until_cancelled(server.secure(tcp, tls)).await;
             });
         }
@@ -78,23 +91,25 @@ impl Server {
         };
         let certificates = secured.get_ref().1.peer_certificates();
         let own = certificates.and_then(<[_]>::first).map(|own| own.clone().into_owned());
-        self.serve(secured, Caller::Other(own)).await;
+        self.serve(Box::new(secured), Caller::Other(own)).await;
     }
 
-    async fn serve(&self, connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, caller: Caller) {
-        let server = self.clone();
-        let service = service_fn(move |request| {
-            let (server, caller) = (server.clone(), caller.clone());
-            async move { Ok::<_, Infallible>(server.answer(request, &caller).await) }
-        });
-        let served = http1::Builder::new()
-            .timer(TokioTimer::new())
-            .header_read_timeout(REQUEST_TIMEOUT)
-            .serve_connection(TokioIo::new(connection), service)
-            .with_upgrades()
-            .await;
-        if let Err(error) = served {
-            tracing::debug!(%error, "kubelet API connection failed");
-        }
+    fn serve(&self, connection: Box<dyn Connection>, caller: Caller) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let server = self.clone();
+            let service = service_fn(move |request| {
+                let (server, caller) = (server.clone(), caller.clone());
+                async move { Ok::<_, Infallible>(server.handle(request, &caller).await) }
+            });
+            let served = http1::Builder::new()
+                .timer(TokioTimer::new())
+                .header_read_timeout(REQUEST_TIMEOUT)
+                .serve_connection(TokioIo::new(connection), service)
+                .with_upgrades()
+                .await;
+            if let Err(error) = served {
+                tracing::debug!(%error, "kubelet API connection failed");
+            }
+        })
     }
 }

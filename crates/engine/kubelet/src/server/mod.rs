@@ -6,16 +6,16 @@
 //!
 //! `route` parses the path, and the other modules hold the handlers.
 
-mod access;
-mod answer;
+mod auth;
 mod config;
-mod counters;
-mod files;
 mod health;
 mod listen;
 mod logs;
 mod metrics;
+mod node_logs;
 mod pods;
+mod request_metrics;
+mod response;
 mod route;
 mod streams;
 
@@ -25,14 +25,17 @@ use http::{Request, Response};
 use k8s_openapi::api::core::v1::Pod;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
-use self::access::Access;
-pub use self::answer::Body;
-use self::answer::Problem;
-use self::counters::Counters;
+use self::auth::Auth;
+use self::request_metrics::RequestMetrics;
+pub use self::response::Body;
+use self::response::RequestError;
 use self::route::Route;
-use crate::handle::{AgentHandle, PodView};
-use crate::shared::Shared;
+use crate::cgroups::Cgroups;
+use crate::handle::{KubeletHandle, PodView};
+use crate::options::Tuning;
 
 /// Maximum number of concurrent exec, attach, port-forward and run requests.
 const STREAMS_MAX: usize = 512;
@@ -43,7 +46,20 @@ const WATCHES_MAX: usize = 32;
 /// Options for [`Server::new`].
 pub struct ServerOptions {
     /// The kubelet to serve.
-    pub agent: AgentHandle,
+    pub kubelet: KubeletHandle,
+}
+
+/// Dependencies of the server beyond the public methods of [`KubeletHandle`].
+pub(crate) struct ServerDeps {
+    /// For TokenReviews and SubjectAccessReviews.
+    pub client: kube::Client,
+    /// For `/configz`.
+    pub tuning: Tuning,
+    /// For `/metrics/cadvisor`.
+    pub cgroups: Cgroups,
+    /// Runs the streaming connections.
+    pub tasks: TaskTracker,
+    pub stop: CancellationToken,
 }
 
 /// The origin of a request.
@@ -60,9 +76,9 @@ pub enum Caller {
 pub struct Server(Arc<Inner>);
 
 struct Inner {
-    agent: AgentHandle,
-    access: Access,
-    counters: Counters,
+    kubelet: KubeletHandle,
+    auth: Auth,
+    request_metrics: RequestMetrics,
     streams: Arc<Semaphore>,
     watches: Arc<Semaphore>,
 }
@@ -73,11 +89,11 @@ impl Server {
     /// # Errors
     /// The request metrics cannot be registered.
     pub fn new(options: ServerOptions) -> Result<Self, prometheus::Error> {
-        let client = options.agent.pods.shared().client.clone();
+        let client = options.kubelet.server.client.clone();
         Ok(Self(Arc::new(Inner {
-            access: Access::new(client),
-            counters: Counters::new()?,
-            agent: options.agent,
+            auth: Auth::new(client),
+            request_metrics: RequestMetrics::new()?,
+            kubelet: options.kubelet,
             streams: Arc::new(Semaphore::new(STREAMS_MAX)),
             watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         })))
@@ -85,40 +101,43 @@ impl Server {
 
     /// Handles a request. The body is ignored, because no route uses one. Exec, attach and port-forward need a
     /// connection with `hyper`'s upgrades enabled.
-    pub async fn answer<B: Send>(&self, mut request: Request<B>, caller: &Caller) -> Response<Body> {
-        let _counted = self.0.counters.request(&request, matches!(caller, Caller::ApiServer));
-        let answered = async {
+    pub async fn handle<B: Send>(&self, mut request: Request<B>, caller: &Caller) -> Response<Body> {
+        let _in_flight = self
+            .0
+            .request_metrics
+            .request(&request, matches!(caller, Caller::ApiServer));
+        let handled = async {
             if let Caller::Other(certificate) = caller {
-                let node = self.0.agent.node_name();
-                self.0.access.check(&node, &request, certificate.as_ref()).await?;
+                let node = self.0.kubelet.node_name();
+                self.0.auth.check(&node, &request, certificate.as_ref()).await?;
             }
             let route = Route::read(request.method(), request.uri().path())?;
-            self.0.act(route, &mut request).await
+            self.0.dispatch(route, &mut request).await
         };
-        answered.await.unwrap_or_else(Problem::into_response)
+        handled.await.unwrap_or_else(RequestError::into_response)
     }
 }
 
 impl Inner {
-    fn shared(&self) -> &Arc<Shared> {
-        self.agent.pods.shared()
+    fn deps(&self) -> &ServerDeps {
+        &self.kubelet.server
     }
 
-    async fn act<B>(&self, route: Route, request: &mut Request<B>) -> Result<Response<Body>, Problem> {
+    async fn dispatch<B>(&self, route: Route, request: &mut Request<B>) -> Result<Response<Body>, RequestError> {
         let query = request.uri().query().unwrap_or_default().to_owned();
         match route {
-            Route::Health(part) => Ok(health::answer(&self.agent, &part, &query)),
-            Route::Pods => pods::all(&self.agent),
-            Route::RunningPods => pods::running(&self.agent),
-            Route::Summary => metrics::summary(&self.agent, &query).await,
+            Route::Health(part) => Ok(health::handle(&self.kubelet, &part, &query)),
+            Route::Pods => pods::all(&self.kubelet),
+            Route::RunningPods => pods::running(&self.kubelet),
+            Route::Summary => metrics::summary(&self.kubelet, &query).await,
             Route::Metrics(kind) => self.metrics(kind).await,
-            Route::Config => config::answer(self.shared()),
+            Route::Config => config::handle(&self.kubelet.settings(), &self.deps().tuning),
             Route::ContainerLogs(target) => self.container_logs(&target, &query).await,
             Route::Run(target) => self.run(&target, &query).await,
             Route::Exec(target) => self.exec(&target, &query, request),
             Route::Attach(target) => self.attach(&target, &query, request),
             Route::PortForward(target) => self.port_forward(&target, request),
-            Route::NodeLogs(path) => files::answer(&path).await,
+            Route::NodeLogs(path) => node_logs::handle(&path).await,
         }
     }
 }
@@ -134,9 +153,9 @@ struct Target {
 
 impl Target {
     /// Looks up the pod, without checking the container.
-    fn find(&self, agent: &AgentHandle) -> Result<Arc<PodView>, Problem> {
-        let found = agent.pod(&self.namespace, &self.pod, self.uid.as_deref());
-        found.map_err(|_| Problem::not_found("pod does not exist"))
+    fn find(&self, kubelet: &KubeletHandle) -> Result<Arc<PodView>, RequestError> {
+        let found = kubelet.pod(&self.namespace, &self.pod, self.uid.as_deref());
+        found.map_err(|_| RequestError::not_found("pod does not exist"))
     }
 }
 

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 
-use super::answer::{Body, Problem, json};
-use crate::handle::{AgentHandle, PodView};
+use super::response::{Body, RequestError, json};
+use crate::handle::{KubeletHandle, PodView};
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -20,7 +20,7 @@ struct PodList<'p> {
     items: Vec<&'p Pod>,
 }
 
-fn list<'p>(pods: impl Iterator<Item = &'p Pod>) -> Result<Response<Body>, Problem> {
+fn list<'p>(pods: impl Iterator<Item = &'p Pod>) -> Result<Response<Body>, RequestError> {
     json(&PodList {
         kind: "PodList",
         api_version: "v1",
@@ -30,14 +30,14 @@ fn list<'p>(pods: impl Iterator<Item = &'p Pod>) -> Result<Response<Body>, Probl
 }
 
 /// Lists the pods bound to this node, with their latest statuses.
-pub(super) fn all(agent: &AgentHandle) -> Result<Response<Body>, Problem> {
-    let views = agent.pods();
+pub(super) fn all(kubelet: &KubeletHandle) -> Result<Response<Body>, RequestError> {
+    let views = kubelet.pods();
     list(views.iter().map(|view| &*view.pod))
 }
 
 /// Lists the pods that have a ready sandbox, with only the fields that the runtime has.
-pub(super) fn running(agent: &AgentHandle) -> Result<Response<Body>, Problem> {
-    let views = agent.pods();
+pub(super) fn running(kubelet: &KubeletHandle) -> Result<Response<Body>, RequestError> {
+    let views = kubelet.pods();
     let running = views.iter().filter(|view| view.sandbox.is_some());
     let pods: Vec<Pod> = running.map(as_runtime_sees).collect();
     list(pods.iter())

@@ -4,13 +4,13 @@ use http::{Method, StatusCode};
 use percent_encoding::percent_decode_str;
 
 use super::Target;
-use super::answer::Problem;
+use super::response::RequestError;
 
 /// A metrics endpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
     /// `/metrics`: the kubelet's own metrics.
-    Agent,
+    Kubelet,
     /// `/metrics/resource`: CPU and memory usage, for autoscalers.
     Resource,
     /// `/metrics/cadvisor`: detailed container metrics.
@@ -46,7 +46,7 @@ impl Route {
     ///
     /// # Errors
     /// The path is unknown (404) or not UTF-8 (400), or the method is not allowed (405).
-    pub fn read(method: &Method, path: &str) -> Result<Self, Problem> {
+    pub fn read(method: &Method, path: &str) -> Result<Self, RequestError> {
         let (read, written) = (*method == Method::GET, *method == Method::POST);
         if let Some(file) = path.strip_prefix("/logs")
             && (file.is_empty() || file.starts_with('/'))
@@ -65,7 +65,7 @@ impl Route {
             ["pods"] => only(read, Self::Pods),
             ["runningpods"] => only(read, Self::RunningPods),
             ["stats", "summary"] => only(read || written, Self::Summary),
-            ["metrics"] => only(read, Self::Metrics(Kind::Agent)),
+            ["metrics"] => only(read, Self::Metrics(Kind::Kubelet)),
             ["metrics", "resource"] => only(read, Self::Metrics(Kind::Resource)),
             ["metrics", "cadvisor"] => only(read, Self::Metrics(Kind::Cadvisor)),
             ["metrics", "probes"] => only(read, Self::Metrics(Kind::Probes)),
@@ -90,7 +90,7 @@ impl Route {
     }
 }
 
-fn process(what: &str, read: bool, written: bool, target: Target) -> Result<Route, Problem> {
+fn process(what: &str, read: bool, written: bool, target: Target) -> Result<Route, RequestError> {
     match what {
         "run" => only(written, Route::Run(target)),
         "exec" => only(read || written, Route::Exec(target)),
@@ -108,20 +108,20 @@ fn target(namespace: &str, pod: &str, uid: Option<&str>, container: &str) -> Tar
     }
 }
 
-fn only(is_allowed: bool, route: Route) -> Result<Route, Problem> {
-    let refused = || Problem::Plain(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed".to_owned());
+fn only(is_allowed: bool, route: Route) -> Result<Route, RequestError> {
+    let refused = || RequestError::Plain(StatusCode::METHOD_NOT_ALLOWED, "405: Method Not Allowed".to_owned());
     is_allowed.then_some(route).ok_or_else(refused)
 }
 
-fn nothing() -> Problem {
-    Problem::not_found("404: Page Not Found")
+fn nothing() -> RequestError {
+    RequestError::not_found("404: Page Not Found")
 }
 
-fn decode(part: &str) -> Result<String, Problem> {
+fn decode(part: &str) -> Result<String, RequestError> {
     let decoded = percent_decode_str(part).decode_utf8();
     decoded
         .map(|text| text.into_owned())
-        .map_err(|_| Problem::bad_request("request path is not valid UTF-8"))
+        .map_err(|_| RequestError::bad_request("request path is not valid UTF-8"))
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use engenho_streaming::{Command, Limits, Pod, Streams, Upgrade, command, forward
 use http::{Request, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::answer::{Body, Problem, full};
+use super::response::{Body, RequestError, full};
 use super::{Inner, Target, uid_of};
 use crate::handle::{ContainerView, PodView};
 
@@ -21,9 +21,9 @@ impl Inner {
         target: &Target,
         query: &str,
         request: &mut Request<B>,
-    ) -> Result<Response<Body>, Problem> {
+    ) -> Result<Response<Body>, RequestError> {
         let streams = Streams::from_query(query)?;
-        let run = self.running(&*target.find(&self.agent)?, target)?;
+        let run = self.running(&*target.find(&self.kubelet)?, target)?;
         let words = form_urlencoded::parse(query.as_bytes()).filter(|(name, _)| name == "command");
         let wanted = Command::Exec(ExecRequest {
             container_id: run.id,
@@ -42,9 +42,9 @@ impl Inner {
         target: &Target,
         query: &str,
         request: &mut Request<B>,
-    ) -> Result<Response<Body>, Problem> {
+    ) -> Result<Response<Body>, RequestError> {
         let streams = Streams::from_query(query)?;
-        let view = target.find(&self.agent)?;
+        let view = target.find(&self.kubelet)?;
         let run = self.running(&view, target)?;
         // The container spec decides whether there is a TTY, not the request.
         let container = crate::pods::container(&view.pod, &target.container);
@@ -59,9 +59,9 @@ impl Inner {
         self.process(streams, wanted, request)
     }
 
-    fn running(&self, view: &PodView, target: &Target) -> Result<ContainerView, Problem> {
-        let found = self.agent.running(view, &target.container);
-        found.map_err(|_| Problem::internal(format!("container not found ({:?})", target.container)))
+    fn running(&self, view: &PodView, target: &Target) -> Result<ContainerView, RequestError> {
+        let found = self.kubelet.running(view, &target.container);
+        found.map_err(|_| RequestError::internal(format!("container not found ({:?})", target.container)))
     }
 
     fn process<B>(
@@ -69,61 +69,65 @@ impl Inner {
         streams: Streams,
         wanted: Command,
         request: &mut Request<B>,
-    ) -> Result<Response<Body>, Problem> {
-        let place = self.place()?;
-        let runtime = self.agent.runtime().clone();
+    ) -> Result<Response<Body>, RequestError> {
+        let permit = self.permit()?;
+        let runtime = self.kubelet.runtime().clone();
         let upgrade = command(request, streams, wanted, runtime, Limits::default())?;
-        Ok(self.begin(upgrade, place))
+        Ok(self.begin(upgrade, permit))
     }
 
     /// Handles `/portForward`.
-    pub(super) fn port_forward<B>(&self, target: &Target, request: &mut Request<B>) -> Result<Response<Body>, Problem> {
-        let view = target.find(&self.agent)?;
-        let nowhere = || Problem::internal(format!("pod not found (\"{}_{}\")", target.pod, target.namespace));
+    pub(super) fn port_forward<B>(
+        &self,
+        target: &Target,
+        request: &mut Request<B>,
+    ) -> Result<Response<Body>, RequestError> {
+        let view = target.find(&self.kubelet)?;
+        let nowhere = || RequestError::internal(format!("pod not found (\"{}_{}\")", target.pod, target.namespace));
         let pod = Pod {
             sandbox: view.sandbox.clone().ok_or_else(nowhere)?,
             name: target.pod.clone(),
             uid: uid_of(&view.pod).to_owned(),
         };
-        let place = self.place()?;
-        let upgrade = forward(request, pod, self.agent.runtime().clone(), Limits::default())?;
-        Ok(self.begin(upgrade, place))
+        let permit = self.permit()?;
+        let upgrade = forward(request, pod, self.kubelet.runtime().clone(), Limits::default())?;
+        Ok(self.begin(upgrade, permit))
     }
 
-    fn place(&self) -> Result<OwnedSemaphorePermit, Problem> {
-        let place = self.streams.clone().try_acquire_owned();
-        place.map_err(|_| {
+    fn permit(&self) -> Result<OwnedSemaphorePermit, RequestError> {
+        let permit = self.streams.clone().try_acquire_owned();
+        permit.map_err(|_| {
             let message = "maximum number of in-flight requests exceeded";
-            Problem::Plain(StatusCode::TOO_MANY_REQUESTS, message.to_owned())
+            RequestError::Plain(StatusCode::TOO_MANY_REQUESTS, message.to_owned())
         })
     }
 
     /// Serves an upgraded connection in its own task, until it closes or the kubelet stops.
-    fn begin(&self, upgrade: Upgrade, place: OwnedSemaphorePermit) -> Response<Body> {
+    fn begin(&self, upgrade: Upgrade, permit: OwnedSemaphorePermit) -> Response<Body> {
         let Upgrade { response, serving } = upgrade;
-        let stop = self.shared().stop.clone();
-        self.shared().tasks.spawn(async move {
-            let _place = place;
+        let stop = self.deps().stop.clone();
+        self.deps().tasks.spawn(async move {
+            let _permit = permit;
             stop.run_until_cancelled(serving).await;
         });
         response.map(|()| full(""))
     }
 
     /// Handles `/run`: runs a command to completion and responds with its output.
-    pub(super) async fn run(&self, target: &Target, query: &str) -> Result<Response<Body>, Problem> {
-        let run = self.running(&*target.find(&self.agent)?, target)?;
+    pub(super) async fn run(&self, target: &Target, query: &str) -> Result<Response<Body>, RequestError> {
+        let run = self.running(&*target.find(&self.kubelet)?, target)?;
         let mut pairs = form_urlencoded::parse(query.as_bytes());
         let line = pairs.find(|(name, _)| name == "cmd");
         let line = line.map(|(_, line)| line.into_owned()).unwrap_or_default();
         let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        let _place = self.place()?;
-        let done = self.agent.runtime().exec_sync(&run.id, words, RUN_TIMEOUT).await?;
-        let said = [&done.stdout[..], &done.stderr[..]].concat();
+        let _permit = self.permit()?;
+        let done = self.kubelet.runtime().exec_sync(&run.id, words, RUN_TIMEOUT).await?;
+        let output = [&done.stdout[..], &done.stderr[..]].concat();
         if done.exit_code == 0 {
-            return Ok(Response::new(full(said)));
+            return Ok(Response::new(full(output)));
         }
-        let said = String::from_utf8_lossy(&said);
-        let message = format!("command '{line}' exited with {}: {said}", done.exit_code);
-        Err(Problem::internal(message))
+        let output = String::from_utf8_lossy(&output);
+        let message = format!("command '{line}' exited with {}: {output}", done.exit_code);
+        Err(RequestError::internal(message))
     }
 }

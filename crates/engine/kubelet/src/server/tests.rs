@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::api::Api;
 use super::*;
-use crate::{Agent, AgentOptions, Thresholds, Tuning};
+use crate::{Kubelet, KubeletOptions, Thresholds, Tuning};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -38,7 +38,7 @@ async fn in_time<T>(what: &str, done: impl Future<Output = T>) -> T {
 type Reviews = Arc<Mutex<Vec<Value>>>;
 
 /// A kubelet with one pod, which prints two lines and then echoes its stdin.
-struct Ground {
+struct Fixture {
     server: Server,
     stop: CancellationToken,
     reviews: Reviews,
@@ -46,7 +46,7 @@ struct Ground {
     groups: Vec<PathBuf>,
 }
 
-impl Drop for Ground {
+impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop.cancel();
         self.groups.iter().for_each(|group| remove(group));
@@ -89,7 +89,7 @@ fn client(api: &Arc<Api>, reviews: &Reviews) -> kube::Client {
     kube::Client::new(service, "default")
 }
 
-impl Ground {
+impl Fixture {
     /// Returns `None` if cgroups cannot be created on this host.
     async fn new(name: &str) -> Option<Self> {
         let unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
@@ -139,7 +139,7 @@ impl Ground {
             ..NodeSettings::default()
         };
         let stop = CancellationToken::new();
-        let agent = Agent::start(AgentOptions {
+        let kubelet = Kubelet::start(KubeletOptions {
             client: client(&api, &reviews),
             runtime: Local::new(),
             settings,
@@ -149,7 +149,7 @@ impl Ground {
             tuning: Tuning {
                 // Disable eviction, so that the test does not depend on the host's disk usage.
                 eviction: Thresholds {
-                    least: BTreeMap::new(),
+                    hard: BTreeMap::new(),
                     transition_ms: 0,
                     ..Thresholds::default()
                 },
@@ -158,9 +158,9 @@ impl Ground {
             stop: stop.clone(),
         });
         let options = ServerOptions {
-            agent: agent.unwrap().handle(),
+            kubelet: kubelet.unwrap().handle(),
         };
-        let ground = Self {
+        let fixture = Self {
             server: Server::new(options).unwrap(),
             stop,
             reviews,
@@ -168,17 +168,17 @@ impl Ground {
             groups,
         };
         let begun = async {
-            while ground.get("/containerLogs/default/web/web").await != (200, "hello\noops\n".to_owned()) {
+            while fixture.get("/containerLogs/default/web/web").await != (200, "hello\noops\n".to_owned()) {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
         in_time("the container's output", begun).await;
-        Some(ground)
+        Some(fixture)
     }
 
     async fn ask(&self, method: &str, path: &str) -> (u16, String) {
         let request = Request::builder().method(method).uri(path).body(()).unwrap();
-        let response = self.server.answer(request, &Caller::ApiServer).await;
+        let response = self.server.handle(request, &Caller::ApiServer).await;
         let status = response.status().as_u16();
         let body = response.into_body().collect().await.unwrap().to_bytes();
         (status, String::from_utf8(body.to_vec()).unwrap())
@@ -191,7 +191,7 @@ impl Ground {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn routes_return_upstream_statuses_and_messages() {
-    let Some(ground) = Ground::new("paths").await else {
+    let Some(fixture) = Fixture::new("paths").await else {
         return;
     };
     let table = [
@@ -247,10 +247,10 @@ async fn routes_return_upstream_statuses_and_messages() {
         ("GET", "/checkpoint/default/web/web", 404, "404: Page Not Found"),
     ];
     for (method, path, status, expected) in table {
-        assert_eq!(ground.ask(method, path).await, (status, expected.to_owned()), "{path}");
+        assert_eq!(fixture.ask(method, path).await, (status, expected.to_owned()), "{path}");
     }
     let object = async |path: &str| -> Value {
-        let (status, text) = ground.get(path).await;
+        let (status, text) = fixture.get(path).await;
         assert_eq!(status, 200, "{path}: {text}");
         serde_json::from_str(&text).unwrap()
     };
@@ -273,22 +273,22 @@ async fn routes_return_upstream_statuses_and_messages() {
         ("/metrics/cadvisor", "machine_cpu_cores 4\n"),
         ("/metrics", "kubelet_http_requests_total{"),
     ] {
-        let (_, text) = ground.get(path).await;
+        let (_, text) = fixture.get(path).await;
         assert!(text.contains(expected), "{expected} in {path}: {text}");
     }
-    assert_eq!(ground.get("/metrics/probes").await.0, 200);
-    assert!(ground.reviews.lock().is_empty());
+    assert_eq!(fixture.get("/metrics/probes").await.0, 200);
+    assert!(fixture.reviews.lock().is_empty());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn attach_and_followed_logs_stream_until_the_container_exits() {
-    let Some(ground) = Ground::new("streams").await else {
+    let Some(fixture) = Fixture::new("streams").await else {
         return;
     };
     // A followed log ends when its container exits.
     let path = "/containerLogs/default/web/web?follow=true&tailLines=1&timestamps=true";
     let request = Request::get(path).body(()).unwrap();
-    let mut followed = ground.server.answer(request, &Caller::ApiServer).await.into_body();
+    let mut followed = fixture.server.handle(request, &Caller::ApiServer).await.into_body();
     let mut next = async || -> Option<Bytes> {
         let frame = in_time("the next log frame", followed.frame()).await?;
         frame.unwrap().into_data().ok()
@@ -296,7 +296,7 @@ async fn attach_and_followed_logs_stream_until_the_container_exits() {
     assert!(next().await.unwrap().ends_with(b"Z oops\n"));
 
     let (mut client, connection) = tokio::io::duplex(100_000);
-    let server = ground.server.clone();
+    let server = fixture.server.clone();
     tokio::spawn(async move { server.serve_trusted(connection).await });
     let upgrade = "GET /attach/default/web/web?input=1&output=1 HTTP/1.1\r\nhost: x\r\nconnection: Upgrade\r\n\
         upgrade: websocket\r\nsec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\
@@ -330,7 +330,7 @@ fn leaf(name: &str, issuer: &Issuer<'_, KeyPair>) -> (CertificateDer<'static>, P
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubelet_port_authenticates_and_authorises_clients() {
-    let Some(ground) = Ground::new("access").await else {
+    let Some(fixture) = Fixture::new("access").await else {
         return;
     };
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -352,7 +352,7 @@ async fn kubelet_port_authenticates_and_authorises_clients() {
 
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
-    let (server, stop) = (ground.server.clone(), CancellationToken::new());
+    let (server, stop) = (fixture.server.clone(), CancellationToken::new());
     let stopping = stop.clone();
     let listening = tokio::spawn(async move { server.listen(listener, Arc::new(config), stopping).await });
 
@@ -384,10 +384,10 @@ async fn kubelet_port_authenticates_and_authorises_clients() {
     assert_eq!(ask("/healthz", "", Some("alice")).await, (200, "ok".to_owned()));
 
     // Reviews are cached.
-    let asked = ground.reviews.lock().len();
+    let asked = fixture.reviews.lock().len();
     assert_eq!(ask("/pods", "good", None).await.0, 403);
-    assert_eq!(ground.reviews.lock().len(), asked);
-    let last = ground.reviews.lock().last().cloned().unwrap();
+    assert_eq!(fixture.reviews.lock().len(), asked);
+    let last = fixture.reviews.lock().last().cloned().unwrap();
     let attributes =
         json!({"verb": "get", "version": "v1", "resource": "nodes", "subresource": "healthz", "name": "n1"});
     assert_eq!(last["resourceAttributes"], attributes);
@@ -410,10 +410,10 @@ async fn measure_logs() {
     use std::io::Write;
 
     const LINES_PER_PIECE: usize = 1000;
-    let Some(ground) = Ground::new("measure").await else {
+    let Some(fixture) = Fixture::new("measure").await else {
         return;
     };
-    let logs = ground.dir.path().join("logs/default_web_uid-web/web/0.log");
+    let logs = fixture.dir.path().join("logs/default_web_uid-web/web/0.log");
     let piece = format!("2025-01-01T00:00:00.123456789Z stdout F {}\n", "x".repeat(59)).repeat(LINES_PER_PIECE);
     let megabytes = |pieces: usize| pieces * piece.len() / 1_000_000;
     let write = |pieces: usize, pause: Duration| {
@@ -430,9 +430,9 @@ async fn measure_logs() {
     };
     let ask = async |query: &str| {
         let request = Request::get(format!("/containerLogs/default/web/web?{query}"));
-        let response = ground
+        let response = fixture
             .server
-            .answer(request.body(()).unwrap(), &Caller::ApiServer)
+            .handle(request.body(()).unwrap(), &Caller::ApiServer)
             .await;
         response.into_body()
     };

@@ -11,43 +11,61 @@ use kube::api::Api;
 use kube::runtime::{WatchStreamExt, watcher};
 
 use super::Progress;
-use crate::mirrors::{self, is_mirror};
-use crate::pods::Pods;
+use crate::mirror_pods::{MirrorClient, is_mirror};
+use crate::pods::PodWorkers;
 
-/// Passes pod updates to the pod workers until the future is dropped.
-pub(crate) async fn follow(pods: Arc<Pods>, progress: Arc<Progress>) {
-    let shared = pods.shared().clone();
-    let node = format!("spec.nodeName={}", shared.node_name());
-    let config = watcher::Config::default().fields(&node).streaming_lists();
-    let events = watcher(Api::<Pod>::all(shared.client.clone()), config).default_backoff();
-    tokio::pin!(events);
-    let mut listed = Vec::new();
-    while let Some(event) = events.next().await {
-        let event = event.map(|event| event.modify(strip));
-        match event {
-            Ok(watcher::Event::Init) => listed.clear(),
-            Ok(watcher::Event::InitApply(pod)) => listed.push(pod),
-            Ok(watcher::Event::InitDone) => {
-                let mut all = std::mem::take(&mut listed);
-                // Admit pods in creation order.
-                all.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
-                let uids: BTreeSet<String> = all.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
-                shared.mirrors.keep_only(&uids);
-                for pod in all {
-                    apply(&pods, pod).await;
+/// The source of the pods that the API server has bound to this node.
+pub(crate) struct ApiSource {
+    pub client: kube::Client,
+    pub node_name: String,
+    pub workers: Arc<PodWorkers>,
+    pub mirror_client: Arc<MirrorClient>,
+    pub progress: Arc<Progress>,
+}
+
+impl ApiSource {
+    /// Passes pod updates to the pod workers until the future is dropped.
+    pub async fn run(self) {
+        let node = format!("spec.nodeName={}", self.node_name);
+        let config = watcher::Config::default().fields(&node).streaming_lists();
+        let events = watcher(Api::<Pod>::all(self.client.clone()), config).default_backoff();
+        tokio::pin!(events);
+        let mut listed = Vec::new();
+        while let Some(event) = events.next().await {
+            let event = event.map(|event| event.modify(strip));
+            match event {
+                Ok(watcher::Event::Init) => listed.clear(),
+                Ok(watcher::Event::InitApply(pod)) => listed.push(pod),
+                Ok(watcher::Event::InitDone) => {
+                    let mut all = std::mem::take(&mut listed);
+                    // Admit pods in creation order.
+                    all.sort_by(|one, other| one.metadata.creation_timestamp.cmp(&other.metadata.creation_timestamp));
+                    let uids: BTreeSet<String> = all.iter().filter_map(|pod| pod.metadata.uid.clone()).collect();
+                    self.mirror_client.mirror_pods.retain(&uids);
+                    for pod in all {
+                        self.apply(pod).await;
+                    }
+                    self.workers.retain(&uids, |pod| !is_static(pod));
+                    self.progress.send_modify(|synced| synced.api = true);
                 }
-                pods.keep_only(&uids, |pod| !is_static(pod));
-                progress.send_modify(|synced| synced.api = true);
-            }
-            Ok(watcher::Event::Apply(pod)) => apply(&pods, pod).await,
-            Ok(watcher::Event::Delete(pod)) => {
-                if is_mirror(&pod) {
-                    shared.mirrors.removed(&pod);
-                } else if let Some(uid) = pod.metadata.uid.clone() {
-                    pods.gone(&uid, Some(Arc::new(pod)));
+                Ok(watcher::Event::Apply(pod)) => self.apply(pod).await,
+                Ok(watcher::Event::Delete(pod)) => {
+                    if is_mirror(&pod) {
+                        self.mirror_client.mirror_pods.removed(&pod);
+                    } else if let Some(uid) = pod.metadata.uid.clone() {
+                        self.workers.remove(&uid, Some(Arc::new(pod)));
+                    }
                 }
+                Err(error) => tracing::debug!(%error, "failed to watch pods; existing pods keep running"),
             }
-            Err(error) => tracing::debug!(%error, "failed to watch pods; existing pods keep running"),
+        }
+    }
+
+    async fn apply(&self, pod: Pod) {
+        if is_mirror(&pod) {
+            self.mirror_client.observed(&pod);
+        } else {
+            self.workers.apply(Arc::new(pod)).await;
         }
     }
 }
@@ -59,14 +77,6 @@ fn strip(pod: &mut Pod) {
         && let Some(annotations) = &mut pod.metadata.annotations
     {
         annotations.remove(CONFIG_SOURCE);
-    }
-}
-
-async fn apply(pods: &Arc<Pods>, pod: Pod) {
-    if is_mirror(&pod) {
-        mirrors::seen(pods.shared(), &pod);
-    } else {
-        pods.apply(Arc::new(pod)).await;
     }
 }
 

@@ -10,7 +10,8 @@ use engenho_podspec::is_static;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::{Progress, manifest};
-use crate::pods::Pods;
+use crate::mirror_pods::MirrorPods;
+use crate::pods::PodWorkers;
 
 /// Poll interval of the directory.
 const PERIOD: Duration = Duration::from_secs(5);
@@ -22,42 +23,57 @@ const MANIFESTS_MAX: usize = 1024;
 /// Modification time and size of a file, so that only changed files are read.
 type Stamp = (SystemTime, u64);
 
-/// Passes the static pods in `dir` to the pod workers until the future is dropped.
-pub(crate) async fn follow(pods: Arc<Pods>, dir: Option<PathBuf>, progress: Arc<Progress>) {
-    let mut known: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)> = BTreeMap::new();
-    let Some(dir) = dir else {
-        progress.send_modify(|synced| synced.files = true);
-        return;
-    };
-    loop {
-        let (looked, node) = (dir.clone(), pods.shared().node_name());
-        let before = std::mem::take(&mut known);
-        let read = tokio::task::spawn_blocking(move || read_all(&looked, &node, before)).await;
-        match read {
-            Ok(Ok(all)) => {
-                known = all;
-                apply(&pods, &known).await;
-                progress.send_modify(|synced| synced.files = true);
-            }
-            Ok(Err(error)) => tracing::warn!(dir = %dir.display(), %error, "failed to read the static pod directory"),
-            Err(_) => return,
-        }
-        tokio::time::sleep(PERIOD).await;
-    }
+/// The source of static pods.
+pub(crate) struct FileSource {
+    /// The manifest directory; `None` disables static pods.
+    pub dir: Option<PathBuf>,
+    pub node_name: String,
+    pub workers: Arc<PodWorkers>,
+    pub mirror_pods: Arc<MirrorPods>,
+    pub progress: Arc<Progress>,
 }
 
-async fn apply(pods: &Arc<Pods>, known: &BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>) {
-    let found = known.values().filter_map(|(_, pod)| pod.clone());
-    let found: BTreeMap<String, Arc<Pod>> = found.filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect();
-    let uids: BTreeSet<String> = found.keys().cloned().collect();
-    let wanted = pods.wanted();
-    pods.keep_only(&uids, is_static);
-    for (uid, pod) in &found {
-        if !wanted.contains_key(uid) {
-            pods.apply(pod.clone()).await;
+impl FileSource {
+    /// Passes the static pods to the pod workers until the future is dropped.
+    pub async fn run(self) {
+        let mut known: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)> = BTreeMap::new();
+        let Some(dir) = &self.dir else {
+            self.progress.send_modify(|synced| synced.files = true);
+            return;
+        };
+        loop {
+            let (path, node) = (dir.clone(), self.node_name.clone());
+            let before = std::mem::take(&mut known);
+            let read = tokio::task::spawn_blocking(move || read_all(&path, &node, before)).await;
+            match read {
+                Ok(Ok(all)) => {
+                    known = all;
+                    self.apply(&known).await;
+                    self.progress.send_modify(|synced| synced.files = true);
+                }
+                Ok(Err(error)) => {
+                    tracing::warn!(dir = %dir.display(), %error, "failed to read the static pod directory")
+                }
+                Err(_) => return,
+            }
+            tokio::time::sleep(PERIOD).await;
         }
     }
-    pods.shared().mirrors.want(found);
+
+    async fn apply(&self, known: &BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>) {
+        let found = known.values().filter_map(|(_, pod)| pod.clone());
+        let found: BTreeMap<String, Arc<Pod>> =
+            found.filter_map(|pod| Some((pod.metadata.uid.clone()?, pod))).collect();
+        let uids: BTreeSet<String> = found.keys().cloned().collect();
+        let desired = self.workers.desired_pods();
+        self.workers.retain(&uids, is_static);
+        for (uid, pod) in &found {
+            if !desired.contains_key(uid) {
+                self.workers.apply(pod.clone()).await;
+            }
+        }
+        self.mirror_pods.set_static_pods(found);
+    }
 }
 
 fn read_all(

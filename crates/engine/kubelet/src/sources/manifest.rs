@@ -54,7 +54,12 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     let mut hash = data_encoding::HEXLOWER.encode(&digest);
     hash.truncate(UID_DIGITS);
     value["spec"]["nodeName"] = json!(node);
-    let mut pod: Pod = serde_json::from_value(value).map_err(|error| ManifestError::Fields(error.to_string()))?;
+    // `from_value` would compile a second deserializer for `Pod`.
+    let mut pod: Pod = serde_json::from_slice(value.to_string().as_bytes()).map_err(|error| {
+        // The position refers to the intermediate JSON, not to the manifest.
+        let position = format!(" at line {} column {}", error.line(), error.column());
+        ManifestError::Fields(error.to_string().replace(&position, ""))
+    })?;
     let metadata = &mut pod.metadata;
     // Append the node name, because other nodes may have the same manifest.
     metadata.name = metadata.name.take().map(|name| format!("{name}-{node}").to_lowercase());

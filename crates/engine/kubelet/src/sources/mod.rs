@@ -6,8 +6,8 @@ mod manifest;
 
 use tokio::sync::watch;
 
-pub(crate) use self::api::follow as follow_api;
-pub(crate) use self::files::follow as follow_files;
+pub(crate) use self::api::ApiSource;
+pub(crate) use self::files::FileSource;
 pub(crate) use self::manifest::HASH;
 
 /// The sources that have completed their initial sync. Until all have, an unknown pod cannot be treated as an orphan.

@@ -30,16 +30,16 @@ struct State {
 pub struct Api {
     state: Mutex<State>,
     /// Resource and watch event. An empty resource closes all watches.
-    news: broadcast::Sender<(String, Value)>,
-    is_away: AtomicBool,
+    events: broadcast::Sender<(String, Value)>,
+    is_unavailable: AtomicBool,
 }
 
 impl Api {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
-            news: broadcast::channel(1024).0,
-            is_away: AtomicBool::new(false),
+            events: broadcast::channel(1024).0,
+            is_unavailable: AtomicBool::new(false),
         })
     }
 
@@ -53,10 +53,10 @@ impl Api {
     }
 
     /// Starts or ends an outage, during which all requests fail with 503.
-    pub fn go_away(&self, is_away: bool) {
-        self.is_away.store(is_away, Ordering::SeqCst);
-        if is_away {
-            let _ = self.news.send((String::new(), Value::Null));
+    pub fn set_unavailable(&self, is_unavailable: bool) {
+        self.is_unavailable.store(is_unavailable, Ordering::SeqCst);
+        if is_unavailable {
+            let _ = self.events.send((String::new(), Value::Null));
         }
     }
 
@@ -69,7 +69,7 @@ impl Api {
         let had = state.objects.insert((kind.to_owned(), key), object.clone());
         let what = if had.is_some() { "MODIFIED" } else { "ADDED" };
         let _ = self
-            .news
+            .events
             .send((kind.to_owned(), json!({"type": what, "object": object})));
     }
 
@@ -98,13 +98,13 @@ impl Api {
         let mut state = self.state.lock();
         let object = state.objects.remove(&(kind.to_owned(), key.to_owned()))?;
         let _ = self
-            .news
+            .events
             .send((kind.to_owned(), json!({"type": "DELETED", "object": object})));
         Some(object)
     }
 
     async fn answer(&self, request: Request<Body>) -> Result<Response<Answer>, Infallible> {
-        if self.is_away.load(Ordering::SeqCst) {
+        if self.is_unavailable.load(Ordering::SeqCst) {
             return Ok(whole(StatusCode::SERVICE_UNAVAILABLE, &failure(503, "unavailable")));
         }
         let (parts, body) = request.into_parts();
@@ -156,7 +156,7 @@ impl Api {
 
     fn watch(&self, kind: &str, sends_all: bool) -> Response<Answer> {
         let state = self.state.lock();
-        let news = BroadcastStream::new(self.news.subscribe());
+        let events = BroadcastStream::new(self.events.subscribe());
         let mut first = Vec::new();
         if sends_all {
             let those = state.objects.iter().filter(|((own, _), _)| own == kind);
@@ -169,16 +169,16 @@ impl Api {
         }
         drop(state);
         let kind = kind.to_owned();
-        let news = news.take_while(|event| {
+        let events = events.take_while(|event| {
             let goes_on = event.as_ref().is_ok_and(|(kind, _)| !kind.is_empty());
             async move { goes_on }
         });
-        let news = news.filter_map(move |event| {
+        let events = events.filter_map(move |event| {
             let own = event.ok().filter(|(of, _)| *of == kind).map(|(_, event)| event);
             async move { own }
         });
         let lines = stream::iter(first)
-            .chain(news)
+            .chain(events)
             .map(|event| Ok(Frame::data(Bytes::from(format!("{event}\n")))));
         Response::new(StreamBody::new(lines.boxed()))
     }

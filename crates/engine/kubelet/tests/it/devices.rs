@@ -3,16 +3,16 @@
 use engenho_kubelet::testing::offer_device;
 use serde_json::json;
 
-use crate::{Ground, pod, until};
+use crate::{Fixture, pod, until};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn device_is_allocated_to_one_pod_at_a_time() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    let dir = ground.path("kubelet/device-plugins");
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    let dir = fixture.path("kubelet/device-plugins");
     until("the registration socket exists", || dir.join("kubelet.sock").exists()).await;
     let _plugin = offer_device(&dir, None).await.unwrap();
-    let facts = agent.handle().facts();
+    let facts = kubelet.handle().node_status();
     until("the node reports the device", || {
         let facts = facts.borrow();
         let count = facts.devices.get("example.com/gpu");
@@ -22,27 +22,27 @@ async fn device_is_allocated_to_one_pod_at_a_time() {
 
     let asking =
         || json!({"containers": [{"name": "web", "image": "a", "resources": {"limits": {"example.com/gpu": 1}}}]});
-    ground.api.put("pods", pod("web", asking()));
-    until("the pod is ready", || ground.is_ready("web")).await;
+    fixture.api.put("pods", pod("web", asking()));
+    until("the pod is ready", || fixture.is_ready("web")).await;
     assert!(
-        ground
+        fixture
             .runtime
             .calls()
             .contains(&"device /dev/null as /dev/gpu".to_owned())
     );
-    ground.api.put("pods", pod("other", asking()));
-    until("the second pod is rejected", || ground.phase("other") == "Failed").await;
-    let status = ground.api.get("pods", "default/other").unwrap()["status"].clone();
+    fixture.api.put("pods", pod("other", asking()));
+    until("the second pod is rejected", || fixture.phase("other") == "Failed").await;
+    let status = fixture.api.get("pods", "default/other").unwrap()["status"].clone();
     assert_eq!(status["reason"], "UnexpectedAdmissionError");
     let message = status["message"].as_str().unwrap();
     assert!(message.contains("Requested: 1, Available: 0"), "{message}");
 
-    ground.delete("web", 0);
+    fixture.delete("web", 0);
     until("the first pod is gone", || {
-        ground.api.get("pods", "default/web").is_none()
+        fixture.api.get("pods", "default/web").is_none()
     })
     .await;
-    ground.api.put("pods", pod("third", asking()));
-    until("a third pod gets the device", || ground.is_ready("third")).await;
-    agent.stop().await;
+    fixture.api.put("pods", pod("third", asking()));
+    until("a third pod gets the device", || fixture.is_ready("third")).await;
+    kubelet.stop().await;
 }

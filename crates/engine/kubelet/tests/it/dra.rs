@@ -14,7 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status};
 
 use self::v1::*;
-use crate::{Ground, pod, until};
+use crate::{Fixture, pod, until};
 
 mod v1 {
     #![allow(dead_code, clippy::all)]
@@ -154,12 +154,12 @@ impl v1beta1::dra_plugin_server::DraPlugin for Driver {
     }
 }
 
-fn socket(ground: &Ground, instance: &str) -> PathBuf {
-    ground.path(&format!("kubelet/plugins_registry/{instance}.sock"))
+fn socket(fixture: &Fixture, instance: &str) -> PathBuf {
+    fixture.path(&format!("kubelet/plugins_registry/{instance}.sock"))
 }
 
-async fn registered(ground: &Ground, instance: &str, version: &'static str) -> (Arc<Driver>, DropGuard) {
-    let (driver, guard) = Driver::start(socket(ground, instance), version);
+async fn registered(fixture: &Fixture, instance: &str, version: &'static str) -> (Arc<Driver>, DropGuard) {
+    let (driver, guard) = Driver::start(socket(fixture, instance), version);
     until("the driver is registered", || {
         driver.is_registered.load(Ordering::SeqCst)
     })
@@ -168,7 +168,7 @@ async fn registered(ground: &Ground, instance: &str, version: &'static str) -> (
 }
 
 /// Stores an allocated claim that is reserved for these pods.
-fn put_claim(ground: &Ground, name: &str, pods: &[&str]) {
+fn put_claim(fixture: &Fixture, name: &str, pods: &[&str]) {
     let consumer = |pod: &&str| json!({"resource": "pods", "name": pod, "uid": format!("uid-{pod}")});
     let claim = json!({
         "apiVersion": "resource.k8s.io/v1", "kind": "ResourceClaim",
@@ -179,7 +179,7 @@ fn put_claim(ground: &Ground, name: &str, pods: &[&str]) {
             "reservedFor": pods.iter().map(consumer).collect::<Vec<_>>(),
         },
     });
-    ground.api.put("resourceclaims", claim);
+    fixture.api.put("resourceclaims", claim);
 }
 
 /// A pod with one container of the same name, which uses the claim `a`.
@@ -192,26 +192,26 @@ fn user(name: &str, restart_policy: &str) -> Value {
     pod(name, spec)
 }
 
-async fn until_event(ground: &Ground, text: &str) {
+async fn until_event(fixture: &Fixture, text: &str) {
     let is_wanted = |event: &Value| {
         event["reason"] == "FailedPrepareDynamicResources" && event["message"].as_str().unwrap().contains(text)
     };
-    until(text, || ground.api.all("events").iter().any(is_wanted)).await;
+    until(text, || fixture.api.all("events").iter().any(is_wanted)).await;
 }
 
 /// The CDI devices of each container created so far, as `CONTAINER DEVICE`.
-fn injected(ground: &Ground) -> Vec<String> {
-    let calls = ground.runtime.calls();
+fn injected(fixture: &Fixture) -> Vec<String> {
+    let calls = fixture.runtime.calls();
     let calls = calls.iter().filter_map(|call| call.strip_prefix("cdi "));
     calls.map(|call| call.replace("example.com/gpu=", "")).collect()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_waits_for_its_driver_and_containers_get_their_devices() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    put_claim(&ground, "a", &["web"]);
-    put_claim(&ground, "b", &["web"]);
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    put_claim(&fixture, "a", &["web"]);
+    put_claim(&fixture, "b", &["web"]);
     let spec = json!({
         "resourceClaims": [{"name": "one", "resourceClaimName": "a"}, {"name": "two", "resourceClaimName": "b"}],
         "initContainers": [{"name": "side", "image": "a", "restartPolicy": "Always", "resources": {"claims": [{"name": "one"}]}}],
@@ -220,111 +220,114 @@ async fn pod_waits_for_its_driver_and_containers_get_their_devices() {
             {"name": "plain", "image": "a"},
         ],
     });
-    ground.api.put("pods", pod("web", spec));
-    ground.api.put("pods", user("intruder", "Always"));
-    until_event(&ground, "DRA driver gpu.example.com is not registered").await;
+    fixture.api.put("pods", pod("web", spec));
+    fixture.api.put("pods", user("intruder", "Always"));
+    until_event(&fixture, "DRA driver gpu.example.com is not registered").await;
     until_event(
-        &ground,
+        &fixture,
         "pod intruder (uid-intruder) is not allowed to use ResourceClaim a",
     )
     .await;
-    assert!(ground.runtime.running().is_empty());
-    ground.delete("intruder", 0);
+    assert!(fixture.runtime.running().is_empty());
+    fixture.delete("intruder", 0);
     until("a pod with nothing prepared is deleted without a driver", || {
-        ground.api.get("pods", "default/intruder").is_none()
+        fixture.api.get("pods", "default/intruder").is_none()
     })
     .await;
 
-    let (driver, _guard) = registered(&ground, "one", "v1").await;
-    until("the pod is ready", || ground.is_ready("web")).await;
-    assert_eq!(injected(&ground), ["side a-r0", "side a-r1", "web b-r1"]);
-    ground.delete("web", 0);
-    until("the pod is deleted", || ground.api.get("pods", "default/web").is_none()).await;
+    let (driver, _guard) = registered(&fixture, "one", "v1").await;
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    assert_eq!(injected(&fixture), ["side a-r0", "side a-r1", "web b-r1"]);
+    fixture.delete("web", 0);
+    until("the pod is deleted", || {
+        fixture.api.get("pods", "default/web").is_none()
+    })
+    .await;
     assert_eq!(driver.calls(), ["prepare a,b", "unprepare a,b"]);
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn last_pod_of_a_claim_is_terminal_only_after_unprepare() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    let (driver, _guard) = registered(&ground, "one", "v1beta1").await;
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    let (driver, _guard) = registered(&fixture, "one", "v1beta1").await;
     driver.is_failing.store(true, Ordering::SeqCst);
-    put_claim(&ground, "a", &["first", "last"]);
-    ground.api.put("pods", user("first", "Never"));
+    put_claim(&fixture, "a", &["first", "last"]);
+    fixture.api.put("pods", user("first", "Never"));
     until_event(
-        &ground,
+        &fixture,
         "NodePrepareResources: rpc error: code = Internal desc = injected",
     )
     .await;
     driver.is_failing.store(false, Ordering::SeqCst);
-    until("the first pod is ready", || ground.is_ready("first")).await;
+    until("the first pod is ready", || fixture.is_ready("first")).await;
     driver.calls.lock().clear();
-    ground.api.put("pods", user("last", "Never"));
-    until("the last pod is ready", || ground.is_ready("last")).await;
-    ground.runtime.exit(&ground.runtime.running()["first#0"], 0);
-    until("the first pod succeeds", || ground.phase("first") == "Succeeded").await;
+    fixture.api.put("pods", user("last", "Never"));
+    until("the last pod is ready", || fixture.is_ready("last")).await;
+    fixture.runtime.exit(&fixture.runtime.running()["first#0"], 0);
+    until("the first pod succeeds", || fixture.phase("first") == "Succeeded").await;
     assert!(driver.calls().is_empty());
 
     driver.is_failing.store(true, Ordering::SeqCst);
-    ground.runtime.exit(&ground.runtime.running()["last#0"], 0);
+    fixture.runtime.exit(&fixture.runtime.running()["last#0"], 0);
     until("unprepare is retried", || {
-        driver.calls().len() >= 2 && !ground.is_ready("last")
+        driver.calls().len() >= 2 && !fixture.is_ready("last")
     })
     .await;
-    assert_eq!(ground.phase("last"), "Running");
+    assert_eq!(fixture.phase("last"), "Running");
     driver.is_failing.store(false, Ordering::SeqCst);
-    until("the last pod succeeds", || ground.phase("last") == "Succeeded").await;
+    until("the last pod succeeds", || fixture.phase("last") == "Succeeded").await;
     assert!(driver.calls().iter().all(|call| call == "unprepare a"));
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claims_survive_restarts_of_kubelet_and_driver() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    let (old, old_guard) = registered(&ground, "one", "v1").await;
-    put_claim(&ground, "a", &["web"]);
-    ground.api.put("pods", user("web", "Always"));
-    until("the pod is ready", || ground.is_ready("web")).await;
-    agent.stop().await;
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    let (old, old_guard) = registered(&fixture, "one", "v1").await;
+    put_claim(&fixture, "a", &["web"]);
+    fixture.api.put("pods", user("web", "Always"));
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    kubelet.stop().await;
     drop(old_guard);
 
     // The checkpoint alone is enough to restart a container.
-    let agent = ground.start();
-    ground.runtime.exit(&ground.runtime.running()["web#0"], 1);
+    let kubelet = fixture.start();
+    fixture.runtime.exit(&fixture.runtime.running()["web#0"], 1);
     until("the container restarts", || {
-        ground.runtime.running().contains_key("web#1")
+        fixture.runtime.running().contains_key("web#1")
     })
     .await;
-    assert_eq!(injected(&ground), ["web a-r0", "web a-r1", "web a-r0", "web a-r1"]);
-    agent.stop().await;
+    assert_eq!(injected(&fixture), ["web a-r0", "web a-r1", "web a-r0", "web a-r1"]);
+    kubelet.stop().await;
 
     // The pod and its claim are force-deleted while the kubelet is down.
-    ground.api.remove("pods", "default/web");
-    ground.api.remove("resourceclaims", "default/a");
-    let agent = ground.start();
-    std::fs::remove_file(socket(&ground, "one")).unwrap();
-    let (new, _guard) = registered(&ground, "one", "v1").await;
+    fixture.api.remove("pods", "default/web");
+    fixture.api.remove("resourceclaims", "default/a");
+    let kubelet = fixture.start();
+    std::fs::remove_file(socket(&fixture, "one")).unwrap();
+    let (new, _guard) = registered(&fixture, "one", "v1").await;
     until("the claim is unprepared", || !new.calls().is_empty()).await;
     assert_eq!(old.calls(), ["prepare a"]);
     assert_eq!(new.calls(), ["unprepare a"]);
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn claim_of_a_pod_known_only_from_the_checkpoint_is_unprepared() {
-    let Some(ground) = Ground::new() else { return };
+    let Some(fixture) = Fixture::new() else { return };
     let claim = json!({"key": {"namespace": "default", "name": "a"}, "uid": "uid-a", "pods": {"uid-gone": ["gpu"]}, "devices": {DRIVER: null}});
-    let checkpoint = ground.path("kubelet/dra_claims.json");
-    std::fs::create_dir_all(ground.path("kubelet")).unwrap();
+    let checkpoint = fixture.path("kubelet/dra_claims.json");
+    std::fs::create_dir_all(fixture.path("kubelet")).unwrap();
     std::fs::write(&checkpoint, json!({"claims": [claim]}).to_string()).unwrap();
-    let agent = ground.start();
-    let (driver, _guard) = registered(&ground, "one", "v1").await;
+    let kubelet = fixture.start();
+    let (driver, _guard) = registered(&fixture, "one", "v1").await;
     until("the checkpoint is empty", || {
         std::fs::read(&checkpoint).unwrap() == br#"{"claims":[]}"#
     })
     .await;
     assert_eq!(driver.calls(), ["unprepare a"]);
-    agent.stop().await;
+    kubelet.stop().await;
 }

@@ -13,27 +13,27 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use engenho_kubelet::{Agent, AgentOptions, Thresholds, Tuning};
+use engenho_kubelet::{Kubelet, KubeletOptions, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::api::Api;
-use self::runtime::Memory;
+use self::runtime::FakeRuntime;
 
 /// Timeout of each wait, long enough for a busy machine.
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A node's API server, runtime and directories, which outlive kubelet restarts.
-struct Ground {
+struct Fixture {
     api: Arc<Api>,
-    runtime: Arc<Memory>,
+    runtime: Arc<FakeRuntime>,
     dir: tempfile::TempDir,
     cgroup: String,
 }
 
-impl Ground {
+impl Fixture {
     /// Returns `None` if cgroups cannot be created on this host.
     fn new() -> Option<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -56,7 +56,7 @@ impl Ground {
         );
         Some(Self {
             api,
-            runtime: Memory::new(),
+            runtime: FakeRuntime::new(),
             dir: tempfile::tempdir().unwrap(),
             cgroup,
         })
@@ -66,7 +66,7 @@ impl Ground {
         self.dir.path().join(name)
     }
 
-    fn start(&self) -> Agent {
+    fn start(&self) -> Kubelet {
         let amounts = |value: Value| engenho_apimachinery::quantity::amounts::read(&value);
         let all = json!({"cpu": "4", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi"});
         let unified = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
@@ -80,7 +80,7 @@ impl Ground {
             log_root: self.path("logs"),
             ..NodeSettings::default()
         };
-        let agent = Agent::start(AgentOptions {
+        let kubelet = Kubelet::start(KubeletOptions {
             client: self.api.client(),
             runtime: self.runtime.clone(),
             settings,
@@ -90,7 +90,7 @@ impl Ground {
             tuning: Tuning {
                 // Disable eviction, so that the tests do not depend on the host's disk usage.
                 eviction: Thresholds {
-                    least: BTreeMap::new(),
+                    hard: BTreeMap::new(),
                     transition_ms: 0,
                     ..Thresholds::default()
                 },
@@ -98,7 +98,7 @@ impl Ground {
             },
             stop: CancellationToken::new(),
         });
-        agent.unwrap()
+        kubelet.unwrap()
     }
 
     fn phase(&self, name: &str) -> String {
@@ -115,14 +115,14 @@ impl Ground {
     }
 
     /// Returns the waiting reason of a pod's first container.
-    fn waits_for(&self, name: &str) -> String {
+    fn waiting_reason(&self, name: &str) -> String {
         let pod = self.api.get("pods", &format!("default/{name}")).unwrap_or_default();
         let waiting = &pod["status"]["containerStatuses"][0]["state"]["waiting"];
         waiting["reason"].as_str().unwrap_or_default().to_owned()
     }
 
     /// Returns the reasons of a pod's Events.
-    fn told(&self, name: &str) -> Vec<String> {
+    fn event_reasons(&self, name: &str) -> Vec<String> {
         let mut events = self.api.all("events");
         events.retain(|event| event["involvedObject"]["name"] == name);
         events
@@ -139,7 +139,7 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for Fixture {
     fn drop(&mut self) {
         for dir in group_dirs(&self.cgroup) {
             remove_groups(&dir);
@@ -192,33 +192,33 @@ fn pod(name: &str, spec: Value) -> Value {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_starts_in_order_and_terminates_gracefully() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
     let hook = json!({"preStop": {"exec": {"command": ["bye"]}}});
     let spec = json!({
         "initContainers": [{"name": "side", "image": "a", "restartPolicy": "Always"}, {"name": "init", "image": "a"}],
         "containers": [{"name": "web", "image": "a", "imagePullPolicy": "IfNotPresent", "lifecycle": hook}],
     });
-    ground.api.put("pods", pod("web", spec));
+    fixture.api.put("pods", pod("web", spec));
     until("the init container runs", || {
-        ground.runtime.running().contains_key("init#0")
+        fixture.runtime.running().contains_key("init#0")
     })
     .await;
-    assert!(!ground.runtime.running().contains_key("web#0"));
-    assert_eq!(ground.phase("web"), "Pending");
-    ground.runtime.exit(&ground.runtime.running()["init#0"], 0);
-    until("the pod is ready", || ground.is_ready("web")).await;
-    assert_eq!(ground.phase("web"), "Running");
+    assert!(!fixture.runtime.running().contains_key("web#0"));
+    assert_eq!(fixture.phase("web"), "Pending");
+    fixture.runtime.exit(&fixture.runtime.running()["init#0"], 0);
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    assert_eq!(fixture.phase("web"), "Running");
 
-    let handle = agent.handle();
+    let handle = kubelet.handle();
     let view = handle.pod("default", "web", None).unwrap();
     assert!(handle.running(&view, "web").is_ok() && view.sandbox.is_some());
     let stats = handle.statistics().await;
     assert_eq!(stats.pods[0].containers.len(), 2);
 
-    ground.delete("web", 7);
-    until("the pod is gone", || ground.api.get("pods", "default/web").is_none()).await;
-    let calls = ground.runtime.calls();
+    fixture.delete("web", 7);
+    until("the pod is gone", || fixture.api.get("pods", "default/web").is_none()).await;
+    let calls = fixture.runtime.calls();
     let of_end: Vec<&str> = calls
         .iter()
         .map(String::as_str)
@@ -235,77 +235,80 @@ async fn pod_starts_in_order_and_terminates_gracefully() {
     );
     until("the kubelet has no pods", || handle.pods().is_empty()).await;
     until("the Killing Event exists", || {
-        ground.told("web").contains(&"Killing".to_owned())
+        fixture.event_reasons("web").contains(&"Killing".to_owned())
     })
     .await;
-    let told = ground.told("web");
+    let event_reasons = fixture.event_reasons("web");
     for reason in ["Pulled", "Created", "Started"] {
-        assert!(told.iter().any(|one| one == reason), "{reason}: {told:?}");
+        assert!(
+            event_reasons.iter().any(|one| one == reason),
+            "{reason}: {event_reasons:?}"
+        );
     }
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn crashing_container_enters_crash_loop_back_off() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    ground.api.put(
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    fixture.api.put(
         "pods",
         pod("web", json!({"containers": [{"name": "web", "image": "a"}]})),
     );
-    until("the pod is ready", || ground.is_ready("web")).await;
-    ground.runtime.exit(&ground.runtime.running()["web#0"], 3);
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    fixture.runtime.exit(&fixture.runtime.running()["web#0"], 3);
     until("the container restarts without back-off", || {
-        ground.runtime.running().contains_key("web#1")
+        fixture.runtime.running().contains_key("web#1")
     })
     .await;
-    ground.runtime.exit(&ground.runtime.running()["web#1"], 3);
+    fixture.runtime.exit(&fixture.runtime.running()["web#1"], 3);
     until("the container is in CrashLoopBackOff", || {
-        ground.waits_for("web") == "CrashLoopBackOff"
+        fixture.waiting_reason("web") == "CrashLoopBackOff"
     })
     .await;
-    let pod = ground.api.get("pods", "default/web").unwrap();
+    let pod = fixture.api.get("pods", "default/web").unwrap();
     let status = &pod["status"]["containerStatuses"][0];
     assert_eq!(status["restartCount"], 1);
     assert_eq!(status["lastState"]["terminated"]["exitCode"], 3);
     assert_eq!(pod["status"]["phase"], "Running");
     until("the container restarts after the back-off", || {
-        ground.runtime.running().contains_key("web#2")
+        fixture.runtime.running().contains_key("web#2")
     })
     .await;
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn kubelet_restart_keeps_containers_running() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
     let probe = json!({"exec": {"command": ["well"]}, "periodSeconds": 3600});
     let web = json!({"containers": [{"name": "web", "image": "a", "readinessProbe": probe}]});
-    ground.api.put("pods", pod("web", web));
+    fixture.api.put("pods", pod("web", web));
     let job = json!({"restartPolicy": "Never", "containers": [{"name": "job", "image": "a"}]});
-    ground.api.put("pods", pod("job", job));
+    fixture.api.put("pods", pod("job", job));
     let task = json!({"restartPolicy": "Never", "containers": [{"name": "task", "image": "a"}]});
-    ground.api.put("pods", pod("task", task));
+    fixture.api.put("pods", pod("task", task));
     until("all pods are ready", || {
-        ["web", "job", "task"].iter().all(|name| ground.is_ready(name))
+        ["web", "job", "task"].iter().all(|name| fixture.is_ready(name))
     })
     .await;
-    ground.runtime.exit(&ground.runtime.running()["job#0"], 0);
-    until("the job is done", || ground.phase("job") == "Succeeded").await;
-    let records = ground.path("kubelet/agent");
+    fixture.runtime.exit(&fixture.runtime.running()["job#0"], 0);
+    until("the job is done", || fixture.phase("job") == "Succeeded").await;
+    let records = fixture.path("kubelet/agent");
     until("all pods are checkpointed", || {
         std::fs::read_dir(&records).unwrap().count() == 3
     })
     .await;
-    agent.stop().await;
-    assert_eq!(ground.runtime.running().len(), 2);
+    kubelet.stop().await;
+    assert_eq!(fixture.runtime.running().len(), 2);
 
     // Restart the kubelet while the API server is unavailable.
-    ground.api.go_away(true);
-    let before = ground.runtime.calls();
-    let agent = ground.start();
-    let handle = agent.handle();
+    fixture.api.set_unavailable(true);
+    let before = fixture.runtime.calls();
+    let kubelet = fixture.start();
+    let handle = kubelet.handle();
     let is_ready = || {
         let view = handle.pod("default", "web", None).ok();
         let status = view.and_then(|view| view.pod.status.clone()).unwrap_or_default();
@@ -320,42 +323,42 @@ async fn kubelet_restart_keeps_containers_running() {
     // The next probe is an hour away, so readiness comes from the checkpoint.
     assert!(is_ready());
     // The job's sandbox may be stopped again, because that step is not checkpointed. Nothing else may happen.
-    let calls = ground.runtime.calls();
+    let calls = fixture.runtime.calls();
     let (earlier, since) = calls.split_at(before.len());
     assert_eq!(earlier, before);
     assert!(since.is_empty() || since == ["stop sandbox"], "{since:?}");
-    ground.runtime.exit(&ground.runtime.running()["web#0"], 1);
+    fixture.runtime.exit(&fixture.runtime.running()["web#0"], 1);
     until("the container restarts without the API server", || {
-        ground.runtime.running().contains_key("web#1")
+        fixture.runtime.running().contains_key("web#1")
     })
     .await;
 
     // The job was deleted meanwhile.
-    ground.api.go_away(false);
-    ground.delete("job", 0);
-    until("the job is gone", || ground.api.get("pods", "default/job").is_none()).await;
+    fixture.api.set_unavailable(false);
+    fixture.delete("job", 0);
+    until("the job is gone", || fixture.api.get("pods", "default/job").is_none()).await;
     until("the restart count is reported", || {
-        let pod = ground.api.get("pods", "default/web").unwrap();
+        let pod = fixture.api.get("pods", "default/web").unwrap();
         pod["status"]["containerStatuses"][0]["restartCount"] == 1
     })
     .await;
-    assert!(!ground.runtime.calls().contains(&"start job#1".to_owned()));
+    assert!(!fixture.runtime.calls().contains(&"start job#1".to_owned()));
     // The running pod with `restartPolicy: Never` was not treated as lost.
-    assert_eq!(ground.phase("task"), "Running");
-    assert!(ground.runtime.running().contains_key("task#0"));
-    agent.stop().await;
+    assert_eq!(fixture.phase("task"), "Running");
+    assert!(fixture.runtime.running().contains_key("task#0"));
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn start_failures_are_reported_in_pod_status() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    ground.api.put(
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    fixture.api.put(
         "pods",
         pod("image", json!({"containers": [{"name": "a", "image": "missing:1"}]})),
     );
     let variable = json!([{"name": "A", "valueFrom": {"configMapKeyRef": {"name": "none", "key": "k"}}}]);
-    ground.api.put(
+    fixture.api.put(
         "pods",
         pod(
             "config",
@@ -363,7 +366,7 @@ async fn start_failures_are_reported_in_pod_status() {
         ),
     );
     let greedy = json!({"requests": {"cpu": "100"}});
-    ground.api.put(
+    fixture.api.put(
         "pods",
         pod(
             "greedy",
@@ -371,107 +374,110 @@ async fn start_failures_are_reported_in_pod_status() {
         ),
     );
     until("ErrImagePull is reported", || {
-        ground.waits_for("image") == "ErrImagePull"
+        fixture.waiting_reason("image") == "ErrImagePull"
     })
     .await;
     until("ImagePullBackOff is reported", || {
-        ground.waits_for("image") == "ImagePullBackOff"
+        fixture.waiting_reason("image") == "ImagePullBackOff"
     })
     .await;
     until("the missing ConfigMap is reported", || {
-        ground.waits_for("config") == "CreateContainerConfigError"
+        fixture.waiting_reason("config") == "CreateContainerConfigError"
     })
     .await;
-    until("the oversized pod is rejected", || ground.phase("greedy") == "Failed").await;
-    let refused = ground.api.get("pods", "default/greedy").unwrap();
+    until("the oversized pod is rejected", || fixture.phase("greedy") == "Failed").await;
+    let refused = fixture.api.get("pods", "default/greedy").unwrap();
     assert_eq!(refused["status"]["reason"], "OutOfcpu");
 
     // The container starts once the ConfigMap exists.
-    ground.api.put(
+    fixture.api.put(
         "configmaps",
         json!({"metadata": {"name": "none", "namespace": "default"}, "data": {"k": "v"}}),
     );
-    until("the pod is ready", || ground.is_ready("config")).await;
-    agent.stop().await;
+    until("the pod is ready", || fixture.is_ready("config")).await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn failed_liveness_probe_restarts_the_container() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
     let probe = json!({"exec": {"command": ["alive"]}, "periodSeconds": 1, "failureThreshold": 1});
     let web = json!({"containers": [{"name": "web", "image": "a", "livenessProbe": probe}]});
-    ground.api.put("pods", pod("web", web));
-    until("the pod is ready", || ground.is_ready("web")).await;
-    ground.runtime.answer("alive", 1);
+    fixture.api.put("pods", pod("web", web));
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    fixture.runtime.set_exit_code("alive", 1);
     // The new instance may be killed again at once.
     until("the container restarts", || {
-        ground.runtime.calls().contains(&"start web#1".to_owned())
+        fixture.runtime.calls().contains(&"start web#1".to_owned())
     })
     .await;
-    ground.runtime.answer("alive", 0);
+    fixture.runtime.set_exit_code("alive", 0);
     until("the Unhealthy Event exists", || {
-        ground.told("web").contains(&"Unhealthy".to_owned())
+        fixture.event_reasons("web").contains(&"Unhealthy".to_owned())
     })
     .await;
-    agent.stop().await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn static_pod_runs_and_gets_a_mirror_pod() {
-    let Some(ground) = Ground::new() else { return };
-    std::fs::create_dir_all(ground.path("manifests")).unwrap();
+    let Some(fixture) = Fixture::new() else { return };
+    std::fs::create_dir_all(fixture.path("manifests")).unwrap();
     let manifest =
         "apiVersion: v1\nkind: Pod\nmetadata:\n  name: web\nspec:\n  containers:\n  - name: web\n    image: a:1\n";
-    std::fs::write(ground.path("manifests/web.yaml"), manifest).unwrap();
+    std::fs::write(fixture.path("manifests/web.yaml"), manifest).unwrap();
     // Static pods need no API server.
-    ground.api.go_away(true);
-    let agent = ground.start();
-    until("the static pod runs", || ground.runtime.running().contains_key("web#0")).await;
-    ground.api.go_away(false);
-    until("the mirror pod is ready", || ground.is_ready("web-n1")).await;
-    std::fs::remove_file(ground.path("manifests/web.yaml")).unwrap();
-    until("the static pod stops", || ground.runtime.running().is_empty()).await;
-    until("the mirror pod is deleted", || {
-        ground.api.get("pods", "default/web-n1").is_none()
+    fixture.api.set_unavailable(true);
+    let kubelet = fixture.start();
+    until("the static pod runs", || {
+        fixture.runtime.running().contains_key("web#0")
     })
     .await;
-    agent.stop().await;
+    fixture.api.set_unavailable(false);
+    until("the mirror pod is ready", || fixture.is_ready("web-n1")).await;
+    std::fs::remove_file(fixture.path("manifests/web.yaml")).unwrap();
+    until("the static pod stops", || fixture.runtime.running().is_empty()).await;
+    until("the mirror pod is deleted", || {
+        fixture.api.get("pods", "default/web-n1").is_none()
+    })
+    .await;
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn memory_limit_is_resized_in_place() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
     let resources = |memory: &str| json!({"requests": {"memory": memory}, "limits": {"memory": memory}});
     let web = json!({"containers": [{"name": "web", "image": "a", "resources": resources("64Mi")}]});
-    ground.api.put("pods", pod("web", web));
-    until("the pod is ready", || ground.is_ready("web")).await;
-    ground.api.change("pods", "default/web", |pod| {
+    fixture.api.put("pods", pod("web", web));
+    until("the pod is ready", || fixture.is_ready("web")).await;
+    fixture.api.change("pods", "default/web", |pod| {
         pod["spec"]["containers"][0]["resources"] = resources("128Mi");
         pod["metadata"]["generation"] = json!(2);
     });
     let call = format!("update web#0 to {} bytes", 128 << 20);
-    until("the memory limit is raised", || ground.runtime.calls().contains(&call)).await;
-    assert_eq!(ground.runtime.running().len(), 1);
-    agent.stop().await;
+    until("the memory limit is raised", || fixture.runtime.calls().contains(&call)).await;
+    assert_eq!(fixture.runtime.running().len(), 1);
+    kubelet.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_shutdown_terminates_critical_pods_last() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
     let one = || json!([{"name": "web", "image": "a"}]);
     let important = json!({"containers": one(), "priority": 2_000_000_000, "terminationGracePeriodSeconds": 3});
-    ground.api.put("pods", pod("important", important));
+    fixture.api.put("pods", pod("important", important));
     let usual = json!({"containers": one(), "terminationGracePeriodSeconds": 600});
-    ground.api.put("pods", pod("usual", usual));
+    fixture.api.put("pods", pod("usual", usual));
     until("both pods are ready", || {
-        ground.is_ready("important") && ground.is_ready("usual")
+        fixture.is_ready("important") && fixture.is_ready("usual")
     })
     .await;
-    agent.handle().shutdown().await;
-    let stops: Vec<String> = ground.runtime.calls();
+    kubelet.handle().shutdown().await;
+    let stops: Vec<String> = fixture.runtime.calls();
     let stops: Vec<&String> = stops.iter().filter(|call| call.starts_with("stop web")).collect();
     assert!(
         stops[0].starts_with("stop web#0 in 19") || stops[0].starts_with("stop web#0 in 20"),
@@ -479,18 +485,18 @@ async fn node_shutdown_terminates_critical_pods_last() {
     );
     assert_eq!(stops[1], "stop web#0 in 3");
     for name in ["important", "usual"] {
-        let status = ground.api.get("pods", &format!("default/{name}")).unwrap()["status"].clone();
+        let status = fixture.api.get("pods", &format!("default/{name}")).unwrap()["status"].clone();
         assert_eq!(
             (&status["phase"], &status["reason"]),
             (&json!("Failed"), &json!("Terminated"))
         );
     }
-    ground.api.put("pods", pod("late", json!({"containers": one()})));
-    until("the new pod is rejected", || ground.phase("late") == "Failed").await;
+    fixture.api.put("pods", pod("late", json!({"containers": one()})));
+    until("the new pod is rejected", || fixture.phase("late") == "Failed").await;
     until("the node reports the shutdown", || {
-        let facts = agent.handle().facts().borrow().clone();
+        let facts = kubelet.handle().node_status().borrow().clone();
         facts.not_ready.as_deref() == Some("node is shutting down")
     })
     .await;
-    agent.stop().await;
+    kubelet.stop().await;
 }

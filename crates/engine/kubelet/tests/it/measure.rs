@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::{Ground, pod, until};
+use crate::{Fixture, pod, until};
 
 const PODS: usize = 50;
 const IDLE: Duration = Duration::from_secs(60);
@@ -29,17 +29,17 @@ fn resident_mib() -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "takes minutes and asserts nothing"]
 async fn measure() {
-    let Some(ground) = Ground::new() else { return };
-    let agent = ground.start();
-    ground.api.put("pods", pod("first", web()));
-    until("the first pod runs", || ground.is_ready("first")).await;
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    fixture.api.put("pods", pod("first", web()));
+    until("the first pod runs", || fixture.is_ready("first")).await;
 
     let mut times = Vec::new();
     for number in 0..20 {
         let name = format!("one-{number}");
         let began = Instant::now();
-        ground.api.put("pods", pod(&name, web()));
-        while !ground.is_ready(&name) {
+        fixture.api.put("pods", pod(&name, web()));
+        while !fixture.is_ready(&name) {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         times.push(began.elapsed());
@@ -50,9 +50,9 @@ async fn measure() {
     let (began, before) = (Instant::now(), busy());
     let names: Vec<String> = (0..PODS - 21).map(|number| format!("all-{number}")).collect();
     for name in &names {
-        ground.api.put("pods", pod(name, web()));
+        fixture.api.put("pods", pod(name, web()));
     }
-    until("all pods are ready", || names.iter().all(|name| ground.is_ready(name))).await;
+    until("all pods are ready", || names.iter().all(|name| fixture.is_ready(name))).await;
     println!(
         "{} pods at once: {:?}, CPU time {:?}",
         names.len(),
@@ -64,5 +64,5 @@ async fn measure() {
     tokio::time::sleep(IDLE).await;
     let share = (busy() - before).as_secs_f64() / IDLE.as_secs_f64() * 100.0;
     println!("{PODS} idle pods: {share:.2} % of a core, {} MiB", resident_mib());
-    agent.stop().await;
+    kubelet.stop().await;
 }

@@ -27,9 +27,9 @@ struct State {
 }
 
 /// The fake runtime. Pulls of images named `missing...` fail.
-pub struct Memory {
+pub struct FakeRuntime {
     state: Mutex<State>,
-    news: broadcast::Sender<v1::ContainerEventResponse>,
+    events: broadcast::Sender<v1::ContainerEventResponse>,
 }
 
 fn now_ns() -> i64 {
@@ -45,11 +45,11 @@ fn missing(id: &str) -> RuntimeError {
     RuntimeError::NotFound(format!("{id} not found"))
 }
 
-impl Memory {
+impl FakeRuntime {
     pub fn new() -> Arc<Self> {
         Arc::new(Self {
             state: Mutex::default(),
-            news: broadcast::channel(256).0,
+            events: broadcast::channel(256).0,
         })
     }
 
@@ -59,7 +59,7 @@ impl Memory {
     }
 
     /// Sets the exit code of an exec command.
-    pub fn answer(&self, command: &str, code: i32) {
+    pub fn set_exit_code(&self, command: &str, code: i32) {
         self.state.lock().codes.insert(command.to_owned(), code);
     }
 
@@ -89,10 +89,10 @@ impl Memory {
             status.reason = if code == 0 { "Completed" } else { "Error" }.to_owned();
         }
         drop(state);
-        self.tell(id);
+        self.emit_event(id);
     }
 
-    fn tell(&self, id: &str) {
+    fn emit_event(&self, id: &str) {
         let state = self.state.lock();
         let sandbox = state
             .containers
@@ -104,7 +104,7 @@ impl Memory {
             ..v1::ContainerEventResponse::default()
         };
         // There may be no subscriber.
-        let _ = self.news.send(event);
+        let _ = self.events.send(event);
     }
 }
 
@@ -114,7 +114,7 @@ fn title(status: &v1::ContainerStatus) -> String {
 }
 
 #[async_trait]
-impl Runtime for Memory {
+impl Runtime for FakeRuntime {
     async fn version(&self) -> Result<v1::VersionResponse, RuntimeError> {
         Ok(v1::VersionResponse {
             runtime_name: "memory".to_owned(),
@@ -263,7 +263,7 @@ impl Runtime for Memory {
             let call = format!("start {}", title(status));
             state.calls.push(call);
         }
-        self.tell(container);
+        self.emit_event(container);
         Ok(())
     }
 
@@ -382,7 +382,7 @@ impl Runtime for Memory {
     }
 
     async fn events(&self) -> Result<Option<Events>, RuntimeError> {
-        let events = BroadcastStream::new(self.news.subscribe());
+        let events = BroadcastStream::new(self.events.subscribe());
         let events = events.filter_map(|event| async { event.ok().map(Ok) });
         Ok(Some(Box::pin(events)))
     }

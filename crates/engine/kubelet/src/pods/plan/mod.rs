@@ -16,12 +16,12 @@ use engenho_podspec::status::Failure;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
 use super::backoff::Backoff;
-use super::observed::{Observed, Run};
-use crate::probes::{Health, Verdict};
+use super::runtime_status::{ContainerInstance, RuntimeStatus};
+use crate::prober::{Health, ProbeResult};
 
 /// Identifies a container by its list in the pod spec and its index in that list.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Part {
+pub enum ContainerIndex {
     /// Index into `spec.initContainers`.
     Init(usize),
     /// Index into `spec.containers`.
@@ -30,9 +30,20 @@ pub enum Part {
     Ephemeral(usize),
 }
 
+impl ContainerIndex {
+    /// Returns the value of the `container_type` metric label.
+    pub fn metric_label(self) -> &'static str {
+        match self {
+            Self::Init(_) => "init_container",
+            Self::Main(_) => "container",
+            Self::Ephemeral(_) => "ephemeral_container",
+        }
+    }
+}
+
 /// The reason for killing a container, which selects the grace period.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Reason {
+pub enum KillReason {
     /// The liveness probe failed. The probe may set its own grace period.
     Liveness,
     /// The startup probe failed. The probe may set its own grace period.
@@ -43,7 +54,7 @@ pub enum Reason {
 
 /// Parameters of a pod's termination.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct End {
+pub struct Termination {
     /// Overrides the pod's own grace period, in seconds.
     pub grace_s: Option<u32>,
     /// Fails the pod with this reason, regardless of its containers' exit codes.
@@ -67,16 +78,16 @@ pub enum Action {
         /// Container ID.
         id: String,
         /// The container in the pod spec.
-        part: Part,
+        part: ContainerIndex,
         /// Selects the grace period.
-        reason: Reason,
+        reason: KillReason,
         /// Message of the `Killing` Event.
         message: String,
     },
     /// Pull the image, then create and start the container.
     Start {
         /// The container in the pod spec.
-        part: Part,
+        part: ContainerIndex,
         /// Restart count; `None` if the runtime has no earlier instance.
         attempt: Option<u32>,
         /// Exit time of the previous instance, from which the next back-off counts.
@@ -87,7 +98,7 @@ pub enum Action {
     /// Report that a container is in CrashLoopBackOff.
     BackOff {
         /// The container in the pod spec.
-        part: Part,
+        part: ContainerIndex,
         /// End of the back-off, in milliseconds since the Unix epoch.
         until_ms: u64,
     },
@@ -97,7 +108,7 @@ pub enum Action {
         until_ms: u64,
     },
     /// Begin terminating the pod.
-    End(End),
+    Terminate(Termination),
     /// Kill all containers, the sidecars last, and stop the sandboxes.
     Stop,
     /// Release the pod's volumes, cgroup and devices.
@@ -108,19 +119,19 @@ pub enum Action {
 
 /// The inputs of [`plan`].
 #[derive(Debug, Clone, Copy)]
-pub struct View<'a> {
+pub struct SyncInput<'a> {
     /// The pod with its allocated resources.
     pub pod: &'a Pod,
     /// The pod's sandboxes and containers in the runtime.
-    pub runtime: &'a Observed,
+    pub runtime: &'a RuntimeStatus,
     /// True if the pod's volumes are mounted.
     pub is_mounted: bool,
     /// True if the sandboxes were stopped for termination, which released their network.
     pub is_stopped: bool,
     /// True until the pod's volumes, cgroup and devices are released.
-    pub is_held: bool,
+    pub holds_resources: bool,
     /// Set once termination has begun, and never cleared.
-    pub end: Option<&'a End>,
+    pub termination: Option<&'a Termination>,
     /// The pod's `status.startTime`, in milliseconds since the Unix epoch.
     pub started_ms: Option<u64>,
     /// Probe results by container ID.
@@ -134,7 +145,7 @@ pub struct View<'a> {
     /// Restart back-off by container name.
     pub backoff: &'a Backoff,
     /// Earliest retry times of failed steps, by container name, [`MOUNT`], [`SANDBOX`] or [`RESIZE`].
-    pub holds: &'a BTreeMap<String, u64>,
+    pub retry_at_ms: &'a BTreeMap<String, u64>,
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
 }
@@ -148,49 +159,49 @@ pub const RESIZE: &str = "/resize";
 
 /// Returns the next actions in execution order; none if the pod is in sync. [`Action::Wait`] and [`Action::BackOff`]
 /// carry the time at which to plan again.
-pub fn plan(view: &View<'_>) -> Vec<Action> {
-    if view.end.is_some() {
-        return end(view);
+pub fn plan(view: &SyncInput<'_>) -> Vec<Action> {
+    if view.termination.is_some() {
+        return termination(view);
     }
     // An orphan that is known only by its UID has no spec.
     let Some(spec) = &view.pod.spec else {
-        return vec![Action::End(End::default())];
+        return vec![Action::Terminate(Termination::default())];
     };
     if let Some(ended) = deadline(view, spec) {
         return ended;
     }
     if !view.is_mounted {
-        return vec![view.unless_held(MOUNT, Action::Mount)];
+        return vec![view.unless_delayed(MOUNT, Action::Mount)];
     }
-    let id = match sandbox::judge(view, spec) {
-        sandbox::Verdict::Keep(id) => id,
-        sandbox::Verdict::Done => return vec![Action::End(End::default())],
-        sandbox::Verdict::Make { attempt, is_change } => {
-            return vec![view.unless_held(SANDBOX, Action::Sandbox { attempt, is_change })];
+    let id = match sandbox::decide(view, spec) {
+        sandbox::Decision::Keep(id) => id,
+        sandbox::Decision::Done => return vec![Action::Terminate(Termination::default())],
+        sandbox::Decision::Make { attempt, is_change } => {
+            return vec![view.unless_delayed(SANDBOX, Action::Sandbox { attempt, is_change })];
         }
     };
     with_resize(view, running(view, spec, id))
 }
 
-/// Adds a resize that is due after all kills and before all starts: a killed container no longer holds the old limits, and
-/// a new one needs the pod's cgroup raised.
-fn with_resize(view: &View<'_>, actions: Vec<Action>) -> Vec<Action> {
+/// Adds a resize that is due after all kills and before all starts: a killed container no longer holds the old limits,
+/// and a new one needs the pod's cgroup raised.
+fn with_resize(view: &SyncInput<'_>, actions: Vec<Action>) -> Vec<Action> {
     let is_due = view.is_cgroup_stale || view.resized.values().any(|change| *change == Change::Update);
-    if !is_due || matches!(actions[..], [Action::End(_)]) {
+    if !is_due || matches!(actions[..], [Action::Terminate(_)]) {
         return actions;
     }
     let is_kill = |action: &Action| matches!(action, Action::Kill { .. });
     let (mut ordered, rest): (Vec<Action>, Vec<Action>) = actions.into_iter().partition(is_kill);
-    ordered.push(view.unless_held(RESIZE, Action::Resize));
+    ordered.push(view.unless_delayed(RESIZE, Action::Resize));
     ordered.extend(rest);
     ordered
 }
 
-fn end(view: &View<'_>) -> Vec<Action> {
+fn termination(view: &SyncInput<'_>) -> Vec<Action> {
     let is_open = !view.is_stopped && !view.runtime.sandboxes.is_empty();
     let action = if view.runtime.is_alive() || is_open {
         Action::Stop
-    } else if view.is_held {
+    } else if view.holds_resources {
         Action::Release
     } else {
         Action::Finish
@@ -199,7 +210,7 @@ fn end(view: &View<'_>) -> Vec<Action> {
 }
 
 /// Returns the termination of a pod that has exceeded `activeDeadlineSeconds`.
-fn deadline(view: &View<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
+fn deadline(view: &SyncInput<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
     let seconds = u64::try_from(spec.active_deadline_seconds?).unwrap_or_default();
     let until_ms = view.started_ms?.saturating_add(seconds.saturating_mul(1000));
     (view.now_ms >= until_ms).then(|| {
@@ -208,7 +219,7 @@ fn deadline(view: &View<'_>, spec: &PodSpec) -> Option<Vec<Action>> {
             message: "Pod was active on the node longer than the specified deadline".to_owned(),
             is_disruption: false,
         };
-        vec![Action::End(End {
+        vec![Action::Terminate(Termination {
             grace_s: None,
             failure: Some(failure),
         })]
@@ -222,18 +233,18 @@ pub fn deadline_ms(pod: &Pod, started_ms: Option<u64>) -> Option<u64> {
 }
 
 /// Plans the containers of a pod whose sandbox is ready.
-fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
+fn running(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     let mut actions = Vec::new();
     for (index, container) in spec.ephemeral_containers.iter().flatten().enumerate() {
         // Ephemeral containers are never restarted.
         if view.runtime.last(&container.name).is_none() {
-            view.start(Part::Ephemeral(index), &container.name, &mut actions);
+            view.start(ContainerIndex::Ephemeral(index), &container.name, &mut actions);
         }
     }
     let mut inits = Vec::new();
     match init::plan(view, spec, sandbox, &mut inits) {
-        init::Progress::Failed => return vec![Action::End(End::default())],
-        init::Progress::Going => {
+        init::Progress::Failed => return vec![Action::Terminate(Termination::default())],
+        init::Progress::InProgress => {
             actions.append(&mut inits);
             return actions;
         }
@@ -241,30 +252,30 @@ fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     }
     let (mut mains, mut kept, mut started) = (Vec::new(), 0, 0);
     for (index, container) in spec.containers.iter().enumerate() {
-        let part = Part::Main(index);
+        let part = ContainerIndex::Main(index);
         let run = view.runtime.last(&container.name);
         match run.filter(|run| run.state() == ContainerState::ContainerRunning) {
-            Some(run) => match judge(view, container, run) {
+            Some(run) => match decide(view, container, run) {
                 Keep::Yes => kept += 1,
                 Keep::No {
                     reason,
                     message,
-                    is_started_again,
+                    should_restart,
                 } => {
-                    let suffix = if is_started_again { ", will be restarted" } else { "" };
+                    let suffix = if should_restart { ", will be restarted" } else { "" };
                     mains.push(Action::Kill {
                         id: run.status.id.clone(),
                         part,
                         reason,
                         message: format!("{message}{suffix}"),
                     });
-                    if is_started_again {
+                    if should_restart {
                         started += 1;
                         view.start(part, &container.name, &mut mains);
                     }
                 }
             },
-            None if is_started_again(spec, run) => {
+            None if should_restart(spec, run) => {
                 started += 1;
                 view.kill_unknown(part, run, "Container", &mut mains);
                 view.start(part, &container.name, &mut mains);
@@ -274,7 +285,7 @@ fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     }
     if kept + started == 0 {
         // Sidecars don't keep a pod alive.
-        return vec![Action::End(End::default())];
+        return vec![Action::Terminate(Termination::default())];
     }
     actions.append(&mut inits);
     actions.append(&mut mains);
@@ -285,42 +296,42 @@ fn running(view: &View<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
 enum Keep {
     Yes,
     No {
-        reason: Reason,
+        reason: KillReason,
         message: String,
-        is_started_again: bool,
+        should_restart: bool,
     },
 }
 
-fn judge(view: &View<'_>, container: &Container, run: &Run) -> Keep {
+fn decide(view: &SyncInput<'_>, container: &Container, run: &ContainerInstance) -> Keep {
     let name = &container.name;
-    let restarts = policy(view.pod.spec.as_ref()) != Policy::Never;
+    let restarts = policy(view.pod.spec.as_ref()) != RestartPolicy::Never;
     let health = view.health.get(&run.status.id).copied().unwrap_or_default();
     if view.changed.contains(&run.status.id) {
         return Keep::No {
-            reason: Reason::Other,
+            reason: KillReason::Other,
             message: format!("Container {name} definition changed"),
-            is_started_again: true,
+            should_restart: true,
         };
     }
-    if health.liveness == Some(Verdict::Failure) {
+    if health.liveness == Some(ProbeResult::Failure) {
         return Keep::No {
-            reason: Reason::Liveness,
+            reason: KillReason::Liveness,
             message: format!("Container {name} failed liveness probe"),
-            is_started_again: restarts,
+            should_restart: restarts,
         };
     }
-    if health.startup == Some(Verdict::Failure) {
+    if health.startup == Some(ProbeResult::Failure) {
         return Keep::No {
-            reason: Reason::Startup,
+            reason: KillReason::Startup,
             message: format!("Container {name} failed startup probe"),
-            is_started_again: restarts,
+            should_restart: restarts,
         };
     }
     if view.resized.get(name) == Some(&Change::Restart) {
         return Keep::No {
-            reason: Reason::Other,
+            reason: KillReason::Other,
             message: format!("Container {name} resize requires restart"),
-            is_started_again: true,
+            should_restart: true,
         };
     }
     Keep::Yes
@@ -328,7 +339,7 @@ fn judge(view: &View<'_>, container: &Container, run: &Run) -> Keep {
 
 /// A pod's `restartPolicy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Policy {
+pub enum RestartPolicy {
     /// Always restart. This is the default.
     Always,
     /// Restart after a non-zero exit code.
@@ -338,42 +349,47 @@ pub enum Policy {
 }
 
 /// Returns the restart policy of a pod.
-pub fn policy(spec: Option<&PodSpec>) -> Policy {
+pub fn policy(spec: Option<&PodSpec>) -> RestartPolicy {
     match spec.and_then(|spec| spec.restart_policy.as_deref()) {
-        Some("Never") => Policy::Never,
-        Some("OnFailure") => Policy::OnFailure,
-        _ => Policy::Always,
+        Some("Never") => RestartPolicy::Never,
+        Some("OnFailure") => RestartPolicy::OnFailure,
+        _ => RestartPolicy::Always,
     }
 }
 
 /// Returns true if a container that is not running should be started.
-fn is_started_again(spec: &PodSpec, run: Option<&Run>) -> bool {
+fn should_restart(spec: &PodSpec, run: Option<&ContainerInstance>) -> bool {
     let Some(run) = run else { return true };
     if run.state() != ContainerState::ContainerExited {
         return true;
     }
     match policy(Some(spec)) {
-        Policy::Always => true,
-        Policy::OnFailure => !run.succeeded(),
-        Policy::Never => false,
+        RestartPolicy::Always => true,
+        RestartPolicy::OnFailure => !run.succeeded(),
+        RestartPolicy::Never => false,
     }
 }
 
-impl View<'_> {
+impl SyncInput<'_> {
     /// Returns the action, or [`Action::Wait`] if its retry time has not come yet.
-    fn unless_held(&self, name: &str, action: Action) -> Action {
-        match self.holds.get(name) {
+    fn unless_delayed(&self, name: &str, action: Action) -> Action {
+        match self.retry_at_ms.get(name) {
             Some(until) if *until > self.now_ms => Action::Wait { until_ms: *until },
             _ => action,
         }
     }
 
     /// Plans the start of a container, or a wait if it is backing off. Returns true if the container starts now.
-    fn start(&self, part: Part, name: &str, actions: &mut Vec<Action>) -> bool {
+    fn start(&self, part: ContainerIndex, name: &str, actions: &mut Vec<Action>) -> bool {
         let last = self.runtime.last(name);
-        let exited = |run: &&Run| run.name() == name && run.state() == ContainerState::ContainerExited;
-        let ended_ms = self.runtime.containers.iter().find(exited).map(Run::finished_ms);
-        if let Some(until) = self.holds.get(name).filter(|until| **until > self.now_ms) {
+        let exited = |run: &&ContainerInstance| run.name() == name && run.state() == ContainerState::ContainerExited;
+        let ended_ms = self
+            .runtime
+            .containers
+            .iter()
+            .find(exited)
+            .map(ContainerInstance::finished_ms);
+        if let Some(until) = self.retry_at_ms.get(name).filter(|until| **until > self.now_ms) {
             actions.push(Action::Wait { until_ms: *until });
             return false;
         }
@@ -391,12 +407,18 @@ impl View<'_> {
     }
 
     /// Kills a container in an unknown state, so that two instances never run at once.
-    fn kill_unknown(&self, part: Part, run: Option<&Run>, what: &str, actions: &mut Vec<Action>) {
+    fn kill_unknown(
+        &self,
+        part: ContainerIndex,
+        run: Option<&ContainerInstance>,
+        what: &str,
+        actions: &mut Vec<Action>,
+    ) {
         if let Some(run) = run.filter(|run| run.state() == ContainerState::ContainerUnknown) {
             actions.push(Action::Kill {
                 id: run.status.id.clone(),
                 part,
-                reason: Reason::Other,
+                reason: KillReason::Other,
                 message: format!("{what} is in \"unknown\" state, try killing it before restart"),
             });
         }
@@ -404,5 +426,4 @@ impl View<'_> {
 }
 
 #[cfg(test)]
-#[path = "../plan_tests.rs"]
 mod tests;

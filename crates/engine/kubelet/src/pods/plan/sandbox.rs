@@ -3,11 +3,11 @@
 use engenho_podspec::{NextSandbox, next_sandbox};
 use k8s_openapi::api::core::v1::PodSpec;
 
-use super::{Policy, View, policy};
+use super::{RestartPolicy, SyncInput, policy};
 
 /// The decision about a pod's sandbox.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Verdict<'a> {
+pub(super) enum Decision<'a> {
     /// Keep the sandbox with this ID.
     Keep(&'a str),
     /// Create a sandbox.
@@ -16,25 +16,25 @@ pub(super) enum Verdict<'a> {
     Done,
 }
 
-pub(super) fn judge<'a>(view: &View<'a>, spec: &PodSpec) -> Verdict<'a> {
+pub(super) fn decide<'a>(view: &SyncInput<'a>, spec: &PodSpec) -> Decision<'a> {
     let sandboxes = &view.runtime.sandboxes;
     let attempt = match next_sandbox(view.pod, sandboxes) {
-        NextSandbox::Keep(sandbox) => return Verdict::Keep(&sandbox.id),
+        NextSandbox::Keep(sandbox) => return Decision::Keep(&sandbox.id),
         NextSandbox::Make(attempt) => attempt,
     };
     let policy = policy(Some(spec));
-    if policy == Policy::Never && attempt > 0 && !view.runtime.containers.is_empty() {
-        return Verdict::Done;
+    if policy == RestartPolicy::Never && attempt > 0 && !view.runtime.containers.is_empty() {
+        return Decision::Done;
     }
     let is_to_run = |name: &str| {
         let last = view.runtime.last(name);
-        policy != Policy::OnFailure || !last.is_some_and(|run| run.succeeded())
+        policy != RestartPolicy::OnFailure || !last.is_some_and(|run| run.succeeded())
     };
     let was_initialized = spec.containers.iter().any(|c| view.runtime.last(&c.name).is_some());
     if was_initialized && !spec.containers.iter().any(|c| is_to_run(&c.name)) {
-        return Verdict::Done;
+        return Decision::Done;
     }
-    Verdict::Make {
+    Decision::Make {
         attempt,
         is_change: !sandboxes.is_empty(),
     }

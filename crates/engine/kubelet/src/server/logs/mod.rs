@@ -3,10 +3,10 @@
 //! `options` parses the query, `reader` finds the files and the first line, `printer` decodes the CRI log format, and
 //! `watcher` waits for new output. The next chunk is read only after the client has consumed the previous one.
 
-mod changes;
+mod options;
 mod printer;
-mod source;
-mod wanted;
+mod reader;
+mod watcher;
 
 use std::io;
 use std::path::PathBuf;
@@ -22,67 +22,67 @@ use hyper::body::Frame;
 use k8s_openapi::jiff::Timestamp;
 use tokio_util::sync::CancellationToken;
 
-use self::changes::Changes;
+use self::options::LogOptions;
 use self::printer::Printer;
-use self::source::Source;
-use self::wanted::Wanted;
-use super::answer::{Body, Problem};
+use self::reader::LogReader;
+use self::watcher::LogWatcher;
+use super::response::{Body, RequestError};
 use super::{Inner, Target, uid_of};
 use crate::handle::LookupError;
-use crate::shared::Shared;
+use crate::pod_cache::PodCache;
 
 /// Target size of a response chunk, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;
 /// Maximum bytes read in one step, so that a disconnected client is noticed even if all lines are filtered out.
 const STEP_BYTES: usize = 4 * 1024 * 1024;
 /// Wait after a container exits, because its last lines may be written slightly later.
-const LAST_WORDS: Duration = Duration::from_millis(250);
+const EXIT_FLUSH_DELAY: Duration = Duration::from_millis(250);
 /// Time for which new lines are batched, to bound the cost of following a busy container.
-const GATHER: Duration = Duration::from_millis(10);
+const BATCH_DELAY: Duration = Duration::from_millis(10);
 
 impl Inner {
     /// Handles `/containerLogs`.
-    pub(super) async fn container_logs(&self, target: &Target, query: &str) -> Result<Response<Body>, Problem> {
-        let wanted = Wanted::read(query, Timestamp::now())?;
-        let pod = self.agent.pod(&target.namespace, &target.pod, None);
-        let view = pod.map_err(|_| Problem::not_found(format!("pod {:?} does not exist", target.pod)))?;
-        let run = self.agent.logged(&view, &target.container, wanted.previous);
+    pub(super) async fn container_logs(&self, target: &Target, query: &str) -> Result<Response<Body>, RequestError> {
+        let options = LogOptions::read(query, Timestamp::now())?;
+        let pod = self.kubelet.pod(&target.namespace, &target.pod, None);
+        let view = pod.map_err(|_| RequestError::not_found(format!("pod {:?} does not exist", target.pod)))?;
+        let run = self.kubelet.logged(&view, &target.container, options.previous);
         let run = run.map_err(|error| match error {
             LookupError::NoContainer { pod, container } => {
-                Problem::not_found(format!("container {container:?} not found in pod {pod:?}"))
+                RequestError::not_found(format!("container {container:?} not found in pod {pod:?}"))
             }
-            other => Problem::bad_request(other.to_string()),
+            other => RequestError::bad_request(other.to_string()),
         })?;
-        let (log, tail, follow) = (run.log.clone(), wanted.tail_lines, wanted.follow);
+        let (log, tail, follow) = (run.log.clone(), options.tail_lines, options.follow);
         // Start watching before opening the log, so that no write is missed.
         let folder = run.log.parent().map(PathBuf::from).unwrap_or_default();
-        let changes = follow.then(|| Changes::of(&folder, &self.watches));
-        let opened = tokio::task::spawn_blocking(move || Source::open(log, tail, follow)).await;
-        let opened = opened.map_err(|error| Problem::internal(error.to_string()))?;
-        let source = opened.map_err(|error| {
+        let watcher = follow.then(|| LogWatcher::of(&folder, &self.watches));
+        let opened = tokio::task::spawn_blocking(move || LogReader::open(log, tail, follow)).await;
+        let opened = opened.map_err(|error| RequestError::internal(error.to_string()))?;
+        let reader = opened.map_err(|error| {
             let log = run.log.display();
-            Problem::bad_request(format!("failed to open log file \"{log}\": {error}"))
+            RequestError::bad_request(format!("failed to open log file \"{log}\": {error}"))
         })?;
-        let writer = Writer {
-            shared: self.shared().clone(),
+        let writer = LogOwner {
+            pod_cache: self.kubelet.pod_cache.clone(),
             pod: uid_of(&view.pod).to_owned(),
             id: run.id,
         };
-        let sending = Sending {
+        let log_stream = LogStream {
             log: Some(Log {
-                source,
-                printer: Printer::new(&wanted),
+                reader,
+                printer: Printer::new(&options),
                 buffer: Vec::new(),
                 is_followed: follow,
             }),
-            changes,
-            stop: self.shared().stop.clone(),
+            watcher,
+            stop: self.deps().stop.clone(),
             writer,
             has_ended: false,
         };
-        let pieces = stream::unfold(sending, |mut sending| async move {
-            let piece = sending.next().await?;
-            Some((piece.map(Frame::data), sending))
+        let pieces = stream::unfold(log_stream, |mut log_stream| async move {
+            let piece = log_stream.next().await?;
+            Some((piece.map(Frame::data), log_stream))
         });
         let mut response = Response::new(StreamBody::new(pieces).boxed_unsync());
         let plain = HeaderValue::from_static("text/plain");
@@ -93,7 +93,7 @@ impl Inner {
 
 /// A log that is read in bounded steps.
 struct Log {
-    source: Source,
+    reader: LogReader,
     printer: Printer,
     /// An incomplete line that awaits its remainder.
     buffer: Vec<u8>,
@@ -118,7 +118,7 @@ impl Log {
             if self.printer.is_done() {
                 return Ok(if out.is_empty() { Step::Done } else { Step::Piece(out) });
             }
-            let read = self.source.read(&mut self.buffer)?;
+            let read = self.reader.read(&mut self.buffer)?;
             // Unless the log is followed, an incomplete line at the end is printed too.
             let is_last = read == 0 && !self.is_followed;
             let used = self.printer.print(&self.buffer, is_last, &mut out);
@@ -135,15 +135,15 @@ impl Log {
 }
 
 /// The container that writes a log.
-struct Writer {
-    shared: Arc<Shared>,
+struct LogOwner {
+    pod_cache: Arc<PodCache>,
     pod: String,
     id: String,
 }
 
-impl Writer {
+impl LogOwner {
     fn is_running(&self) -> bool {
-        let view = self.shared.table.get(&self.pod);
+        let view = self.pod_cache.get(&self.pod);
         view.is_some_and(|view| {
             let mut runs = view.containers.iter();
             runs.any(|run| run.id == self.id && run.state == ContainerState::ContainerRunning)
@@ -152,16 +152,16 @@ impl Writer {
 }
 
 /// The state of a log response.
-struct Sending {
+struct LogStream {
     /// `None` while a blocking read owns the log.
     log: Option<Log>,
-    changes: Option<Changes>,
+    watcher: Option<LogWatcher>,
     stop: CancellationToken,
-    writer: Writer,
+    writer: LogOwner,
     has_ended: bool,
 }
 
-impl Sending {
+impl LogStream {
     async fn next(&mut self) -> Option<io::Result<Bytes>> {
         loop {
             let mut log = self.log.take()?;
@@ -194,17 +194,17 @@ impl Sending {
 
     /// Waits until there may be more output. Returns false if there will be none.
     async fn wait(&mut self) -> bool {
-        let Some(changes) = &self.changes else { return false };
+        let Some(watcher) = &self.watcher else { return false };
         if self.has_ended {
             return false;
         }
         let changed = async {
             if self.writer.is_running() {
-                changes.next().await;
-                tokio::time::sleep(GATHER).await;
+                watcher.next().await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 return false;
             }
-            tokio::time::sleep(LAST_WORDS).await;
+            tokio::time::sleep(EXIT_FLUSH_DELAY).await;
             true
         };
         match self.stop.run_until_cancelled(changed).await {

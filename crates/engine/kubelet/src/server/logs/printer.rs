@@ -8,7 +8,7 @@ use std::borrow::Cow;
 use k8s_openapi::jiff::Timestamp;
 use serde::Deserialize;
 
-use super::wanted::{Output, Wanted};
+use super::options::{LogOptions, Output};
 
 /// Longer lines are printed in parts as they arrive.
 const LINE_BYTES_MAX: usize = 256 * 1024;
@@ -87,12 +87,12 @@ impl<'l> Line<'l> {
 }
 
 impl Printer {
-    pub fn new(wanted: &Wanted) -> Self {
+    pub fn new(options: &LogOptions) -> Self {
         Self {
-            timestamps: wanted.timestamps,
-            output: wanted.output,
-            since: wanted.since,
-            left_bytes: wanted.limit_bytes.unwrap_or(u64::MAX),
+            timestamps: options.timestamps,
+            output: options.output,
+            since: options.since,
+            left_bytes: options.limit_bytes.unwrap_or(u64::MAX),
             at_start: true,
             rest: None,
         }
@@ -208,13 +208,13 @@ mod tests {
         {\"log\":\"json\\n\",\"stream\":\"stdout\",\"time\":\"2025-01-01T00:00:04Z\"}\n\
         2025-01-01T00:00:05Z stdout F cut";
 
-    fn wanted(query: &str) -> Wanted {
-        Wanted::read(query, Timestamp::UNIX_EPOCH).unwrap()
+    fn options(query: &str) -> LogOptions {
+        LogOptions::read(query, Timestamp::UNIX_EPOCH).unwrap()
     }
 
     /// Returns the output for a log that arrives in chunks of `step` bytes.
     fn printed(query: &str, log: &[u8], step: usize) -> String {
-        let (mut printer, mut buffer, mut out) = (Printer::new(&wanted(query)), Vec::new(), Vec::new());
+        let (mut printer, mut buffer, mut out) = (Printer::new(&options(query)), Vec::new(), Vec::new());
         for piece in log.chunks(step) {
             buffer.extend_from_slice(piece);
             let used = printer.print(&buffer, false, &mut out);
@@ -265,7 +265,7 @@ mod tests {
 
         #[test]
         fn arbitrary_input_does_not_panic(log in proptest::collection::vec(any::<u8>(), 0..300), step in 1..50usize) {
-            let (mut printer, mut out) = (Printer::new(&wanted("timestamps=1")), Vec::new());
+            let (mut printer, mut out) = (Printer::new(&options("timestamps=1")), Vec::new());
             for piece in log.chunks(step) {
                 printer.print(piece, true, &mut out);
             }

@@ -8,17 +8,17 @@ use super::family::{Families, Labels};
 use super::{Used, cpu_seconds, number, seconds};
 use crate::cgroups::Cgroups;
 use crate::clock;
-use crate::handle::{AgentHandle, PodView};
+use crate::handle::{KubeletHandle, PodView};
 use crate::server::uid_of;
 use crate::stats::cgroup::CgroupStats;
 use crate::stats::{PodStats, Summary};
 
 /// Returns all metric families. Blocks on file reads.
-pub(super) fn gather(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily> {
-    let settings = agent.settings();
-    let mut all = Gathered {
+pub(super) fn gather(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFamily> {
+    let settings = kubelet.settings();
+    let mut all = Collector {
         families: Families::default(),
-        cgroups: &agent.pods.shared().cgroups,
+        cgroups: &kubelet.server.cgroups,
         version: settings.cgroup_version,
     };
     for (metric, resource) in [
@@ -36,7 +36,7 @@ pub(super) fn gather(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily
         &labels("/", "", "", "", "", ""),
         (node.cpu.as_ref(), node.memory.as_ref()),
     );
-    let views = agent.pods();
+    let views = kubelet.pods();
     for stats in &summary.pods {
         if let Some(view) = views.iter().find(|view| uid_of(&view.pod) == stats.pod_ref.uid) {
             all.pod(view, stats, &pod_cgroup(&view.pod, &settings));
@@ -63,13 +63,13 @@ fn labels<'l>(
     ]
 }
 
-struct Gathered<'a> {
+struct Collector<'a> {
     families: Families,
     cgroups: &'a Cgroups,
     version: CgroupVersion,
 }
 
-impl Gathered<'_> {
+impl Collector<'_> {
     fn pod(&mut self, view: &PodView, stats: &PodStats, group: &str) {
         let (pod, namespace) = (stats.pod_ref.name.as_str(), stats.pod_ref.namespace.as_str());
         let of_pod = labels(group, "", "", "", namespace, pod);

@@ -6,15 +6,15 @@ use prometheus::proto::MetricFamily;
 
 use super::family::Families;
 use super::number;
-use crate::handle::AgentHandle;
+use crate::handle::KubeletHandle;
 use crate::server::health::CHECKS;
 use crate::stats::Summary;
 
 /// Returns the node's name and the usage of its volumes.
-pub(super) fn state(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily> {
+pub(super) fn state(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFamily> {
     let mut families = Families::default();
     let name = ("kubelet_node_name", "Name of the Node; always 1");
-    families.add(name, &[("node", &agent.node_name())], Some(1.0), None);
+    families.add(name, &[("node", &kubelet.node_name())], Some(1.0), None);
 
     // Several pods may mount one claim.
     let mut seen = BTreeSet::new();
@@ -45,7 +45,7 @@ pub(super) fn state(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily>
     }
 
     let (mut desired, mut actual) = (0, 0);
-    for view in agent.pods() {
+    for view in kubelet.pods() {
         let phase = view.pod.status.as_ref().and_then(|status| status.phase.as_deref());
         if !matches!(phase, Some("Succeeded" | "Failed")) {
             let volumes = view
@@ -72,10 +72,10 @@ pub(super) fn state(agent: &AgentHandle, summary: &Summary) -> Vec<MetricFamily>
 }
 
 /// Returns the result of each check of `/healthz`.
-pub(super) fn health_checks(agent: &AgentHandle) -> Vec<MetricFamily> {
+pub(super) fn health_checks(kubelet: &KubeletHandle) -> Vec<MetricFamily> {
     let mut families = Families::default();
     for name in CHECKS {
-        let is_healthy = name != "syncloop" || agent.health().is_ok();
+        let is_healthy = name != "syncloop" || kubelet.health().is_ok();
         let metric = ("kubernetes_healthcheck", "1 if the health check passes");
         families.add(
             metric,

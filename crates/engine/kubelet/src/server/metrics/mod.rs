@@ -11,60 +11,60 @@ use prometheus::proto::MetricFamily;
 
 use self::family::{Family, Labels, complete};
 use super::Inner;
-use super::answer::{Body, Problem, json, text};
+use super::response::{Body, RequestError, json, text};
 use super::route::Kind;
 use crate::clock;
-use crate::handle::AgentHandle;
+use crate::handle::KubeletHandle;
 use crate::stats::{CpuStats, MemoryStats, Summary};
 
 /// Name prefix of the metrics that `/metrics/probes` serves.
 const PROBES: &str = "prober_";
 
 /// Handles `/stats/summary`, with its `only_cpu_and_memory` parameter.
-pub(super) async fn summary(agent: &AgentHandle, query: &str) -> Result<Response<Body>, Problem> {
-    let summary = agent.statistics().await;
+pub(super) async fn summary(kubelet: &KubeletHandle, query: &str) -> Result<Response<Body>, RequestError> {
+    let summary = kubelet.statistics().await;
     let mut pairs = form_urlencoded::parse(query.as_bytes());
     if !pairs.any(|(name, value)| name == "only_cpu_and_memory" && value == "true") {
         return json(&*summary);
     }
-    let mut little = Summary::clone(&summary);
-    let node = &mut little.node;
+    let mut cpu_and_memory = Summary::clone(&summary);
+    let node = &mut cpu_and_memory.node;
     (node.network, node.fs, node.runtime, node.rlimit) = (None, None, None, None);
-    for pod in &mut little.pods {
+    for pod in &mut cpu_and_memory.pods {
         (pod.network, pod.ephemeral_storage, pod.process_stats) = (None, None, None);
         pod.volumes.clear();
         for container in &mut pod.containers {
             (container.rootfs, container.logs) = (None, None);
         }
     }
-    json(&little)
+    json(&cpu_and_memory)
 }
 
 impl Inner {
     /// Serves a metrics endpoint in the Prometheus text format.
-    pub(super) async fn metrics(&self, kind: Kind) -> Result<Response<Body>, Problem> {
+    pub(super) async fn metrics(&self, kind: Kind) -> Result<Response<Body>, RequestError> {
         let families = match kind {
-            Kind::Agent => {
-                let own = [self.agent.metrics(), &self.counters.registry];
+            Kind::Kubelet => {
+                let own = [self.kubelet.metrics(), &self.request_metrics.registry];
                 let all = own.into_iter().flat_map(|registry| registry.gather());
                 let mut all: Vec<_> = all.filter(|family| !family.name().starts_with(PROBES)).collect();
-                all.extend(kubelet::state(&self.agent, &*self.agent.statistics().await));
+                all.extend(kubelet::state(&self.kubelet, &*self.kubelet.statistics().await));
                 all
             }
             Kind::Probes => {
-                let all = self.agent.metrics().gather().into_iter();
+                let all = self.kubelet.metrics().gather().into_iter();
                 all.filter(|family| family.name().starts_with(PROBES)).collect()
             }
-            Kind::Resource => resource(&*self.agent.statistics().await),
+            Kind::Resource => resource(&*self.kubelet.statistics().await),
             Kind::Cadvisor => {
-                let (agent, summary) = (self.agent.clone(), self.agent.statistics().await);
-                let gathered = tokio::task::spawn_blocking(move || cadvisor::gather(&agent, &summary)).await;
-                gathered.map_err(|error| Problem::internal(error.to_string()))?
+                let (kubelet, summary) = (self.kubelet.clone(), self.kubelet.statistics().await);
+                let gathered = tokio::task::spawn_blocking(move || cadvisor::gather(&kubelet, &summary)).await;
+                gathered.map_err(|error| RequestError::internal(error.to_string()))?
             }
-            Kind::Slis => kubelet::health_checks(&self.agent),
+            Kind::Slis => kubelet::health_checks(&self.kubelet),
         };
         let written = TextEncoder::new().encode_to_string(&families);
-        let written = written.map_err(|error| Problem::internal(error.to_string()))?;
+        let written = written.map_err(|error| RequestError::internal(error.to_string()))?;
         Ok(text(StatusCode::OK, written))
     }
 }

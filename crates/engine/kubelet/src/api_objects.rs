@@ -1,0 +1,246 @@
+//! API objects that pods need to start: ConfigMaps, Secrets and RuntimeClasses, and informers for Services and this
+//! Node.
+//!
+//! ConfigMaps and Secrets are fetched when a container starts, so that it gets their latest state. While the API server
+//! is unavailable, the last fetched copy is used, so that containers can still restart. Those copies are kept in memory
+//! only.
+
+use std::collections::BTreeMap;
+use std::fmt::Debug;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_podspec::References;
+use futures_util::StreamExt;
+use futures_util::future::try_join_all;
+use k8s_openapi::api::core::v1::{ConfigMap, Node, Secret, Service};
+use k8s_openapi::api::node::v1::RuntimeClass;
+use kube::api::Api;
+use kube::runtime::reflector::{Store, store::Writer};
+use kube::runtime::{WatchStreamExt, watcher};
+use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::clock;
+
+/// Timeout of one API request, and of the Service informer's initial sync.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
+/// Short, because the admission of other pods waits for it.
+const LIVE_NODE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Maximum number of cached objects per kind.
+const CACHED_MAX: usize = 512;
+
+/// A failure to fetch an object.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("failed to get {kind} {name}: {problem}")]
+pub(crate) struct ReadError {
+    kind: &'static str,
+    name: String,
+    problem: String,
+}
+
+/// ConfigMaps and Secrets by name.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct EnvSources {
+    pub config_maps: BTreeMap<String, Arc<ConfigMap>>,
+    pub secrets: BTreeMap<String, Arc<Secret>>,
+}
+
+/// Fetches objects on demand, and watches the objects that all pods need.
+pub(crate) struct ApiObjects {
+    client: kube::Client,
+    config_maps: FallbackCache<ConfigMap>,
+    secrets: FallbackCache<Secret>,
+    classes: FallbackCache<RuntimeClass>,
+    services: Store<Service>,
+    node: watch::Receiver<Option<Arc<Node>>>,
+}
+
+impl ApiObjects {
+    /// Returns the reader, and the future that runs the Service and Node informers until `stop` is cancelled.
+    pub fn new(
+        client: kube::Client,
+        node_name: String,
+        stop: CancellationToken,
+    ) -> (Self, impl Future<Output = ()> + Send + 'static) {
+        let writer = Writer::<Service>::default();
+        let (own, node) = watch::channel(None);
+        let objects = Self {
+            client: client.clone(),
+            config_maps: FallbackCache::new("configmap"),
+            secrets: FallbackCache::new("secret"),
+            classes: FallbackCache::new("runtimeclass"),
+            services: writer.as_reader(),
+            node,
+        };
+        let following = async move {
+            tokio::select! {
+                () = stop.cancelled() => {}
+                () = watch_services(client.clone(), writer) => {}
+                () = watch_node(client, node_name, own) => {}
+            }
+        };
+        (objects, following)
+    }
+
+    /// Returns the Services of all namespaces, stripped of fields that environment variables do not need. Waits briefly
+    /// for the informer to sync; without the API server, a container starts without Service variables.
+    pub async fn services(&self) -> Vec<Arc<Service>> {
+        if tokio::time::timeout(READ_TIMEOUT, self.services.wait_until_ready())
+            .await
+            .is_err()
+        {
+            tracing::warn!("Service informer has not synced; starting container without Service variables");
+        }
+        self.services.state()
+    }
+
+    /// Watches this node's Node object; `None` until it is first observed.
+    pub fn node(&self) -> watch::Receiver<Option<Arc<Node>>> {
+        self.node.clone()
+    }
+
+    /// Reads a Node from the API server, bypassing the watch. Returns `None` if that fails.
+    pub async fn live_node(&self, name: &str) -> Option<Node> {
+        let nodes = Api::<Node>::all(self.client.clone());
+        tokio::time::timeout(LIVE_NODE_TIMEOUT, nodes.get(name))
+            .await
+            .ok()?
+            .ok()
+    }
+
+    /// Fetches the ConfigMaps and Secrets that a container's environment references, concurrently. Missing ones are
+    /// omitted.
+    pub async fn env_sources(&self, namespace: &str, references: &References) -> Result<EnvSources, ReadError> {
+        let maps = references.config_maps.iter().map(|name| async move {
+            let found = self.config_maps.read(&self.client, namespace, name).await?;
+            Ok::<_, ReadError>(found.map(|found| (name.clone(), found)))
+        });
+        let secrets = references.secrets.iter().map(|name| async move {
+            let found = self.secret(namespace, name).await?;
+            Ok::<_, ReadError>(found.map(|found| (name.clone(), found)))
+        });
+        let (config_maps, secrets) = tokio::try_join!(try_join_all(maps), try_join_all(secrets))?;
+        Ok(EnvSources {
+            config_maps: config_maps.into_iter().flatten().collect(),
+            secrets: secrets.into_iter().flatten().collect(),
+        })
+    }
+
+    /// Reads a Secret.
+    pub async fn secret(&self, namespace: &str, name: &str) -> Result<Option<Arc<Secret>>, ReadError> {
+        self.secrets.read(&self.client, namespace, name).await
+    }
+
+    /// Reads a RuntimeClass.
+    pub async fn runtime_class(&self, name: &str) -> Result<Option<Arc<RuntimeClass>>, ReadError> {
+        let api = Api::all(self.client.clone());
+        self.classes.read_from(&api, "", name).await
+    }
+}
+
+/// The last fetched objects of one kind, served while the API server is unavailable.
+struct FallbackCache<K> {
+    kind: &'static str,
+    /// Objects by namespace and name, with the time of their last use.
+    objects: Mutex<BTreeMap<(String, String), (Arc<K>, u64)>>,
+}
+
+impl<K> FallbackCache<K>
+where
+    K: Clone + Debug + DeserializeOwned + kube::Resource,
+{
+    fn new(kind: &'static str) -> Self {
+        Self {
+            kind,
+            objects: Mutex::default(),
+        }
+    }
+
+    async fn read(&self, client: &kube::Client, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError>
+    where
+        K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope>,
+        K::DynamicType: Default,
+    {
+        let api = Api::namespaced(client.clone(), namespace);
+        self.read_from(&api, namespace, name).await
+    }
+
+    async fn read_from(&self, api: &Api<K>, namespace: &str, name: &str) -> Result<Option<Arc<K>>, ReadError> {
+        let key = (namespace.to_owned(), name.to_owned());
+        let problem = match tokio::time::timeout(READ_TIMEOUT, api.get_opt(name)).await {
+            Ok(Ok(Some(object))) => {
+                let object = Arc::new(object);
+                self.insert(key, object.clone());
+                return Ok(Some(object));
+            }
+            Ok(Ok(None)) => {
+                self.objects.lock().remove(&key);
+                return Ok(None);
+            }
+            // A 4xx response is authoritative. Only server errors and timeouts fall back to the cache.
+            Ok(Err(kube::Error::Api(status))) if status.code < 500 => status.message,
+            other => {
+                let mut objects = self.objects.lock();
+                if let Some((object, used)) = objects.get_mut(&key) {
+                    *used = clock::now_ms();
+                    return Ok(Some(object.clone()));
+                }
+                match other {
+                    Ok(Err(error)) => error.to_string(),
+                    _ => "request to the API server timed out".to_owned(),
+                }
+            }
+        };
+        Err(ReadError {
+            kind: self.kind,
+            name: name.to_owned(),
+            problem,
+        })
+    }
+
+    fn insert(&self, key: (String, String), object: Arc<K>) {
+        let mut objects = self.objects.lock();
+        if objects.len() >= CACHED_MAX && !objects.contains_key(&key) {
+            let oldest = objects.iter().min_by_key(|(_, (_, used))| *used);
+            if let Some(oldest) = oldest.map(|(key, _)| key.clone()) {
+                objects.remove(&oldest);
+            }
+        }
+        objects.insert(key, (object, clock::now_ms()));
+    }
+}
+
+async fn watch_services(client: kube::Client, mut writer: Writer<Service>) {
+    let services = watcher(Api::<Service>::all(client), watcher::Config::default()).default_backoff();
+    tokio::pin!(services);
+    while let Some(event) = services.next().await {
+        match event {
+            Ok(event) => writer.apply_watcher_event(&event.modify(|service| {
+                service.metadata.managed_fields = None;
+                service.metadata.annotations = None;
+                service.status = None;
+            })),
+            Err(error) => tracing::debug!(%error, "failed to watch Services; retrying"),
+        }
+    }
+}
+
+async fn watch_node(client: kube::Client, name: String, own: watch::Sender<Option<Arc<Node>>>) {
+    let api = Api::<Node>::all(client);
+    let only = watcher::Config::default().fields(&format!("metadata.name={name}"));
+    let nodes = watcher(api, only).default_backoff();
+    tokio::pin!(nodes);
+    while let Some(event) = nodes.next().await {
+        match event {
+            Ok(watcher::Event::Apply(node) | watcher::Event::InitApply(node)) => {
+                own.send_replace(Some(Arc::new(node)));
+            }
+            // Keep the last observed Node until there is a new one.
+            Ok(_) => {}
+            Err(error) => tracing::debug!(%error, "failed to watch the Node; retrying"),
+        }
+    }
+}

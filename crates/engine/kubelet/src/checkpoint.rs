@@ -1,0 +1,144 @@
+//! Pod checkpoints: one file per pod with the state that must survive a kubelet restart or a reboot.
+//!
+//! Checkpoints let pods start after a reboot while the API server is still unavailable, and keep a terminal pod from
+//! running twice. They are not fsynced, because that would delay the Raft log on the same disk. A checkpoint lost in a
+//! power failure is rebuilt from the API server and the container runtime.
+
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::{Path, PathBuf};
+
+use engenho_podspec::IdRange;
+use engenho_podspec::resize::ResourceAllocation;
+use k8s_openapi::api::core::v1::Pod;
+use serde::{Deserialize, Serialize};
+
+use crate::devices::PodDevices;
+
+/// Maximum size of a checkpoint file: the API server's object size limit, plus room for the allocated resources.
+const FILE_BYTES_MAX: u64 = 8 << 20;
+
+/// The last known state of a pod. Field names are part of the file format.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PodCheckpoint {
+    /// The pod from the API server, with its last generated status.
+    pub pod: Pod,
+    /// Allocated resources, by container.
+    #[serde(default)]
+    pub granted: ResourceAllocation,
+    /// Actuated resources, by container.
+    #[serde(default)]
+    pub given: ResourceAllocation,
+    /// First host ID and length of the pod's user namespace range.
+    #[serde(default)]
+    pub ids: Option<(u32, u32)>,
+    /// Devices allocated by device plugins.
+    #[serde(default)]
+    pub devices: PodDevices,
+}
+
+impl PodCheckpoint {
+    /// Returns the ID range of the pod's user namespace.
+    pub fn ids(&self) -> Option<IdRange> {
+        self.ids.map(|(first, length)| IdRange { first, length })
+    }
+}
+
+/// The directory of pod checkpoints.
+#[derive(Debug, Clone)]
+pub(crate) struct CheckpointStore {
+    dir: PathBuf,
+}
+
+impl CheckpointStore {
+    /// Creates the directory if needed. Only root can read it, because pod specs may hold secrets in environment
+    /// variables.
+    pub fn open(dir: PathBuf) -> io::Result<Self> {
+        use std::os::unix::fs::DirBuilderExt;
+        std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        Ok(Self { dir })
+    }
+
+    fn path(&self, uid: &str) -> Option<PathBuf> {
+        // The UID is untrusted input and must not escape the directory.
+        let is_plain = !uid.is_empty() && uid.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        is_plain.then(|| self.dir.join(format!("{uid}.json")))
+    }
+
+    /// Replaces a pod's checkpoint atomically.
+    pub fn save(&self, uid: &str, checkpoint: &PodCheckpoint) -> io::Result<()> {
+        let Some(path) = self.path(uid) else {
+            return Err(io::Error::other(format!("invalid pod UID {uid:?}")));
+        };
+        let text = serde_json::to_vec(checkpoint)?;
+        let new = path.with_extension("new");
+        let mut options = std::fs::OpenOptions::new();
+        let mut file = options.create(true).write(true).truncate(true).mode(0o600).open(&new)?;
+        file.write_all(&text)?;
+        std::fs::rename(&new, &path)
+    }
+
+    /// Deletes a pod's checkpoint.
+    pub fn remove(&self, uid: &str) -> io::Result<()> {
+        match self.path(uid).map(std::fs::remove_file) {
+            Some(Err(error)) if error.kind() != io::ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns all readable checkpoints. Unreadable ones are logged and left in place.
+    pub fn load(&self) -> io::Result<Vec<PodCheckpoint>> {
+        let mut checkpoints = Vec::new();
+        for entry in std::fs::read_dir(&self.dir)?.flatten() {
+            let path = entry.path();
+            if path.extension().is_none_or(|extension| extension != "json") {
+                continue;
+            }
+            match read(&path) {
+                Ok(checkpoint) => checkpoints.push(checkpoint),
+                Err(error) => tracing::warn!(path = %path.display(), %error, "failed to read pod checkpoint"),
+            }
+        }
+        Ok(checkpoints)
+    }
+}
+
+fn read(path: &Path) -> io::Result<PodCheckpoint> {
+    if std::fs::metadata(path)?.len() > FILE_BYTES_MAX {
+        return Err(io::Error::other("file is too large"));
+    }
+    Ok(serde_json::from_slice(&std::fs::read(path)?)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    use super::*;
+
+    #[test]
+    fn saved_checkpoints_load_and_corrupt_ones_are_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = CheckpointStore::open(dir.path().join("known")).unwrap();
+        let checkpoint = PodCheckpoint {
+            pod: Pod {
+                metadata: ObjectMeta {
+                    uid: Some("a-1".to_owned()),
+                    ..ObjectMeta::default()
+                },
+                ..Pod::default()
+            },
+            granted: ResourceAllocation::new(),
+            given: ResourceAllocation::new(),
+            ids: Some((65_536, 65_536)),
+            devices: PodDevices::new(),
+        };
+        store.save("a-1", &checkpoint).unwrap();
+        std::fs::write(dir.path().join("known/torn.json"), "{").unwrap();
+        assert_eq!(store.load().unwrap(), std::slice::from_ref(&checkpoint));
+        assert!(store.save("../a", &checkpoint).is_err());
+        store.remove("a-1").unwrap();
+        store.remove("a-1").unwrap();
+        assert_eq!(store.load().unwrap(), []);
+    }
+}

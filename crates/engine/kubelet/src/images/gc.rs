@@ -1,0 +1,96 @@
+//! Image garbage collection (image GC): removes unused images when the image file system fills up.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engenho_cri::{Runtime, v1};
+
+use super::gc_policy::{ImageGcPolicy, ImageRecord, excess, plan, update_records};
+use crate::events::{Kind, Recorder};
+use crate::node_state::NodeState;
+use crate::pod_cache::PodCache;
+use crate::{clock, disk};
+
+/// The image garbage collector.
+pub(crate) struct ImageGc {
+    pub runtime: Arc<dyn Runtime>,
+    pub node: Arc<NodeState>,
+    pub pod_cache: Arc<PodCache>,
+    pub recorder: Recorder,
+    pub policy: ImageGcPolicy,
+    /// Usage records by image ID. The lock also serialises removals.
+    pub records: tokio::sync::Mutex<BTreeMap<String, ImageRecord>>,
+}
+
+impl ImageGc {
+    /// Removes unused images if disk usage is above the high threshold.
+    pub async fn collect(&self) {
+        self.run(false).await;
+    }
+
+    /// Removes all unused images that have the minimum age, to relieve disk pressure.
+    pub async fn remove_unused(&self) {
+        self.run(true).await;
+    }
+
+    async fn run(&self, removes_all: bool) {
+        let runtime = &self.runtime;
+        let (Ok(mut images), Ok(containers), Ok(info)) = (
+            runtime.list_images().await,
+            runtime.list_containers(None).await,
+            runtime.image_fs_info().await,
+        ) else {
+            return;
+        };
+        for image in &mut images {
+            // Older versions of containerd do not pin the sandbox (pause) image.
+            image.pinned |= image.repo_tags.iter().any(|tag| tag.contains("/pause:"));
+        }
+        let mut used: BTreeSet<String> = BTreeSet::new();
+        for container in containers {
+            used.extend([container.image_ref, container.image.unwrap_or_default().image]);
+        }
+        used.extend(self.image_volumes());
+        let now_ms = clock::now_ms();
+        let mut records = self.records.lock().await;
+        update_records(&mut records, &images, &used, now_ms);
+        let mount = info.image_filesystems.first().and_then(|system| system.fs_id.as_ref());
+        let space = mount.and_then(|mount| disk::space(mount.mountpoint.as_ref()).ok());
+        let to_free = match space {
+            _ if removes_all => u64::MAX,
+            Some(space) => excess(space.capacity, space.available, &self.policy),
+            None => return,
+        };
+        let planned = plan(&images, &used, &records, to_free, self.policy.age_ms_min, now_ms);
+        let mut freed = 0_u64;
+        for image in planned {
+            let spec = v1::ImageSpec {
+                image: image.id.clone(),
+                ..v1::ImageSpec::default()
+            };
+            match runtime.remove_image(&spec).await {
+                Ok(()) => freed = freed.saturating_add(image.size),
+                Err(error) => tracing::info!(image = image.id, %error, "failed to remove unused image"),
+            }
+        }
+        if !removes_all && freed < to_free {
+            let message = format!(
+                "Failed to garbage collect required amount of images. Attempted to free {to_free} bytes, but only found \
+                 {freed} bytes eligible to free."
+            );
+            self.recorder
+                .node(&self.node.name(), Kind::Warning, "FreeDiskSpaceFailed", message);
+        }
+    }
+
+    /// Returns the images that active pods use as image volumes.
+    fn image_volumes(&self) -> Vec<String> {
+        let views = self.pod_cache.active();
+        let volumes = views
+            .iter()
+            .flat_map(|view| view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()));
+        volumes
+            .filter_map(|volume| volume.image.as_ref()?.reference.clone())
+            .collect()
+    }
+}

@@ -1,0 +1,322 @@
+//! Graceful termination of containers and pods: grace periods, the preStop hook, and stopping sidecars last.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use engenho_cri::{Runtime, RuntimeError};
+use engenho_podspec::{ContainerRecord, is_sidecar};
+use futures_util::future::join_all;
+use k8s_openapi::api::core::v1::{Container, Lifecycle, Pod, Probe};
+use tokio::sync::watch;
+
+use super::containers;
+use super::plan::{KillReason, Termination};
+use super::runtime_status::{ContainerInstance, RuntimeStatus};
+use crate::events::{Kind, Recorder};
+use crate::hooks;
+use crate::node_state::NodeState;
+use crate::pod_cache::PodCache;
+use crate::prober::Target;
+
+/// Minimum time between the stop signal and SIGKILL.
+const GRACE_MIN: Duration = Duration::from_secs(2);
+/// Default of `terminationGracePeriodSeconds`.
+const GRACE_DEFAULT_S: i64 = 30;
+
+/// Returns a container's grace period in seconds. The first that is set applies: the kubelet's override, the
+/// deletion's, the failed probe's, the pod's.
+fn grace_s(pod: &Pod, container: &Container, reason: KillReason, termination: Option<&Termination>) -> u64 {
+    let own = |probe: &Option<Probe>| probe.as_ref()?.termination_grace_period_seconds;
+    let of_probe = match reason {
+        KillReason::Liveness => own(&container.liveness_probe),
+        KillReason::Startup => own(&container.startup_probe),
+        KillReason::Other => None,
+    };
+    let of_pod = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    let seconds = termination
+        .and_then(|termination| termination.grace_s)
+        .map(i64::from)
+        .or(pod.metadata.deletion_grace_period_seconds)
+        .or(of_probe)
+        .or(of_pod)
+        .unwrap_or(GRACE_DEFAULT_S);
+    u64::try_from(seconds).unwrap_or_default()
+}
+
+/// Returns the pod's own grace period, capped at `most_s`, in seconds.
+pub(crate) fn grace_within(pod: &Pod, most_s: u64) -> u32 {
+    let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    let own = own.and_then(|seconds| u64::try_from(seconds).ok()).unwrap_or(most_s);
+    u32::try_from(own.min(most_s)).unwrap_or(u32::MAX)
+}
+
+/// Returns the containers that must stop before this one. A sidecar waits for the regular containers and later
+/// sidecars.
+fn stops_after(pod: &Pod, name: &str) -> BTreeSet<String> {
+    let Some(spec) = &pod.spec else {
+        return BTreeSet::new();
+    };
+    let sidecars: Vec<&Container> = spec
+        .init_containers
+        .iter()
+        .flatten()
+        .filter(|c| is_sidecar(c))
+        .collect();
+    let Some(index) = sidecars.iter().position(|sidecar| sidecar.name == name) else {
+        return BTreeSet::new();
+    };
+    let later = sidecars[index + 1..].iter().copied();
+    spec.containers.iter().chain(later).map(|c| c.name.clone()).collect()
+}
+
+/// A container to kill.
+pub(super) struct KillRequest {
+    pod: Arc<Pod>,
+    instance: ContainerInstance,
+    /// Message of the `Killing` Event; upstream's default if empty.
+    message: String,
+    grace: Duration,
+}
+
+impl KillRequest {
+    /// Returns the request to kill one container of a pod that keeps running.
+    pub fn new(
+        pod: &Arc<Pod>,
+        spec: &Container,
+        instance: ContainerInstance,
+        reason: KillReason,
+        message: String,
+    ) -> Self {
+        Self {
+            pod: pod.clone(),
+            instance,
+            message,
+            grace: Duration::from_secs(grace_s(pod, spec, reason, None)),
+        }
+    }
+}
+
+/// Stops containers and pods gracefully.
+pub(crate) struct Killer {
+    pub runtime: Arc<dyn Runtime>,
+    pub node: Arc<NodeState>,
+    pub recorder: Recorder,
+    pub pod_cache: Arc<PodCache>,
+}
+
+impl Killer {
+    /// Runs a container's preStop hook, then stops the container.
+    pub(super) async fn kill_container(&self, request: KillRequest) -> Result<(), RuntimeError> {
+        self.kill(request, None).await
+    }
+
+    /// Stops all containers of a pod in parallel, except that sidecars stop last, and then its sandboxes.
+    pub(super) async fn kill_pod(
+        &self,
+        pod: Arc<Pod>,
+        status: RuntimeStatus,
+        termination: Termination,
+    ) -> Result<(), RuntimeError> {
+        let running: Vec<ContainerInstance> = status
+            .containers
+            .into_iter()
+            .filter(ContainerInstance::may_run)
+            .collect();
+        // Containers that are not running count as stopped.
+        let names: BTreeSet<&str> = running.iter().map(ContainerInstance::name).collect();
+        let all = containers::names(&pod);
+        let idle = all.into_iter().filter(|name| !names.contains(name.as_str())).collect();
+        let (stopped, _) = watch::channel(idle);
+        let mut kills = Vec::new();
+        for instance in &running {
+            let container = containers::find(&pod, instance.name()).map(|found| found.container);
+            let container = container.unwrap_or_else(|| Arc::new(spec_from_labels(instance)));
+            let request = KillRequest {
+                pod: pod.clone(),
+                instance: instance.clone(),
+                message: String::new(),
+                grace: Duration::from_secs(grace_s(&pod, &container, KillReason::Other, Some(&termination))),
+            };
+            kills.push(self.kill(request, Some(&stopped)));
+        }
+        let mut result = Ok(());
+        for killed in join_all(kills).await {
+            result = result.and(killed);
+        }
+        result?;
+        for sandbox in &status.sandboxes {
+            match self.runtime.stop_pod_sandbox(&sandbox.id).await {
+                Ok(()) | Err(RuntimeError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+
+    /// Runs the preStop hook, waits for the containers that must stop first, and stops the container. All of it counts
+    /// against the grace period. `stopped` holds the names of the stopped containers while the whole pod is killed.
+    async fn kill(
+        &self,
+        request: KillRequest,
+        stopped: Option<&watch::Sender<BTreeSet<String>>>,
+    ) -> Result<(), RuntimeError> {
+        let KillRequest {
+            pod,
+            instance,
+            message,
+            grace,
+        } = request;
+        let name = instance.name().to_owned();
+        let found = containers::find(&pod, &name);
+        let path = found
+            .as_ref()
+            .map_or_else(|| format!("spec.containers{{{name}}}"), |found| found.path.clone());
+        // An orphaned pod has no spec, but the runtime has the fields that are needed here.
+        let container = found.map_or_else(|| Arc::new(spec_from_labels(&instance)), |found| found.container);
+        let message = if message.is_empty() {
+            format!("Stopping container {name}")
+        } else {
+            message
+        };
+        self.recorder.container(&pod, &path, Kind::Normal, "Killing", message);
+        let began = Instant::now();
+        let hook = container
+            .lifecycle
+            .as_ref()
+            .and_then(|lifecycle| lifecycle.pre_stop.as_ref());
+        if let Some(hook) = hook.filter(|_| !grace.is_zero()) {
+            let target = Target {
+                runtime: self.runtime.clone(),
+                id: instance.status.id.clone(),
+                container: container.clone(),
+                address: self.pod_ip(&pod),
+            };
+            match tokio::time::timeout(grace, hooks::run(&target, hook)).await {
+                Ok(Ok(())) => {}
+                // The error may contain secrets, and Events are widely readable.
+                Ok(Err(problem)) => {
+                    tracing::info!(container = name, problem, "preStop hook failed");
+                    self.recorder
+                        .container(&pod, &path, Kind::Warning, "FailedPreStopHook", "PreStopHook failed");
+                }
+                Err(_) => tracing::info!(
+                    container = name,
+                    "preStop hook did not complete within the grace period"
+                ),
+            }
+        }
+        if let Some(stopped) = stopped {
+            let others = stops_after(&pod, &name);
+            let left = grace.saturating_sub(began.elapsed());
+            let mut names = stopped.subscribe();
+            // When the grace period is over, stop the container without waiting for the others.
+            let _ = tokio::time::timeout(left, names.wait_for(|names| others.is_subset(names))).await;
+        }
+        let left = grace.saturating_sub(began.elapsed()).max(GRACE_MIN);
+        let result = match self.runtime.stop_container(&instance.status.id, left).await {
+            Err(RuntimeError::NotFound(_)) => Ok(()),
+            other => other,
+        };
+        if let Some(stopped) = stopped {
+            stopped.send_modify(|names| {
+                names.insert(name);
+            });
+        }
+        result
+    }
+
+    /// Returns the address at which the node reaches a pod.
+    fn pod_ip(&self, pod: &Pod) -> Option<IpAddr> {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let view = self.pod_cache.get(uid)?;
+        let own = view.pod.status.as_ref().and_then(|status| status.pod_ip.as_ref());
+        let is_host = pod.spec.as_ref().is_some_and(|spec| spec.host_network == Some(true));
+        let of_node = || self.node.settings().addresses.first().copied();
+        let own = own.and_then(|ip| ip.parse().ok());
+        own.or_else(|| if is_host { of_node() } else { None })
+    }
+}
+
+/// Rebuilds the name, ports and preStop hook of a container from its CRI labels and annotations.
+fn spec_from_labels(run: &ContainerInstance) -> Container {
+    let record = ContainerRecord::read(&run.status.labels, &run.status.annotations);
+    Container {
+        name: record.name,
+        ports: Some(record.ports),
+        lifecycle: record.pre_stop.map(|hook| Lifecycle {
+            pre_stop: Some(hook),
+            ..Lifecycle::default()
+        }),
+        ..Container::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use k8s_openapi::api::core::v1::PodSpec;
+    use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+    use super::*;
+
+    fn named(name: &str, policy: Option<&str>) -> Container {
+        Container {
+            name: name.to_owned(),
+            restart_policy: policy.map(str::to_owned),
+            ..Container::default()
+        }
+    }
+
+    #[test]
+    fn sidecars_stop_last_in_reverse_order() {
+        let pod = Pod {
+            spec: Some(PodSpec {
+                init_containers: Some(vec![
+                    named("one", Some("Always")),
+                    named("init", None),
+                    named("two", Some("Always")),
+                ]),
+                containers: vec![named("main", None)],
+                ..PodSpec::default()
+            }),
+            ..Pod::default()
+        };
+        let names = |name| stops_after(&pod, name).into_iter().collect::<Vec<_>>();
+        assert_eq!(names("main"), [""; 0]);
+        assert_eq!(names("init"), [""; 0]);
+        assert_eq!(names("two"), ["main"]);
+        assert_eq!(names("one"), ["main", "two"]);
+    }
+
+    #[test]
+    fn most_specific_grace_period_applies() {
+        let mut container = named("a", None);
+        let mut pod = Pod::default();
+        let grace = |pod: &Pod, container: &Container, reason, termination: Option<&Termination>| {
+            grace_s(pod, container, reason, termination)
+        };
+        assert_eq!(grace(&pod, &container, KillReason::Other, None), 30);
+        pod.spec = Some(PodSpec {
+            termination_grace_period_seconds: Some(50),
+            ..PodSpec::default()
+        });
+        assert_eq!(grace(&pod, &container, KillReason::Liveness, None), 50);
+        container.liveness_probe = Some(Probe {
+            termination_grace_period_seconds: Some(5),
+            ..Probe::default()
+        });
+        assert_eq!(grace(&pod, &container, KillReason::Liveness, None), 5);
+        assert_eq!(grace(&pod, &container, KillReason::Other, None), 50);
+        pod.metadata = ObjectMeta {
+            deletion_grace_period_seconds: Some(7),
+            ..ObjectMeta::default()
+        };
+        assert_eq!(grace(&pod, &container, KillReason::Liveness, None), 7);
+        let termination = Termination {
+            grace_s: Some(1),
+            failure: None,
+        };
+        assert_eq!(grace(&pod, &container, KillReason::Liveness, Some(&termination)), 1);
+    }
+}

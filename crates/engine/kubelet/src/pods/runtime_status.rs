@@ -1,0 +1,123 @@
+//! A pod's sandboxes and containers as reported by the container runtime (upstream's `kubecontainer.PodStatus`).
+
+use engenho_cri::v1;
+use engenho_cri::v1::{ContainerState, PodSandboxState};
+
+/// The CRI statuses of a pod's sandboxes and containers.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct RuntimeStatus {
+    /// Newest first.
+    pub sandboxes: Vec<v1::PodSandboxStatus>,
+    /// Newest first.
+    pub containers: Vec<ContainerInstance>,
+}
+
+/// One instance of a container. Each restart creates a new instance.
+#[derive(Debug, Clone, PartialEq)]
+pub struct ContainerInstance {
+    /// ID of its sandbox.
+    pub sandbox: String,
+    /// Its CRI status.
+    pub status: v1::ContainerStatus,
+}
+
+impl ContainerInstance {
+    /// Returns a container that was just started and has not been read from the runtime. Only its ID and name are set.
+    pub fn unobserved(id: String, name: String) -> Self {
+        Self {
+            sandbox: String::new(),
+            status: v1::ContainerStatus {
+                id,
+                metadata: Some(v1::ContainerMetadata { name, attempt: 0 }),
+                ..v1::ContainerStatus::default()
+            },
+        }
+    }
+
+    /// Returns the container's name in the pod spec.
+    pub fn name(&self) -> &str {
+        self.status.metadata.as_ref().map_or("", |metadata| &metadata.name)
+    }
+
+    /// Returns the restart count.
+    pub fn attempt(&self) -> u32 {
+        self.status.metadata.as_ref().map_or(0, |metadata| metadata.attempt)
+    }
+
+    /// Returns the CRI state.
+    pub fn state(&self) -> ContainerState {
+        self.status.state()
+    }
+
+    /// Returns true if the container exited with code 0.
+    pub fn succeeded(&self) -> bool {
+        self.state() == ContainerState::ContainerExited && self.status.exit_code == 0
+    }
+
+    /// Returns the exit time, in milliseconds since the Unix epoch.
+    pub fn finished_ms(&self) -> u64 {
+        u64::try_from(self.status.finished_at / 1_000_000).unwrap_or_default()
+    }
+
+    /// Returns true if the container may have processes: its state is running or unknown.
+    pub fn may_run(&self) -> bool {
+        matches!(
+            self.state(),
+            ContainerState::ContainerRunning | ContainerState::ContainerUnknown
+        )
+    }
+}
+
+impl RuntimeStatus {
+    /// Sorts both lists newest first.
+    pub fn sort(&mut self) {
+        self.sandboxes
+            .sort_by_key(|sandbox| std::cmp::Reverse((sandbox.created_at, attempt(sandbox))));
+        self.containers
+            .sort_by_key(|run| std::cmp::Reverse((run.status.created_at, run.attempt())));
+    }
+
+    /// Returns the latest instance of a container, in any sandbox.
+    pub fn last(&self, name: &str) -> Option<&ContainerInstance> {
+        self.containers.iter().find(|run| run.name() == name)
+    }
+
+    /// Returns the latest instance of a container in one sandbox.
+    pub fn last_in(&self, sandbox: &str, name: &str) -> Option<&ContainerInstance> {
+        self.containers
+            .iter()
+            .find(|run| run.sandbox == sandbox && run.name() == name)
+    }
+
+    /// Returns the newest sandbox if it is ready.
+    pub fn ready(&self) -> Option<&v1::PodSandboxStatus> {
+        self.sandboxes.first().filter(|sandbox| is_ready(sandbox))
+    }
+
+    /// Returns true if a sandbox is ready or a container may be running.
+    pub fn is_alive(&self) -> bool {
+        self.sandboxes.iter().any(is_ready) || self.containers.iter().any(ContainerInstance::may_run)
+    }
+
+    /// Returns the pod IPs, in the runtime's order.
+    pub fn addresses(&self) -> Vec<String> {
+        let Some(network) = self.ready().and_then(|sandbox| sandbox.network.as_ref()) else {
+            return Vec::new();
+        };
+        let more = network.additional_ips.iter().map(|more| more.ip.clone());
+        std::iter::once(network.ip.clone())
+            .chain(more)
+            .filter(|ip| !ip.is_empty())
+            .collect()
+    }
+}
+
+/// Returns true if containers can run in the sandbox.
+pub fn is_ready(sandbox: &v1::PodSandboxStatus) -> bool {
+    sandbox.state() == PodSandboxState::SandboxReady
+}
+
+/// Returns the sandbox's attempt number, starting at 0.
+pub fn attempt(sandbox: &v1::PodSandboxStatus) -> u32 {
+    sandbox.metadata.as_ref().map_or(0, |metadata| metadata.attempt)
+}

@@ -1,0 +1,122 @@
+//! Pod sandbox creation: ResourceClaims, the RuntimeClass handler, the pod cgroup and RunPodSandbox.
+
+use std::sync::Arc;
+
+use engenho_cri::{Runtime, v1};
+use engenho_podspec::{PodContext, cgroups, log_directory, sandbox_config};
+use k8s_openapi::api::core::v1::Pod;
+
+use crate::api_objects::ApiObjects;
+use crate::cgroups::Cgroups;
+use crate::dra::Dra;
+use crate::events::Recorder;
+use crate::metrics::Metrics;
+use crate::node_state::NodeState;
+use crate::qos::QosCgroups;
+
+/// A failure to create a sandbox, as the reason and message of a Warning Event.
+pub(super) struct SandboxError {
+    pub reason: &'static str,
+    pub message: String,
+}
+
+impl SandboxError {
+    fn create_failed(message: String) -> Self {
+        Self {
+            reason: "FailedCreatePodSandBox",
+            message,
+        }
+    }
+}
+
+/// The steps of creating a pod sandbox, in the order in which the pod worker calls them.
+pub(crate) struct SandboxCreator {
+    pub runtime: Arc<dyn Runtime>,
+    pub node: Arc<NodeState>,
+    pub recorder: Recorder,
+    pub metrics: Arc<Metrics>,
+    pub objects: Arc<ApiObjects>,
+    pub dra: Arc<Dra>,
+    pub cgroups: Cgroups,
+    pub qos: Arc<QosCgroups>,
+}
+
+impl SandboxCreator {
+    /// Prepares the pod's ResourceClaims. Cancel-safe.
+    pub(super) async fn prepare_claims(&self, pod: &Pod) -> Result<(), SandboxError> {
+        self.dra.prepare(pod).await.map_err(|error| SandboxError {
+            reason: "FailedPrepareDynamicResources",
+            message: format!("Failed to prepare dynamic resources: {error}"),
+        })
+    }
+
+    /// Returns the handler of the pod's RuntimeClass, or an empty string for the default handler.
+    pub(super) async fn runtime_handler(&self, pod: &Pod) -> Result<String, SandboxError> {
+        let class = pod.spec.as_ref().and_then(|spec| spec.runtime_class_name.as_deref());
+        let Some(name) = class.filter(|name| !name.is_empty()) else {
+            return Ok(String::new());
+        };
+        let message = match self.objects.runtime_class(name).await {
+            Ok(Some(class)) => return Ok(class.handler.clone()),
+            Ok(None) => format!("Failed to create pod sandbox: RuntimeClass \"{name}\" not found"),
+            Err(error) => format!("Failed to create pod sandbox: {error}"),
+        };
+        Err(SandboxError::create_failed(message))
+    }
+
+    /// Builds the sandbox config, and creates the pod's log directory and cgroup.
+    pub(super) async fn prepare(
+        &self,
+        context: PodContext<'_>,
+        attempt: u32,
+    ) -> Result<v1::PodSandboxConfig, SandboxError> {
+        let (pod, settings) = (context.pod, context.node);
+        let sandbox =
+            sandbox_config(&context, attempt).map_err(|error| SandboxError::create_failed(error.to_string()))?;
+        let logs = log_directory(&context);
+        for notice in sandbox.notices {
+            self.recorder.warning(pod, notice.reason, notice.message);
+        }
+        if settings.selinux && self.node.runtime_name() == "engenho" && has_selinux_options(pod) {
+            let message = "seLinuxOptions have no effect: the embedded runtime does not label containers";
+            self.recorder.warning(pod, "SELinuxOptionsIgnored", message);
+        }
+        self.metrics.started_pods.inc();
+        let (name, values) = (cgroups::pod_cgroup(pod, settings), cgroups::pod_values(pod, settings));
+        let groups = self.cgroups.clone();
+        let seconds = self.metrics.cgroup_seconds.with_label_values(&["create"]);
+        let created = tokio::task::spawn_blocking(move || {
+            std::fs::create_dir_all(logs)?;
+            let _timer = seconds.start_timer();
+            groups.make(&name, &values)
+        });
+        if let Ok(Err(error)) = created.await {
+            return Err(SandboxError {
+                reason: "FailedCreatePodContainer",
+                message: format!("unable to ensure pod container exists: {error}"),
+            });
+        }
+        self.qos.request_update();
+        Ok(sandbox.config)
+    }
+
+    /// Calls RunPodSandbox.
+    pub(super) async fn run(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<(), SandboxError> {
+        if let Err(error) = self.runtime.run_pod_sandbox(config, handler).await {
+            self.metrics.failed_sandboxes.inc();
+            return Err(SandboxError::create_failed(format!(
+                "Failed to create pod sandbox: {error}"
+            )));
+        }
+        Ok(())
+    }
+}
+
+fn has_selinux_options(pod: &Pod) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let containers = spec.containers.iter().chain(spec.init_containers.iter().flatten());
+    let mut own = containers.filter_map(|container| container.security_context.as_ref());
+    let shared = spec.security_context.as_ref();
+    shared.is_some_and(|context| context.se_linux_options.is_some())
+        || own.any(|context| context.se_linux_options.is_some())
+}

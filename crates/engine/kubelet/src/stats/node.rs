@@ -1,0 +1,143 @@
+//! Node-level stats from procfs: CPU, memory, network, file systems and PIDs.
+
+use std::path::Path;
+
+use engenho_podspec::NodeSettings;
+use procfs::{Current, CurrentSI, KernelStats, LoadAverage, Meminfo, net};
+
+use super::provider::CpuRates;
+use super::{CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats, RlimitStats};
+use crate::clock;
+use crate::disk;
+
+/// Key of the node's samples in [`CpuRates`].
+const NODE_KEY: &str = "/";
+
+/// Returns the stats of the file system that contains `path`. `used` overrides the used bytes and inodes.
+pub(super) fn fs(path: &Path, used: Option<(u64, u64)>) -> Option<FsStats> {
+    let space = disk::space(path).ok()?;
+    let (bytes, inodes) = used.unwrap_or((space.used(), space.inodes.saturating_sub(space.inodes_free)));
+    Some(FsStats {
+        time: clock::time(clock::now_ms()),
+        available_bytes: Some(space.available),
+        capacity_bytes: Some(space.capacity),
+        used_bytes: Some(bytes),
+        inodes_free: Some(space.inodes_free),
+        inodes: Some(space.inodes),
+        inodes_used: Some(inodes),
+    })
+}
+
+/// Returns the stats that eviction signals need: memory, disk and PIDs.
+pub(super) fn brief(settings: &NodeSettings, dir: &Path) -> NodeStats {
+    let now_ms = clock::now_ms();
+    NodeStats {
+        node_name: settings.name.clone(),
+        start_time: clock::time(now_ms),
+        cpu: None,
+        memory: memory(),
+        network: None,
+        fs: fs(dir, None),
+        runtime: None,
+        rlimit: rlimit(now_ms),
+    }
+}
+
+/// Returns all node stats except the runtime's file systems.
+pub(super) fn node(settings: &NodeSettings, dir: &Path, cores: &mut CpuRates) -> NodeStats {
+    let now_ms = clock::now_ms();
+    let kernel = KernelStats::current().ok();
+    let busy_ns = kernel.as_ref().map(|stats| {
+        let all = &stats.total;
+        let busy_ms = [
+            Some(all.user_ms()),
+            Some(all.nice_ms()),
+            Some(all.system_ms()),
+            all.irq_ms(),
+            all.softirq_ms(),
+            all.steal_ms(),
+        ];
+        busy_ms.into_iter().flatten().sum::<u64>().saturating_mul(1_000_000)
+    });
+    let cpu = busy_ns.map(|busy| CpuStats {
+        time: clock::time(now_ms),
+        usage_nano_cores: cores.rate(NODE_KEY, now_ms.saturating_mul(1_000_000), busy),
+        usage_core_nano_seconds: Some(busy),
+    });
+    NodeStats {
+        start_time: clock::time(kernel.map_or(0, |stats| stats.btime.saturating_mul(1000))),
+        cpu,
+        network: network(now_ms),
+        ..brief(settings, dir)
+    }
+}
+
+/// Returns the node's memory stats. The working set excludes the inactive page cache, which is reclaimable at once.
+pub(crate) fn memory() -> Option<MemoryStats> {
+    let info = Meminfo::current().ok()?;
+    let usage = info.mem_total.saturating_sub(info.mem_free);
+    let working_set = usage.saturating_sub(info.inactive_file.unwrap_or(0));
+    Some(MemoryStats {
+        time: clock::time(clock::now_ms()),
+        available_bytes: Some(info.mem_total.saturating_sub(working_set)),
+        usage_bytes: Some(usage),
+        working_set_bytes: Some(working_set),
+        rss_bytes: info.anon_pages,
+        page_faults: None,
+        major_page_faults: None,
+    })
+}
+
+fn network(now_ms: u64) -> Option<NetworkStats> {
+    let mut devices: Vec<InterfaceStats> = net::dev_status()
+        .ok()?
+        .into_values()
+        .filter(|device| device.name != "lo")
+        .map(|device| InterfaceStats {
+            name: device.name,
+            rx_bytes: Some(device.recv_bytes),
+            rx_errors: Some(device.recv_errs),
+            tx_bytes: Some(device.sent_bytes),
+            tx_errors: Some(device.sent_errs),
+        })
+        .collect();
+    devices.sort_by(|one, other| one.name.cmp(&other.name));
+    let routes = net::route().unwrap_or_default();
+    let outward = routes.iter().find(|route| route.destination.is_unspecified());
+    let is_outward = |device: &&InterfaceStats| outward.is_some_and(|route| route.iface == device.name);
+    let default = devices.iter().find(is_outward).or(devices.first())?.clone();
+    Some(NetworkStats {
+        time: clock::time(now_ms),
+        default,
+        interfaces: devices,
+    })
+}
+
+fn rlimit(now_ms: u64) -> Option<RlimitStats> {
+    let number = |path: &str| -> Option<i64> { std::fs::read_to_string(path).ok()?.trim().parse().ok() };
+    let limits = [
+        number("/proc/sys/kernel/pid_max"),
+        number("/proc/sys/kernel/threads-max"),
+    ];
+    Some(RlimitStats {
+        time: clock::time(now_ms),
+        max_pid: limits.into_iter().flatten().min(),
+        running: LoadAverage::current().ok().map(|load| i64::from(load.max)),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_stats_of_this_host_are_plausible() {
+        let mut cores = CpuRates::default();
+        let stats = node(&NodeSettings::default(), Path::new("/"), &mut cores);
+        let memory = stats.memory.unwrap();
+        assert!(memory.working_set_bytes <= memory.usage_bytes && memory.available_bytes > Some(0));
+        assert!(stats.fs.unwrap().capacity_bytes > Some(0));
+        let rlimit = stats.rlimit.unwrap();
+        assert!(rlimit.running > Some(0) && rlimit.max_pid > rlimit.running);
+    }
+}

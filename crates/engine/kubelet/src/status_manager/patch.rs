@@ -1,0 +1,107 @@
+//! Builds the strategic merge patch of a pod status, which touches only the fields that the kubelet owns.
+//!
+//! The patch does not depend on the current object, because the kubelet may not have observed its own last write yet.
+
+use engenho_podspec::status::KUBELET_CONDITIONS;
+use k8s_openapi::api::core::v1::PodStatus;
+use serde_json::{Map, Value, json};
+
+/// The kubelet's conditions that are deleted when they no longer apply.
+const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
+/// A condition that other components also set, and the reason that marks it as the kubelet's.
+const DISRUPTION: (&str, &str) = ("DisruptionTarget", "TerminationByKubelet");
+/// Fields that other components own.
+const FOREIGN: [&str; 3] = [
+    "nominatedNodeName",
+    "resourceClaimStatuses",
+    "extendedResourceClaimStatus",
+];
+/// Fields that are cleared when absent.
+const OPTIONAL: [&str; 6] = ["reason", "message", "podIP", "podIPs", "hostIP", "hostIPs"];
+/// Lists that must be replaced instead of merged.
+const MERGED: [&str; 2] = ["podIPs", "hostIPs"];
+
+/// Returns the patch that sets the status of the pod with this UID.
+pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
+    let mut fields = match serde_json::to_value(status) {
+        Ok(Value::Object(fields)) => fields,
+        _ => Map::new(),
+    };
+    for field in FOREIGN {
+        fields.remove(field);
+    }
+    for field in OPTIONAL {
+        fields.entry(field).or_insert(Value::Null);
+    }
+    for field in MERGED {
+        if let Some(Value::Array(items)) = fields.get_mut(field) {
+            items.push(json!({"$patch": "replace"}));
+        }
+    }
+    let is_own = |condition: &Value| {
+        let text = |field: &str| condition[field].as_str().unwrap_or_default();
+        KUBELET_CONDITIONS.contains(&text("type")) || (text("type"), text("reason")) == DISRUPTION
+    };
+    let mut conditions = match fields.remove("conditions") {
+        Some(Value::Array(conditions)) => conditions,
+        _ => Vec::new(),
+    };
+    conditions.retain(is_own);
+    // Conditions are merged too: without explicit nulls, one that became true would keep its old reason.
+    for condition in conditions.iter_mut().filter_map(Value::as_object_mut) {
+        for field in ["reason", "message"] {
+            condition.entry(field).or_insert(Value::Null);
+        }
+    }
+    for name in TRANSIENT {
+        if !conditions.iter().any(|one| one["type"] == name) {
+            conditions.push(json!({"type": name, "$patch": "delete"}));
+        }
+    }
+    fields.insert("conditions".to_owned(), Value::Array(conditions));
+    json!({"metadata": {"uid": uid}, "status": fields})
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_catalog::Catalog;
+    use engenho_patch::strategic;
+
+    use super::*;
+
+    #[test]
+    fn patch_changes_only_kubelet_owned_fields() {
+        let before = json!({"metadata": {"name": "p"}, "status": {
+            "phase": "Running", "reason": "old", "podIPs": [{"ip": "10.0.0.1"}], "nominatedNodeName": "n",
+            "conditions": [
+                {"type": "Ready", "status": "True", "reason": "Old", "message": "old"},
+                {"type": "PodResizePending", "status": "True"},
+                {"type": "example.com/gate", "status": "True"},
+                {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"},
+            ],
+        }});
+        let now: PodStatus = serde_json::from_value(json!({
+            "phase": "Running", "podIPs": [{"ip": "10.0.0.2"}],
+            "conditions": [{"type": "Ready", "status": "False"}, {"type": "example.com/gate", "status": "Old"}],
+        }))
+        .unwrap();
+        let schema = Catalog::builtin().schema("", "v1", "Pod").unwrap();
+        let patched = |before: Value| strategic::apply(before, patch("u", &now), &schema).unwrap();
+        let after = patched(before);
+        let expected = json!({"metadata": {"name": "p", "uid": "u"}, "status": {
+            "phase": "Running", "podIPs": [{"ip": "10.0.0.2"}], "nominatedNodeName": "n",
+            "conditions": [
+                {"type": "Ready", "status": "False"},
+                {"type": "example.com/gate", "status": "True"},
+                {"type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI"},
+            ],
+        }});
+        assert_eq!(after, expected);
+        assert_eq!(patched(after.clone()), after);
+        let first = patched(json!({}));
+        assert_eq!(
+            first["status"]["conditions"],
+            json!([{"type": "Ready", "status": "False"}])
+        );
+    }
+}
