@@ -1,12 +1,12 @@
-//! Both versions of IP behind one face, and values as sets and registers hold them.
+//! IP families, transport protocols, and nftables data types with their encoding in sets and registers.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use crate::expression::{Expression, Header, Is, Meta, Register, Side};
+use crate::expression::{CompareOp, Expression, Header, Meta, Register, Side};
 
-/// A version of the Internet Protocol.
+/// An IP family.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
     V4,
@@ -14,10 +14,10 @@ pub enum Version {
 }
 
 impl Version {
-    /// Both.
+    /// Both families.
     pub const ALL: [Self; 2] = [Self::V4, Self::V6];
 
-    /// The version of an address.
+    /// Returns the family of an address.
     pub const fn of(address: IpAddr) -> Self {
         match address {
             IpAddr::V4(_) => Self::V4,
@@ -33,7 +33,7 @@ impl Version {
         }
     }
 
-    /// How many registers an address takes.
+    /// Returns the number of registers that an address occupies.
     pub const fn registers(self) -> u8 {
         match self {
             Self::V4 => 1,
@@ -41,7 +41,7 @@ impl Version {
         }
     }
 
-    /// The type of its addresses.
+    /// Returns the nftables data type of an address.
     pub const fn field(self) -> Field {
         match self {
             Self::V4 => Field::V4,
@@ -49,7 +49,7 @@ impl Version {
         }
     }
 
-    /// Matches packets of this version only; uses `with`.
+    /// Matches packets of this family (`meta nfproto`). Overwrites the register `with`.
     pub fn matches(self, with: Register) -> [Expression; 2] {
         let family = Expression::Meta {
             to: with,
@@ -57,13 +57,13 @@ impl Version {
         };
         let equal = Expression::Compare {
             from: with,
-            is: Is::Equal,
+            is: CompareOp::Equal,
             value: vec![self.family()],
         };
         [family, equal]
     }
 
-    /// Loads the address that a packet comes from or goes to. The packet has to be of this version.
+    /// Loads a packet's source or destination address. The packet must be of this family.
     pub fn load(self, side: Side, to: Register) -> Expression {
         let (offset, length) = match (self, side) {
             (Self::V4, Side::Source) => (12, 4),
@@ -80,7 +80,7 @@ impl Version {
     }
 }
 
-/// `4` or `6`, as names of sets end.
+/// `4` or `6`, the suffix of set names.
 impl fmt::Display for Version {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -99,7 +99,7 @@ pub enum Protocol {
 }
 
 impl Protocol {
-    /// Its number in IP headers.
+    /// Returns the IP protocol number.
     pub const fn number(self) -> u8 {
         match self {
             Self::Tcp => 6,
@@ -109,7 +109,7 @@ impl Protocol {
     }
 }
 
-/// As Kubernetes writes it: `TCP`, `UDP`, `SCTP`.
+/// Kubernetes' spelling: `TCP`, `UDP`, `SCTP`.
 impl fmt::Display for Protocol {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -120,15 +120,15 @@ impl fmt::Display for Protocol {
     }
 }
 
-/// A text that names no transport protocol.
+/// A string that is not the name of a supported transport protocol.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no protocol with ports: use TCP, UDP or SCTP")]
+#[error("unsupported protocol {0:?}: use TCP, UDP or SCTP")]
 pub struct UnknownProtocol(String);
 
 impl FromStr for Protocol {
     type Err = UnknownProtocol;
 
-    /// Reads it in capitals or small letters.
+    /// Parses the name case-insensitively.
     fn from_str(text: &str) -> Result<Self, UnknownProtocol> {
         [Self::Tcp, Self::Udp, Self::Sctp]
             .into_iter()
@@ -137,20 +137,20 @@ impl FromStr for Protocol {
     }
 }
 
-/// A type of keys and values. The numbers are those by which the command `nft` knows how to show them.
+/// An nftables data type of keys and values. The discriminants are the type IDs that `nft` uses to display them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Field {
     V4 = 7,
     V6 = 8,
-    /// The number of a transport protocol.
+    /// An IP protocol number.
     Protocol = 12,
     Port = 13,
-    /// Four bytes in the machine's order, shown in base sixteen.
+    /// A 32-bit number in host byte order, displayed in hexadecimal.
     Number = 19,
 }
 
 impl Field {
-    /// Bytes of a value.
+    /// Returns the size of a value, in bytes.
     pub const fn bytes(self) -> u32 {
         match self {
             Self::V4 | Self::Number => 4,
@@ -171,13 +171,13 @@ pub enum Value {
 }
 
 impl Value {
-    /// Its bytes as packets and registers hold them.
+    /// Encodes the value as packets and registers hold it.
     pub fn bytes(self) -> Vec<u8> {
         join(&[self])
     }
 }
 
-/// Several values as one key: each begins at a multiple of four bytes. A single one is as long as it is.
+/// Encodes a concatenation: each value is padded to a multiple of four bytes. A single value is not padded.
 pub fn join(values: &[Value]) -> Vec<u8> {
     let mut out = Vec::with_capacity(values.len() * 4 + 24);
     for value in values {

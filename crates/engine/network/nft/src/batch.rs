@@ -1,43 +1,43 @@
-//! Changes to a table that the kernel makes all at once, or not at all.
+//! nftables transactions: a netlink batch of changes to one table, applied atomically.
 
 use std::fmt::Write as _;
 
 use netlink_bindings::utils::IterableChunks;
 
 use crate::expression::{milliseconds, put_value};
-use crate::object::{Chain, Element, MapsTo, Reach, Rule, Set, Table, Target};
+use crate::object::{Chain, Element, Extent, MapsTo, Rule, Set, Table, Target};
 use crate::userdata::{COMMENT, SET_COMMENT, comment, read_comment};
 use crate::wire::{self, Attributes, BATCH_GENERATION, LIST_ELEMENT, element, flag, message};
 
-/// Bytes of elements in one message. An attribute holds less than 64 KiB.
+/// Maximum size of the elements in one message, in bytes. A netlink attribute holds less than 64 KiB.
 const ELEMENTS_BYTES_MAX: usize = 32 << 10;
 
-/// The kernel's type of what verdict maps lead to (`NFT_DATA_VERDICT`).
+/// The kernel's data type for verdict maps (`NFT_DATA_VERDICT`).
 pub(crate) const VERDICT_TYPE: u32 = 0xffff_ff00;
 
-/// Bits per field of a type that is a concatenation, as the command `nft` reads them.
+/// Bits per field in the type ID of a concatenation, as `nft` decodes it.
 const TYPE_BITS: u32 = 6;
 
-/// Changes to one table, in their order: what is referred to has to be there already.
+/// Ordered changes to one table. An object must be added before it is referenced.
 #[derive(Debug, Clone)]
 pub struct Batch {
     table: Table,
     buffer: Vec<u8>,
-    /// Number of the next message. The one that opens the batch is 0.
+    /// Sequence number of the next message. The batch's begin message is 0.
     next: u32,
-    /// Where the latest message starts.
+    /// Offset of the latest message in `buffer`.
     latest: usize,
     sets: u32,
 }
 
 impl Batch {
-    /// No changes yet.
+    /// Creates an empty batch.
     pub fn new(table: &Table) -> Self {
         Self::open(table, None)
     }
 
-    /// Changes that are refused with [`Error::Outdated`](crate::Error::Outdated) if anything in the packet filter has
-    /// changed since it had this [generation](crate::Netlink::generation).
+    /// Creates a batch that fails with [`Error::Outdated`](crate::Error::Outdated) if the ruleset has changed since
+    /// this [generation](crate::Netlink::generation).
     pub fn since(table: &Table, generation: u32) -> Self {
         Self::open(table, Some(generation))
     }
@@ -62,31 +62,31 @@ impl Batch {
         &self.table
     }
 
-    /// Whether it changes nothing.
+    /// Returns whether the batch has no changes.
     pub fn is_empty(&self) -> bool {
         self.next == 1
     }
 
-    /// Its length in bytes.
+    /// Returns the encoded size, in bytes.
     pub fn bytes(&self) -> usize {
         self.buffer.len()
     }
 
-    /// Makes the table. Fine if it is there.
+    /// Creates the table, unless it exists.
     pub fn add_table(&mut self) {
         self.message(message::TABLE_NEW, flag::CREATE, |out, table| {
             out.put_text(wire::table::NAME, table);
         });
     }
 
-    /// Removes the table with all that is in it. It has to be there.
+    /// Deletes the table and its content. The table must exist.
     pub fn delete_table(&mut self) {
         self.message(message::TABLE_DELETE, 0, |out, table| {
             out.put_text(wire::table::NAME, table);
         });
     }
 
-    /// Makes a set or map, empty.
+    /// Creates an empty set or map.
     pub fn add_set(&mut self, set: &Set) {
         self.sets += 1;
         let id = self.sets;
@@ -98,7 +98,7 @@ impl Batch {
         });
     }
 
-    /// Removes a set or map. No rule may use it.
+    /// Deletes a set or map. No rule may reference it.
     pub fn delete_set(&mut self, name: &str) {
         self.message(message::SET_DELETE, 0, |out, table| {
             out.put_text(wire::set::TABLE, table);
@@ -106,7 +106,7 @@ impl Batch {
         });
     }
 
-    /// Makes a chain, without its rules: others may have to lead to it first.
+    /// Creates a chain without its rules, which may reference chains that are added later.
     pub fn add_chain(&mut self, chain: &Chain) {
         self.message(message::CHAIN_NEW, flag::CREATE, |out, table| {
             out.put_text(wire::chain::TABLE, table);
@@ -124,7 +124,7 @@ impl Batch {
         });
     }
 
-    /// Adds rules at the end of a chain.
+    /// Appends rules to a chain.
     pub fn add_rules<'a>(&mut self, chain: &str, rules: impl IntoIterator<Item = &'a Rule>) {
         for rule in rules {
             self.message(message::RULE_NEW, flag::CREATE | flag::APPEND, |out, table| {
@@ -138,7 +138,7 @@ impl Batch {
         }
     }
 
-    /// Removes all rules of a chain.
+    /// Deletes all rules of a chain.
     pub fn flush_chain(&mut self, name: &str) {
         self.message(message::RULE_DELETE, 0, |out, table| {
             out.put_text(wire::rule::TABLE, table);
@@ -146,7 +146,7 @@ impl Batch {
         });
     }
 
-    /// Removes a chain. It has to be without rules, and nothing may lead to it.
+    /// Deletes a chain. It must be empty and unreferenced.
     pub fn delete_chain(&mut self, name: &str) {
         self.message(message::CHAIN_DELETE, 0, |out, table| {
             out.put_text(wire::chain::TABLE, table);
@@ -154,12 +154,12 @@ impl Batch {
         });
     }
 
-    /// Adds elements to a set or map. A key that is there already, leading elsewhere, is refused.
+    /// Adds elements to a set or map. An existing key with a different value is rejected.
     pub fn add_elements<'a>(&mut self, set: &str, elements: impl IntoIterator<Item = &'a Element>) {
         self.elements(message::ELEMENT_NEW, flag::CREATE, set, elements);
     }
 
-    /// Removes elements of a set or map. They have to be there; only their keys count.
+    /// Deletes elements from a set or map, by key. They must exist.
     pub fn delete_elements<'a>(&mut self, set: &str, elements: impl IntoIterator<Item = &'a Element>) {
         self.elements(message::ELEMENT_DELETE, 0, set, elements);
     }
@@ -189,8 +189,8 @@ impl Batch {
         self.next += 1;
     }
 
-    /// Closes the batch: its bytes, and the number of the message that the kernel is to confirm. Earlier kernels don't
-    /// confirm the one at the end, so it is the last that changes something.
+    /// Finishes the batch. Returns its bytes and the sequence number that the kernel will acknowledge. Older kernels do
+    /// not acknowledge the end message, so the ACK is requested on the last change.
     pub(crate) fn close(mut self) -> (Vec<u8>, u32) {
         let flags = self.latest + 6;
         let asked = u16::from_ne_bytes([self.buffer[flags], self.buffer[flags + 1]]) | flag::ACK;
@@ -244,7 +244,7 @@ pub(crate) fn put_set(out: &mut Vec<u8>, set: &Set) {
     }
 }
 
-/// Type and length of a key or value with these fields.
+/// Returns the type ID and length of a key or value with these fields.
 fn shape(fields: &[crate::Field]) -> (u32, u32) {
     if let [field] = fields {
         return (*field as u32, field.bytes());
@@ -257,7 +257,7 @@ fn shape(fields: &[crate::Field]) -> (u32, u32) {
 fn put_element(out: &mut Vec<u8>, element: &Element, new: bool) {
     out.nest(LIST_ELEMENT, |out| {
         put_value(out, element::KEY, &element.key);
-        if let Reach::EachTo(last) = &element.reach {
+        if let Extent::EachTo(last) = &element.extent {
             put_value(out, element::KEY_END, last);
         }
         if !new {
@@ -272,8 +272,8 @@ fn put_element(out: &mut Vec<u8>, element: &Element, new: bool) {
             out.put(element::USERDATA, &comment(COMMENT, text));
         }
     });
-    // A range of single fields is two elements: where it begins, and where it is over.
-    if let Reach::To(last) = &element.reach
+    // An interval over a single field is encoded as two elements: its start and its exclusive end.
+    if let Extent::To(last) = &element.extent
         && let Some(over) = following(last)
     {
         out.nest(LIST_ELEMENT, |out| {
@@ -283,7 +283,7 @@ fn put_element(out: &mut Vec<u8>, element: &Element, new: bool) {
     }
 }
 
-/// The key after this one. The last of all has none.
+/// Returns the successor of a key, or `None` for the maximum key.
 pub(crate) fn following(key: &[u8]) -> Option<Vec<u8>> {
     let at = key.iter().rposition(|&byte| byte != u8::MAX)?;
     let mut next = key.to_vec();
@@ -292,10 +292,10 @@ pub(crate) fn following(key: &[u8]) -> Option<Vec<u8>> {
     Some(next)
 }
 
-/// What a message of a batch is about, for people: `chain reject`, `element 0x0a600001 of services-4`.
+/// Describes the object of a batch message, for errors: `chain reject`, `element 0x0a600001 of services-4`.
 pub(crate) fn describe(batch: &[u8], sequence: u32, offset: Option<u32>) -> String {
     let Some(refused) = wire::messages(batch).find(|message| message.sequence == sequence) else {
-        return "the changes".to_owned();
+        return "the batch".to_owned();
     };
     let attributes = refused.attributes();
     let text = |kind| wire::read_text(attributes, kind).unwrap_or("?");
@@ -313,7 +313,7 @@ pub(crate) fn describe(batch: &[u8], sequence: u32, offset: Option<u32>) -> Stri
         message::ELEMENT_NEW | message::ELEMENT_DELETE => {
             let set = text(element::SET);
             let key = wire::read_nested(attributes, element::ELEMENTS).and_then(|list| {
-                // The offset is from the start of the message to what is wrong in it.
+                // `offset` points from the start of the message to the rejected attribute.
                 let list_start = list.as_ptr() as usize - refused.payload.as_ptr() as usize + wire::HEADER_BYTES;
                 element_at(list, (offset? as usize).checked_sub(list_start)?)
             });
@@ -322,11 +322,11 @@ pub(crate) fn describe(batch: &[u8], sequence: u32, offset: Option<u32>) -> Stri
                 None => format!("elements of {set}"),
             }
         }
-        _ => "the changes".to_owned(),
+        _ => "the batch".to_owned(),
     }
 }
 
-/// The key, in base sixteen, of the element that this byte of a list of elements belongs to.
+/// Returns the hexadecimal key of the element at `offset` in an element list.
 fn element_at(list: &[u8], offset: usize) -> Option<String> {
     let mut elements = IterableChunks::new(list);
     let element = loop {
@@ -337,7 +337,7 @@ fn element_at(list: &[u8], offset: usize) -> Option<String> {
     };
     let key = wire::read_nested(wire::read_nested(element, element::KEY)?, wire::data::VALUE)?;
     Some(key.iter().fold(String::new(), |mut text, byte| {
-        // Writing to a string doesn't fail.
+        // Writing to a `String` cannot fail.
         let _ = write!(text, "{byte:02x}");
         text
     }))

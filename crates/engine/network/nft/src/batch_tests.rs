@@ -1,4 +1,4 @@
-//! Tests of what transactions look like to the kernel.
+//! Tests of the netlink encoding of nftables transactions.
 
 use proptest::prelude::*;
 
@@ -10,7 +10,7 @@ use crate::wire;
 use crate::{Batch, Expression, Field, Value, Verdict, join};
 
 #[test]
-fn refused_objects_have_names() {
+fn rejected_messages_are_described_by_object() {
     let mut batch = Batch::new(&Table::inet("t"));
     batch.add_table();
     batch.add_set(&Set::verdicts("services", &[Field::V4]));
@@ -23,7 +23,7 @@ fn refused_objects_have_names() {
     let (bytes, last) = batch.close();
     let names: Vec<_> = (0..=last).map(|sequence| describe(&bytes, sequence, None)).collect();
     let wanted = [
-        "the changes",
+        "the batch",
         "table t",
         "set services",
         "chain reject",
@@ -31,7 +31,7 @@ fn refused_objects_have_names() {
         "elements of services",
     ];
     assert_eq!(names, wanted);
-    // The offset of something in the second element.
+    // An offset inside the second element.
     let message = wire::messages(&bytes).find(|message| message.sequence == last).unwrap();
     let offset = wire::HEADER_BYTES + message.payload.len() - 8;
     assert_eq!(
@@ -41,7 +41,7 @@ fn refused_objects_have_names() {
 }
 
 #[test]
-fn many_elements_are_many_messages() {
+fn large_element_lists_are_split_into_messages() {
     let mut batch = Batch::new(&Table::inet("t"));
     let elements: Vec<_> = (0..5000_u32).map(|number| Element::new(number.to_be_bytes())).collect();
     batch.add_elements("numbers", &elements);
@@ -56,7 +56,7 @@ fn many_elements_are_many_messages() {
 }
 
 #[test]
-fn keys_of_several_fields_are_padded() {
+fn concatenated_keys_are_padded() {
     let key = join(&[Value::Protocol(crate::Protocol::Tcp), Value::Port(80)]);
     assert_eq!(key, [6, 0, 0, 0, 0, 80, 0, 0]);
     assert_eq!(Value::Port(80).bytes(), [0, 80]);
@@ -64,7 +64,7 @@ fn keys_of_several_fields_are_padded() {
 
 proptest! {
     #[test]
-    fn the_key_before_the_next_is_the_same(key in prop::collection::vec(any::<u8>(), 1..17)) {
+    fn preceding_inverts_following(key in prop::collection::vec(any::<u8>(), 1..17)) {
         if let Some(next) = following(&key) {
             prop_assert!(next > key);
             prop_assert_eq!(preceding(&next), key);
@@ -72,16 +72,16 @@ proptest! {
     }
 
     #[test]
-    fn comments_come_back(text in "[a-z/é]{0,200}") {
+    fn comments_round_trip(text in "[a-z/é]{0,200}") {
         let read = comment(COMMENT, &text);
         let read = read_comment(COMMENT, &read).unwrap();
         prop_assert!(text.starts_with(read));
         prop_assert!(read.len() == text.len() || read.len() > 125);
     }
 
-    /// Answers are the kernel's, but nothing should depend on that.
+    /// Responses come from the kernel, but the parser must not rely on that.
     #[test]
-    fn any_bytes_can_be_read(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
+    fn parsing_arbitrary_bytes_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
         for message in wire::messages(&bytes) {
             let _ = wire::read_u32(message.attributes(), 1);
             let _ = wire::read_text(message.attributes(), 2);

@@ -1,56 +1,56 @@
-//! What can go wrong.
+//! Errors of nftables and conntrack operations.
 
 use std::io;
 
-/// Why the packet filter didn't do as it was told.
+/// A failed nftables or conntrack operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// There is no talking to the kernel.
-    #[error("cannot talk to the kernel's packet filter: {0}")]
+    /// I/O on the netlink socket failed.
+    #[error("failed to use the nftables netlink socket: {0}")]
     Socket(#[source] io::Error),
-    /// The kernel has refused a change, and so all that came with it.
-    #[error("the kernel refuses {object} in table {table}: {source}{detail}")]
+    /// The kernel rejected a change, and with it the whole transaction.
+    #[error("nftables rejected {object} in table {table}: {source}{detail}")]
     Refused {
-        /// What it was about, such as `chain reject`.
+        /// The rejected object, such as `chain reject`.
         object: String,
         table: String,
         #[source]
         source: io::Error,
-        /// What the kernel says beyond that, in brackets, or nothing.
+        /// The kernel's extended ACK message in parentheses, or empty.
         detail: String,
     },
-    /// The kernel has refused something that changes no table.
-    #[error("the kernel refuses to {what}: {source}")]
+    /// The kernel rejected a request other than a transaction.
+    #[error("failed to {what}: {source}")]
     Denied {
-        /// Such as `list chains`.
+        /// The operation, such as `list nftables chains`.
         what: &'static str,
         #[source]
         source: io::Error,
     },
-    /// The packet filter has changed since the generation that the changes are for.
-    #[error("the packet filter has changed meanwhile")]
+    /// The ruleset has changed since the generation that the batch was built for.
+    #[error("the nftables ruleset was changed concurrently")]
     Outdated,
-    /// The kernel gave an answer that isn't understood, or none.
-    #[error("the kernel's answer makes no sense when asked to {0}")]
-    Answer(&'static str),
-    /// Others change the packet filter all the time.
-    #[error("the packet filter keeps changing: gave up after {0} attempts")]
-    Restless(u32),
-    /// More than one transaction may hold.
-    #[error("{0} bytes are too many for one transaction")]
+    /// The kernel's response was missing or could not be parsed.
+    #[error("failed to {0}: unexpected netlink response")]
+    BadResponse(&'static str),
+    /// Concurrent changes to the ruleset exhausted the retries.
+    #[error("the nftables ruleset keeps changing: gave up after {0} attempts")]
+    RetriesExhausted(u32),
+    /// The transaction exceeds the size limit.
+    #[error("nftables transaction of {0} bytes is too large")]
     TooLarge(usize),
-    /// A host port cannot be had.
+    /// A host port is invalid or in use.
     #[error(transparent)]
     HostPort(#[from] crate::hostports::HostPortError),
 }
 
 impl Error {
-    /// Whether the kernel says that something isn't there.
+    /// Returns whether the kernel reported `ENOENT`.
     pub fn is_not_found(&self) -> bool {
         self.has_kind(io::ErrorKind::NotFound)
     }
 
-    /// Whether a privilege is missing: `CAP_NET_ADMIN` in the network namespace.
+    /// Returns whether the process lacks `CAP_NET_ADMIN` in the network namespace.
     pub fn is_permission_denied(&self) -> bool {
         self.has_kind(io::ErrorKind::PermissionDenied)
     }

@@ -1,31 +1,32 @@
-//! What rules are made of: small steps that load, compare and act on sixteen registers of four bytes.
+//! nftables expressions: the instructions of a rule, which load, compare and act on sixteen 32-bit registers.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::wire::{Attributes, LIST_ELEMENT, data};
 
-/// The name of a chain, set or map: up to 255 bytes, letters, digits and `/ \ _ . -`, a letter first.
+/// The name of a chain, set or map: up to 255 bytes of letters, digits and `/ \ _ . -`, starting with a letter.
 pub type Name = Arc<str>;
 
-/// A register: what a step writes, a later one of the same rule reads. Longer values go on in the next registers.
+/// A 32-bit register, which passes data between the expressions of one rule. Longer values continue in the following
+/// registers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Register(u8);
 
 impl Register {
-    /// The register of this index, 0 to 15.
+    /// Returns the register with this index.
     ///
     /// # Panics
-    /// If there is none.
+    /// If `index` is above 15.
     pub const fn new(index: u8) -> Self {
-        assert!(index < 16, "there are sixteen registers");
+        assert!(index < 16, "register index must be below 16");
         Self(index)
     }
 
-    /// The one so many registers on.
+    /// Returns the register `registers` positions later.
     ///
     /// # Panics
-    /// If there is none.
+    /// If its index is above 15.
     pub const fn after(self, registers: u8) -> Self {
         Self::new(self.0 + registers)
     }
@@ -36,18 +37,18 @@ impl Register {
     }
 }
 
-/// Where the way of a packet goes on.
+/// An nftables verdict.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Verdict {
-    /// On to the next base chain.
+    /// Ends this base chain. The packet continues with the next one.
     Accept,
-    /// The packet is gone.
+    /// Discards the packet.
     Drop,
-    /// Back to the rule after the jump that led here.
+    /// Resumes after the calling `jump`.
     Return,
-    /// Into a chain, and back at its end.
+    /// Evaluates a chain, then resumes after this rule.
     Jump(Name),
-    /// Into a chain, and at its end back to where the present one was jumped to from.
+    /// Evaluates a chain, then returns to the current chain's caller.
     Goto(Name),
 }
 
@@ -81,7 +82,7 @@ impl Verdict {
     }
 }
 
-/// A header of a packet.
+/// The base header of a payload expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Header {
     Link = 0,
@@ -89,33 +90,33 @@ pub enum Header {
     Transport = 2,
 }
 
-/// What the kernel knows about a packet.
+/// A key of the `meta` expression.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Meta {
-    /// Four bytes in the machine's order.
+    /// Packet mark: four bytes in host byte order.
     Mark = 3,
-    /// Index of the interface it came through, four bytes in the machine's order.
+    /// Input interface index: four bytes in host byte order.
     InputInterface = 4,
-    /// Index of the interface it leaves through, likewise.
+    /// Output interface index: four bytes in host byte order.
     OutputInterface = 5,
-    /// One byte: 2 for IPv4, 10 for IPv6.
+    /// `nfproto`, one byte: 2 for IPv4, 10 for IPv6.
     Family = 15,
-    /// One byte: the number of the transport protocol.
+    /// `l4proto`, one byte: the IP protocol number.
     Protocol = 16,
 }
 
-/// What connection tracking knows about a packet's connection. Four bytes in the machine's order each.
+/// A key of the conntrack (`ct`) expression. Each value is four bytes in host byte order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Tracked {
-    /// Bits: 2 established, 4 related, 8 new.
+pub enum ConntrackKey {
+    /// `ct state` bits: 2 established, 4 related, 8 new.
     State = 0,
-    /// Bits: 32 its destination was changed.
+    /// `ct status` bits: 32 DNAT.
     Status = 2,
 }
 
-/// How to compare. Bytes are compared from the first on, as big endian numbers are.
+/// A comparison operator. Bytes are compared lexicographically, like big-endian numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Is {
+pub enum CompareOp {
     Equal = 0,
     Unequal = 1,
     Less = 2,
@@ -124,36 +125,36 @@ pub enum Is {
     AtLeast = 5,
 }
 
-/// What a step does to an element of a set or map that packets write.
+/// An operation on an element of a dynamic set or map.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Write {
-    /// Adds it. One that is there stays as it is.
+pub enum DynsetOp {
+    /// Adds the element. An existing element is unchanged.
     Add = 0,
-    /// Adds it, or starts its timeout anew.
+    /// Adds the element, or refreshes its timeout.
     Update = 1,
-    /// Removes it.
+    /// Deletes the element.
     Delete = 2,
 }
 
-/// Which end of a connection gets another address.
+/// The source or destination of a packet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Side {
     Source = 0,
     Destination = 1,
 }
 
-/// How a sender hears that its packet goes nowhere.
+/// The response of a `reject` statement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Refusal {
+pub enum RejectWith {
     /// ICMP or ICMPv6 "port unreachable", in inet tables.
     Port,
     /// ICMP "communication administratively prohibited", in inet tables.
     Prohibited,
-    /// A TCP reset. The rule has to match TCP.
+    /// A TCP reset. The rule must match TCP.
     Reset,
 }
 
-/// A step of a rule. One that doesn't match ends the rule.
+/// One instruction of a rule. An expression that does not match ends the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Expression {
     /// Loads `length` bytes of a header.
@@ -170,12 +171,12 @@ pub enum Expression {
     SetMark {
         from: Register,
     },
-    Tracked {
+    Conntrack {
         to: Register,
-        key: Tracked,
+        key: ConntrackKey,
     },
-    /// Loads what kind of address the packet's source or destination is to this machine: four bytes in its order, 2 is
-    /// one of its own.
+    /// Loads the type of the source or destination address (`fib ... type`): four bytes in host byte order, 2 for a
+    /// local address.
     AddressKind {
         to: Register,
         of: Side,
@@ -187,10 +188,10 @@ pub enum Expression {
     Verdict(Verdict),
     Compare {
         from: Register,
-        is: Is,
+        is: CompareOp,
         value: Vec<u8>,
     },
-    /// Matches from `low` to `high`, both included.
+    /// Matches values from `low` to `high`, inclusive.
     Range {
         from: Register,
         low: Vec<u8>,
@@ -203,38 +204,38 @@ pub enum Expression {
         mask: Vec<u8>,
         flip: Vec<u8>,
     },
-    /// Matches if the set has the key that begins in `from`, or with `not` if it hasn't.
+    /// Matches if the set contains the key that starts at `from`. `not` inverts the match.
     Lookup {
         set: Name,
         from: Register,
         not: bool,
     },
-    /// Loads what the map has for a key. Doesn't match if that is nothing.
+    /// Loads the map's value for a key. Does not match if the key is absent.
     Map {
         map: Name,
         from: Register,
         to: Register,
     },
-    /// Follows the verdict that the map has for a key, if any.
-    Decide {
+    /// Applies the verdict map's entry for a key (`vmap`), if there is one.
+    VerdictMap {
         map: Name,
         from: Register,
     },
-    /// Changes a set or map that packets write. Doesn't match if it is full. Maps want the register of the value, also
-    /// where an element is deleted.
-    Write {
+    /// Modifies a dynamic set or map. Does not match if the set is full. A map requires the `value` register, even for
+    /// a deletion.
+    Dynset {
         set: Name,
-        how: Write,
+        how: DynsetOp,
         key: Register,
         value: Option<Register>,
         timeout: Option<Duration>,
     },
-    /// Loads a random number below `modulus`: four bytes in the machine's order.
+    /// Loads a random number below `modulus` (`numgen`): four bytes in host byte order.
     Random {
         to: Register,
         modulus: u32,
     },
-    /// Loads the Jenkins hash of `length` bytes modulo `modulus`, likewise.
+    /// Loads the Jenkins hash of `length` bytes modulo `modulus`: four bytes in host byte order.
     Hash {
         from: Register,
         length: u32,
@@ -242,21 +243,21 @@ pub enum Expression {
         modulus: u32,
         seed: u32,
     },
-    /// Gives the connection another address, and another port if there is a register for it. Only in chains for that.
-    Translate {
+    /// SNAT or DNAT to an address, and optionally a port. Valid only in NAT chains.
+    Nat {
         side: Side,
         version: crate::Version,
         address: Register,
         port: Option<Register>,
     },
-    /// Gives the connection this machine's address on the way out as its source, and a random port.
+    /// SNAT to the outgoing interface's address, with a fully random port.
     Masquerade,
-    /// Leads the connection to this machine itself.
+    /// DNAT to the local host.
     Redirect {
         port: Option<Register>,
     },
-    Reject(Refusal),
-    /// Matches so many packets in a time, and `burst` more at once.
+    Reject(RejectWith),
+    /// Matches at most `packets` packets per interval, plus a `burst`.
     Limit {
         packets: u64,
         per: Duration,
@@ -266,7 +267,7 @@ pub enum Expression {
 }
 
 impl Expression {
-    /// Writes the step as an element of a list of expressions.
+    /// Encodes the expression as an element of an expression list.
     pub(crate) fn put(&self, out: &mut Vec<u8>) {
         out.nest(LIST_ELEMENT, |out| match self {
             Self::Payload {
@@ -280,7 +281,7 @@ impl Expression {
                 out.put_u32(2, Meta::Mark as u32);
                 out.put_u32(3, from.number());
             }),
-            Self::Tracked { to, key } => numbers(out, "ct", &[to.number(), *key as u32]),
+            Self::Conntrack { to, key } => numbers(out, "ct", &[to.number(), *key as u32]),
             Self::AddressKind { to, of } => {
                 let which = match of {
                     Side::Source => 1,
@@ -320,8 +321,8 @@ impl Expression {
                 out.put_u32(5, u32::from(*not));
             }),
             Self::Map { map, from, to } => put_map(out, map, *from, to.number()),
-            Self::Decide { map, from } => put_map(out, map, *from, 0),
-            Self::Write {
+            Self::VerdictMap { map, from } => put_map(out, map, *from, 0),
+            Self::Dynset {
                 set,
                 how,
                 key,
@@ -346,7 +347,7 @@ impl Expression {
                 modulus,
                 seed,
             } => numbers(out, "hash", &[from.number(), to.number(), *length, *modulus, *seed]),
-            Self::Translate {
+            Self::Nat {
                 side,
                 version,
                 address,
@@ -368,9 +369,9 @@ impl Expression {
             }),
             Self::Reject(refusal) => named(out, "reject", |out| {
                 let (kind, code) = match refusal {
-                    Refusal::Port => (2, 1),
-                    Refusal::Prohibited => (2, 3),
-                    Refusal::Reset => (1, 0),
+                    RejectWith::Port => (2, 1),
+                    RejectWith::Prohibited => (2, 3),
+                    RejectWith::Reset => (1, 0),
                 };
                 out.put_u32(1, kind);
                 out.put(2, &[code]);
@@ -387,13 +388,13 @@ impl Expression {
     }
 }
 
-/// The name and the attributes of an expression.
+/// Encodes an expression's name and attributes.
 fn named(out: &mut Vec<u8>, name: &str, fill: impl FnOnce(&mut Vec<u8>)) {
     out.put_text(1, name);
     out.nest(2, fill);
 }
 
-/// An expression whose attributes are numbers, from the first on.
+/// Encodes an expression whose attributes 1, 2, ... are all 32-bit numbers.
 fn numbers(out: &mut Vec<u8>, name: &str, values: &[u32]) {
     named(out, name, |out| {
         for (kind, value) in (1..).zip(values) {
@@ -410,7 +411,7 @@ fn put_map(out: &mut Vec<u8>, map: &str, from: Register, to: u32) {
     });
 }
 
-/// Bytes as the kernel wants data: inside an attribute of their own.
+/// Encodes bytes as a nested `NFTA_DATA_VALUE` attribute.
 pub(crate) fn put_value(out: &mut Vec<u8>, kind: u16, value: &[u8]) {
     out.nest(kind, |out| out.put(data::VALUE, value));
 }

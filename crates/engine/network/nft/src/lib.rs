@@ -1,20 +1,22 @@
-//! Packet filter rules over netlink: tables, chains, sets, maps, in one transaction.
+//! nftables and conntrack over netlink, without the `nft` command.
 //!
-//! nftables without its command: a [`Batch`] holds changes to a table, [`Netlink::commit`] has the kernel make them all at
-//! once or says which object it refuses. [`Netlink`] also lists what there is, and the connections that the kernel tracks.
-//! Rules are given as the steps that the kernel takes, see [`Expression`]; the command `nft list ruleset` shows them.
+//! A [`Batch`] holds changes to one table. [`Netlink::commit`] applies them atomically, or reports which object the
+//! kernel rejected. [`Netlink`] also lists chains, sets and conntrack entries. Rules are written as the kernel's
+//! low-level [`Expression`]s; `nft list ruleset` displays them.
 //!
-//! [`hostports`] is what a node needs of it for pods that ask for ports of the host.
+//! [`hostports`] builds on this to implement the `hostPort` of pods.
 //!
-//! All calls block, for the kernel's own work only. From async code call them in `spawn_blocking`. Linux 5.13 or later.
+//! All calls block, but only while the kernel processes them. From async code, use `spawn_blocking`. Requires Linux
+//! 5.13 or later.
 
 mod address;
 mod batch;
 #[cfg(test)]
 mod batch_tests;
+mod compat;
+mod conntrack;
 mod error;
 mod expression;
-mod flow;
 pub mod hostports;
 mod list;
 mod netlink;
@@ -25,11 +27,15 @@ mod wire;
 
 pub use address::{Field, Protocol, UnknownProtocol, Value, Version, join};
 pub use batch::Batch;
+#[allow(deprecated)]
+pub use compat::{Is, Kind, Reach, Refusal, Tracked, Way, Write, Written};
+pub use conntrack::{Flow, FlowTuple};
 pub use error::Error;
-pub use expression::{Expression, Header, Is, Meta, Name, Refusal, Register, Side, Tracked, Verdict, Write};
-pub use flow::{Flow, Way};
+pub use expression::{
+    CompareOp, ConntrackKey, DynsetOp, Expression, Header, Meta, Name, Register, RejectWith, Side, Verdict,
+};
 pub use list::{ListedChain, ListedSet};
 pub use netlink::{Netlink, remove};
 pub use object::{
-    Base, Chain, Element, Family, Hook, Kind, MapsTo, Reach, Rule, Set, Table, Target, Written, priority,
+    Base, Chain, ChainType, DynamicSet, Element, Extent, Family, Hook, MapsTo, Rule, Set, Table, Target, priority,
 };

@@ -1,30 +1,30 @@
-//! What there is in a table, to compare it with what should be.
+//! Listing of an nftables table's chains, sets and elements, for comparison with the desired state.
 
 use netlink_bindings::utils::{IterableChunks, find_attr};
 
 use crate::expression::{Name, Verdict};
-use crate::object::{Chain, Element, Reach, Table, Target};
+use crate::object::{Chain, Element, Extent, Table, Target};
 use crate::userdata::{COMMENT, SET_COMMENT, read_comment};
 use crate::wire::{self, Attributes, element, flag, message};
 use crate::{Error, Netlink, Set};
 
-/// A chain that exists.
+/// A chain in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedChain {
     pub name: Name,
     pub comment: Option<String>,
-    /// How many rules it has.
+    /// Number of rules.
     pub rules: usize,
 }
 
 impl ListedChain {
-    /// Whether it is as if made from this, which has to be [stamped](Chain::stamped).
+    /// Returns whether this chain was created from `chain`, which must be [stamped](Chain::stamped).
     pub fn is_like(&self, chain: &Chain) -> bool {
         self.name == chain.name && self.comment == chain.comment && self.rules == chain.rules.len()
     }
 }
 
-/// A set or map that exists.
+/// A set or map in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ListedSet {
     pub name: Name,
@@ -33,7 +33,7 @@ pub struct ListedSet {
 }
 
 impl ListedSet {
-    /// Whether it is as if made from this: its elements, comment and limits apart.
+    /// Returns whether this set was created from `set`, ignoring elements, comment and limits.
     pub fn is_like(&self, set: &Set) -> bool {
         let mut made = Vec::new();
         crate::batch::put_set(&mut made, set);
@@ -41,13 +41,13 @@ impl ListedSet {
     }
 }
 
-/// Flags, types and lengths.
+/// Returns a set's flags, types and lengths.
 fn shape(attributes: &[u8]) -> [Option<u32>; 5] {
     use wire::set::{DATA_LENGTH, DATA_TYPE, FLAGS, KEY_LENGTH, KEY_TYPE};
     let mut shape = [FLAGS, KEY_TYPE, KEY_LENGTH, DATA_TYPE, DATA_LENGTH].map(|kind| wire::read_u32(attributes, kind));
-    // The kernel doesn't tell that there are no flags.
+    // The kernel omits the flags attribute if it is zero.
     shape[0] = shape[0].filter(|flags| *flags != 0);
-    // It tells a length for verdicts as well, which nobody gave it.
+    // The kernel reports a data length for verdict maps, although none was specified.
     if shape[3].is_some_and(|kind| kind == crate::batch::VERDICT_TYPE) {
         shape[4] = None;
     }
@@ -55,12 +55,12 @@ fn shape(attributes: &[u8]) -> [Option<u32>; 5] {
 }
 
 impl Netlink {
-    /// The chains of a table. None if there is no such table.
+    /// Lists the chains of a table. Empty if the table does not exist.
     pub fn chains(&mut self, table: &Table) -> Result<Vec<ListedChain>, Error> {
         let request = request(table, message::CHAIN_GET, |_| {});
-        let mut chains = self.list("list chains", &request, |found, answer| {
+        let mut chains = self.list("list nftables chains", &request, |found, answer| {
             let attributes = answer.attributes();
-            // Chains of all tables are listed.
+            // The kernel dumps the chains of all tables.
             if wire::read_text(attributes, wire::chain::TABLE) != Some(&table.name) {
                 return;
             }
@@ -84,23 +84,23 @@ impl Netlink {
         Ok(chains)
     }
 
-    /// The chain of each rule of a table.
+    /// Returns the chain name of each rule in a table.
     fn rules(&mut self, table: &Table) -> Result<Vec<String>, Error> {
         let request = request(table, message::RULE_GET, |out| {
             out.put_text(wire::rule::TABLE, &table.name);
         });
-        let rules = self.list("list rules", &request, |found, answer| {
+        let rules = self.list("list nftables rules", &request, |found, answer| {
             found.extend(wire::read_text(answer.attributes(), wire::rule::CHAIN).map(str::to_owned));
         });
         or_none(rules)
     }
 
-    /// The sets and maps of a table, without their elements. None if there is no such table.
+    /// Lists the sets and maps of a table, without their elements. Empty if the table does not exist.
     pub fn sets(&mut self, table: &Table) -> Result<Vec<ListedSet>, Error> {
         let request = request(table, message::SET_GET, |out| {
             out.put_text(wire::set::TABLE, &table.name);
         });
-        let sets = self.list("list sets", &request, |found, answer| {
+        let sets = self.list("list nftables sets", &request, |found, answer| {
             let attributes = answer.attributes();
             if let Some(name) = wire::read_text(attributes, wire::set::NAME) {
                 found.push(ListedSet {
@@ -113,13 +113,13 @@ impl Netlink {
         or_none(sets)
     }
 
-    /// The elements of a set or map. None if it isn't there.
+    /// Lists the elements of a set or map. Empty if it does not exist.
     pub fn elements(&mut self, table: &Table, set: &str) -> Result<Vec<Element>, Error> {
         let request = request(table, message::ELEMENT_GET, |out| {
             out.put_text(element::TABLE, &table.name);
             out.put_text(element::SET, set);
         });
-        let listed = self.list("list elements", &request, |found, answer| {
+        let listed = self.list("list nftables set elements", &request, |found, answer| {
             let list = find_attr(answer.attributes(), element::ELEMENTS).unwrap_or_default();
             found.extend(IterableChunks::new(list).filter_map(|(_, element)| read_element(element)));
         });
@@ -136,7 +136,7 @@ fn request(table: &Table, kind: u16, fill: impl FnOnce(&mut Vec<u8>)) -> Vec<u8>
     request
 }
 
-/// What isn't there has nothing in it.
+/// Turns `ENOENT` into an empty list.
 fn or_none<T>(listed: Result<Vec<T>, Error>) -> Result<Vec<T>, Error> {
     match listed {
         Err(error) if error.is_not_found() => Ok(Vec::new()),
@@ -148,12 +148,12 @@ fn comment(attributes: &[u8], userdata: u16, kind: u8) -> Option<String> {
     read_comment(kind, find_attr(attributes, userdata)?).map(str::to_owned)
 }
 
-/// An element, and whether it only says where a range is over.
+/// Parses an element, and whether it is the end marker of an interval.
 fn read_element(attributes: &[u8]) -> Option<(Element, bool)> {
     let value = |kind| find_attr(find_attr(attributes, kind)?, wire::data::VALUE);
     let mut found = Element::new(value(element::KEY)?);
     if let Some(last) = value(element::KEY_END) {
-        found.reach = Reach::EachTo(last.into());
+        found.extent = Extent::EachTo(last.into());
     }
     if let Some(data) = find_attr(attributes, element::DATA) {
         let verdict = find_attr(data, wire::data::VERDICT).and_then(Verdict::read);
@@ -165,29 +165,29 @@ fn read_element(attributes: &[u8]) -> Option<(Element, bool)> {
     Some((found, flags & element::INTERVAL_END != 0))
 }
 
-/// Makes one element of where a range of single fields begins and where it is over.
+/// Merges the start and end markers of single-field intervals into one element each.
 fn join_ranges(mut listed: Vec<(Element, bool)>) -> Vec<Element> {
     if listed.iter().all(|(_, over)| !over) {
         return listed.into_iter().map(|(element, _)| element).collect();
     }
-    // Where one range ends and the next begins, the end comes first.
+    // For adjacent intervals, the end marker sorts before the next start.
     listed.sort_by(|(one, one_over), (other, other_over)| (&one.key, !one_over).cmp(&(&other.key, !other_over)));
     let mut joined: Vec<Element> = Vec::with_capacity(listed.len() / 2 + 1);
     for (element, over) in listed {
         if !over {
             let highest = vec![u8::MAX; element.key.len()];
             joined.push(Element {
-                reach: Reach::To(highest.into()),
+                extent: Extent::To(highest.into()),
                 ..element
             });
         } else if let Some(open) = joined.last_mut() {
-            open.reach = Reach::To(preceding(&element.key).into());
+            open.extent = Extent::To(preceding(&element.key).into());
         }
     }
     joined
 }
 
-/// The key before this one, which isn't the first.
+/// Returns the predecessor of a key, which must not be the minimum key.
 pub(crate) fn preceding(key: &[u8]) -> Vec<u8> {
     let mut before = key.to_vec();
     for byte in before.iter_mut().rev() {

@@ -1,4 +1,4 @@
-//! The way to the kernel's packet filter.
+//! The `NETLINK_NETFILTER` socket: commits nftables transactions and runs dumps.
 
 use std::io;
 
@@ -12,52 +12,52 @@ use crate::batch::{Batch, describe};
 use crate::wire::{self, GENERATION_ID, flag, message};
 use crate::{Error, Table};
 
-/// Bytes of the longest transaction.
+/// Maximum size of a transaction, in bytes.
 const TRANSACTION_BYTES_MAX: usize = 256 << 20;
 
-/// The kernel fills answers of up to 32 KiB when it lists things.
+/// Size of the receive buffer. The kernel sends dump responses of up to 32 KiB.
 const ANSWER_BYTES: usize = 64 << 10;
 
-/// How often something is listed anew because it changed meanwhile.
+/// Maximum number of attempts at a dump that concurrent changes interrupt.
 const LIST_ATTEMPTS: u32 = 20;
 
-/// A connection to the packet filter of the network namespace in which it was opened.
+/// A netfilter socket in the network namespace in which it was opened.
 ///
-/// The kernel answers before a call that asks it returns, so nothing here waits for anything but the kernel's own work:
-/// some microseconds for most things, up to some hundred milliseconds for thousands of changes.
+/// The kernel processes a request synchronously during the send, so calls wait for nothing else. Most take
+/// microseconds; thousands of changes take up to a few hundred milliseconds.
 pub struct Netlink {
     socket: Socket,
     answer: Vec<u8>,
-    /// Bytes that a message may have by now.
+    /// Current size of the send buffer, in bytes.
     sendable: usize,
 }
 
-/// What the kernel said no to, of one message.
+/// The kernel's error for one message.
 pub(crate) struct Refused {
     pub sequence: u32,
     pub source: io::Error,
-    /// Where in the message the wrong part is.
+    /// Offset of the rejected attribute in the message.
     pub offset: Option<u32>,
     pub detail: String,
 }
 
-/// What came of a request.
+/// The errors and acknowledgements of a request.
 #[derive(Default)]
 pub(crate) struct Outcome {
     pub refused: Vec<Refused>,
-    /// The message that was confirmed last.
+    /// Sequence number of the last acknowledged message.
     confirmed: Option<u32>,
-    /// What was listed changed meanwhile.
+    /// True if a concurrent change interrupted the dump.
     interrupted: bool,
 }
 
 impl Netlink {
-    /// Opens a connection. Changes need `CAP_NET_ADMIN` in the network namespace.
+    /// Opens a socket. Changes require `CAP_NET_ADMIN` in the network namespace.
     pub fn open() -> Result<Self, Error> {
         let open = || {
             let mut socket = Socket::new(NETLINK_NETFILTER)?;
             socket.bind_auto()?;
-            // Without these the kernel repeats each message that it refuses, and says less about why.
+            // Without these options the kernel echoes each rejected message, and gives no error details.
             socket.set_cap_ack(true)?;
             socket.set_ext_ack(true)?;
             Ok(socket)
@@ -69,7 +69,7 @@ impl Netlink {
         })
     }
 
-    /// Makes all changes, or none.
+    /// Applies a batch atomically.
     pub fn commit(&mut self, batch: Batch) -> Result<(), Error> {
         if batch.is_empty() {
             return Ok(());
@@ -78,7 +78,7 @@ impl Netlink {
         let (bytes, last) = batch.close();
         let outcome = self.exchange(&bytes, |_| {})?;
         if let Some(first) = outcome.refused.into_iter().min_by_key(|refused| refused.sequence) {
-            // ERESTART, which has no name outside of the kernel.
+            // ERESTART, which is internal to the kernel.
             if first.source.raw_os_error() == Some(85) {
                 return Err(Error::Outdated);
             }
@@ -91,26 +91,26 @@ impl Netlink {
         }
         match outcome.confirmed {
             Some(confirmed) if confirmed == last => Ok(()),
-            _ => Err(Error::Answer("change rules")),
+            _ => Err(Error::BadResponse("commit an nftables transaction")),
         }
     }
 
-    /// A number that changes whenever anything in the packet filter does.
+    /// Returns the ruleset's generation ID, which changes with every transaction.
     pub fn generation(&mut self) -> Result<u32, Error> {
         let mut request = Vec::new();
         let start = wire::begin(&mut request, message::GENERATION_GET, 0, 1, 0, 0);
         wire::end(&mut request, start);
         let mut generation = None;
-        self.ask("tell the generation", &request, |answer| {
+        self.ask("read the nftables generation", &request, |answer| {
             if answer.kind == message::GENERATION_NEW {
                 generation = wire::read_u32(answer.attributes(), GENERATION_ID);
             }
         })?;
-        generation.ok_or(Error::Answer("tell the generation"))
+        generation.ok_or(Error::BadResponse("read the nftables generation"))
     }
 
-    /// Lists what `request` asks for. If that changes meanwhile, it begins anew, so `collect` may be called several times
-    /// and gets all answers each time.
+    /// Runs a dump request. An interrupted dump is restarted, and `collect` then receives all responses again with an
+    /// empty vector.
     pub(crate) fn list<T>(
         &mut self,
         what: &'static str,
@@ -124,7 +124,7 @@ impl Netlink {
                 return Ok(found);
             }
         }
-        Err(Error::Restless(LIST_ATTEMPTS))
+        Err(Error::RetriesExhausted(LIST_ATTEMPTS))
     }
 
     fn ask(
@@ -143,7 +143,7 @@ impl Netlink {
         }
     }
 
-    /// Sends messages and reads all that the kernel says to them.
+    /// Sends messages and reads all responses.
     pub(crate) fn exchange(
         &mut self,
         request: &[u8],
@@ -158,7 +158,7 @@ impl Netlink {
                 Ok(_) => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(outcome),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                // More refusals than there is room for. The first ones are there, and enough.
+                // The errors overflowed the receive buffer. The first ones were delivered, which is enough.
                 Err(error) if error.raw_os_error() == Some(ENOBUFS) => continue,
                 Err(error) => return Err(Error::Socket(error)),
             }
@@ -172,14 +172,14 @@ impl Netlink {
         }
     }
 
-    /// Lets a message of this length be sent.
+    /// Grows the send buffer to fit a message of this size.
     fn make_room(&mut self, bytes: usize) -> Result<(), Error> {
         if bytes > TRANSACTION_BYTES_MAX {
             return Err(Error::TooLarge(bytes));
         }
         if bytes + 1024 > self.sendable {
             let room = (bytes + 1024).next_power_of_two().max(128 << 10);
-            // Beyond the limit for users without privileges, where that is allowed.
+            // Exceed the limit for unprivileged users if permitted.
             setsockopt(&self.socket, SndBufForce, &room)
                 .or_else(|_| setsockopt(&self.socket, SndBuf, &room))
                 .map_err(|error| Error::Socket(error.into()))?;
@@ -190,7 +190,7 @@ impl Netlink {
 }
 
 impl Outcome {
-    /// Takes in an error or a confirmation, which is an error of number 0. The end of a list has the number as well.
+    /// Records an error, or an ACK, which is an error with code 0. The end of a dump also carries a code.
     fn note(&mut self, answer: wire::Received<'_>) {
         let code = wire::number(answer.payload).map_or(0, u32::cast_signed);
         if code == 0 {
@@ -199,7 +199,7 @@ impl Outcome {
             }
             return;
         }
-        // Behind the number is the header of the message that it is about.
+        // The code is followed by the header of the original message.
         let explained = answer.kind == message::ERROR && answer.flags & flag::ACK_ATTRIBUTES != 0;
         let attributes = answer.payload.get(4 + wire::HEADER_BYTES..).filter(|_| explained);
         let attributes = attributes.unwrap_or_default();
@@ -207,17 +207,17 @@ impl Outcome {
         self.refused.push(Refused {
             sequence: answer.sequence,
             source: io::Error::from_raw_os_error(-code),
-            // In the machine's order, unlike others.
+            // In host byte order, unlike other attributes.
             offset: wire::read_nested(attributes, wire::refusal::OFFSET).and_then(wire::number),
             detail: text.map(|text| format!(" ({text})")).unwrap_or_default(),
         });
     }
 }
 
-/// Removes a table and all in it. Fine if it isn't there.
+/// Deletes a table and its content. Succeeds if it does not exist.
 pub fn remove(table: &Table) -> Result<(), Error> {
     let mut batch = Batch::new(table);
-    // One that isn't there can't be removed.
+    // Add the table first, because deleting a missing table fails.
     batch.add_table();
     batch.delete_table();
     Netlink::open()?.commit(batch)

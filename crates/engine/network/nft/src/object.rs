@@ -1,4 +1,4 @@
-//! Tables and what is in them: chains of rules, sets and maps.
+//! nftables objects: tables, chains, rules, sets, maps and elements.
 
 use std::hash::{DefaultHasher, Hasher};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::address::Field;
 use crate::expression::{Expression, Name, Verdict};
 use crate::userdata::COMMENT_BYTES_MAX;
 
-/// Which packets the chains of a table see.
+/// The address family of a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Family {
     /// IPv4 and IPv6.
@@ -16,7 +16,7 @@ pub enum Family {
     V6 = 10,
 }
 
-/// A table, by its family and name.
+/// A table, identified by family and name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Table {
     pub family: Family,
@@ -24,7 +24,7 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table for both versions of IP.
+    /// Returns an `inet` table, which sees both IP families.
     pub fn inet(name: &str) -> Self {
         Self {
             family: Family::Inet,
@@ -33,17 +33,17 @@ impl Table {
     }
 }
 
-/// What the rules of a base chain may do.
+/// The type of a base chain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Kind {
+pub enum ChainType {
     Filter,
-    /// Sees only the first packet of a connection, and may change its addresses.
+    /// Sees only the first packet of a connection, and may translate its addresses.
     Nat,
-    /// Packets that this machine sends look for their route again if a rule changes them.
+    /// Reroutes locally generated packets if a rule changes them.
     Route,
 }
 
-impl Kind {
+impl ChainType {
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Filter => "filter",
@@ -53,32 +53,35 @@ impl Kind {
     }
 }
 
-/// A place on the way of packets.
+/// A netfilter hook.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Hook {
-    /// Everything that arrives.
+    /// All incoming packets, before routing.
     Prerouting = 0,
-    /// What is for this machine.
+    /// Packets addressed to this host.
     Input = 1,
-    /// What arrives and goes on.
+    /// Forwarded packets.
     Forward = 2,
-    /// What this machine sends.
+    /// Locally generated packets.
     Output = 3,
-    /// Everything that leaves.
+    /// All outgoing packets, after routing.
     Postrouting = 4,
 }
 
-/// Priorities at which the kernel itself translates addresses and filters; chains with lower numbers come first.
+/// Standard chain priorities. Chains with lower numbers run first.
 pub mod priority {
     pub const DESTINATION_NAT: i32 = -100;
     pub const FILTER: i32 = 0;
     pub const SOURCE_NAT: i32 = 100;
 }
 
-/// What makes a chain a base chain: packets enter it by themselves. What passes it goes on.
+/// The type, hook and priority of a base chain. Its policy is `accept`.
+///
+/// [`Chain::stamped`] hashes the `Debug` form, so renaming this type or its fields changes chain comments in the
+/// kernel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Base {
-    pub kind: Kind,
+    pub kind: ChainType,
     pub hook: Hook,
     pub priority: i32,
 }
@@ -89,12 +92,12 @@ pub struct Chain {
     pub name: Name,
     pub base: Option<Base>,
     pub rules: Vec<Rule>,
-    /// Up to 127 bytes. It can't be changed while the chain exists.
+    /// Up to 127 bytes. Immutable while the chain exists.
     pub comment: Option<String>,
 }
 
 impl Chain {
-    /// A chain that others lead to.
+    /// Creates a regular chain, the target of `jump` and `goto`.
     pub fn new(name: impl Into<Name>, rules: impl IntoIterator<Item = Rule>) -> Self {
         Self {
             name: name.into(),
@@ -104,7 +107,7 @@ impl Chain {
         }
     }
 
-    /// A chain that packets enter by themselves.
+    /// Creates a base chain, attached to a hook.
     pub fn base(name: impl Into<Name>, base: Base, rules: impl IntoIterator<Item = Rule>) -> Self {
         Self {
             base: Some(base),
@@ -112,7 +115,8 @@ impl Chain {
         }
     }
 
-    /// The same with a comment by which [`ListedChain::is_like`](crate::ListedChain::is_like) knows it again.
+    /// Sets the comment to a hash of the chain's content, which [`ListedChain::is_like`](crate::ListedChain::is_like)
+    /// compares.
     #[must_use]
     pub fn stamped(mut self) -> Self {
         let mut bytes = format!("{:?}", self.base).into_bytes();
@@ -120,7 +124,7 @@ impl Chain {
             rule.encode(&mut bytes);
             bytes.extend_from_slice(rule.comment.as_deref().unwrap_or_default().as_bytes());
         }
-        // Another release may hash otherwise. Then the chain is made anew, which does no harm.
+        // Another release may hash differently. The chain is then recreated, which is harmless.
         let mut hasher = DefaultHasher::new();
         hasher.write(&bytes);
         self.comment = Some(format!("{:016x}", hasher.finish()));
@@ -128,7 +132,7 @@ impl Chain {
     }
 }
 
-/// Steps that a packet takes from the first to the one that doesn't match.
+/// A rule: expressions that are evaluated in order until one does not match.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rule {
     pub steps: Vec<Expression>,
@@ -137,7 +141,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    /// A rule of these steps.
+    /// Creates a rule from expressions.
     pub fn new(steps: impl IntoIterator<Item = Expression>) -> Self {
         Self {
             steps: steps.into_iter().collect(),
@@ -145,14 +149,14 @@ impl Rule {
         }
     }
 
-    /// The same with a comment.
+    /// Sets the comment.
     #[must_use]
     pub fn comment(mut self, text: impl Into<String>) -> Self {
         self.comment = Some(text.into());
         self
     }
 
-    /// Writes the steps as the kernel gets them: equal bytes are equal rules.
+    /// Encodes the expressions for the kernel. Equal bytes mean equal rules.
     pub fn encode(&self, out: &mut Vec<u8>) {
         for step in &self.steps {
             step.put(out);
@@ -160,7 +164,7 @@ impl Rule {
     }
 }
 
-/// What a map has for a key.
+/// The value type of a map.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum MapsTo {
     Verdict,
@@ -171,28 +175,28 @@ pub enum MapsTo {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Set {
     pub name: Name,
-    /// One or more: a key of several is their concatenation, see [`join`](crate::join). At most 64 bytes.
+    /// One or more fields. Several form a concatenation; see [`join`](crate::join). At most 64 bytes.
     pub key: Vec<Field>,
     pub value: Option<MapsTo>,
-    /// Its elements are ranges.
+    /// True if the elements are intervals.
     pub intervals: bool,
-    /// Packets write it, through [`Expression::Write`].
-    pub written: Option<Written>,
+    /// Limits of a dynamic set, which rules modify through [`Expression::Dynset`].
+    pub written: Option<DynamicSet>,
     /// Up to 127 bytes.
     pub comment: Option<String>,
 }
 
-/// Limits of a set that packets write.
+/// Limits of a dynamic set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Written {
-    /// Elements at most.
+pub struct DynamicSet {
+    /// Maximum number of elements.
     pub size: u32,
-    /// Time until an element is forgotten, if the rule that writes it says no other.
+    /// Default timeout of an element, unless the rule that adds it sets one.
     pub timeout: Option<Duration>,
 }
 
 impl Set {
-    /// A set of such keys.
+    /// Creates a set with this key type.
     pub fn new(name: impl Into<Name>, key: &[Field]) -> Self {
         Self {
             name: name.into(),
@@ -204,7 +208,7 @@ impl Set {
         }
     }
 
-    /// A map from such keys to verdicts.
+    /// Creates a verdict map with this key type.
     pub fn verdicts(name: impl Into<Name>, key: &[Field]) -> Self {
         Self {
             value: Some(MapsTo::Verdict),
@@ -212,7 +216,7 @@ impl Set {
         }
     }
 
-    /// A map from such keys to such values.
+    /// Creates a map with these key and value types.
     pub fn map(name: impl Into<Name>, key: &[Field], value: &[Field]) -> Self {
         Self {
             value: Some(MapsTo::Fields(value.to_vec())),
@@ -220,7 +224,7 @@ impl Set {
         }
     }
 
-    /// The same with ranges as elements.
+    /// Makes the elements intervals.
     #[must_use]
     pub fn of_ranges(mut self) -> Self {
         self.intervals = true;
@@ -228,78 +232,78 @@ impl Set {
     }
 }
 
-/// What an element of a map leads to.
+/// The value of a map element.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Target {
     Verdict(Verdict),
-    /// Values as [`join`](crate::join) writes them.
+    /// Values encoded by [`join`](crate::join).
     Bytes(Box<[u8]>),
 }
 
-/// How far an element reaches from its key.
+/// The extent of an element, starting at its key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Reach {
-    /// It is this one key.
+pub enum Extent {
+    /// A single key.
     Key,
-    /// To this one, itself included, in a set of ranges whose keys are one field.
+    /// Inclusive end of an interval over a single field.
     To(Box<[u8]>),
-    /// In each field to this one's, in a set of ranges whose keys are several fields.
+    /// Inclusive end of each field, in an interval set with a concatenated key.
     EachTo(Box<[u8]>),
 }
 
 /// An element of a set or map.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Element {
-    /// As [`join`](crate::join) writes it; of a range its first key.
+    /// The key, encoded by [`join`](crate::join). For an interval, its start.
     pub key: Box<[u8]>,
-    pub reach: Reach,
+    pub extent: Extent,
     pub target: Option<Target>,
     /// Up to 127 bytes.
     pub comment: Option<Box<str>>,
 }
 
 impl Element {
-    /// An element of a set.
+    /// Creates a set element.
     pub fn new(key: impl Into<Box<[u8]>>) -> Self {
         Self {
             key: key.into(),
-            reach: Reach::Key,
+            extent: Extent::Key,
             target: None,
             comment: None,
         }
     }
 
-    /// Everything from one key to another, both included. The keys are one field.
+    /// Creates an inclusive interval over a single field.
     pub fn range(first: impl Into<Box<[u8]>>, last: impl Into<Box<[u8]>>) -> Self {
         Self {
-            reach: Reach::To(last.into()),
+            extent: Extent::To(last.into()),
             ..Self::new(first)
         }
     }
 
-    /// What is between two keys of several fields in each field, both included.
+    /// Creates an inclusive interval in each field of a concatenated key.
     pub fn ranges(first: impl Into<Box<[u8]>>, last: impl Into<Box<[u8]>>) -> Self {
         Self {
-            reach: Reach::EachTo(last.into()),
+            extent: Extent::EachTo(last.into()),
             ..Self::new(first)
         }
     }
 
-    /// The same leading to a verdict.
+    /// Maps the element to a verdict.
     #[must_use]
     pub fn with_verdict(mut self, verdict: Verdict) -> Self {
         self.target = Some(Target::Verdict(verdict));
         self
     }
 
-    /// The same leading to values.
+    /// Maps the element to a value.
     #[must_use]
     pub fn with_value(mut self, value: impl Into<Box<[u8]>>) -> Self {
         self.target = Some(Target::Bytes(value.into()));
         self
     }
 
-    /// The same with a comment, cut as the packet filter would cut it: else it would look like a change.
+    /// Sets the comment, truncated as it will be in the kernel. Otherwise a listed element would look changed.
     #[must_use]
     pub fn comment(mut self, text: &str) -> Self {
         self.comment = Some(text[..text.floor_char_boundary(COMMENT_BYTES_MAX)].into());

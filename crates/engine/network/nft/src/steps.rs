@@ -1,34 +1,34 @@
-//! Steps of rules that are needed again and again.
+//! Common nftables expression sequences: comparisons, conntrack state, local addresses and ports.
 
-use crate::expression::{Expression, Header, Is, Meta, Register, Side, Tracked};
+use crate::expression::{CompareOp, ConntrackKey, Expression, Header, Meta, Register, Side};
 
-/// Bits of [`Tracked::State`].
+/// Bits of [`ConntrackKey::State`].
 pub const ESTABLISHED: u32 = 2;
 pub const RELATED: u32 = 4;
 pub const NEW: u32 = 8;
 
-/// Bit of [`Tracked::Status`]: the connection goes elsewhere than its first packet was sent to.
+/// Bit of [`ConntrackKey::Status`]: the connection's destination was translated (DNAT).
 pub const REDIRECTED: u32 = 32;
 
-/// Matches if the register begins with these bytes.
+/// Matches if the register starts with these bytes.
 pub fn equals(from: Register, value: impl Into<Vec<u8>>) -> Expression {
     Expression::Compare {
         from,
-        is: Is::Equal,
+        is: CompareOp::Equal,
         value: value.into(),
     }
 }
 
-/// Matches if the register begins with other bytes.
+/// Matches if the register does not start with these bytes.
 pub fn unequal(from: Register, value: impl Into<Vec<u8>>) -> Expression {
     Expression::Compare {
         from,
-        is: Is::Unequal,
+        is: CompareOp::Unequal,
         value: value.into(),
     }
 }
 
-/// Keeps the bits of a register that are in the mask.
+/// Applies a bitwise AND to a register.
 pub fn mask(register: Register, mask: impl Into<Vec<u8>>) -> Expression {
     let mask = mask.into();
     Expression::Bitwise {
@@ -39,16 +39,16 @@ pub fn mask(register: Register, mask: impl Into<Vec<u8>>) -> Expression {
     }
 }
 
-/// Matches if any of these bits of what is known about the connection is set.
-pub fn tracked(key: Tracked, bits: u32, with: Register) -> [Expression; 3] {
+/// Matches if any of these conntrack bits is set.
+pub fn tracked(key: ConntrackKey, bits: u32, with: Register) -> [Expression; 3] {
     [
-        Expression::Tracked { to: with, key },
+        Expression::Conntrack { to: with, key },
         mask(with, bits.to_ne_bytes()),
         unequal(with, 0_u32.to_ne_bytes()),
     ]
 }
 
-/// Matches if the packet comes from or goes to an address of this machine.
+/// Matches if the packet's source or destination is a local address.
 pub fn is_own(of: Side, with: Register) -> [Expression; 2] {
     // RTN_LOCAL
     [
@@ -57,7 +57,7 @@ pub fn is_own(of: Side, with: Register) -> [Expression; 2] {
     ]
 }
 
-/// Loads the number of the transport protocol and the port that a packet goes to, into a register each.
+/// Loads the IP protocol number and the destination port into two consecutive registers.
 pub fn load_port(to: Register) -> [Expression; 2] {
     let protocol = Expression::Meta {
         to,

@@ -1,13 +1,13 @@
-//! Comments of objects, as the command `nft` writes and shows them: type, length, text with a zero at its end.
+//! Comments in the user data of nftables objects, in `nft`'s TLV format: type, length and NUL-terminated text.
 
-/// Which number a comment has depends on what it is on.
+/// TLV types of a comment. Sets use a different one from other objects.
 pub const COMMENT: u8 = 0;
 pub const SET_COMMENT: u8 = 7;
 
-/// Bytes of a comment at most, without the zero.
+/// Maximum length of a comment, in bytes, without the NUL.
 pub const COMMENT_BYTES_MAX: usize = 127;
 
-/// Encodes a comment, cut to what fits.
+/// Encodes a comment, truncating it if necessary.
 pub fn comment(kind: u8, text: &str) -> Vec<u8> {
     let text = &text[..text.floor_char_boundary(COMMENT_BYTES_MAX)];
     let mut out = Vec::with_capacity(text.len() + 6);
@@ -18,7 +18,7 @@ pub fn comment(kind: u8, text: &str) -> Vec<u8> {
     out
 }
 
-/// Finds the comment among an object's user data.
+/// Finds the comment in an object's user data.
 pub fn read_comment(kind: u8, mut data: &[u8]) -> Option<&str> {
     while let [found, length, rest @ ..] = data {
         let value = rest.get(..usize::from(*length))?;

@@ -1,15 +1,15 @@
-//! Numbers of the kernel's interface to its packet filter, and attributes in their encoding.
+//! Netlink constants of nftables and conntrack, and the encoding of messages and attributes.
 //!
-//! The numbers are those of `linux/netfilter/{nfnetlink,nf_tables,nfnetlink_conntrack}.h`, part of the kernel's stable
-//! interface. Numbers on the wire are big endian but for the message header, which is in the machine's order.
+//! The constants are from `linux/netfilter/{nfnetlink,nf_tables,nfnetlink_conntrack}.h`, part of the kernel's stable
+//! ABI. Numbers are big-endian, except in the message header, which is in host byte order.
 
 use netlink_bindings::utils::{finalize_nested_header, push_header, push_nested_header};
 
-/// Bytes of a message header and of the header of a netfilter message behind it.
+/// Sizes of `nlmsghdr` and of the `nfgenmsg` that follows it, in bytes.
 pub const HEADER_BYTES: usize = 16;
 pub const NETFILTER_HEADER_BYTES: usize = 4;
 
-/// Kinds of messages: one byte for the subsystem, one for the operation.
+/// Message types: one byte for the subsystem, one for the operation.
 pub mod message {
     pub const ERROR: u16 = 2;
     pub const DONE: u16 = 3;
@@ -38,20 +38,20 @@ pub mod message {
     pub const GENERATION_GET: u16 = 0xa10;
 }
 
-/// Flags of messages.
+/// Message flags (`NLM_F_*`).
 pub mod flag {
     pub const REQUEST: u16 = 0x1;
     pub const ACK: u16 = 0x4;
-    /// Of answers: what was listed has changed meanwhile.
+    /// In responses: a concurrent change interrupted the dump.
     pub const DUMP_INTERRUPTED: u16 = 0x10;
-    /// Of answers: attributes with an explanation follow.
+    /// In responses: extended ACK attributes follow.
     pub const ACK_ATTRIBUTES: u16 = 0x200;
     pub const DUMP: u16 = 0x300;
     pub const CREATE: u16 = 0x400;
     pub const APPEND: u16 = 0x800;
 }
 
-/// Attributes of refusals (`NLMSGERR_ATTR_*`).
+/// Extended ACK attributes (`NLMSGERR_ATTR_*`).
 pub mod refusal {
     pub const MESSAGE: u16 = 1;
     pub const OFFSET: u16 = 2;
@@ -135,7 +135,7 @@ pub mod flow {
     pub const ZONE: u16 = 18;
     pub const FILTER: u16 = 25;
     pub const FILTER_ORIGINAL: u16 = 1;
-    /// Of the filter's flags: compare the protocol of the tuple.
+    /// Filter flag that compares the tuple's protocol.
     pub const FILTER_PROTOCOL: u32 = 1 << 3;
     pub const TUPLE_ADDRESSES: u16 = 1;
     pub const TUPLE_PROTOCOL: u16 = 2;
@@ -148,11 +148,11 @@ pub mod flow {
     pub const DESTINATION_PORT: u16 = 3;
 }
 
-/// Writes attributes at the end of a message.
+/// Appends netlink attributes to a message.
 pub trait Attributes {
-    /// One with these bytes, at most 65,531.
+    /// Appends an attribute of at most 65,531 bytes.
     fn put(&mut self, kind: u16, value: &[u8]);
-    /// One that holds what `fill` writes.
+    /// Appends a nested attribute whose content `fill` writes.
     fn nest(&mut self, kind: u16, fill: impl FnOnce(&mut Self));
 
     fn put_u32(&mut self, kind: u16, value: u32) {
@@ -163,7 +163,7 @@ pub trait Attributes {
         self.put(kind, &value.to_be_bytes());
     }
 
-    /// Text with the zero at its end that the kernel wants.
+    /// Appends a NUL-terminated string.
     fn put_text(&mut self, kind: u16, value: &str);
 }
 
@@ -186,7 +186,7 @@ impl Attributes for Vec<u8> {
     }
 }
 
-/// Begins a message of netfilter and says where it starts, for [`end`].
+/// Starts a netfilter message. Returns its offset, for [`end`].
 pub fn begin(buffer: &mut Vec<u8>, kind: u16, flags: u16, sequence: u32, family: u8, resource: u16) -> usize {
     netlink_bindings::utils::align(buffer);
     let start = buffer.len();
@@ -200,31 +200,31 @@ pub fn begin(buffer: &mut Vec<u8>, kind: u16, flags: u16, sequence: u32, family:
     start
 }
 
-/// Ends the message that starts there: its length is known now.
+/// Finishes the message at `start` by writing its length.
 pub fn end(buffer: &mut Vec<u8>, start: usize) {
     netlink_bindings::utils::align(buffer);
     let length = u32::try_from(buffer.len() - start).unwrap_or(u32::MAX);
     buffer[start..start + 4].copy_from_slice(&length.to_ne_bytes());
 }
 
-/// A message of an answer, or of a batch of ours.
+/// A parsed message of a response, or of one of our batches.
 #[derive(Debug, Clone, Copy)]
 pub struct Received<'a> {
     pub kind: u16,
     pub flags: u16,
     pub sequence: u32,
-    /// What follows the message header.
+    /// The bytes after the message header.
     pub payload: &'a [u8],
 }
 
 impl<'a> Received<'a> {
-    /// The attributes of a netfilter message.
+    /// Returns the attributes of a netfilter message.
     pub fn attributes(&self) -> &'a [u8] {
         self.payload.get(NETFILTER_HEADER_BYTES..).unwrap_or_default()
     }
 }
 
-/// The messages of a buffer, up to the first that is cut short.
+/// Iterates over the messages in a buffer, stopping at a truncated one.
 pub fn messages(mut buffer: &[u8]) -> impl Iterator<Item = Received<'_>> {
     std::iter::from_fn(move || {
         let length = number(buffer)? as usize;
@@ -239,25 +239,25 @@ pub fn messages(mut buffer: &[u8]) -> impl Iterator<Item = Received<'_>> {
     })
 }
 
-/// The first four bytes as a number in the machine's order.
+/// Reads the first four bytes as a number in host byte order.
 pub fn number(bytes: &[u8]) -> Option<u32> {
     Some(u32::from_ne_bytes(bytes.get(..4)?.try_into().ok()?))
 }
 
-/// An attribute's number.
+/// Reads a big-endian 32-bit attribute.
 pub fn read_u32(attributes: &[u8], kind: u16) -> Option<u32> {
     let value = netlink_bindings::utils::find_attr(attributes, kind)?;
     Some(u32::from_be_bytes(value.get(..4)?.try_into().ok()?))
 }
 
-/// An attribute's text, up to the zero at its end.
+/// Reads a NUL-terminated string attribute.
 pub fn read_text(attributes: &[u8], kind: u16) -> Option<&str> {
     let value = netlink_bindings::utils::find_attr(attributes, kind)?;
     let value = value.split(|&byte| byte == 0).next()?;
     std::str::from_utf8(value).ok()
 }
 
-/// The attributes inside an attribute.
+/// Returns the content of a nested attribute.
 pub fn read_nested(attributes: &[u8], kind: u16) -> Option<&[u8]> {
     netlink_bindings::utils::find_attr(attributes, kind)
 }

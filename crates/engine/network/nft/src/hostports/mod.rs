@@ -1,10 +1,11 @@
-//! Ports of the host that lead to pods.
+//! Pod host ports (`hostPort`) as nftables DNAT rules, like the CNI `portmap` plugin.
 //!
-//! All state is in the kernel: a table of its own, where the comment of an element says whose it is. So the functions can be
-//! called from several processes at once, and after any of them died.
+//! All state is in a dedicated nftables table, where an element's comment names its owner. The functions are therefore
+//! safe to call from several processes at once, and after any of them has crashed.
 //!
-//! A port without an address is open on every address of the host. From the host itself also `127.0.0.1` leads there if
-//! `net.ipv4.conf.*.route_localnet` is 1 for the interface towards the pod. The calls block for the kernel's work only.
+//! A port without a host IP is open on every host address. From the host, `127.0.0.1` also works if
+//! `net.ipv4.conf.*.route_localnet` is 1 on the interface towards the pod. All functions block while the kernel
+//! processes them.
 
 mod plan;
 #[cfg(test)]
@@ -14,17 +15,17 @@ mod table;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use plan::{Changes, Held};
+use plan::{Changes, OwnedPort};
 
 use crate::{Error, Netlink, Protocol, Version};
 
-/// How often a change is tried while others change the packet filter.
+/// Maximum number of attempts while other processes change the ruleset.
 const ATTEMPTS: u32 = 100;
 
-/// A port of the host that leads to a pod.
+/// A mapping from a host port to a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct HostPort {
-    /// The address of the host it is open on. `None` is every one of the version that the pod's address has.
+    /// Host address on which the port is open. `None` means every address of the pod IP's family.
     pub host_ip: Option<IpAddr>,
     pub host_port: u16,
     pub protocol: Protocol,
@@ -32,31 +33,31 @@ pub struct HostPort {
     pub pod_port: u16,
 }
 
-/// Why a host port cannot be had.
+/// An invalid or conflicting host port.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HostPortError {
-    /// Another pod has it.
-    #[error("host port {port}/{protocol} is taken by {owner}")]
+    /// Another pod holds the port.
+    #[error("host port {port}/{protocol} is already in use by {owner}")]
     Taken {
         port: u16,
         protocol: Protocol,
         owner: String,
     },
-    /// It is asked for with two targets.
-    #[error("host port {port}/{protocol} is asked for twice")]
+    /// The port is requested with two different targets.
+    #[error("host port {port}/{protocol} is requested twice with different targets")]
     Twice { port: u16, protocol: Protocol },
-    /// Zero is no port.
-    #[error("a host port of {0} and its port in the pod have to be from 1 to 65535")]
+    /// The host port or the pod port is 0.
+    #[error("host port and container port of pod {0} must be between 1 and 65535")]
     Zero(IpAddr),
-    /// An IPv4 address can't lead to an IPv6 one, nor the other way round.
-    #[error("host address {host} can't lead to pod address {pod}: they are of different versions of IP")]
+    /// The host IP and the pod IP are of different families.
+    #[error("cannot map host IP {host} to pod IP {pod}: the IP families differ")]
     Versions { host: IpAddr, pod: IpAddr },
-    /// The owner is written into a comment.
-    #[error("{0:?} can't own host ports: an owner has 1 to 120 bytes, none of them zero")]
+    /// The owner does not fit into an nftables comment.
+    #[error("invalid host port owner {0:?}: must be 1 to 120 bytes without NUL")]
     Owner(String),
 }
 
-/// Makes the ports of `owner` exactly these. The owner is for example the id of a sandbox: 1 to 120 bytes.
+/// Replaces the ports of `owner`, an identifier of 1 to 120 bytes such as a sandbox ID.
 pub fn add(owner: &str, ports: &[HostPort]) -> Result<(), Error> {
     if owner.is_empty() || owner.len() > 120 || owner.contains('\0') {
         return Err(HostPortError::Owner(owner.to_owned()).into());
@@ -70,12 +71,12 @@ pub fn list(owner: &str) -> Result<Vec<HostPort>, Error> {
     Ok(held.filter(|held| held.owner == owner).map(|held| held.port).collect())
 }
 
-/// Removes all ports of `owner`. Fine if there are none.
+/// Removes all ports of `owner`. Succeeds if there are none.
 pub fn remove(owner: &str) -> Result<(), Error> {
     change(|held| Ok(plan::keep(held, |other| other != owner)))
 }
 
-/// Removes the ports of every owner that isn't among these.
+/// Removes the ports of every owner that is not in `owners`.
 pub fn retain<S: AsRef<str>>(owners: &[S]) -> Result<(), Error> {
     change(|held| {
         Ok(plan::keep(held, |other| {
@@ -84,13 +85,13 @@ pub fn retain<S: AsRef<str>>(owners: &[S]) -> Result<(), Error> {
     })
 }
 
-/// Removes all ports, and the table that they were in.
+/// Removes all ports and their table.
 pub fn reset() -> Result<(), Error> {
     crate::remove(&table::table())
 }
 
-/// Reads what there is, decides, and writes, until nobody came in between.
-fn change(decide: impl Fn(&[Held]) -> Result<Changes, HostPortError>) -> Result<(), Error> {
+/// Runs a read-modify-write of the table, retrying if the ruleset changes in between.
+fn change(decide: impl Fn(&[OwnedPort]) -> Result<Changes, HostPortError>) -> Result<(), Error> {
     let mut netlink = Netlink::open()?;
     for attempt in 0..ATTEMPTS {
         let generation = netlink.generation()?;
@@ -100,20 +101,20 @@ fn change(decide: impl Fn(&[Held]) -> Result<Changes, HostPortError>) -> Result<
             return Ok(());
         }
         match netlink.commit(table::batch(generation, &listed, &changes)) {
-            Ok(()) => return forget_flows(&mut netlink, &changes),
+            Ok(()) => return delete_stale_flows(&mut netlink, &changes),
             Err(Error::Outdated) => std::thread::sleep(Duration::from_millis(u64::from(attempt.min(10)))),
             Err(error) => return Err(error),
         }
     }
-    Err(Error::Restless(ATTEMPTS))
+    Err(Error::RetriesExhausted(ATTEMPTS))
 }
 
-/// Lets clients that go on sending UDP find the way that their port leads now.
-fn forget_flows(netlink: &mut Netlink, changes: &Changes) -> Result<(), Error> {
+/// Deletes stale UDP conntrack entries, so that active clients use the new mappings.
+fn delete_stale_flows(netlink: &mut Netlink, changes: &Changes) -> Result<(), Error> {
     for version in Version::ALL {
         if changes.has_udp(version) {
             let flows = netlink.flows(version, Protocol::Udp)?;
-            netlink.forget(flows.iter().filter(|flow| changes.makes_stale(flow)))?;
+            netlink.delete_flows(flows.iter().filter(|flow| changes.makes_stale(flow)))?;
         }
     }
     Ok(())

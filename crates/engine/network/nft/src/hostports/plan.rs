@@ -1,4 +1,4 @@
-//! Which host ports come and go, decided from those that are there.
+//! Host port changes and conflict detection, computed from the existing mappings. Pure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -6,25 +6,25 @@ use std::net::IpAddr;
 use super::{HostPort, HostPortError};
 use crate::{Flow, Protocol, Version};
 
-/// A port and who has it.
+/// A host port with its owner.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct OwnedPort {
     pub owner: String,
     pub port: HostPort,
 }
 
-/// What has to be done to the ports that there are.
+/// Mappings to remove and to add.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Changes {
-    pub remove: Vec<Held>,
-    pub add: Vec<Held>,
+    pub remove: Vec<OwnedPort>,
+    pub add: Vec<OwnedPort>,
 }
 
-/// What two ports of the host can't share.
-type Door = (Version, Protocol, u16, Option<IpAddr>);
+/// The identity of a host port. Two mappings with the same key conflict.
+type PortKey = (Version, Protocol, u16, Option<IpAddr>);
 
 impl HostPort {
-    fn door(&self) -> Door {
+    fn port_key(&self) -> PortKey {
         (Version::of(self.pod_ip), self.protocol, self.host_port, self.host_ip)
     }
 
@@ -41,12 +41,15 @@ impl HostPort {
     }
 }
 
-/// Makes the ports of `owner` exactly these.
-pub(super) fn add(held: &[Held], owner: &str, ports: &[HostPort]) -> Result<Changes, HostPortError> {
-    let mut wanted = BTreeMap::<Door, HostPort>::new();
+/// Plans the replacement of the ports of `owner`.
+pub(super) fn add(held: &[OwnedPort], owner: &str, ports: &[HostPort]) -> Result<Changes, HostPortError> {
+    let mut wanted = BTreeMap::<PortKey, HostPort>::new();
     for port in ports {
         port.check()?;
-        if wanted.insert(port.door(), *port).is_some_and(|before| before != *port) {
+        if wanted
+            .insert(port.port_key(), *port)
+            .is_some_and(|before| before != *port)
+        {
             return Err(HostPortError::Twice {
                 port: port.host_port,
                 protocol: port.protocol,
@@ -55,30 +58,30 @@ pub(super) fn add(held: &[Held], owner: &str, ports: &[HostPort]) -> Result<Chan
     }
     let mut changes = Changes::default();
     for other in held {
-        let door = other.port.door();
+        let port_key = other.port.port_key();
         if other.owner != owner {
-            if wanted.contains_key(&door) {
+            if wanted.contains_key(&port_key) {
                 return Err(HostPortError::Taken {
                     port: other.port.host_port,
                     protocol: other.port.protocol,
                     owner: other.owner.clone(),
                 });
             }
-        } else if wanted.get(&door) == Some(&other.port) {
-            wanted.remove(&door);
+        } else if wanted.get(&port_key) == Some(&other.port) {
+            wanted.remove(&port_key);
         } else {
             changes.remove.push(other.clone());
         }
     }
-    changes.add.extend(wanted.into_values().map(|port| Held {
+    changes.add.extend(wanted.into_values().map(|port| OwnedPort {
         owner: owner.to_owned(),
         port,
     }));
     Ok(changes)
 }
 
-/// Removes the ports of owners that are not to be kept.
-pub(super) fn keep(held: &[Held], kept: impl Fn(&str) -> bool) -> Changes {
+/// Plans the removal of the ports of owners that `kept` rejects.
+pub(super) fn keep(held: &[OwnedPort], kept: impl Fn(&str) -> bool) -> Changes {
     Changes {
         remove: held.iter().filter(|held| !kept(&held.owner)).cloned().collect(),
         add: Vec::new(),
@@ -90,8 +93,8 @@ impl Changes {
         self.remove.is_empty() && self.add.is_empty()
     }
 
-    /// The ports that there are afterwards.
-    pub fn apply(&self, held: &[Held]) -> Vec<Held> {
+    /// Returns the mappings after these changes.
+    pub fn apply(&self, held: &[OwnedPort]) -> Vec<OwnedPort> {
         let stays = held.iter().filter(|held| !self.remove.contains(held));
         stays.chain(&self.add).cloned().collect()
     }
@@ -102,7 +105,7 @@ impl Changes {
             .any(|port| port.protocol == Protocol::Udp && Version::of(port.pod_ip) == version)
     }
 
-    /// Whether a UDP flow goes where one of these ports doesn't lead any more, or not yet.
+    /// Returns whether a UDP conntrack entry uses a removed mapping, or bypasses an added one.
     pub fn makes_stale(&self, flow: &Flow) -> bool {
         let to = flow.original.destination;
         let through = |port: &HostPort| {
@@ -112,8 +115,8 @@ impl Changes {
                 && port.host_ip.is_none_or(|address| address == to.ip())
         };
         let reaches = |port: &HostPort| flow.reply.source == (port.pod_ip, port.pod_port).into();
-        let closed = |held: &Held| through(&held.port) && reaches(&held.port);
-        let opened = |held: &Held| through(&held.port) && !reaches(&held.port);
+        let closed = |held: &OwnedPort| through(&held.port) && reaches(&held.port);
+        let opened = |held: &OwnedPort| through(&held.port) && !reaches(&held.port);
         self.remove.iter().any(closed) || self.add.iter().any(opened)
     }
 }

@@ -1,8 +1,8 @@
-//! Tests of the rules for host ports.
+//! Tests of host port planning.
 
 use proptest::prelude::*;
 
-use super::plan::{Changes, Held, add, keep};
+use super::plan::{Changes, OwnedPort, add, keep};
 use super::{HostPort, HostPortError};
 use crate::Protocol;
 
@@ -16,15 +16,15 @@ fn port(host: u16, pod: &str) -> HostPort {
     }
 }
 
-fn held(owner: &str, port: HostPort) -> Held {
-    Held {
+fn held(owner: &str, port: HostPort) -> OwnedPort {
+    OwnedPort {
         owner: owner.to_owned(),
         port,
     }
 }
 
 #[test]
-fn ports_of_an_owner_become_exactly_those() {
+fn add_replaces_the_ports_of_an_owner() {
     let before = [held("a", port(1, "10.0.0.1")), held("a", port(2, "10.0.0.1"))];
     let changes = add(&before, "a", &[port(2, "10.0.0.1"), port(3, "10.0.0.1")]).unwrap();
     assert_eq!(changes.remove, [before[0].clone()]);
@@ -41,16 +41,16 @@ fn ports_of_an_owner_become_exactly_those() {
 }
 
 #[test]
-fn a_taken_port_names_who_has_it() {
+fn conflict_error_names_the_owner() {
     let before = [held("a", port(1, "10.0.0.1"))];
     let error = add(&before, "b", &[port(1, "10.0.0.2")]).unwrap_err();
-    assert_eq!(error.to_string(), "host port 1/TCP is taken by a");
-    // Another version of IP is another port.
+    assert_eq!(error.to_string(), "host port 1/TCP is already in use by a");
+    // The same port in another IP family does not conflict.
     assert!(add(&before, "b", &[port(1, "fd00::2")]).is_ok());
 }
 
 #[test]
-fn bad_ports_are_refused() {
+fn invalid_ports_are_rejected() {
     let twice = [port(1, "10.0.0.1"), port(1, "10.0.0.2")];
     assert!(matches!(
         add(&[], "a", &twice),
@@ -75,14 +75,15 @@ fn some_port() -> impl Strategy<Value = HostPort> {
 }
 
 proptest! {
-    /// Whatever was before: afterwards the owner has these, others have what they had, and nobody shares a port.
+    /// From any state, the owner ends up with exactly the requested ports, other owners keep theirs, and no port is
+    /// shared.
     #[test]
-    fn adding_is_exact(steps in prop::collection::vec((0_u8..4, prop::collection::vec(some_port(), 0..4)), 1..12)) {
-        let mut state: Vec<Held> = Vec::new();
+    fn add_changes_only_the_ports_of_its_owner(steps in prop::collection::vec((0_u8..4, prop::collection::vec(some_port(), 0..4)), 1..12)) {
+        let mut state: Vec<OwnedPort> = Vec::new();
         for (owner, ports) in steps {
             let owner = owner.to_string();
             let Ok(changes) = add(&state, &owner, &ports) else { continue };
-            let others = |state: &[Held]| {
+            let others = |state: &[OwnedPort]| {
                 let mut others: Vec<_> = state.iter().filter(|held| held.owner != owner).map(|held| held.port).collect();
                 others.sort();
                 others

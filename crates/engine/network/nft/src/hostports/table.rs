@@ -1,27 +1,27 @@
-//! The table that host ports are in.
+//! Layout of the nftables table `engenho-hostports`.
 //!
-//! | set | its keys | what they lead to |
+//! | set or map | key | value |
 //! |---|---|---|
-//! | `addresses-4` | address, protocol, port of the host | address and port of the pod |
-//! | `ports-4` | protocol, port of any address of the host | address and port of the pod |
-//! | `pods-4` | a pod's address twice | |
+//! | `addresses-4` | host IP, protocol, host port | pod IP and port |
+//! | `ports-4` | protocol, host port (on any host IP) | pod IP and port |
+//! | `pods-4` | a pod IP twice, to detect hairpin traffic | |
 //!
-//! The same ending in `6`. The comment of an element is the owner.
+//! Each has an IPv6 counterpart ending in `6`. An element's comment is its owner.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::HostPort;
-use super::plan::{Changes, Held};
-use crate::expression::{Expression, Register, Side, Tracked, Verdict};
-use crate::object::{Base, Chain, Element, Hook, Kind, Rule, Set, Table, Target, priority};
+use super::plan::{Changes, OwnedPort};
+use crate::expression::{ConntrackKey, Expression, Register, Side, Verdict};
+use crate::object::{Base, Chain, ChainType, Element, Hook, Rule, Set, Table, Target, priority};
 use crate::{Batch, Error, Field, Netlink, Protocol, Value, Version, join, steps};
 
-/// What there is.
-pub(super) struct Listed {
-    /// The table is there, as it should be.
+/// The table's current content.
+pub(super) struct TableState {
+    /// True if the table exists with the expected chains and sets.
     pub made: bool,
-    pub held: Vec<Held>,
+    pub held: Vec<OwnedPort>,
 }
 
 pub(super) fn table() -> Table {
@@ -29,7 +29,7 @@ pub(super) fn table() -> Table {
 }
 
 /// Reads the table.
-pub(super) fn read(netlink: &mut Netlink) -> Result<Listed, Error> {
+pub(super) fn read(netlink: &mut Netlink) -> Result<TableState, Error> {
     let table = table();
     let (chains, sets) = (netlink.chains(&table)?, netlink.sets(&table)?);
     let made = chains_of_table()
@@ -45,16 +45,16 @@ pub(super) fn read(netlink: &mut Netlink) -> Result<Listed, Error> {
             held.extend(elements.iter().filter_map(|element| read_port(version, element)));
         }
     }
-    Ok(Listed { made, held })
+    Ok(TableState { made, held })
 }
 
-/// What makes the changes to a table that is as listed.
-pub(super) fn batch(generation: u32, listed: &Listed, changes: &Changes) -> Batch {
+/// Builds the transaction that applies `changes` to the listed table.
+pub(super) fn batch(generation: u32, listed: &TableState, changes: &Changes) -> Batch {
     let mut batch = Batch::since(&table(), generation);
     let after = changes.apply(&listed.held);
     if !listed.made {
         batch.add_table();
-        // What another release made goes, with the ports in it, which are written again.
+        // Replace a table of another release, and add its ports again.
         batch.delete_table();
         batch.add_table();
         let (sets, chains) = (sets_of_table(), chains_of_table());
@@ -68,7 +68,7 @@ pub(super) fn batch(generation: u32, listed: &Listed, changes: &Changes) -> Batc
         return batch;
     }
     for held in &changes.remove {
-        batch.delete_elements(&door(&held.port), [&element(held)]);
+        batch.delete_elements(&map_name(&held.port), [&element(held)]);
     }
     changes.add.iter().for_each(|held| add_port(&mut batch, held));
     let (before, after) = (pods(&listed.held), pods(&after));
@@ -91,7 +91,7 @@ fn pods_of(pod: IpAddr) -> String {
     format!("pods-{}", Version::of(pod))
 }
 
-fn pods(held: &[Held]) -> BTreeSet<IpAddr> {
+fn pods(held: &[OwnedPort]) -> BTreeSet<IpAddr> {
     held.iter().map(|held| held.port.pod_ip).collect()
 }
 
@@ -105,12 +105,12 @@ fn itself(pod: IpAddr) -> Element {
     Element::new(join(&[Value::Address(pod), Value::Address(pod)]))
 }
 
-fn add_port(batch: &mut Batch, held: &Held) {
-    batch.add_elements(&door(&held.port), [&element(held)]);
+fn add_port(batch: &mut Batch, held: &OwnedPort) {
+    batch.add_elements(&map_name(&held.port), [&element(held)]);
 }
 
-/// The map that a port is in.
-fn door(port: &HostPort) -> String {
+/// Returns the name of the map that holds a port.
+fn map_name(port: &HostPort) -> String {
     let version = Version::of(port.pod_ip);
     match port.host_ip {
         Some(_) => addresses(version),
@@ -118,7 +118,7 @@ fn door(port: &HostPort) -> String {
     }
 }
 
-fn element(held: &Held) -> Element {
+fn element(held: &OwnedPort) -> Element {
     let port = &held.port;
     let address = port.host_ip.map(Value::Address);
     let key: Vec<Value> = address
@@ -130,8 +130,8 @@ fn element(held: &Held) -> Element {
         .comment(held.owner.as_str())
 }
 
-/// What [`element`] wrote. Nothing if somebody else wrote it.
-fn read_port(version: Version, element: &Element) -> Option<Held> {
+/// Parses an element that [`element`] wrote. Returns `None` for any other element.
+fn read_port(version: Version, element: &Element) -> Option<OwnedPort> {
     let address = |bytes: &[u8]| match version {
         Version::V4 => Some(IpAddr::from(<[u8; 4]>::try_from(bytes).ok()?)),
         Version::V6 => Some(IpAddr::from(<[u8; 16]>::try_from(bytes).ok()?)),
@@ -140,13 +140,13 @@ fn read_port(version: Version, element: &Element) -> Option<Held> {
     let Some(Target::Bytes(target)) = &element.target else {
         return None;
     };
-    // Protocol and port take four bytes each, at the end.
+    // Protocol and port occupy the last two four-byte fields.
     let (host, rest) = element.key.split_at_checked(element.key.len().checked_sub(8)?)?;
     let (pod, pod_port) = target.split_at_checked(target.len().checked_sub(4)?)?;
     let protocol = [Protocol::Tcp, Protocol::Udp, Protocol::Sctp]
         .into_iter()
         .find(|protocol| protocol.number() == rest[0])?;
-    Some(Held {
+    Some(OwnedPort {
         owner: element.comment.as_deref()?.to_owned(),
         port: HostPort {
             host_ip: if host.is_empty() { None } else { Some(address(host)?) },
@@ -174,27 +174,27 @@ const FIRST: Register = Register::new(0);
 
 fn chains_of_table() -> Vec<Chain> {
     let at = |kind, hook, priority| Base { kind, hook, priority };
-    // Before Services: a port that a pod asks for by number is the more particular one.
+    // Run before Service DNAT: a host port that a pod requests explicitly is more specific.
     let before = priority::DESTINATION_NAT - 5;
     let lead = || Rule::new([Expression::Verdict(Verdict::Jump("ports".into()))]);
     [
         Chain::new("ports", Version::ALL.into_iter().flat_map(to_pods)),
-        Chain::base("prerouting", at(Kind::Nat, Hook::Prerouting, before), [lead()]),
-        Chain::base("output", at(Kind::Nat, Hook::Output, before), [lead()]),
+        Chain::base("prerouting", at(ChainType::Nat, Hook::Prerouting, before), [lead()]),
+        Chain::base("output", at(ChainType::Nat, Hook::Output, before), [lead()]),
         Chain::base(
             "postrouting",
-            at(Kind::Nat, Hook::Postrouting, priority::SOURCE_NAT - 5),
-            Version::ALL.into_iter().map(from_itself).chain([from_loopback()]),
+            at(ChainType::Nat, Hook::Postrouting, priority::SOURCE_NAT - 5),
+            Version::ALL.into_iter().map(hairpin).chain([from_loopback()]),
         ),
     ]
     .map(Chain::stamped)
     .into()
 }
 
-/// Leads packets to pods: by address and port, then by port alone.
+/// Returns the DNAT rules: by host IP and port, then by port alone.
 fn to_pods(version: Version) -> [Rule; 2] {
     let after_address = FIRST.after(version.registers());
-    let translate = Expression::Translate {
+    let translate = Expression::Nat {
         side: Side::Destination,
         version,
         address: FIRST,
@@ -211,7 +211,7 @@ fn to_pods(version: Version) -> [Rule; 2] {
         .chain([version.load(Side::Destination, FIRST)])
         .chain(steps::load_port(after_address))
         .chain([lead(addresses(version)), translate.clone()]);
-    // Nothing from ::1 can leave the machine.
+    // Packets from ::1 cannot leave the host.
     let not_loopback = (version == Version::V6).then(|| {
         let loopback = IpAddr::from(std::net::Ipv6Addr::LOCALHOST);
         let other = steps::unequal(FIRST, Value::Address(loopback).bytes());
@@ -227,9 +227,9 @@ fn to_pods(version: Version) -> [Rule; 2] {
     [Rule::new(by_address), Rule::new(by_port)]
 }
 
-/// A pod that gets to itself needs an answer that comes back the same way.
-fn from_itself(version: Version) -> Rule {
-    let from_itself = version.matches(FIRST).into_iter().chain([
+/// Masquerades hairpin traffic, so that a pod that reaches itself gets replies through the host.
+fn hairpin(version: Version) -> Rule {
+    let hairpin = version.matches(FIRST).into_iter().chain([
         version.load(Side::Source, FIRST),
         version.load(Side::Destination, FIRST.after(version.registers())),
         Expression::Lookup {
@@ -239,16 +239,16 @@ fn from_itself(version: Version) -> Rule {
         },
         Expression::Masquerade,
     ]);
-    Rule::new(from_itself)
+    Rule::new(hairpin)
 }
 
-/// So does the host if it came from 127.0.0.1.
+/// Masquerades DNATed traffic from 127.0.0.0/8, so that the pod can reply.
 fn from_loopback() -> Rule {
     let from_loopback = Version::V4.matches(FIRST).into_iter().chain([
         Version::V4.load(Side::Source, FIRST),
         steps::mask(FIRST, [255, 0, 0, 0]),
         steps::equals(FIRST, [127, 0, 0, 0]),
     ]);
-    let redirected = steps::tracked(Tracked::Status, steps::REDIRECTED, FIRST);
+    let redirected = steps::tracked(ConntrackKey::Status, steps::REDIRECTED, FIRST);
     Rule::new(from_loopback.chain(redirected).chain([Expression::Masquerade]))
 }

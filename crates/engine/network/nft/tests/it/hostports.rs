@@ -1,16 +1,16 @@
-//! Host ports in the kernel.
+//! Host ports, with real packets.
 
 use std::net::UdpSocket;
 
 use engenho_nft::hostports::{self, HostPort};
 use engenho_nft::{Protocol, Version};
 
-use crate::space::{Space, eventually, talk_udp};
+use crate::netns::{Netns, eventually, talk_udp};
 
-/// A client, a node and a pod behind it.
-fn network() -> Option<[Space; 3]> {
-    let spaces = [crate::space()?, crate::space()?, crate::space()?];
-    let [client, node, pod] = &spaces;
+/// Creates a client, a node, and a pod behind the node.
+fn network() -> Option<[Netns; 3]> {
+    let namespaces = [crate::netns()?, crate::netns()?, crate::netns()?];
+    let [client, node, pod] = &namespaces;
     client.join(
         "eth0",
         &["192.0.2.2/24", "2001:db8::2/64"],
@@ -25,18 +25,18 @@ fn network() -> Option<[Space; 3]> {
         "pod",
         &["10.9.0.1/24", "fd09::1/64"],
     );
-    for space in [client, pod] {
-        let v4 = if std::ptr::eq(space, client) {
+    for netns in [client, pod] {
+        let v4 = if std::ptr::eq(netns, client) {
             "192.0.2.1"
         } else {
             "10.9.0.1"
         };
-        let v6 = if std::ptr::eq(space, client) {
+        let v6 = if std::ptr::eq(netns, client) {
             "2001:db8::1"
         } else {
             "fd09::1"
         };
-        space.ip(&format!("route add default via {v4}\n-6 route add default via {v6}"));
+        netns.ip(&format!("route add default via {v4}\n-6 route add default via {v6}"));
     }
     node.sysctl(&[
         "net/ipv4/ip_forward=1",
@@ -45,7 +45,7 @@ fn network() -> Option<[Space; 3]> {
     ]);
     pod.serve("10.9.0.2:80", "pod");
     pod.serve("[fd09::2]:80", "pod");
-    Some(spaces)
+    Some(namespaces)
 }
 
 fn port(host_port: u16, protocol: Protocol, pod: &str) -> HostPort {
@@ -59,7 +59,7 @@ fn port(host_port: u16, protocol: Protocol, pod: &str) -> HostPort {
 }
 
 #[test]
-fn ports_lead_to_the_pod_from_everywhere() {
+fn host_ports_are_reachable_from_everywhere() {
     let Some([client, node, pod]) = network() else { return };
     let ports = [
         port(8080, Protocol::Tcp, "10.9.0.2"),
@@ -75,20 +75,20 @@ fn ports_lead_to_the_pod_from_everywhere() {
         hostports::add("sandbox", &ports).unwrap();
         hostports::add("sandbox", &ports).unwrap();
         let taken = hostports::add("other", &ports[..1]).unwrap_err();
-        assert_eq!(taken.to_string(), "host port 8080/TCP is taken by sandbox");
+        assert_eq!(taken.to_string(), "host port 8080/TCP is already in use by sandbox");
     });
     assert_eq!(client.ask("192.0.2.1:8080").unwrap(), "pod 192.0.2.2");
     assert_eq!(client.ask("192.0.2.1:9090").unwrap(), "pod 192.0.2.2");
     assert_eq!(client.ask_udp("192.0.2.1:8080").unwrap(), "pod 192.0.2.2");
-    // New interfaces look for their neighbours only after a second, when they are sure of their own address.
+    // A new interface starts neighbour discovery only after duplicate address detection, which takes a second.
     eventually(&Some("pod 2001:db8::2".to_owned()), || {
         client.ask("[2001:db8::1]:8080").ok()
     });
-    // From the node itself, also from its loopback address, and from the pod to itself.
+    // From the node, from its loopback address, and from the pod to itself (hairpin).
     assert!(node.ask("192.0.2.1:8080").unwrap().starts_with("pod "));
     assert_eq!(node.ask("127.0.0.1:8080").unwrap(), "pod 10.9.0.1");
     assert_eq!(pod.ask("192.0.2.1:8080").unwrap(), "pod 10.9.0.1");
-    // Other addresses of the node don't have the port that is open on one.
+    // A port with a host IP is closed on the node's other addresses.
     assert!(pod.ask("10.9.0.1:9090").is_err());
 
     node.run(|| hostports::retain(&["sandbox"]).unwrap());
@@ -103,9 +103,9 @@ fn ports_lead_to_the_pod_from_everywhere() {
     });
 }
 
-/// A client that has sent to the port before the pod was there goes on from the same port.
+/// A client that sent to the port before the pod existed keeps its source port.
 #[test]
-fn udp_finds_a_new_pod() {
+fn existing_udp_flow_reaches_a_new_pod() {
     let Some([client, node, _pod]) = network() else { return };
     let to = "192.0.2.1:8080".parse().unwrap();
     let socket = client.run(|| UdpSocket::bind("192.0.2.2:0").unwrap());
@@ -131,10 +131,10 @@ fn udp_finds_a_new_pod() {
     eventually(&Some("pod 192.0.2.2".to_owned()), || talk_udp(&socket, to).ok());
 }
 
-/// The executable for network plugins is a process each time, and many pods start at once.
+/// Each CNI plugin invocation is a separate process, and many pods start at once.
 #[test]
-fn many_may_change_ports_at_once() {
-    let Some(node) = crate::space() else { return };
+fn concurrent_changes_are_all_applied() {
+    let Some(node) = crate::netns() else { return };
     node.run(|| {
         let adding = |number: u16| {
             let owner = format!("sandbox-{number}");

@@ -1,10 +1,10 @@
-//! Rules in the real kernel, in network namespaces of the tests' own.
+//! nftables tests against the real kernel, in private network namespaces.
 
 mod hostports;
-mod space;
+mod netns;
 mod tables;
 
-/// A new network namespace, or none without the privilege, which is said.
-fn space() -> Option<space::Space> {
-    space::Space::new().map_err(|reason| println!("skipped: {reason}")).ok()
+/// Creates a network namespace. Prints the reason and returns `None` without the privilege.
+fn netns() -> Option<netns::Netns> {
+    netns::Netns::new().map_err(|reason| println!("skipped: {reason}")).ok()
 }

@@ -1,18 +1,19 @@
-//! Tables, sets and rules in the kernel.
+//! nftables tables, sets and rules in the kernel.
 
 use std::time::{Duration, Instant};
 
 use engenho_nft::{
-    Base, Batch, Chain, Element, Error, Expression, Field, Header, Hook, Is, Kind, Meta, Netlink, Protocol, Refusal,
-    Register, Rule, Set, Side, Table, Tracked, Value, Verdict, Version, Write, Written, join, priority, steps,
+    Base, Batch, Chain, ChainType, CompareOp, ConntrackKey, DynamicSet, DynsetOp, Element, Error, Expression, Field,
+    Header, Hook, Meta, Netlink, Protocol, Register, RejectWith, Rule, Set, Side, Table, Value, Verdict, Version, join,
+    priority, steps,
 };
 
-use crate::space;
+use crate::netns;
 
 const A: Register = Register::new(0);
 const B: Register = Register::new(8);
 
-fn base(kind: Kind, hook: Hook) -> Base {
+fn base(kind: ChainType, hook: Hook) -> Base {
     Base {
         kind,
         hook,
@@ -24,7 +25,7 @@ fn address(last: u8) -> Vec<u8> {
     Value::Address([10, 0, 0, last].into()).bytes()
 }
 
-/// Every kind of step in a rule that the kernel takes.
+/// Returns valid rules that together use every kind of expression.
 fn every_step() -> Vec<Chain> {
     let load = || Expression::Load {
         to: A,
@@ -52,12 +53,12 @@ fn every_step() -> Vec<Chain> {
         per: Duration::from_secs(1),
         burst: 5,
     };
-    let write = |how| Expression::Write {
+    let write = |how| Expression::Dynset {
         set: "sessions".into(),
         how,
         key: A,
         value: Some(B),
-        timeout: (how != Write::Delete).then_some(Duration::from_secs(60)),
+        timeout: (how != DynsetOp::Delete).then_some(Duration::from_secs(60)),
     };
     let map = Expression::Map {
         map: "sessions".into(),
@@ -69,7 +70,7 @@ fn every_step() -> Vec<Chain> {
         from: A,
         not: true,
     };
-    let decide = Expression::Decide {
+    let decide = Expression::VerdictMap {
         map: "verdicts".into(),
         from: A,
     };
@@ -81,7 +82,7 @@ fn every_step() -> Vec<Chain> {
     };
     let below = Expression::Compare {
         from: A,
-        is: Is::Less,
+        is: CompareOp::Less,
         value: vec![4, 0],
     };
     let interface = Expression::Meta {
@@ -95,7 +96,7 @@ fn every_step() -> Vec<Chain> {
         },
         steps::equals(A, [Protocol::Tcp.number()]),
     ];
-    let translate = |side| Expression::Translate {
+    let translate = |side| Expression::Nat {
         side,
         version: Version::V4,
         address: A,
@@ -111,21 +112,25 @@ fn every_step() -> Vec<Chain> {
         ),
         Rule::new([load(), decide]),
         Rule::new([load(), map]),
-        Rule::new([load(), port(), write(Write::Update)]).comment("remember"),
-        Rule::new([load(), port(), write(Write::Delete)]),
+        Rule::new([load(), port(), write(DynsetOp::Update)]).comment("remember"),
+        Rule::new([load(), port(), write(DynsetOp::Delete)]),
         Rule::new([random]),
         Rule::new([load(), hash]),
         Rule::new([transport, below, interface]),
-        Rule::new(steps::tracked(Tracked::State, steps::ESTABLISHED | steps::RELATED, A)),
+        Rule::new(steps::tracked(
+            ConntrackKey::State,
+            steps::ESTABLISHED | steps::RELATED,
+            A,
+        )),
         Rule::new(steps::is_own(Side::Destination, A)),
         Rule::new([load(), Expression::SetMark { from: A }, limit, Expression::Counter]),
         verdict(Verdict::Jump("refuse".into())),
         verdict(Verdict::Return),
     ];
     let refuse = vec![
-        Rule::new(tcp.into_iter().chain([Expression::Reject(Refusal::Reset)])),
-        Rule::new([Expression::Reject(Refusal::Port)]),
-        Rule::new([Expression::Reject(Refusal::Prohibited)]),
+        Rule::new(tcp.into_iter().chain([Expression::Reject(RejectWith::Reset)])),
+        Rule::new([Expression::Reject(RejectWith::Port)]),
+        Rule::new([Expression::Reject(RejectWith::Prohibited)]),
     ];
     let to = [
         Rule::new([load(), port(), translate(Side::Destination)]),
@@ -137,16 +142,20 @@ fn every_step() -> Vec<Chain> {
     ];
     vec![
         Chain::new("refuse", refuse),
-        Chain::base("input", base(Kind::Filter, Hook::Input), filter),
-        Chain::base("prerouting", base(Kind::Nat, Hook::Prerouting), to),
-        Chain::base("postrouting", base(Kind::Nat, Hook::Postrouting), from),
-        Chain::base("output", base(Kind::Route, Hook::Output), [verdict(Verdict::Accept)]),
+        Chain::base("input", base(ChainType::Filter, Hook::Input), filter),
+        Chain::base("prerouting", base(ChainType::Nat, Hook::Prerouting), to),
+        Chain::base("postrouting", base(ChainType::Nat, Hook::Postrouting), from),
+        Chain::base(
+            "output",
+            base(ChainType::Route, Hook::Output),
+            [verdict(Verdict::Accept)],
+        ),
     ]
 }
 
 fn every_set() -> Vec<Set> {
     let sessions = Set {
-        written: Some(Written {
+        written: Some(DynamicSet {
             size: 100,
             timeout: Some(Duration::from_secs(9)),
         }),
@@ -167,9 +176,9 @@ fn every_set() -> Vec<Set> {
 }
 
 #[test]
-fn the_kernel_takes_and_tells_everything() {
-    let Some(space) = space() else { return };
-    space.run(|| {
+fn every_expression_and_set_is_accepted_and_listed() {
+    let Some(netns) = netns() else { return };
+    netns.run(|| {
         let table = Table::inet("all");
         let mut netlink = Netlink::open().unwrap();
         assert!(netlink.chains(&table).unwrap().is_empty() && netlink.sets(&table).unwrap().is_empty());
@@ -264,9 +273,9 @@ fn the_kernel_takes_and_tells_everything() {
 }
 
 #[test]
-fn a_refusal_names_the_object_and_changes_nothing() {
-    let Some(space) = space() else { return };
-    space.run(|| {
+fn rejected_batch_names_the_object_and_changes_nothing() {
+    let Some(netns) = netns() else { return };
+    netns.run(|| {
         let table = Table::inet("refused");
         let mut netlink = Netlink::open().unwrap();
         let mut batch = Batch::new(&table);
@@ -292,11 +301,11 @@ fn a_refusal_names_the_object_and_changes_nothing() {
     });
 }
 
-/// 2,000 Services with 3 endpoints each are some ten thousand elements.
+/// 2,000 Services with 3 endpoints each need about ten thousand elements.
 #[test]
 fn many_elements_fit_into_one_transaction() {
-    let Some(space) = space() else { return };
-    space.run(|| {
+    let Some(netns) = netns() else { return };
+    netns.run(|| {
         let table = Table::inet("many");
         let mut netlink = Netlink::open().unwrap();
         let mut batch = Batch::new(&table);

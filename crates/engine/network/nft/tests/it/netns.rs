@@ -1,4 +1,4 @@
-//! Network namespaces for tests: each is a thread that runs what it is given.
+//! Network namespaces for tests. Each is a thread that runs submitted closures.
 
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
@@ -10,14 +10,14 @@ use nix::sched::{CloneFlags, unshare};
 
 type Job = Box<dyn FnOnce() + Send>;
 
-/// A network namespace. It lasts as long as this does and anything runs in it.
-pub struct Space {
+/// A network namespace. It lives while this value exists or anything runs in it.
+pub struct Netns {
     jobs: Sender<Job>,
     thread: i32,
 }
 
-impl Space {
-    /// A new one with its loopback interface up, or why there can be none.
+impl Netns {
+    /// Creates a namespace with `lo` up, or returns why that is impossible.
     pub fn new() -> Result<Self, String> {
         let (jobs, queue) = channel::<Job>();
         let (made, answer) = channel();
@@ -33,15 +33,15 @@ impl Space {
             .recv()
             .unwrap()
             .map_err(|error| format!("no network namespace: {error}"))?;
-        let space = Self { jobs, thread };
-        let up = space.run(|| Command::new("ip").args(["link", "set", "lo", "up"]).status());
+        let netns = Self { jobs, thread };
+        let up = netns.run(|| Command::new("ip").args(["link", "set", "lo", "up"]).status());
         match up {
-            Ok(status) if status.success() => Ok(space),
+            Ok(status) if status.success() => Ok(netns),
             other => Err(format!("no `ip` command: {other:?}")),
         }
     }
 
-    /// Runs something in the namespace and waits for it. Threads and processes that it starts are there as well.
+    /// Runs `job` in the namespace and waits for it. Threads and processes that it starts inherit the namespace.
     pub fn run<T: Send + 'static>(&self, job: impl FnOnce() -> T + Send + 'static) -> T {
         let (done, answer) = channel();
         let job = move || {
@@ -51,7 +51,7 @@ impl Space {
         answer.recv().expect("a job in a network namespace panicked")
     }
 
-    /// Runs commands `ip ...`, one a line.
+    /// Runs one `ip` command per line.
     pub fn ip(&self, lines: &str) {
         for line in lines.lines().map(str::trim).filter(|line| !line.is_empty()) {
             let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
@@ -64,7 +64,7 @@ impl Space {
         }
     }
 
-    /// Sets kernel parameters of the namespace, such as `net/ipv4/ip_forward=1`.
+    /// Sets sysctls of the namespace, such as `net/ipv4/ip_forward=1`.
     pub fn sysctl(&self, settings: &[&str]) {
         for setting in settings {
             let (path, value) = setting.split_once('=').unwrap();
@@ -73,24 +73,24 @@ impl Space {
         }
     }
 
-    /// Joins two namespaces by a pair of interfaces with these names and addresses.
+    /// Connects two namespaces by a veth pair with these names and addresses.
     pub fn join(&self, name: &str, addresses: &[&str], other: &Self, other_name: &str, other_addresses: &[&str]) {
-        // Interfaces begin in one namespace, where both need names of their own.
+        // Both ends are created in one namespace, so they need distinct names at first.
         self.ip(&format!(
             "link add {name} type veth peer name to-{name} netns {}",
             other.thread
         ));
         other.ip(&format!("link set to-{name} name {other_name}"));
-        for (space, name, addresses) in [(self, name, addresses), (other, other_name, other_addresses)] {
+        for (netns, name, addresses) in [(self, name, addresses), (other, other_name, other_addresses)] {
             for address in addresses {
                 let quick = if address.contains(':') { "nodad" } else { "" };
-                space.ip(&format!("addr add {address} dev {name} {quick}"));
+                netns.ip(&format!("addr add {address} dev {name} {quick}"));
             }
-            space.ip(&format!("link set {name} up"));
+            netns.ip(&format!("link set {name} up"));
         }
     }
 
-    /// A TCP and a UDP server at this address that answer with a name and whom they see.
+    /// Starts a TCP and a UDP server that reply with `name` and the client's address.
     pub fn serve(&self, address: &str, name: &str) {
         let (address, name) = (address.parse::<SocketAddr>().unwrap(), name.to_owned());
         self.run(move || {
@@ -112,13 +112,13 @@ impl Space {
         });
     }
 
-    /// Asks a server of [`serve`](Self::serve) over TCP: its name and the address that it sees.
+    /// Queries a [`serve`](Self::serve) server over TCP. Returns its name and the source address that it saw.
     pub fn ask(&self, address: &str) -> io::Result<String> {
         let address = address.parse::<SocketAddr>().unwrap();
         self.run(move || talk(&mut TcpStream::connect_timeout(&address, Duration::from_millis(700))?))
     }
 
-    /// The same over UDP from a new port.
+    /// Queries a server over UDP, from a new port.
     pub fn ask_udp(&self, address: &str) -> io::Result<String> {
         let address = address.parse::<SocketAddr>().unwrap();
         self.run(move || {
@@ -139,7 +139,7 @@ fn echo(mut stream: TcpStream, name: &str) {
     }
 }
 
-/// Says something on a connection and returns the answer.
+/// Sends a request on a connection and returns the reply.
 pub fn talk(stream: &mut TcpStream) -> io::Result<String> {
     use io::{Read, Write};
     stream.set_read_timeout(Some(Duration::from_secs(2)))?;
@@ -149,7 +149,7 @@ pub fn talk(stream: &mut TcpStream) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..read]).into_owned())
 }
 
-/// Sends a packet and returns the answer.
+/// Sends a datagram and returns the reply.
 pub fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
     socket.set_read_timeout(Some(Duration::from_millis(500)))?;
     socket.connect(to)?;
@@ -159,7 +159,7 @@ pub fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..read]).into_owned())
 }
 
-/// Waits until something is so, 10 s at most.
+/// Polls `look` until it returns `wanted`, for at most 10 s.
 pub fn eventually<T: PartialEq + std::fmt::Debug>(wanted: &T, mut look: impl FnMut() -> T) {
     let deadline = Instant::now() + Duration::from_secs(10);
     loop {

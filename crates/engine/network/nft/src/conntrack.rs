@@ -1,8 +1,8 @@
-//! Connections that the kernel tracks: what their addresses were, and what they were changed to.
+//! Listing and deletion of conntrack entries.
 //!
-//! Rules that change addresses see the first packet of a connection only. UDP has no connections, so a client that goes on
-//! sending from one port keeps the way that its first packet took, also when that leads nowhere by now. Such a flow has to
-//! be forgotten for new rules to count.
+//! NAT rules see only the first packet of a flow. UDP has no connection teardown, so a client that keeps sending from
+//! one port keeps its first translation, even if that destination is gone. The conntrack entry must be deleted for new
+//! rules to take effect.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,33 +12,33 @@ use crate::address::{Protocol, Version};
 use crate::wire::{self, Attributes, flag, flow, message};
 use crate::{Error, Netlink};
 
-/// Bytes of requests that are sent at once.
-const FORGET_BYTES: usize = 64 << 10;
+/// Maximum size of the delete requests sent at once, in bytes.
+const DELETE_BATCH_BYTES: usize = 64 << 10;
 
-/// One direction of a flow.
+/// A conntrack tuple: the addresses of one direction of a flow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Way {
+pub struct FlowTuple {
     pub source: SocketAddr,
     pub destination: SocketAddr,
 }
 
-/// A flow that the kernel knows.
+/// A conntrack entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Flow {
-    /// As the first packet was.
-    pub original: Way,
-    /// As answers are: the source is where the packets went.
-    pub reply: Way,
-    /// What the kernel finds it by again.
+    /// The tuple of the first packet, before NAT.
+    pub original: FlowTuple,
+    /// The tuple of replies. Its source is the destination after DNAT.
+    pub reply: FlowTuple,
+    /// Encoded attributes that identify the entry to the kernel.
     handle: Vec<u8>,
 }
 
 impl Netlink {
-    /// The flows of a protocol.
+    /// Lists the conntrack entries of an IP family and protocol.
     pub fn flows(&mut self, version: Version, protocol: Protocol) -> Result<Vec<Flow>, Error> {
         let mut request = Vec::new();
         let start = wire::begin(&mut request, message::FLOW_GET, flag::DUMP, 1, version.family(), 0);
-        // Kernels before 5.8 don't know the filter and list all protocols.
+        // Kernels before 5.8 ignore the filter and list all protocols.
         request.nest(flow::ORIGINAL, |out| {
             out.nest(flow::TUPLE_PROTOCOL, |out| {
                 out.put(flow::PROTOCOL_NUMBER, &[protocol.number()]);
@@ -48,20 +48,20 @@ impl Netlink {
             out.put(flow::FILTER_ORIGINAL, &flow::FILTER_PROTOCOL.to_ne_bytes());
         });
         wire::end(&mut request, start);
-        self.list("list connections", &request, |found, answer| {
+        self.list("list conntrack entries", &request, |found, answer| {
             if answer.kind == message::FLOW_NEW {
                 found.extend(read(answer.attributes(), protocol));
             }
         })
     }
 
-    /// Makes the kernel forget flows: their next packets meet the rules as new ones do. Fine if some are gone already.
-    pub fn forget<'a>(&mut self, flows: impl IntoIterator<Item = &'a Flow>) -> Result<(), Error> {
+    /// Deletes conntrack entries, so that their next packets are evaluated as new flows. Missing entries are ignored.
+    pub fn delete_flows<'a>(&mut self, flows: impl IntoIterator<Item = &'a Flow>) -> Result<(), Error> {
         let mut flows = flows.into_iter().peekable();
         while flows.peek().is_some() {
             let mut requests = Vec::new();
             let mut sequence = 0;
-            while requests.len() < FORGET_BYTES {
+            while requests.len() < DELETE_BATCH_BYTES {
                 let Some(flow) = flows.next() else { break };
                 sequence += 1;
                 let family = Version::of(flow.original.source.ip()).family();
@@ -75,7 +75,7 @@ impl Netlink {
                 .find(|refused| refused.source.kind() != std::io::ErrorKind::NotFound);
             if let Some(refused) = wrong {
                 return Err(Error::Denied {
-                    what: "forget a connection",
+                    what: "delete a conntrack entry",
                     source: refused.source,
                 });
             }
@@ -94,14 +94,14 @@ fn read(attributes: &[u8], protocol: Protocol) -> Option<Flow> {
         }
     }
     Some(Flow {
-        original: read_way(original, protocol)?,
-        reply: read_way(find_attr(attributes, flow::REPLY)?, protocol)?,
+        original: read_tuple(original, protocol)?,
+        reply: read_tuple(find_attr(attributes, flow::REPLY)?, protocol)?,
         handle,
     })
 }
 
-/// One direction, if it is of this protocol.
-fn read_way(tuple: &[u8], protocol: Protocol) -> Option<Way> {
+/// Parses a tuple. Returns `None` if it is of another protocol.
+fn read_tuple(tuple: &[u8], protocol: Protocol) -> Option<FlowTuple> {
     let ports = find_attr(tuple, flow::TUPLE_PROTOCOL)?;
     if find_attr(ports, flow::PROTOCOL_NUMBER)? != [protocol.number()] {
         return None;
@@ -115,7 +115,7 @@ fn read_way(tuple: &[u8], protocol: Protocol) -> Option<Way> {
     };
     let source = address(flow::SOURCE_V4, flow::SOURCE_V6)?;
     let destination = address(flow::DESTINATION_V4, flow::DESTINATION_V6)?;
-    Some(Way {
+    Some(FlowTuple {
         source: SocketAddr::new(source, port(flow::SOURCE_PORT)?),
         destination: SocketAddr::new(destination, port(flow::DESTINATION_PORT)?),
     })
