@@ -1,4 +1,4 @@
-//! A pod that wants to be on the network, and what it got.
+//! Request to attach a pod sandbox to the network (CNI `ADD`), and its result.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,63 +9,63 @@ use engenho_nft::Protocol;
 use crate::error::Error;
 use crate::options::interface_name;
 
-/// Longest identifier of a sandbox, in bytes.
+/// Maximum length of a sandbox ID, in bytes.
 const ID_BYTES_MAX: usize = 200;
-/// Most host ports of one pod.
+/// Maximum number of host ports per pod.
 const PORTS_MAX: usize = 4096;
 
-/// A pod that wants an interface.
+/// A request to attach a pod sandbox to the network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attachment {
-    /// The identifier of its sandbox: letters, digits, `_`, `.` and `-`, the first a letter or digit.
+    /// Sandbox ID: letters, digits, `_`, `.` and `-`, starting with a letter or digit.
     pub id: String,
-    /// The path of its network namespace: `/proc/PID/ns/net`, or something that is mounted from there.
+    /// Path of the sandbox's network namespace: `/proc/PID/ns/net`, or a bind mount of it.
     pub netns: PathBuf,
-    /// The name that the interface gets inside.
+    /// Name of the interface inside the pod.
     pub interface: String,
     /// The pod's namespace.
     pub namespace: String,
     /// The pod's name.
     pub name: String,
-    /// The pod's uid.
+    /// The pod's UID.
     pub uid: String,
-    /// Ports of the machine that lead to it.
+    /// Host ports to forward to the pod.
     pub ports: Vec<PortMapping>,
     /// The pod's annotations. `kubernetes.io/ingress-bandwidth` and `kubernetes.io/egress-bandwidth` are limits in bits
     /// per second, such as `10M`.
     pub annotations: BTreeMap<String, String>,
 }
 
-/// A port of the machine that leads to a pod.
+/// A host port (`hostPort`) that is forwarded to a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PortMapping {
-    /// The machine's address that the port is open on. All of them, if none is given.
+    /// Host address on which the port is open. `None` means all addresses.
     pub host_ip: Option<IpAddr>,
-    /// The port of the machine.
+    /// Port on the host.
     pub host_port: u16,
-    /// The protocol.
+    /// Transport protocol.
     pub protocol: Protocol,
-    /// The port of the pod.
+    /// Port in the pod.
     pub container_port: u16,
 }
 
-/// What a pod got.
+/// The result of attaching a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Attached {
-    /// Its addresses, that of the cluster's first family first: `status.podIPs`.
+pub struct AttachResult {
+    /// The pod's IPs for `status.podIPs`, with the cluster's primary IP family first.
     pub addresses: Vec<IpAddr>,
 }
 
 impl Attachment {
-    /// Refuses what cannot be an identifier, a name or a port.
+    /// Validates the sandbox ID, the interface name and the ports.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         check_id(&self.id)?;
-        interface_name("name of the pod's interface", &self.interface)?;
+        interface_name("pod interface name", &self.interface)?;
         if self.ports.len() > PORTS_MAX {
             return Err(Error::invalid(
                 "number of host ports",
                 self.ports.len(),
-                "up to 4096 are possible",
+                "must be at most 4096",
             ));
         }
         match self
@@ -73,21 +73,21 @@ impl Attachment {
             .iter()
             .any(|port| port.container_port == 0 || port.host_port == 0)
         {
-            true => Err(Error::invalid("port", 0, "it has to be 1 to 65535")),
+            true => Err(Error::invalid("port", 0, "must be between 1 and 65535")),
             false => Ok(()),
         }
     }
 }
 
-/// Whether `id` is an identifier by the CNI specification.
+/// Checks that `id` is a valid identifier according to the CNI specification.
 pub(crate) fn check_id(id: &str) -> Result<(), Error> {
     let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '.' | '-');
     let good = id.starts_with(|c: char| c.is_ascii_alphanumeric()) && id.chars().all(plain);
     match good && id.len() <= ID_BYTES_MAX {
         true => Ok(()),
         false => {
-            let why = "it has to be up to 200 letters, digits, `_`, `.` and `-`, and begin with a letter or digit";
-            Err(Error::invalid("identifier of the sandbox", id, why))
+            let why = "must be at most 200 letters, digits, `_`, `.` and `-`, and start with a letter or digit";
+            Err(Error::invalid("sandbox ID", id, why))
         }
     }
 }

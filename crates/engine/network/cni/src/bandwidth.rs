@@ -1,4 +1,4 @@
-//! How much a pod may send and receive.
+//! Pod bandwidth limits from the `kubernetes.io/ingress-bandwidth` and `kubernetes.io/egress-bandwidth` annotations.
 
 use std::collections::BTreeMap;
 
@@ -6,40 +6,40 @@ use engenho_apimachinery::quantity::Quantity;
 
 use crate::error::Error;
 
-/// What a pod may receive.
+/// Annotation that limits traffic to a pod.
 const INGRESS: &str = "kubernetes.io/ingress-bandwidth";
-/// What it may send.
+/// Annotation that limits traffic from a pod.
 const EGRESS: &str = "kubernetes.io/egress-bandwidth";
-/// Limits that the annotations may name, in bits per second, as upstream has them.
+/// Range of valid rates, in bits per second. Same as upstream.
 const RATE_BITS: std::ops::RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
-/// The least that passes at once, in bytes: packets are joined to as much as this before they get to the limit.
+/// Minimum burst, in bytes. The kernel coalesces packets up to this size before they reach the qdisc.
 const BURST_BYTES_MIN: u64 = 64 * 1024;
-/// How long a packet may wait for its turn, in milliseconds.
+/// Maximum queueing delay of a packet, in milliseconds.
 const WAIT_MS: u64 = 50;
 
-/// Limits of a pod, seen from the pod. None is no limit.
+/// Bandwidth limits of a pod. `None` means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Bandwidth {
-    /// What it receives.
+    /// Limit on traffic to the pod.
     pub ingress: Option<Limit>,
-    /// What it sends.
+    /// Limit on traffic from the pod.
     pub egress: Option<Limit>,
 }
 
-/// A token bucket in front of a queue.
+/// Parameters of a token bucket filter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limit {
-    /// Bytes per second.
+    /// Rate, in bytes per second.
     pub rate: u64,
-    /// Bytes that pass at once after a pause.
+    /// Bucket size, in bytes.
     pub burst: u32,
-    /// Bytes that wait.
+    /// Queue length, in bytes.
     pub queue: u32,
 }
 
 impl Limit {
-    /// A limit of `rate` bits per second. A `burst`, in bits, of more than a second's worth is no wish but a way to say
-    /// "any", and would undo the limit.
+    /// Creates a limit of `rate` bits per second. A `burst` (in bits) above one second of traffic is ignored: callers
+    /// use such values to mean "unspecified", and it would defeat the limit.
     pub fn new(rate: u64, burst: Option<u64>) -> Self {
         let rate = (rate / 8).max(1);
         let usual = (rate / 10).max(BURST_BYTES_MIN);
@@ -56,12 +56,12 @@ impl Limit {
 }
 
 impl Bandwidth {
-    /// What a pod's annotations say.
+    /// Parses the limits in a pod's annotations.
     pub fn of_annotations(annotations: &BTreeMap<String, String>) -> Result<Self, Error> {
         let limit = |key: &'static str| match annotations.get(key) {
             Some(text) => match Quantity::parse(text).map(Quantity::value) {
                 Ok(rate) if RATE_BITS.contains(&rate) => Ok(Some(Limit::new(rate.unsigned_abs(), None))),
-                Ok(_) => Err(Error::invalid(key, text, "it has to be 1k to 1P bits per second")),
+                Ok(_) => Err(Error::invalid(key, text, "must be between 1k and 1P bits per second")),
                 Err(error) => Err(Error::invalid(key, text, error.to_string())),
             },
             None => Ok(None),
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn annotations_are_bits_per_second() {
+    fn annotations_are_parsed_as_bits_per_second() {
         let both = read(INGRESS, "10M").unwrap();
         let limit = both.ingress.unwrap();
         assert_eq!((limit.rate, limit.burst), (1_250_000, 125_000));
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_burst_never_undoes_the_limit() {
+    fn oversized_burst_is_ignored() {
         let any = Limit::new(8_000_000, Some(u64::from(u32::MAX)));
         assert_eq!(any, Limit::new(8_000_000, None));
         assert_eq!(Limit::new(8_000_000, Some(1_600_000)).burst, 200_000);

@@ -7,5 +7,5 @@ pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
     let done = engenho_sync::run_blocking(work).await;
-    done.unwrap_or_else(|| Err(Error::NotReady("the program is ending".to_owned())))
+    done.unwrap_or_else(|| Err(Error::NotReady("the process is shutting down".to_owned())))
 }

@@ -1,4 +1,4 @@
-//! What can go wrong with the network of pods.
+//! Errors of the pod network.
 
 use std::fmt::Display;
 use std::io;
@@ -6,94 +6,94 @@ use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 
-/// Why something about the network did not work.
+/// A failed pod network operation.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The node has no addresses for pods yet, or there is no CNI configuration.
-    #[error("the network of pods is not ready: {0}")]
+    /// The node has no pod CIDR yet, or there is no CNI configuration.
+    #[error("pod network is not ready: {0}")]
     NotReady(String),
-    /// An option or argument that cannot be.
-    #[error("{what} `{value}` is not possible: {why}")]
+    /// An option or argument is invalid.
+    #[error("invalid {what} `{value}`: {why}")]
     Invalid {
-        /// What it is.
+        /// Name of the option or argument.
         what: &'static str,
-        /// What was given.
+        /// The rejected value.
         value: String,
-        /// What is wrong with it.
+        /// Reason for the rejection.
         why: String,
     },
-    /// The kernel refused something.
-    #[error("{what}: {source}")]
+    /// A netlink request or system call failed.
+    #[error("failed to {what}: {source}")]
     Kernel {
-        /// What was to be done.
+        /// The operation, as a verb phrase.
         what: String,
-        /// What the kernel said.
+        /// The kernel's error.
         #[source]
         source: io::Error,
     },
-    /// A file or folder cannot be read or written.
+    /// A file or directory cannot be read or written.
     #[error("{path}: {source}")]
     File {
-        /// Which one.
+        /// Path of the file or directory.
         path: PathBuf,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: io::Error,
     },
-    /// A file holds something else than it should.
-    #[error("{path} cannot be read: {why}")]
+    /// A file has invalid content.
+    #[error("invalid file {path}: {why}")]
     Content {
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// What is wrong, and the way out.
+        /// The defect and its remedy.
         why: String,
     },
-    /// Another process works on the same state for too long.
-    #[error("another process has held {path} for {seconds} s")]
+    /// Another process held the state lock for too long.
+    #[error("timed out after {seconds} s waiting for another process to release the lock {path}")]
     Busy {
-        /// The file that is locked.
+        /// Path of the lock file.
         path: PathBuf,
-        /// How long this one has waited.
+        /// Time spent waiting, in seconds.
         seconds: u64,
     },
-    /// No address is free.
-    #[error("all {count} addresses of {range} are in use by pods of this node")]
+    /// IPAM has no free address.
+    #[error("no free IP in pod CIDR {range}: all {count} addresses are allocated to pods on this node")]
     Exhausted {
-        /// The node's range.
+        /// The node's pod CIDR.
         range: IpNet,
-        /// How many pods could have one.
+        /// Number of allocatable addresses in the CIDR.
         count: u128,
     },
-    /// The pod's network namespace has such an interface already.
-    #[error("{netns} has an interface {interface} already")]
+    /// The pod's network namespace already has an interface of this name.
+    #[error("interface {interface} already exists in network namespace {netns}")]
     InterfaceExists {
-        /// The namespace.
+        /// Path of the network namespace.
         netns: PathBuf,
-        /// The interface.
+        /// Name of the interface.
         interface: String,
     },
-    /// There is no such network namespace, or it is that of the machine.
-    #[error("{path} is no network namespace of a pod: {why}")]
+    /// The network namespace does not exist, or is the host's.
+    #[error("invalid pod network namespace {path}: {why}")]
     Namespace {
-        /// What was given.
+        /// The rejected value.
         path: PathBuf,
-        /// Why it cannot be used.
+        /// Reason why the namespace cannot be used.
         why: String,
     },
-    /// The pod is not, or no longer, on the network as it should be.
-    #[error("the pod's network is damaged: {0}")]
+    /// The pod's interface or addresses differ from the expected state.
+    #[error("the pod's network is not in the expected state: {0}")]
     Damaged(String),
-    /// The packet filter refused ports of the machine or rules about the pods' addresses.
-    #[error("packet filter: {0}")]
+    /// An nftables operation for host ports or pod traffic failed.
+    #[error("nftables: {0}")]
     Filter(#[from] engenho_nft::Error),
-    /// A CNI plugin of somebody else failed.
+    /// An external CNI plugin failed.
     #[error("CNI plugin {plugin}: {message}")]
     Plugin {
-        /// Its type.
+        /// The plugin's `type`.
         plugin: String,
-        /// The code of the CNI specification, 0 if it gave none.
+        /// CNI error code, or 0 if the plugin returned none.
         code: u32,
-        /// What it said.
+        /// The plugin's error message.
         message: String,
     },
 }
@@ -114,7 +114,7 @@ impl Error {
         }
     }
 
-    /// For `map_err` of what is done with a file.
+    /// Returns a closure for `map_err` that attaches `path` to an I/O error.
     pub(crate) fn file<E: Into<io::Error>>(path: &Path) -> impl Fn(E) -> Self + '_ {
         move |source| Self::File {
             path: path.to_owned(),
@@ -122,7 +122,7 @@ impl Error {
         }
     }
 
-    /// The errno of the kernel, if it is one of these errors.
+    /// Returns the errno of a kernel or file error.
     pub(crate) fn errno(&self) -> Option<rustix::io::Errno> {
         match self {
             Self::Kernel { source, .. } | Self::File { source, .. } => rustix::io::Errno::from_io_error(source),

@@ -1,4 +1,4 @@
-//! Files that are whole or not there, and locks between processes.
+//! Atomic file replacement and inter-process file locks.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Write};
@@ -10,12 +10,12 @@ use rustix::fs::{FlockOperation, flock};
 
 use crate::error::Error;
 
-/// How long a process waits for another, in seconds. What is done under a lock takes milliseconds.
+/// Lock timeout, in seconds. Critical sections take milliseconds.
 const LOCK_SECONDS: u64 = 10;
-/// Time between two tries.
+/// Interval between attempts to take the lock.
 const LOCK_PAUSE: Duration = Duration::from_millis(2);
 
-/// The content of a file of up to `bytes_max`, or nothing if there is none.
+/// Reads a file of at most `bytes_max` bytes. Returns `None` if it does not exist.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, Error> {
     let file = match File::open(path) {
         Ok(file) => file,
@@ -29,13 +29,13 @@ pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, Error
     match content.len() as u64 > bytes_max {
         true => Err(Error::Content {
             path: path.to_owned(),
-            why: format!("it has more than {bytes_max} bytes"),
+            why: format!("larger than {bytes_max} bytes"),
         }),
         false => Ok(Some(content)),
     }
 }
 
-/// Puts a new file in the place of `path`. Who reads it sees the old one or the new one.
+/// Replaces `path` atomically: a reader sees either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let new = path.with_file_name(format!(".{name}.{}", std::process::id()));
@@ -53,7 +53,7 @@ pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), Erro
     })
 }
 
-/// Removes a file. Fine if there is none.
+/// Removes a file. Succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(Error::file(path)(error)),
@@ -61,7 +61,7 @@ pub(crate) fn remove(path: &Path) -> Result<(), Error> {
     }
 }
 
-/// Makes a folder that only root can look into.
+/// Creates a directory with mode 0700.
 pub(crate) fn private_dir(path: &Path) -> Result<(), Error> {
     use std::os::unix::fs::DirBuilderExt;
     let mut builder = fs::DirBuilder::new();
@@ -69,13 +69,13 @@ pub(crate) fn private_dir(path: &Path) -> Result<(), Error> {
     builder.create(path).map_err(Error::file(path))
 }
 
-/// A lock that ends when this is dropped, or with the process.
+/// An exclusive `flock`, released on drop or when the process exits.
 pub(crate) struct Lock {
     _file: File,
 }
 
 impl Lock {
-    /// Waits until no other holds the lock `path`. Blocks the thread for up to ten seconds.
+    /// Takes the lock at `path`. Blocks the thread for up to ten seconds.
     pub fn take(path: PathBuf) -> Result<Self, Error> {
         let file = OpenOptions::new()
             .write(true)

@@ -1,26 +1,29 @@
-//! A private network between network namespaces of this host, with NAT to the outside. `engenho dev` puts its members on it.
+//! A private network between network namespaces of this host, with NAT to the outside. `engenho dev` puts its members
+//! on it.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 
+use futures_util::future::BoxFuture;
 use ipnet::{IpNet, Ipv4Net};
 
 use crate::blocking::blocking;
 use crate::error::Error;
-use crate::kernel::sysctl::{Before, Setting};
-use crate::kernel::{Kernel, Namespace, Placed, Port};
+use crate::kernel::sysctl::{SavedSysctls, Sysctl};
+use crate::kernel::{InterfaceAddress, Kernel, Namespace, VethPair};
 use crate::options::Options;
 use crate::{firewall, masquerade, names, reset};
 
-/// Followed by the network's number, this names its bridge, its nftables table and its claim.
+/// Name prefix of the network's bridge, nftables table and claim socket. The network's number follows it.
 const PREFIX: &str = "engenho-dev";
-/// Most networks on one host.
+/// Maximum number of networks on one host.
 const NETWORKS_MAX: u8 = 100;
 const INTERFACE: &str = "eth0";
 
-/// The network. [`Lan::close`] removes it; the next one with its number removes what a killed process left.
+/// A private bridge network. [`Lan::close`] removes it. After a killed process, the next network with the same number
+/// removes the leftovers.
 #[derive(Debug)]
 pub struct Lan {
     number: u8,
@@ -30,47 +33,49 @@ pub struct Lan {
 }
 
 impl Lan {
-    /// Creates a network in a /24 of 198.18.0.0/15 (RFC 2544) that no interface of the host uses. The host's previous sysctl
-    /// values are kept in `state_dir`.
+    /// Creates a network in a /24 of 198.18.0.0/15 (RFC 2544) that no interface of the host uses. The host's previous
+    /// sysctl values are saved in `state_dir`.
     ///
     /// # Errors
-    /// No range is free, or the kernel refuses.
-    pub async fn open(state_dir: PathBuf) -> Result<Self, Error> {
-        let kernel = Kernel::open()?;
-        for number in 0..NETWORKS_MAX {
-            let bridge = format!("{PREFIX}{number}");
-            let Ok(claim) = SocketAddr::from_abstract_name(&bridge).and_then(|name| UnixDatagram::bind_addr(&name))
-            else {
-                continue;
-            };
-            kernel.delete_link(&bridge).await?;
-            let range = Ipv4Net::new_assert(Ipv4Addr::new(198, 19, 100 + number, 0), 24);
-            let overlaps = |used: &IpNet| used.contains(&IpNet::V4(range)) || IpNet::V4(range).contains(used);
-            if kernel.addresses().await?.iter().any(|(_, used)| overlaps(used)) {
-                continue;
+    /// No subnet is free, or a kernel operation fails.
+    pub fn open(state_dir: PathBuf) -> BoxFuture<'static, Result<Self, Error>> {
+        Box::pin(async move {
+            let kernel = Kernel::open()?;
+            for number in 0..NETWORKS_MAX {
+                let bridge = format!("{PREFIX}{number}");
+                let Ok(claim) = SocketAddr::from_abstract_name(&bridge).and_then(|name| UnixDatagram::bind_addr(&name))
+                else {
+                    continue;
+                };
+                kernel.delete_link(&bridge).await?;
+                let range = Ipv4Net::new_assert(Ipv4Addr::new(198, 19, 100 + number, 0), 24);
+                let overlaps = |used: &IpNet| used.contains(&IpNet::V4(range)) || IpNet::V4(range).contains(used);
+                if kernel.addresses().await?.iter().any(|(_, used)| overlaps(used)) {
+                    continue;
+                }
+                let options = Options {
+                    bridge,
+                    tunnel: None,
+                    state_dir,
+                    ..Options::default()
+                };
+                let lan = Self {
+                    number,
+                    range,
+                    options,
+                    _claim: claim,
+                };
+                return match lan.create(&kernel).await {
+                    Ok(()) => Ok(lan),
+                    Err(error) => lan.close().await.and(Err(error)),
+                };
             }
-            let options = Options {
-                bridge,
-                tunnel: None,
-                state_dir,
-                ..Options::default()
-            };
-            let lan = Self {
-                number,
-                range,
-                options,
-                _claim: claim,
-            };
-            return match lan.create(&kernel).await {
-                Ok(()) => Ok(lan),
-                Err(error) => lan.close().await.and(Err(error)),
-            };
-        }
-        Err(Error::invalid(
-            "range",
-            "198.19.0.0/16",
-            "this host uses it for something else",
-        ))
+            Err(Error::invalid(
+                "address range",
+                "198.19.0.0/16",
+                "already in use on this host",
+            ))
+        })
     }
 
     async fn create(&self, kernel: &Kernel) -> Result<(), Error> {
@@ -90,20 +95,20 @@ impl Lan {
             .add_address(
                 bridge.index,
                 &name,
-                Placed {
+                InterfaceAddress {
                     address,
                     as_source: true,
                 },
             )
             .await?;
         let dir = self.options.state_dir.clone();
-        let forward = Setting::new("ipv4/ip_forward", "1", "members cannot reach each other");
+        let forward = Sysctl::new("ipv4/ip_forward", "1", "members cannot reach each other");
         let refused = blocking(move || {
             masquerade::apply_to_range(&name, range)?;
-            Before::new(&dir).set(&[forward], &[])
+            SavedSysctls::new(&dir).set(&[forward], &[])
         });
         if let Some(problem) = refused.await?.pop() {
-            return Err(Error::kernel("forwarding", std::io::Error::other(problem)));
+            return Err(Error::kernel("enable IP forwarding", std::io::Error::other(problem)));
         }
         for problem in firewall::open(&self.options, &[range]).await {
             tracing::warn!("{problem}");
@@ -119,68 +124,74 @@ impl Lan {
     /// Connects a network namespace as this member, with a default route through the host.
     ///
     /// # Errors
-    /// The kernel refuses.
-    pub async fn attach(&self, member: u8, netns: &Path) -> Result<(), Error> {
-        let (kernel, namespace, address) = (Kernel::open()?, Namespace::open(netns)?, self.address(member));
-        let missing = |name: &str| Error::Damaged(format!("the interface {name} is gone"));
-        let bridge = kernel
-            .link(&self.options.bridge)
-            .await?
-            .ok_or_else(|| missing(&self.options.bridge))?;
-        let name = format!("edev{}-{member}", self.number);
-        let (mac, pod_mac) = (names::port_mac(&name), names::pod_mac(address));
-        kernel.delete_link(&name).await?;
-        let port = Port {
-            name: &name,
-            mac,
-            pod_name: INTERFACE,
-            pod_mac,
-            alias: String::new(),
-        };
-        kernel.add_port(&port, &bridge, &namespace).await?;
-        kernel.set_neighbour(bridge.index, address, pod_mac).await?;
-        let inside = namespace.kernel().await?;
-        let loopback = inside.link("lo").await?.ok_or_else(|| missing("lo"))?;
-        inside.up(loopback.index, "lo").await?;
-        let link = inside.link(INTERFACE).await?.ok_or_else(|| missing(INTERFACE))?;
-        inside.up(link.index, INTERFACE).await?;
-        inside
-            .add_address(
-                link.index,
-                INTERFACE,
-                Placed {
-                    address: address.into(),
-                    as_source: true,
-                },
-            )
-            .await?;
-        inside.add_default_route(link.index, self.address(0)).await
+    /// A netlink request fails.
+    pub fn attach<'a>(&'a self, member: u8, netns: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let (kernel, namespace, address) = (Kernel::open()?, Namespace::open(netns)?, self.address(member));
+            let missing = |name: &str| Error::Damaged(format!("interface {name} not found"));
+            let bridge = kernel
+                .link(&self.options.bridge)
+                .await?
+                .ok_or_else(|| missing(&self.options.bridge))?;
+            let name = format!("edev{}-{member}", self.number);
+            let (mac, pod_mac) = (names::port_mac(&name), names::pod_mac(address));
+            kernel.delete_link(&name).await?;
+            let port = VethPair {
+                name: &name,
+                mac,
+                pod_name: INTERFACE,
+                pod_mac,
+                alias: String::new(),
+            };
+            kernel.add_port(&port, &bridge, &namespace).await?;
+            kernel.set_neighbour(bridge.index, address, pod_mac).await?;
+            let inside = namespace.kernel().await?;
+            let loopback = inside.link("lo").await?.ok_or_else(|| missing("lo"))?;
+            inside.up(loopback.index, "lo").await?;
+            let link = inside.link(INTERFACE).await?.ok_or_else(|| missing(INTERFACE))?;
+            inside.up(link.index, INTERFACE).await?;
+            inside
+                .add_address(
+                    link.index,
+                    INTERFACE,
+                    InterfaceAddress {
+                        address: address.into(),
+                        as_source: true,
+                    },
+                )
+                .await?;
+            inside.add_default_route(link.index, self.address(0)).await
+        })
     }
 
-    /// Removes the network. Returns whether another one is left on this host.
+    /// Removes the network. Returns whether another such network remains on this host.
     ///
     /// # Errors
-    /// The kernel refuses.
-    pub async fn close(self) -> Result<bool, Error> {
-        let kernel = Kernel::open()?;
-        let ports = format!("edev{}-", self.number);
-        for link in kernel
-            .links()
-            .await?
-            .iter()
-            .filter(|link| link.name.starts_with(&ports) || link.name == self.options.bridge)
-        {
-            kernel.delete(link).await?;
-        }
-        firewall::close(&self.options).await;
-        let links = kernel.links().await?;
-        let is_shared = links.iter().any(reset::is_of_others);
-        let Options { bridge, state_dir, .. } = self.options;
-        blocking(move || {
-            Before::new(&state_dir).restore(|_| is_shared)?;
-            Ok(engenho_nft::remove(&engenho_nft::Table::inet(&bridge))?)
+    /// A kernel operation fails.
+    pub fn close(self) -> BoxFuture<'static, Result<bool, Error>> {
+        Box::pin(async move {
+            // Hold the claim until teardown is complete.
+            let _claim = self._claim;
+            let kernel = Kernel::open()?;
+            let ports = format!("edev{}-", self.number);
+            for link in kernel
+                .links()
+                .await?
+                .iter()
+                .filter(|link| link.name.starts_with(&ports) || link.name == self.options.bridge)
+            {
+                kernel.delete(link).await?;
+            }
+            firewall::close(&self.options).await;
+            let links = kernel.links().await?;
+            let is_shared = links.iter().any(reset::is_foreign_router);
+            let Options { bridge, state_dir, .. } = self.options;
+            blocking(move || {
+                SavedSysctls::new(&state_dir).restore(|_| is_shared)?;
+                Ok(engenho_nft::remove(&engenho_nft::Table::inet(&bridge))?)
+            })
+            .await?;
+            Ok(links.iter().any(|link| link.name.starts_with(PREFIX)))
         })
-        .await?;
-        Ok(links.iter().any(|link| link.name.starts_with(PREFIX)))
     }
 }

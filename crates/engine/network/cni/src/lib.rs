@@ -1,60 +1,64 @@
-//! The network of pods: interfaces, addresses, ports, and the way between machines.
+//! Pod network (CNI): bridge, veth pairs, IPAM, host ports, VXLAN overlay and WireGuard.
 //!
-//! Each node has one bridge. A pod is on it through a veth pair, with a single address (`/32`, `/128`) and the bridge's
-//! own address as gateway. Pods cannot send each other frames directly, so that every packet of a pod passes the
-//! IP stack of its node: translation of Services, policies and pods that call themselves need nothing special for
-//! neighbours. Between nodes packets travel in VXLAN, or by plain routes where nodes share a link and the options say so,
-//! or in WireGuard between nodes that both have encryption on.
+//! Each node has one bridge. A pod is connected to it by a veth pair, with a host address (`/32`, `/128`) and the
+//! bridge's address as its gateway. Pods cannot exchange Ethernet frames directly, so every pod packet passes through
+//! the node's IP stack: Service DNAT, NetworkPolicies and hairpin traffic need no special case for pods on the same
+//! node. Traffic between nodes uses the VXLAN overlay, direct routes (if enabled, between nodes on one link), or
+//! WireGuard (between nodes that both have encryption on).
 //!
-//! | what | where |
+//! | part | path |
 //! |---|---|
-//! | the way in: [`Network`] attaches and detaches pods, and follows the Nodes | `network.rs` |
-//! | what a pod gets on this node | `pods/` |
-//! | which address | `ipam/` |
-//! | the way to other nodes' pods | `overlay/` |
-//! | its encryption | `wireguard/` |
-//! | the same as a CNI plugin for other runtimes: [`cni_main`] | `plugin/` |
-//! | plugins of others instead of all this | `foreign/` |
+//! | entry point: [`Network`] attaches and detaches pods, and watches Nodes | `network.rs` |
+//! | a pod's veth pair, addresses, routes and host ports | `pods/` |
+//! | IP address management (IPAM) | `ipam/` |
+//! | VXLAN overlay and direct routes to other nodes | `overlay/` |
+//! | WireGuard encryption | `wireguard/` |
+//! | nftables rules for masquerading and the DNS redirect | `masquerade.rs` |
+//! | CNI plugin for external runtimes: [`cni_main`] | `plugin/` |
+//! | execution of external CNI plugins instead of the built-in network | `external/` |
 //! | netlink, network namespaces, sysctls | `kernel/` |
 //!
-//! Order of use by a node's daemon: [`Network::open`] at start, before pods are looked at; [`Network::run`] as soon as
-//! there is a client of the API; [`Network::attach`] and [`Network::detach`] for each pod; [`reset`] when the node leaves
-//! for good. Pods and what leads to them stay as they are while the daemon is away.
+//! The daemon calls [`Network::open`] at startup, before it syncs pods; [`Network::run`] as soon as it has an API
+//! client; [`Network::attach`] and [`Network::detach`] for each pod; and [`reset`] when the node is removed
+//! permanently. Pod interfaces and routes keep working while the daemon is down.
 
 mod attachment;
 mod bandwidth;
 mod blocking;
+mod capabilities;
+mod compat;
 mod doctor;
 mod error;
+mod external;
 mod files;
 mod firewall;
-mod foreign;
 mod ipam;
 mod kernel;
 mod lan;
 mod masquerade;
 mod names;
-mod needs;
 mod network;
+mod nftables;
 mod options;
 mod overlay;
 mod plugin;
 mod pods;
+mod requirements;
 mod reset;
 mod settings;
-mod table;
-mod wire;
 mod wireguard;
 
-pub use attachment::{Attached, Attachment, PortMapping};
-pub use doctor::{Missing, missing};
+pub use attachment::{AttachResult, Attachment, PortMapping};
+#[allow(deprecated)]
+pub use compat::{Attached, Foreign, Install, Missing, Tunnel};
+pub use doctor::{MissingPrerequisite, missing};
 pub use engenho_nft::Protocol;
 pub use error::Error;
 pub use firewall::foreign_firewalls;
 pub use kernel::scratch;
 pub use lan::Lan;
 pub use network::{Network, Status};
-pub use options::{Encryption, Foreign, Install, Options, Tunnel};
+pub use options::{CniInstall, Encryption, ExternalCni, Options, VxlanOptions};
 pub use plugin::{called_as_plugin, cni_main};
 pub use reset::reset;
 pub use wireguard::{

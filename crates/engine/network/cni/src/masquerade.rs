@@ -1,33 +1,34 @@
-//! Packet filter rules for this node's pods: what they send out of the cluster leaves with the machine's address, as
-//! nobody out there knows the way to a pod. And `127.0.0.1` stays out of their reach although host ports are open there.
-//! The same table redirects port 53 of the cluster's DNS address.
+//! nftables rules for this node's pods: masquerade, loopback protection and the DNS redirect.
+//!
+//! Pod traffic that leaves the cluster is masqueraded, because outside hosts have no route to pod IPs. Pods cannot
+//! reach the host's `127.0.0.1`, although `route_localnet` is enabled for host ports. The same table redirects port 53
+//! of the cluster DNS address.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use engenho_nft::{
-    Base, Chain, Element, Error, Expression, Header, Hook, Kind, Meta, Protocol, Rule, Set, Side, Table, Value,
+    Base, Chain, ChainType, Element, Error, Expression, Header, Hook, Meta, Protocol, Rule, Set, Side, Table, Value,
     Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
 
 use crate::names::Mac;
-use crate::table::{FIRST, address_sets, is_in, is_not_in, replace};
+use crate::nftables::{FIRST, address_sets, is_in, is_not_in, replace};
 
-/// The table that the rules are in.
+/// Name of the nftables table.
 const TABLE: &str = "engenho-pods";
-/// Before anything looks at a packet, connection tracking included.
+/// The `raw` chain priority, which runs before conntrack.
 const RAW: i32 = -300;
 
-/// The interface that this node's pods are behind.
+/// The bridge to which this node's pods are attached.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Bridge {
     pub index: u32,
     pub mac: Mac,
 }
 
-/// Makes the rules for a node whose pods have the addresses `own`, in a cluster whose pods have the addresses `pods`.
-/// Blocks for the kernel's work.
+/// Installs the rules. `own` holds this node's pod CIDRs, and `pods` those of the whole cluster. Blocking.
 pub(crate) fn apply(
     bridge: Bridge,
     own: &[IpNet],
@@ -44,7 +45,7 @@ pub(crate) fn apply(
     )
 }
 
-/// Makes only the DNS redirect, for a node whose pods are connected by another plugin.
+/// Installs only the DNS redirect, for a node that uses external CNI plugins.
 pub(crate) fn apply_dns(dns: Option<SocketAddr>) -> Result<(), Error> {
     match dns {
         Some(dns) => replace(TABLE, Vec::new(), dns_chains(dns).into()),
@@ -52,7 +53,7 @@ pub(crate) fn apply_dns(dns: Option<SocketAddr>) -> Result<(), Error> {
     }
 }
 
-/// Makes a table of this name that only masquerades what leaves `range`.
+/// Installs a table `name` that only masquerades traffic leaving `range`.
 pub(crate) fn apply_to_range(name: &str, range: IpNet) -> Result<(), Error> {
     replace(name, sets(&[range], &[range].into()), vec![leaving()])
 }
@@ -72,35 +73,40 @@ fn bytes(address: IpAddr) -> Vec<u8> {
 
 fn leaving() -> Chain {
     let base = Base {
-        kind: Kind::Nat,
+        kind: ChainType::Nat,
         hook: Hook::Postrouting,
         priority: priority::SOURCE_NAT,
     };
-    Chain::base("leaving", base, Version::ALL.map(out_of_the_cluster)).stamped()
+    Chain::base("leaving", base, Version::ALL.map(masquerade_egress)).stamped()
 }
 
 fn chains(bridge: Bridge) -> [Chain; 2] {
     let arriving = Base {
-        kind: Kind::Filter,
+        kind: ChainType::Filter,
         hook: Hook::Prerouting,
         priority: RAW,
     };
     [
         leaving(),
-        Chain::base("arriving", arriving, [to_loopback(bridge.index), past_the_node(bridge)]).stamped(),
+        Chain::base(
+            "arriving",
+            arriving,
+            [drop_to_loopback(bridge.index), drop_pod_to_pod_frames(bridge)],
+        )
+        .stamped(),
     ]
 }
 
-/// From a pod of this node to somewhere that is no pod.
-fn out_of_the_cluster(version: Version) -> Rule {
+/// Masquerades traffic from this node's pods to destinations outside the pod CIDRs.
+fn masquerade_egress(version: Version) -> Rule {
     let steps = (version.matches(FIRST).into_iter())
         .chain(is_in("own", version, Side::Source))
         .chain(is_not_in("pods", version, Side::Destination));
     Rule::new(steps.chain([Expression::Masquerade]))
 }
 
-/// From a pod to 127.0.0.0/8.
-fn to_loopback(bridge: u32) -> Rule {
+/// Drops traffic from pods to 127.0.0.0/8.
+fn drop_to_loopback(bridge: u32) -> Rule {
     let interface = Expression::Meta {
         to: FIRST,
         key: Meta::InputInterface,
@@ -116,9 +122,9 @@ fn to_loopback(bridge: u32) -> Rule {
     ]))
 }
 
-/// Drops what a pod addresses to another pod's MAC. That would skip the check of its source address where the bridge's ports
-/// cannot be isolated.
-fn past_the_node(bridge: Bridge) -> Rule {
+/// Drops frames that a pod addresses to another pod's MAC. They would bypass source address validation when bridge
+/// ports cannot be isolated.
+fn drop_pod_to_pod_frames(bridge: Bridge) -> Rule {
     let destination = |length| Expression::Payload {
         to: FIRST,
         header: Header::Link,
@@ -141,7 +147,8 @@ fn past_the_node(bridge: Bridge) -> Rule {
     ])
 }
 
-/// After Services, so that a Service with this address and with endpoints goes first.
+/// Returns the DNS redirect chains. They run after Service DNAT, so a Service with this IP takes precedence if it has
+/// endpoints.
 fn dns_chains(dns: SocketAddr) -> [Chain; 2] {
     let version = Version::of(dns.ip());
     let port = FIRST.after(version.registers());
@@ -161,7 +168,7 @@ fn dns_chains(dns: SocketAddr) -> [Chain; 2] {
                 to: port,
                 value: dns.port().to_be_bytes().into(),
             },
-            Expression::Translate {
+            Expression::Nat {
                 side: Side::Destination,
                 version,
                 address: FIRST,
@@ -173,7 +180,7 @@ fn dns_chains(dns: SocketAddr) -> [Chain; 2] {
     };
     [("dns-of-pods", Hook::Prerouting), ("dns-of-host", Hook::Output)].map(|(name, hook)| {
         let base = Base {
-            kind: Kind::Nat,
+            kind: ChainType::Nat,
             hook,
             priority: priority::DESTINATION_NAT + 5,
         };

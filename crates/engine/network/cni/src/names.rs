@@ -1,19 +1,20 @@
-//! Names and hardware addresses that follow from what they are for, so that nobody has to remember or announce them.
+//! Interface names and MAC addresses. They are derived by hashing, so they need not be stored or announced.
 
 use std::fmt::Write;
 use std::net::IpAddr;
 
-/// The interfaces of pods on the machine begin so.
+/// Name prefix of the host end of a pod's veth pair.
 pub(crate) const PORT_PREFIX: &str = "pod";
-/// The interfaces that hold back what pods send begin so.
+/// Name prefix of the `ifb` interfaces that shape pod egress.
 const SHAPER_PREFIX: &str = "out";
-/// Bytes of a digest that a name has: with three letters before them they fill the 15 bytes of an interface's name.
+/// Number of digest bytes in a name. In hex, after a three-letter prefix, they fill the 15 bytes of an interface name.
 const DIGEST_BYTES: usize = 6;
 
-/// A hardware address.
+/// A MAC address.
 pub(crate) type Mac = [u8; 6];
 
-/// The name of a pod's interface on the machine. It stands for the attachment in leases and host ports as well.
+/// Returns the name of the host end of a pod's veth pair. The name is also the attachment's key in IPAM leases and host
+/// ports.
 pub(crate) fn port(id: &str, interface: &str) -> String {
     let digest = blake3::hash(format!("{id}/{interface}").as_bytes());
     let mut name = PORT_PREFIX.to_owned();
@@ -23,18 +24,18 @@ pub(crate) fn port(id: &str, interface: &str) -> String {
     name
 }
 
-/// The name of the interface that holds back what the pod behind `port` sends.
+/// Returns the name of the `ifb` interface that shapes the egress of the veth `port`.
 pub(crate) fn shaper(port: &str) -> String {
     format!("{SHAPER_PREFIX}{}", port.trim_start_matches(PORT_PREFIX))
 }
 
-/// The port that a shaper belongs to, if `name` is that of one.
+/// Returns the veth name for an `ifb` name, or `None` if `name` is not one of ours.
 pub(crate) fn port_of_shaper(name: &str) -> Option<String> {
     let digest = name.strip_prefix(SHAPER_PREFIX)?;
     is_digest(digest).then(|| format!("{PORT_PREFIX}{digest}"))
 }
 
-/// Whether `name` is one that [`port`] makes.
+/// Returns whether `name` has the form that [`port`] generates.
 pub(crate) fn is_port(name: &str) -> bool {
     name.strip_prefix(PORT_PREFIX).is_some_and(is_digest)
 }
@@ -44,27 +45,27 @@ fn is_digest(text: &str) -> bool {
     text.len() == 2 * DIGEST_BYTES && text.bytes().all(hex)
 }
 
-/// The hardware address of the bridge of a node.
+/// Returns the MAC address of a node's bridge.
 pub(crate) fn bridge_mac(node: &str) -> Mac {
     mac("bridge", node)
 }
 
-/// The hardware address of a node's end of the tunnel. Every other node knows it by the node's name.
+/// Returns the MAC address of a node's VXLAN interface. Other nodes derive it from the node name.
 pub(crate) fn tunnel_mac(node: &str) -> Mac {
     mac("tunnel", node)
 }
 
-/// The hardware address of a pod, by its first address. An address that is used again comes with the same.
+/// Returns a pod's MAC address, derived from its first IP. A reused IP therefore keeps its MAC.
 pub(crate) fn pod_mac(address: IpAddr) -> Mac {
     mac("pod", &address.to_string())
 }
 
-/// The hardware address of the machine's end of a pod's link.
+/// Returns the MAC address of the host end of a pod's veth pair.
 pub(crate) fn port_mac(port: &str) -> Mac {
     mac("port", port)
 }
 
-/// 46 bits of a digest as a unicast address that is administered locally (IEEE 802).
+/// Turns 46 bits of a digest into a locally administered unicast address (IEEE 802).
 fn mac(kind: &str, of: &str) -> Mac {
     let digest = blake3::hash(format!("{kind}/{of}").as_bytes());
     let mut mac = Mac::default();
@@ -73,7 +74,7 @@ fn mac(kind: &str, of: &str) -> Mac {
     mac
 }
 
-/// As it is written: `0a:58:...`.
+/// Formats a MAC address as `0a:58:...`.
 pub(crate) fn mac_text(mac: &[u8]) -> String {
     let bytes: Vec<String> = mac.iter().map(|byte| format!("{byte:02x}")).collect();
     bytes.join(":")
@@ -84,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_fit_the_kernel_and_lead_back() {
+    fn interface_names_fit_15_bytes_and_round_trip() {
         let port = port("3a1f", "eth0");
         assert_eq!(port.len(), 15);
         assert!(is_port(&port));
@@ -97,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn hardware_addresses_are_unicast_and_local() {
+    fn mac_addresses_are_unicast_and_locally_administered() {
         for node in ["a", "b", "node-17"] {
             for mac in [bridge_mac(node), tunnel_mac(node)] {
                 assert_eq!(mac[0] & 0x03, 0x02, "{}", mac_text(&mac));

@@ -1,4 +1,4 @@
-//! The network of one node: attaches pods, and follows the Nodes.
+//! Pod network of one node: attaches pods, and reconciles routes and nftables rules with the cluster's Nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -7,52 +7,53 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::{WatchStreamExt, watcher};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::attachment::{Attached, Attachment};
+use crate::attachment::{AttachResult, Attachment};
 use crate::bandwidth::Bandwidth;
 use crate::blocking::blocking;
 use crate::error::Error;
+use crate::external::ExternalPlugins;
 use crate::files;
-use crate::foreign::Plugins;
-use crate::kernel::{Changes, Kernel, Link, Machine, Placed, sysctl};
+use crate::kernel::{HostInterfaces, InterfaceAddress, Kernel, Link, NetlinkMonitor, sysctl};
 use crate::masquerade::Bridge;
 use crate::names;
 use crate::options::Options;
-use crate::overlay::{self, Facts, Nodes, Plan};
+use crate::overlay::{self, NodeCache, NodeInfo, Plan};
 use crate::pods::Pods;
 use crate::settings::Settings;
 use crate::wireguard::{self, Keyring, WireGuard};
-use crate::{firewall, masquerade, needs, plugin};
+use crate::{firewall, masquerade, plugin, requirements};
 
-/// The name of a pod's interface, as Kubernetes has it.
+/// Name of a pod's interface, by Kubernetes convention.
 pub(crate) const POD_INTERFACE: &str = "eth0";
-/// Time from a change to what is done about it, so that many changes are one.
-const SETTLE: Duration = Duration::from_millis(200);
-/// Everything is looked at again after this time.
+/// Debounce delay, so that a burst of changes causes one sync.
+const DEBOUNCE: Duration = Duration::from_millis(200);
+/// Interval between full resyncs.
 const RESYNC: Duration = Duration::from_secs(60);
-/// How often the configuration of others' plugins is looked for.
-const LOOK: Duration = Duration::from_secs(5);
+/// Interval between checks of the external CNI configuration.
+const CNI_CONFIG_POLL: Duration = Duration::from_secs(5);
 /// Interval between checks of the host's firewall and of WireGuard's peers.
 const FIREWALL_CHECK: Duration = Duration::from_secs(2);
-/// First and longest time until something that failed is tried again.
+/// Initial and maximum backoff after a failed sync.
 const RETRY_FIRST: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(30);
 
-/// How the network is.
+/// Readiness and problems of the pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Status {
-    /// Why no pod can be attached. None if they can.
+    /// Reason why pods cannot be attached yet. `None` if the network is ready.
     pub waiting: Option<String>,
-    /// What does not work although pods can be attached, such as nodes that cannot be reached.
+    /// Problems that do not prevent attaching pods, such as unreachable nodes.
     pub problems: Vec<String>,
 }
 
-/// The network of a node. Clones are the same network.
+/// The pod network of a node. Clones share their state.
 #[derive(Clone)]
 pub struct Network {
     inner: Arc<Inner>,
@@ -60,49 +61,52 @@ pub struct Network {
 
 struct Inner {
     options: Options,
-    /// What [`Network::bind_service_addresses`] was given.
+    /// Addresses from [`Network::bind_service_addresses`].
     services: watch::Sender<Vec<IpAddr>>,
     /// Addresses from [`Network::set_member_addresses`].
     members: watch::Sender<BTreeSet<IpAddr>>,
-    /// What [`Network::set_keyring`] was given.
+    /// Keys from [`Network::set_keyring`].
     keyring: watch::Sender<Option<Keyring>>,
     wireguard: Option<tokio::sync::Mutex<WireGuard>>,
     pods: Pods,
-    plugins: Option<Plugins>,
-    before: sysctl::Before,
-    /// The bridge that was last adapted, and whether bridged packets were filtered then.
+    plugins: Option<ExternalPlugins>,
+    before: sysctl::SavedSysctls,
+    /// Index of the bridge that was last configured for `br_netfilter`, and whether bridged packets were filtered then.
     filtering: tokio::sync::Mutex<Option<(u32, bool)>>,
     settings: watch::Sender<Option<Settings>>,
     status: watch::Sender<Status>,
 }
 
 impl Network {
-    /// Opens the network of this node. Pods can be attached at once if the node had addresses for them before; otherwise
-    /// from when [`Network::run`] has seen some.
+    /// Opens this node's pod network. Pods can be attached at once if a pod CIDR was saved by an earlier run, otherwise
+    /// after [`Network::run`] has received one.
     ///
     /// # Errors
-    /// An option is not possible, or the folder for state cannot be used.
+    /// An option is invalid, or the state directory cannot be used.
     pub fn open(options: Options) -> Result<Self, Error> {
         options.validate()?;
         files::private_dir(&options.state_dir)?;
         let dir = options.state_dir.as_path();
-        let plugins = options.foreign.as_ref().map(|foreign| Plugins::new(foreign, dir));
-        // Where the bridge has another name now, pods have to wait for new settings.
+        let plugins = options
+            .foreign
+            .as_ref()
+            .map(|foreign| ExternalPlugins::new(foreign, dir));
+        // If the bridge was renamed, pods must wait for new settings.
         let settings = match plugins {
             Some(_) => None,
             None => Settings::load(dir)?.filter(|settings| settings.bridge == options.bridge),
         };
         let waiting = match &settings {
             Some(_) => None,
-            None => Some("it is not known yet which addresses this node's pods have".to_owned()),
+            None => Some("waiting for the node's pod CIDR".to_owned()),
         };
         let status = Status {
             waiting,
             problems: Vec::new(),
         };
         let pods = Pods::new(dir);
-        pods.forget_earlier()?;
-        let before = sysctl::Before::new(dir);
+        pods.remove_earlier_boots()?;
+        let before = sysctl::SavedSysctls::new(dir);
         before.restore_bridges()?;
         let wireguard = options
             .encryption
@@ -124,48 +128,52 @@ impl Network {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// How the network is, now and later.
+    /// Subscribes to the network's status.
     pub fn status(&self) -> watch::Receiver<Status> {
         self.inner.status.subscribe()
     }
 
-    /// Puts a pod on the network. Nothing of it is left if that fails.
+    /// Attaches a pod to the network. Rolls back on failure.
     ///
     /// # Errors
-    /// [`Error::NotReady`] as long as the node has no addresses for pods, and whatever the kernel refuses.
-    pub async fn attach(&self, pod: &Attachment) -> Result<Attached, Error> {
-        if let Some(plugins) = &self.inner.plugins {
-            return plugins.attach(pod).await;
-        }
-        let settings = self.inner.settings.borrow().clone();
-        let Some(settings) = settings else {
-            let waiting = self.inner.status.borrow().waiting.clone();
-            return Err(Error::NotReady(waiting.unwrap_or_default()));
-        };
-        let bandwidth = Bandwidth::of_annotations(&pod.annotations)?;
-        let given = self.inner.pods.attach(&settings, pod, bandwidth).await?;
-        Ok(Attached {
-            addresses: given.addresses.into_iter().map(|(address, _)| address).collect(),
+    /// [`Error::NotReady`] while the node has no pod CIDR, or any kernel error.
+    pub fn attach<'a>(&'a self, pod: &'a Attachment) -> BoxFuture<'a, Result<AttachResult, Error>> {
+        Box::pin(async move {
+            if let Some(plugins) = &self.inner.plugins {
+                return plugins.attach(pod).await;
+            }
+            let settings = self.inner.settings.borrow().clone();
+            let Some(settings) = settings else {
+                let waiting = self.inner.status.borrow().waiting.clone();
+                return Err(Error::NotReady(waiting.unwrap_or_default()));
+            };
+            let bandwidth = Bandwidth::of_annotations(&pod.annotations)?;
+            let given = self.inner.pods.attach(&settings, pod, bandwidth).await?;
+            Ok(AttachResult {
+                addresses: given.addresses.into_iter().map(|(address, _)| address).collect(),
+            })
         })
     }
 
-    /// Takes the pod with this sandbox off the network. Fine if it is not on it, or only half. `netns` is needed for
-    /// plugins of others alone, and may be gone.
+    /// Detaches a sandbox from the network. Succeeds if it is not attached, or only partly. `netns` is used only by
+    /// external CNI plugins, and need not exist any more.
     ///
     /// # Errors
-    /// Something is left of it. Calling again goes on where this ended.
-    pub async fn detach(&self, id: &str, netns: Option<&Path>) -> Result<(), Error> {
-        match &self.inner.plugins {
-            Some(plugins) => plugins.detach(id, netns).await,
-            None => self.inner.pods.detach_all(id, POD_INTERFACE).await,
-        }
+    /// Teardown is incomplete. Calling again resumes it.
+    pub fn detach<'a>(&'a self, id: &'a str, netns: Option<&'a Path>) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            match &self.inner.plugins {
+                Some(plugins) => plugins.detach(id, netns).await,
+                None => self.inner.pods.detach_all(id, POD_INTERFACE).await,
+            }
+        })
     }
 
-    /// Takes every pod off the network whose sandbox is not among `ids`. To be called after a start, with all sandboxes
-    /// there are, and while no pod is being attached.
+    /// Detaches every sandbox that is not in `ids`. Call it after startup with all existing sandboxes, while no pod is
+    /// being attached.
     ///
     /// # Errors
-    /// Something is left of one of them.
+    /// Teardown of one of the sandboxes is incomplete.
     pub async fn retain(&self, ids: &[String]) -> Result<(), Error> {
         if let Some(plugins) = &self.inner.plugins {
             return plugins.retain(ids).await;
@@ -174,79 +182,84 @@ impl Network {
         self.inner.pods.retain(&attachments).await
     }
 
-    /// Gives this machine exactly these addresses beside its own, for something that serves pods on every node, such as
-    /// the cluster's DNS. Nobody outside of the machine and its pods gets there. Without any, their interface goes.
-    /// [`Network::run`] puts back what somebody else takes away.
+    /// Sets the additional host addresses for node-local services such as cluster DNS. Only the host and its pods can
+    /// reach them. An empty list removes their interface. [`Network::run`] restores addresses that another program
+    /// removes.
     ///
     /// # Errors
-    /// The kernel refuses the interface or an address.
-    pub async fn bind_service_addresses(&self, addresses: &[IpAddr]) -> Result<(), Error> {
-        self.inner.services.send_replace(addresses.to_vec());
-        self.place_services(addresses).await
+    /// The interface or an address cannot be configured.
+    pub fn bind_service_addresses<'a>(&'a self, addresses: &'a [IpAddr]) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            self.inner.services.send_replace(addresses.to_vec());
+            self.set_service_addresses(addresses).await
+        })
     }
 
-    /// Sets the addresses that the overlay accepts packets from, beside those of Nodes. A member with several interfaces, or
-    /// behind NAT, sends from another address than its Node's.
+    /// Sets the addresses from which the overlay accepts packets, in addition to those of Nodes. A member with several
+    /// interfaces, or behind NAT, sends from an address other than its Node's.
     pub fn set_member_addresses(&self, addresses: BTreeSet<IpAddr>) {
         if *self.inner.members.borrow() != addresses {
             self.inner.members.send_replace(addresses);
         }
     }
 
-    /// Sets the keys for encryption, and which members have it on.
+    /// Sets the WireGuard private key and the encryption state of the other members.
     pub fn set_keyring(&self, keyring: Keyring) {
         if self.inner.keyring.borrow().as_ref() != Some(&keyring) {
             self.inner.keyring.send_replace(Some(keyring));
         }
     }
 
-    async fn place_services(&self, addresses: &[IpAddr]) -> Result<(), Error> {
+    async fn set_service_addresses(&self, addresses: &[IpAddr]) -> Result<(), Error> {
         let (kernel, name) = (Kernel::open()?, self.inner.options.service_interface.as_str());
         if addresses.is_empty() {
             return kernel.delete_link(name).await;
         }
-        // A bridge without ports: some kernels have no other interface that leads nowhere (`dummy`), and pods need
-        // bridges anyway.
+        // Use a bridge without ports: some kernels lack `dummy` interfaces, and pods need bridge support anyway.
         let link = kernel.ensure_bridge(name, names::port_mac(name), None).await?;
-        let placed = |address: &IpAddr| Placed {
+        let placed = |address: &IpAddr| InterfaceAddress {
             address: ipnet::IpNet::from(*address),
             as_source: false,
         };
-        let placed: Vec<Placed> = addresses.iter().map(placed).collect();
+        let placed: Vec<InterfaceAddress> = addresses.iter().map(placed).collect();
         kernel.set_addresses(&link, &placed, |_| false).await
     }
 
-    /// Follows the Nodes and the machine's interfaces, and keeps ways, addresses and settings as they should be, until
-    /// `cancel`. What was made stays.
+    /// Watches Nodes and the host's interfaces, and reconciles routes, addresses and sysctls until `cancel` fires.
+    /// Kernel state is left in place.
     ///
-    /// The client has to be allowed to list and watch all Nodes, as the role `system:node-proxier` is; that of a kubelet
-    /// sees its own Node alone.
-    pub async fn run(&self, client: kube::Client, cancel: CancellationToken) {
-        let run = async {
-            match &self.inner.plugins {
-                Some(plugins) => self.follow_plugins(plugins).await,
-                None => self.follow_nodes(client).await,
-            }
-        };
-        cancel.run_until_cancelled(Box::pin(run)).await;
+    /// The client must be allowed to list and watch all Nodes, like the role `system:node-proxier`. A kubelet's client
+    /// sees only its own Node.
+    pub fn run(&self, client: kube::Client, cancel: CancellationToken) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let run = async {
+                match &self.inner.plugins {
+                    Some(plugins) => self.follow_plugins(plugins).await,
+                    None => self.follow_nodes(client).await,
+                }
+            };
+            cancel.run_until_cancelled(Box::pin(run)).await;
+        })
     }
 
-    /// Looks for the configuration of others' plugins now and then.
-    async fn follow_plugins(&self, plugins: &Plugins) {
+    /// Polls the readiness of the external CNI plugins.
+    async fn follow_plugins(&self, plugins: &ExternalPlugins) {
         loop {
             let waiting = plugins.ready().await.err().map(|error| error.to_string());
-            let mut problems = self.keep_services().await;
+            let mut problems = self.restore_service_addresses().await;
             problems.extend(self.remove_encryption().await);
             let dns = self.inner.options.dns;
             if let Err(error) = blocking(move || Ok(masquerade::apply_dns(dns)?)).await {
-                problems.push(format!("pods cannot reach the cluster's DNS: {error}"));
+                problems.push(format!(
+                    "failed to install the DNS redirect, so pods cannot reach cluster DNS: {error}"
+                ));
             }
-            self.tell(Status { waiting, problems });
-            tokio::time::sleep(LOOK).await;
+            self.publish(Status { waiting, problems });
+            tokio::time::sleep(CNI_CONFIG_POLL).await;
         }
     }
 
-    /// Removes WireGuard if it is left from when encryption was on. Returns the problem if that fails.
+    /// Removes WireGuard state left over from when encryption was on. Returns the problem if that fails.
     async fn remove_encryption(&self) -> Option<String> {
         let dir = &self.inner.options.state_dir;
         if self.inner.wireguard.is_some() || !wireguard::is_installed(dir) {
@@ -256,18 +269,18 @@ impl Network {
         Some(format!("failed to turn encryption off: {}", removed.await.err()?))
     }
 
-    /// Puts the addresses for Services back if they are gone. Returns what does not work.
-    async fn keep_services(&self) -> Vec<String> {
+    /// Restores the node-local service addresses if they are missing. Returns the problems.
+    async fn restore_service_addresses(&self) -> Vec<String> {
         let addresses = self.inner.services.borrow().clone();
         if addresses.is_empty() {
             return Vec::new();
         }
-        let placed = self.place_services(&addresses).await;
+        let placed = self.set_service_addresses(&addresses).await;
         placed.err().iter().map(ToString::to_string).collect()
     }
 
-    /// Makes what pods of this node need as it was the last time. After a start of the machine it may take long until
-    /// there is an API to ask.
+    /// Restores the bridge and sysctls from the saved settings. After a reboot the API server may be unavailable for a
+    /// long time.
     async fn resume(&self) -> Result<(), Error> {
         let settings = self.inner.settings.borrow().clone();
         let Some(settings) = settings else {
@@ -278,9 +291,9 @@ impl Network {
         let bridge = self.inner.pods.repair(&kernel, &settings).await?;
         self.adapt_bridge(&kernel, &bridge).await?;
         let problems = self
-            .set_sysctls(needs::of_pods(&settings.bridge, &machine, &settings.ranges))
+            .set_sysctls(requirements::of_pods(&settings.bridge, &machine, &settings.ranges))
             .await?;
-        self.tell(Status {
+        self.publish(Status {
             waiting: None,
             problems,
         });
@@ -302,8 +315,8 @@ impl Network {
         }
         let watch = watcher(kube::Api::<Node>::all(client), watcher::Config::default()).default_backoff();
         let mut watch = std::pin::pin!(watch);
-        let mut changes = Changes::follow(&self.inner.options.interfaces());
-        let (mut nodes, mut members) = (Nodes::default(), self.inner.members.subscribe());
+        let mut changes = NetlinkMonitor::follow(&self.inner.options.interfaces());
+        let (mut nodes, mut members) = (NodeCache::default(), self.inner.members.subscribe());
         let mut keyring = self.inner.keyring.subscribe();
         let (mut next, mut retry) = (Instant::now() + RESYNC, RETRY_FIRST);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
@@ -313,16 +326,16 @@ impl Network {
                 event = watch.next() => match event {
                     Some(Ok(event)) => {
                         if nodes.take(event) {
-                            next = next.min(Instant::now() + SETTLE);
+                            next = next.min(Instant::now() + DEBOUNCE);
                         }
                     }
                     Some(Err(error)) => {
-                        tracing::debug!(%error, "watch of Nodes");
+                        tracing::debug!(%error, "failed to watch Nodes");
                         if nodes.all().is_none() {
-                            self.fail(&Error::NotReady(format!("Nodes cannot be watched: {error}")));
+                            self.fail(&Error::NotReady(format!("failed to watch Nodes: {error}")));
                         }
                     }
-                    // It begins again by itself.
+                    // The watcher restarts by itself.
                     None => tokio::time::sleep(RETRY_FIRST).await,
                 },
                 _ = checks.tick() => {
@@ -332,12 +345,12 @@ impl Network {
                         None => false,
                     };
                     if std::mem::replace(&mut firewall_state, now) != now || has_news {
-                        next = next.min(Instant::now() + SETTLE);
+                        next = next.min(Instant::now() + DEBOUNCE);
                     }
                 }
-                _ = members.changed() => next = next.min(Instant::now() + SETTLE),
-                _ = keyring.changed() => next = next.min(Instant::now() + SETTLE),
-                () = changes.next() => next = next.min(Instant::now() + SETTLE),
+                _ = members.changed() => next = next.min(Instant::now() + DEBOUNCE),
+                _ = keyring.changed() => next = next.min(Instant::now() + DEBOUNCE),
+                () = changes.next() => next = next.min(Instant::now() + DEBOUNCE),
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
                         Ok(()) => {
@@ -356,10 +369,10 @@ impl Network {
         }
     }
 
-    /// Makes everything as the Nodes and the machine's interfaces ask for.
-    async fn sync(&self, nodes: &Nodes) -> Result<(), Error> {
+    /// Reconciles the kernel's state with the Nodes and the host's interfaces.
+    async fn sync(&self, nodes: &NodeCache) -> Result<(), Error> {
         let inner = &self.inner;
-        let mut problems = self.keep_services().await;
+        let mut problems = self.restore_service_addresses().await;
         let Some(nodes) = nodes.all() else {
             return Ok(());
         };
@@ -372,19 +385,16 @@ impl Network {
             (None, _) => BTreeMap::new(),
         };
         let Some(plan) = overlay::plan(&inner.options, nodes, &peers, &machine) else {
-            // A node that had addresses keeps them: its Node will be back.
+            // Keep a previously assigned pod CIDR, because the Node will be registered again.
             if inner.settings.borrow().is_none() {
-                self.tell(Status {
-                    waiting: Some(format!(
-                        "the Node {} has no addresses for pods (spec.podCIDRs)",
-                        inner.options.node
-                    )),
+                self.publish(Status {
+                    waiting: Some(format!("Node {} has no pod CIDR (spec.podCIDRs)", inner.options.node)),
                     problems: Vec::new(),
                 });
             }
             return Ok(());
         };
-        // Before any pod can send.
+        // Set up encryption before any pod can send.
         let mut encrypted = None;
         if let (Some(wireguard), Some(keyring), Some(wanted)) = (&inner.wireguard, &keyring, &plan.encrypted) {
             let mut wireguard = wireguard.lock().await;
@@ -394,18 +404,18 @@ impl Network {
             encrypted = index;
             problems.extend(found);
         }
-        problems.extend(self.serve_pods(&plan, &kernel, &machine).await?);
+        problems.extend(self.sync_local_network(&plan, &kernel, &machine).await?);
         let tunnel = inner.options.tunnel.as_ref().filter(|_| plan.needs_vxlan());
         let tunnel = tunnel.map(|tunnel| tunnel.interface.as_str());
         problems.extend(self.guard_overlay(&plan, nodes).await);
         overlay::apply(&kernel, &plan, tunnel, encrypted).await?;
         problems.extend(self.remove_encryption().await);
         for tunnel in tunnel.into_iter().chain(encrypted.map(|_| wireguard::INTERFACE)) {
-            problems.extend(self.set_sysctls(needs::of_tunnel(tunnel)).await?);
+            problems.extend(self.set_sysctls(requirements::of_tunnel(tunnel)).await?);
         }
         inner.pods.collect(&plan.settings).await?;
         problems.extend(plan.problems);
-        self.tell(Status {
+        self.publish(Status {
             waiting: None,
             problems,
         });
@@ -413,7 +423,7 @@ impl Network {
     }
 
     /// Restricts the overlay to members. Returns the problem if that fails.
-    async fn guard_overlay(&self, plan: &Plan, nodes: &BTreeMap<String, Facts>) -> Option<String> {
+    async fn guard_overlay(&self, plan: &Plan, nodes: &BTreeMap<String, NodeInfo>) -> Option<String> {
         let mut members = self.inner.members.borrow().clone();
         members.extend(nodes.values().flat_map(|node| &node.addresses));
         let (link, pods) = (plan.tunnel.as_ref().map(|tunnel| tunnel.link), plan.pods.clone());
@@ -425,8 +435,13 @@ impl Network {
         Some(format!("failed to restrict the VXLAN overlay to members: {error}"))
     }
 
-    /// Makes what pods of this node need, and lets them come. Returns what does not work.
-    async fn serve_pods(&self, plan: &Plan, kernel: &Kernel, machine: &Machine) -> Result<Vec<String>, Error> {
+    /// Sets up the bridge, nftables rules and sysctls for local pods, then allows attaching. Returns the problems.
+    async fn sync_local_network(
+        &self,
+        plan: &Plan,
+        kernel: &Kernel,
+        machine: &HostInterfaces,
+    ) -> Result<Vec<String>, Error> {
         let (inner, settings) = (&self.inner, &plan.settings);
         let bridge = inner.pods.repair(kernel, settings).await?;
         self.adapt_bridge(kernel, &bridge).await?;
@@ -435,11 +450,11 @@ impl Network {
         let (index, mac) = (bridge.index, settings.bridge_mac);
         if let Err(error) = blocking(move || Ok(masquerade::apply(Bridge { index, mac }, &own, &pods, dns)?)).await {
             problems.push(format!(
-                "pods reach neither DNS nor anything outside of the cluster: {error}"
+                "failed to install masquerade rules, so pods cannot reach DNS or external hosts: {error}"
             ));
         }
-        // After the rules, which load conntrack.
-        let needs = needs::of_pods(&settings.bridge, machine, &settings.ranges);
+        // After the nftables rules, which load the conntrack module.
+        let needs = requirements::of_pods(&settings.bridge, machine, &settings.ranges);
         problems.extend(self.set_sysctls(needs).await?);
         if let Err(error) = inner.pods.restore_ports().await {
             problems.push(format!("failed to restore host ports: {error}"));
@@ -447,7 +462,7 @@ impl Network {
         for range in &inner.options.service_ranges {
             if let Err(error) = kernel.ensure_routable(*range, index).await {
                 problems.push(format!(
-                    "the host reaches no Services until it has a default route: {error}"
+                    "the host cannot reach Services until it has a default route: {error}"
                 ));
             }
         }
@@ -457,39 +472,41 @@ impl Network {
         if inner.settings.borrow().as_ref() != Some(settings) {
             let (stored, dir) = (settings.clone(), inner.options.state_dir.clone());
             blocking(move || stored.store(&dir)).await?;
-            tracing::info!(ranges = ?settings.ranges, mtu = settings.mtu, "pods of this node can have addresses");
+            tracing::info!(ranges = ?settings.ranges, mtu = settings.mtu, "pod network is ready");
             inner.settings.send_replace(Some(settings.clone()));
         }
         if let Some(install) = inner.options.install.clone() {
             let dir = inner.options.state_dir.clone();
             if let Err(error) = blocking(move || plugin::install(&install, &dir)).await {
-                problems.push(format!("other runtimes cannot use the network: {error}"));
+                problems.push(format!(
+                    "failed to install the CNI plugin for external runtimes: {error}"
+                ));
             }
         }
         Ok(problems)
     }
 
-    /// Tells that something did not work. Pods may come nevertheless, if what they need is there.
+    /// Publishes a sync failure. Pods can still be attached if settings exist.
     fn fail(&self, error: &Error) {
-        tracing::debug!(%error, "the network is not as it should be yet");
+        tracing::debug!(%error, "failed to sync the pod network");
         let waiting = match self.inner.settings.borrow().as_ref() {
             Some(_) => None,
             None => Some(error.to_string()),
         };
-        self.tell(Status {
+        self.publish(Status {
             waiting,
             problems: vec![error.to_string()],
         });
     }
 
-    async fn set_sysctls(&self, settings: Vec<sysctl::Setting>) -> Result<Vec<String>, Error> {
+    async fn set_sysctls(&self, settings: Vec<sysctl::Sysctl>) -> Result<Vec<String>, Error> {
         let before = self.inner.before.clone();
         let options = self.inner.options.clone();
         blocking(move || before.set(&settings, &options.interfaces())).await
     }
 
-    /// Says how the network is, and what is new about that.
-    fn tell(&self, status: Status) {
+    /// Publishes the status and logs new problems.
+    fn publish(&self, status: Status) {
         self.inner.status.send_if_modified(|before| {
             if *before == status {
                 return false;
@@ -499,7 +516,7 @@ impl Network {
                 .iter()
                 .filter(|problem| !before.problems.contains(*problem))
             {
-                tracing::debug!(problem, "pod network");
+                tracing::debug!(problem, "pod network has a new problem");
             }
             *before = status;
             true

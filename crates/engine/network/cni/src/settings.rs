@@ -1,5 +1,5 @@
-//! What a pod of this node gets: written by the daemon, read by the CNI plugin and by a daemon that has just started and
-//! does not reach the API yet.
+//! Saved pod network settings of this node (`settings.json`). The daemon writes them. The CNI plugin reads them, and so
+//! does a restarted daemon that cannot reach the API server yet.
 
 use std::path::{Path, PathBuf};
 
@@ -10,20 +10,20 @@ use crate::error::Error;
 use crate::files;
 use crate::names::Mac;
 
-/// Largest file of settings, in bytes.
+/// Maximum size of the settings file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What a pod of this node gets.
+/// Parameters for attaching pods on this node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Settings {
-    /// The bridge that pods are on.
+    /// Name of the pod bridge.
     pub bridge: String,
-    /// Its hardware address.
+    /// MAC address of the bridge.
     pub bridge_mac: Mac,
-    /// Where addresses are from: one of each. `spec.podCIDRs` of the Node.
+    /// The Node's `spec.podCIDRs`. A pod gets one IP from each.
     pub ranges: Vec<IpNet>,
-    /// Bytes in a packet.
+    /// MTU of pod interfaces.
     pub mtu: u32,
 }
 
@@ -32,7 +32,7 @@ impl Settings {
         dir.join("settings.json")
     }
 
-    /// The settings in `dir`, if there are any.
+    /// Loads the settings from `dir`, if they exist.
     pub fn load(dir: &Path) -> Result<Option<Self>, Error> {
         let path = Self::path(dir);
         let Some(content) = files::read(&path, FILE_BYTES_MAX)? else {
@@ -42,12 +42,12 @@ impl Settings {
             Ok(settings) => Ok(Some(settings)),
             Err(error) => Err(Error::Content {
                 path,
-                why: format!("{error}. The daemon of the node writes it anew"),
+                why: format!("{error}. The node's engenho daemon rewrites this file"),
             }),
         }
     }
 
-    /// Puts the settings into `dir`.
+    /// Saves the settings in `dir`.
     pub fn store(&self, dir: &Path) -> Result<(), Error> {
         let path = Self::path(dir);
         let content = serde_json::to_vec_pretty(self).map_err(|error| Error::Content {
@@ -57,7 +57,7 @@ impl Settings {
         files::replace(&path, &content, 0o600)
     }
 
-    /// Removes the settings in `dir`. Pods get nothing from then on.
+    /// Removes the settings from `dir`. No pod can be attached afterwards.
     pub fn remove(dir: &Path) -> Result<(), Error> {
         files::remove(&Self::path(dir))
     }

@@ -14,8 +14,8 @@ const CHAINS: [&str; 2] = ["FORWARD", "INPUT"];
 
 /// Returns the rules of a chain, as `iptables -S` prints them.
 ///
-/// On the host, pods may reach what a Service or the DNS redirect leads to, and the kubelet, which authenticates its
-/// clients. The host's other ports stay closed to them.
+/// On the host, pods may reach the DNAT targets of Services and of the DNS redirect, and the kubelet, which
+/// authenticates its clients. The host's other ports stay closed to them.
 fn rules(chain: &str, options: &Options, ipv6: bool) -> Vec<String> {
     let bridge = &options.bridge;
     let matches: Vec<String> = if chain == "FORWARD" {
@@ -34,7 +34,7 @@ fn rules(chain: &str, options: &Options, ipv6: bool) -> Vec<String> {
         .collect()
 }
 
-/// Adds the rules to each chain that filters. Returns what failed.
+/// Adds the rules to each chain that filters. Returns the problems.
 pub(crate) async fn open(options: &Options, ranges: &[IpNet]) -> Vec<String> {
     let mut problems = Vec::new();
     for (program, ipv6) in PROGRAMS.into_iter().zip([false, true]) {
@@ -42,11 +42,11 @@ pub(crate) async fn open(options: &Options, ranges: &[IpNet]) -> Vec<String> {
             continue;
         }
         for chain in CHAINS {
-            // Without the program, or a kernel for it, there are no such rules.
+            // If the program or its kernel support is missing, there are no iptables rules.
             let listed = run(program, &format!("-S {chain}")).await.unwrap_or_default();
             for rule in missing(&listed, rules(chain, options, ipv6)) {
                 if let Err(error) = run(program, &format!("-I {rule}")).await {
-                    problems.push(format!("the host's firewall may drop the traffic of pods: {error}"));
+                    problems.push(format!("the host's firewall may drop pod traffic: {error}"));
                 }
             }
         }
@@ -72,7 +72,7 @@ fn has(listed: &str, rule: &str) -> bool {
     listed.lines().any(|line| line.trim().strip_prefix("-A ") == Some(rule))
 }
 
-/// Returns the rules that a chain lacks. One that accepts everything needs none.
+/// Returns the rules that a chain lacks. A chain that accepts everything needs none.
 fn missing(listed: &str, mut rules: Vec<String>) -> Vec<String> {
     let is_open = listed
         .lines()

@@ -1,7 +1,8 @@
-//! Host firewalls. A packet has to pass every table, so no rule of ours can overrule another program's drop.
+//! Coexistence with host firewalls (iptables and nftables). A packet must pass every table, so none of our rules can
+//! override another program's drop.
 //!
-//! `iptables` adds accept rules to the chains of ufw and Docker. `nftables` only reports: firewalld and `nftables.conf` own
-//! their tables, and replace them at each reload.
+//! `iptables` adds accept rules to the chains of ufw and Docker. `nftables` only reports: firewalld and `nftables.conf`
+//! own their tables, and replace them at each reload.
 
 mod iptables;
 mod nftables;
@@ -10,30 +11,32 @@ use std::io;
 use std::process::Stdio;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::process::Command;
 
 pub(crate) use self::iptables::{close, open};
 use crate::blocking::blocking;
 use crate::options::Options;
 
-/// Deadline of one call of `iptables` or `nft`.
-const CALL: Duration = Duration::from_secs(10);
+/// Timeout of one `iptables` or `nft` invocation.
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns a number that changes with every change of the host's nftables ruleset.
 pub(crate) async fn generation() -> Option<u32> {
     blocking(|| Ok(engenho_nft::Netlink::open()?.generation()?)).await.ok()
 }
 
-/// Describes each firewall that drops the traffic of pods and that engenho does not open, with the commands that do.
-pub async fn foreign_firewalls(options: &Options) -> Vec<String> {
-    nftables::blocking_tables(options).await
+/// Returns a warning, with the commands that fix it, for each firewall that drops pod traffic and that engenho does not
+/// open itself.
+pub fn foreign_firewalls(options: &Options) -> BoxFuture<'_, Vec<String>> {
+    Box::pin(async move { nftables::blocking_tables(options).await })
 }
 
 /// Runs a program and returns its output.
 async fn run(program: &str, arguments: &[&str]) -> io::Result<String> {
     let mut command = Command::new(program);
     command.args(arguments).stdin(Stdio::null()).kill_on_drop(true);
-    let output = tokio::time::timeout(CALL, command.output()).await??;
+    let output = tokio::time::timeout(TIMEOUT, command.output()).await??;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

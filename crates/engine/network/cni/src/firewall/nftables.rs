@@ -1,4 +1,4 @@
-//! Finds nftables tables of other programs that drop by default and make no exception for pods.
+//! Detection of other programs' nftables tables that drop by default and make no exception for pods.
 
 use serde_json::Value;
 
@@ -6,10 +6,10 @@ use super::{iptables, run};
 use crate::options::Options;
 use crate::wireguard;
 
-/// Most tables that are examined.
+/// Maximum number of tables to examine.
 const TABLES_MAX: usize = 32;
 
-/// Describes each such table. A host without `nft` has none.
+/// Returns a warning for each such table. Returns none if `nft` is not installed.
 pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
     let mut problems = Vec::new();
     let listed = run("nft", &["list", "tables"]).await.unwrap_or_default();
@@ -18,7 +18,7 @@ pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
             continue;
         };
         let program = if family == "ip6" { "ip6tables" } else { "iptables" };
-        // Only iptables' own table is open to it.
+        // The `iptables` module can open only iptables' own table.
         let is_of_iptables =
             async || family != "inet" && name == "filter" && iptables::run(program, "-S INPUT").await.is_ok();
         if name.starts_with("engenho") || is_of_iptables().await {
@@ -33,9 +33,9 @@ pub(super) async fn blocking_tables(options: &Options) -> Vec<String> {
 }
 
 fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
-    // The owner has named our interfaces, in whatever way.
+    // A table that mentions our interfaces in any way counts as configured for them.
     let is_named = |interface: &str| json.contains(&format!("\"{interface}\""));
-    // Whoever lists the VXLAN interface has to list WireGuard's too.
+    // A table that lists the VXLAN interface must also list the WireGuard interface.
     let lacks_wireguard = options.encryption.is_some()
         && options
             .tunnel
@@ -80,7 +80,7 @@ fn describe(table: &str, json: &str, options: &Options) -> Option<String> {
         format!("run `nft '{script}'` and add these rules to /etc/nftables.conf")
     };
     Some(format!(
-        "the firewall in the nftables table {table} drops the traffic of pods: {fix}"
+        "the firewall in the nftables table {table} drops pod traffic: {fix}"
     ))
 }
 

@@ -1,7 +1,7 @@
-//! Addresses of this node's pods: leases in a file that the daemon and the CNI plugin share.
+//! Host-local IPAM: pod IP leases in a file that the daemon and the CNI plugin share.
 //!
-//! The file's name has the identifier of the machine's present run (`boot_id`): after a start of the machine no pod is
-//! left that could hold an address, and what was half written when the power went is never read.
+//! The file name contains the kernel's `boot_id`. No pod survives a reboot, so earlier leases are ignored, and a file
+//! that was half written at a power loss is never read.
 
 mod plan;
 
@@ -9,43 +9,43 @@ use std::path::{Path, PathBuf};
 
 use ipnet::IpNet;
 
-pub(crate) use self::plan::{Holder, Lease, Leases, gateway};
+pub(crate) use self::plan::{Lease, LeaseRequest, Leases, gateway};
 use crate::error::Error;
 use crate::files::{self, Lock};
 use crate::kernel;
 
-/// Changes with each start of the machine.
+/// Source of an ID that changes at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
-/// Largest file of leases, in bytes: some hundred thousand of them.
+/// Maximum size of the lease file, in bytes. Enough for several hundred thousand leases.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// Most leases of a node.
+/// Maximum number of leases per node.
 const LEASES_MAX: usize = 65_536;
 
-/// The leases of a node on disk. Every call blocks, for milliseconds as a rule and for ten seconds at most.
+/// The on-disk lease store. Every method blocks, usually for milliseconds and at most for ten seconds.
 #[derive(Debug, Clone)]
 pub(crate) struct Store {
     dir: PathBuf,
 }
 
 impl Store {
-    /// The store in `dir`. Nothing is read yet.
+    /// Uses the store in `dir`. Reads nothing yet.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
-    /// All leases.
+    /// Reads all leases.
     pub fn read(&self) -> Result<Leases, Error> {
         self.read_file(&self.path()?)
     }
 
-    /// Gives the attachment `key` its addresses, one of each range.
-    pub fn take(&self, key: &str, ranges: &[IpNet], holder: Holder<'_>) -> Result<Lease, Error> {
+    /// Allocates one IP from each range to the attachment `key`.
+    pub fn take(&self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, Error> {
         let change = |leases: &mut Leases| {
             if leases.held.len() >= LEASES_MAX {
                 return Err(Error::invalid(
                     "number of pods",
                     leases.held.len() + 1,
-                    "a node can have 65536",
+                    "must be at most 65536 per node",
                 ));
             }
             leases.take(key, ranges, holder).map_err(|full| Error::Exhausted {
@@ -54,13 +54,13 @@ impl Store {
             })
         };
         match self.update(change) {
-            // Pods that went without a word still have theirs.
+            // Pods that vanished without a detach still hold leases.
             Err(Error::Exhausted { .. }) if !self.release_gone()?.is_empty() => self.update(change),
             taken => taken,
         }
     }
 
-    /// Takes back the addresses of the attachment `key`.
+    /// Releases the IPs of the attachment `key`.
     pub fn release(&self, key: &str) -> Result<Option<Lease>, Error> {
         if self.read()?.held.contains_key(key) {
             return self.update(|leases| Ok(leases.release(key)));
@@ -68,8 +68,7 @@ impl Store {
         Ok(None)
     }
 
-    /// Takes back the addresses of pods that are gone: neither the path of their network namespace nor their interface on
-    /// the machine is there. Their keys are returned.
+    /// Releases the leases of pods whose network namespace path and host veth are both gone. Returns their keys.
     pub fn release_gone(&self) -> Result<Vec<String>, Error> {
         let interfaces = kernel::interfaces()?;
         let is_gone = |key: &str, lease: &Lease| !lease.netns.exists() && !interfaces.contains(key);
@@ -79,7 +78,7 @@ impl Store {
         self.release_if(is_gone)
     }
 
-    /// Removes the leases of earlier runs of the machine, or with `all` the present ones as well.
+    /// Removes the lease files of earlier boots, and with `all` also the current one.
     pub fn clear(&self, all: bool) -> Result<(), Error> {
         let present = self.path()?;
         let entries = match std::fs::read_dir(&self.dir) {
@@ -120,7 +119,7 @@ impl Store {
         match files::read(path, FILE_BYTES_MAX)? {
             Some(content) => serde_json::from_slice(&content).map_err(|error| Error::Content {
                 path: path.to_owned(),
-                why: format!("{error}. Once no pod runs on this machine it can be removed"),
+                why: format!("{error}. The file can be removed once no pod runs on this host"),
             }),
             None => Ok(Leases::default()),
         }
@@ -149,7 +148,7 @@ mod tests {
     use super::*;
 
     fn take(store: &Store, key: &str, netns: &str, range: IpNet) -> Result<IpAddr, Error> {
-        let holder = Holder {
+        let holder = LeaseRequest {
             id: key,
             interface: "eth0",
             netns: Path::new(netns),
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn many_at_once_get_different_addresses() {
+    fn concurrent_allocations_get_distinct_ips() {
         let dir = tempfile::tempdir().unwrap();
         let range: IpNet = "10.1.0.0/24".parse().unwrap();
         let many = |thread: usize| {
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_pods_that_are_gone_come_back_when_none_is_left() {
+    fn stale_leases_are_reclaimed_when_the_range_is_exhausted() {
         let dir = tempfile::tempdir().unwrap();
         let (store, range) = (Store::new(dir.path()), "10.1.0.0/30".parse().unwrap());
         let here = "/proc/self/ns/net";
@@ -184,7 +183,7 @@ mod tests {
         let full = take(&store, "b", here, range).unwrap_err();
         assert_eq!(
             full.to_string(),
-            "all 1 addresses of 10.1.0.0/30 are in use by pods of this node"
+            "no free IP in pod CIDR 10.1.0.0/30: all 1 addresses are allocated to pods on this node"
         );
         assert!(store.release("a").unwrap().is_some());
         take(&store, "c", "/proc/self/nowhere", range).unwrap();
@@ -195,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_file_says_the_way_out() {
+    fn corrupt_lease_file_error_names_the_remedy() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::new(dir.path());
         std::fs::write(store.path().unwrap(), "{").unwrap();

@@ -1,4 +1,4 @@
-//! Which pod has which address, decided without looking at anything.
+//! Round-robin allocation of pod IPs from the node's pod CIDRs. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,59 +7,59 @@ use std::path::{Path, PathBuf};
 use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 
-/// The first address of a range is that of the network, the second that of the gateway.
+/// Offset of the first allocatable IP. Offset 0 is the network address and offset 1 the gateway.
 const FIRST: u128 = 2;
 
-/// What one attachment holds.
+/// The IPs allocated to one attachment.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Lease {
-    /// The sandbox.
+    /// Sandbox ID.
     pub id: String,
-    /// The interface in it.
+    /// Name of the interface in the pod.
     pub interface: String,
-    /// The path of its network namespace.
+    /// Path of the sandbox's network namespace.
     pub netns: PathBuf,
-    /// One address of each of the node's ranges, in their order.
+    /// One IP from each of the node's pod CIDRs, in their order.
     pub addresses: Vec<IpAddr>,
-    /// Whether ports of the machine lead to it.
+    /// True if the pod has host ports.
     pub ports: bool,
 }
 
-/// Who wants addresses.
+/// The attachment that requests a lease.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Holder<'a> {
-    /// The sandbox.
+pub(crate) struct LeaseRequest<'a> {
+    /// Sandbox ID.
     pub id: &'a str,
-    /// The interface in it.
+    /// Name of the interface in the pod.
     pub interface: &'a str,
-    /// The path of its network namespace.
+    /// Path of the sandbox's network namespace.
     pub netns: &'a Path,
-    /// Whether ports of the machine will lead to it.
+    /// True if the pod will have host ports.
     pub ports: bool,
 }
 
-/// All leases of a node, by the name of the pod's interface on the machine.
+/// All leases of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct Leases {
-    /// Who has what.
+    /// Leases by the name of the pod's host veth.
     pub held: BTreeMap<String, Lease>,
-    /// The address of each range that was given last. The next is looked for after it, so that one that was just
-    /// returned rests for as long as possible: peers may still know it.
+    /// The most recently allocated IP of each range. Allocation continues after it, so a released IP stays unused for
+    /// as long as possible: peers may still have it cached.
     pub last: BTreeMap<IpNet, IpAddr>,
 }
 
-/// A range has no address left, or never had one.
+/// A range has no free IP, or is too small to have any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Full {
-    /// Which.
+pub(crate) struct RangeExhausted {
+    /// The exhausted range.
     pub range: IpNet,
-    /// How many addresses it has for pods.
+    /// Number of allocatable IPs in the range.
     pub count: u128,
 }
 
 impl Leases {
-    /// Gives an address of each range to the attachment `key`. It keeps those that it has already.
-    pub fn take(&mut self, key: &str, ranges: &[IpNet], holder: Holder<'_>) -> Result<Lease, Full> {
+    /// Allocates one IP from each range to the attachment `key`, which keeps the IPs that it already holds.
+    pub fn take(&mut self, key: &str, ranges: &[IpNet], holder: LeaseRequest<'_>) -> Result<Lease, RangeExhausted> {
         let before = self.held.remove(key);
         let taken: BTreeSet<IpAddr> = self
             .held
@@ -93,18 +93,18 @@ impl Leases {
         Ok(lease)
     }
 
-    /// Takes back what the attachment `key` holds.
+    /// Releases the lease of the attachment `key`.
     pub fn release(&mut self, key: &str) -> Option<Lease> {
         self.held.remove(key)
     }
 }
 
-/// The first address after `last` that is not taken.
-fn next(range: IpNet, last: Option<IpAddr>, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, Full> {
+/// Returns the first free IP after `last`, wrapping around.
+fn next(range: IpNet, last: Option<IpAddr>, taken: &BTreeSet<IpAddr>) -> Result<IpAddr, RangeExhausted> {
     let (base, end) = usable(range);
     let count = end.saturating_sub(FIRST - 1);
     let mut offset = last.map_or(FIRST, |last| number(last).wrapping_sub(base).saturating_add(1));
-    // Of one more address than are taken, one is free.
+    // Among `taken.len() + 1` candidates, at least one is free.
     for _ in 0..=count.min(taken.len() as u128) {
         if !(FIRST..=end).contains(&offset) {
             offset = FIRST;
@@ -115,11 +115,11 @@ fn next(range: IpNet, last: Option<IpAddr>, taken: &BTreeSet<IpAddr>) -> Result<
         }
         offset = offset.wrapping_add(1);
     }
-    Err(Full { range, count })
+    Err(RangeExhausted { range, count })
 }
 
-/// The number of a range's first address, and the offset of the last that a pod can have. IPv4 ends with the address for
-/// broadcasts.
+/// Returns the network address as a number, and the offset of the last allocatable IP. The IPv4 broadcast address is
+/// excluded.
 fn usable(range: IpNet) -> (u128, u128) {
     let bits = u32::from(range.max_prefix_len() - range.prefix_len());
     let size_less_one = match 1_u128.checked_shl(bits) {
@@ -130,7 +130,7 @@ fn usable(range: IpNet) -> (u128, u128) {
     (number(range.network()), size_less_one.saturating_sub(broadcast))
 }
 
-/// The address of the gateway: the first that is not that of the network. None in a range of a single address.
+/// Returns the gateway IP, the first after the network address. `None` if the range is too small.
 pub(crate) fn gateway(range: IpNet) -> Option<IpAddr> {
     let (base, end) = usable(range);
     (end >= 1).then(|| address(range, base + 1))
@@ -145,7 +145,7 @@ fn number(address: IpAddr) -> u128 {
 
 fn address(range: IpNet, number: u128) -> IpAddr {
     match range {
-        // Within a range of IPv4, so that it has 32 bits.
+        // The number is inside an IPv4 range, so it fits 32 bits.
         IpNet::V4(_) => IpAddr::V4(Ipv4Addr::from(number as u32)),
         IpNet::V6(_) => IpAddr::V6(Ipv6Addr::from(number)),
     }

@@ -1,4 +1,4 @@
-//! Tests of which pod gets which address.
+//! Tests of pod IP allocation.
 
 use std::collections::BTreeMap;
 
@@ -10,8 +10,8 @@ fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
-fn take(leases: &mut Leases, key: &str, ranges: &[IpNet]) -> Result<Vec<IpAddr>, Full> {
-    let holder = Holder {
+fn take(leases: &mut Leases, key: &str, ranges: &[IpNet]) -> Result<Vec<IpAddr>, RangeExhausted> {
+    let holder = LeaseRequest {
         id: key,
         interface: "eth0",
         netns: Path::new("/proc/1/ns/net"),
@@ -26,7 +26,7 @@ fn text(addresses: &[IpAddr]) -> String {
 }
 
 #[test]
-fn addresses_are_given_in_turn_and_reused_late() {
+fn ips_are_allocated_round_robin() {
     let (mut leases, range) = (Leases::default(), [net("10.244.1.0/29")]);
     for (key, address) in [("a", "10.244.1.2"), ("b", "10.244.1.3"), ("c", "10.244.1.4")] {
         assert_eq!(text(&take(&mut leases, key, &range).unwrap()), address);
@@ -36,7 +36,7 @@ fn addresses_are_given_in_turn_and_reused_late() {
     for (key, address) in [("d", "10.244.1.5"), ("e", "10.244.1.6"), ("f", "10.244.1.2")] {
         assert_eq!(text(&take(&mut leases, key, &range).unwrap()), address);
     }
-    let full = Full {
+    let full = RangeExhausted {
         range: range[0],
         count: 5,
     };
@@ -45,7 +45,7 @@ fn addresses_are_given_in_turn_and_reused_late() {
 }
 
 #[test]
-fn both_families_come_in_the_order_of_the_ranges() {
+fn dual_stack_ips_follow_the_order_of_the_ranges() {
     let mut leases = Leases::default();
     let ranges = [net("fd00:1::/64"), net("10.0.0.0/24")];
     assert_eq!(text(&take(&mut leases, "a", &ranges).unwrap()), "fd00:1::2 10.0.0.2");
@@ -56,7 +56,7 @@ fn both_families_come_in_the_order_of_the_ranges() {
 }
 
 #[test]
-fn ranges_without_room_are_full() {
+fn too_small_ranges_are_exhausted() {
     for (range, gateway) in [
         ("10.0.0.1/32", None),
         ("10.0.0.0/31", None),
@@ -78,10 +78,10 @@ fn ranges_without_room_are_full() {
 }
 
 proptest! {
-    /// Whatever comes and goes: no address twice, none outside, none of the network, gateway or broadcast, and a pod is
-    /// refused only if all are taken.
+    /// For any sequence of allocations and releases, IPs are unique, inside the range, and never the network, gateway
+    /// or broadcast address. Allocation fails only if the range is full.
     #[test]
-    fn no_address_is_given_twice(steps in prop::collection::vec((0_u8..24, any::<bool>()), 1..200), prefix in 27_u8..=30) {
+    fn no_ip_is_allocated_twice(steps in prop::collection::vec((0_u8..24, any::<bool>()), 1..200), prefix in 27_u8..=30) {
         let range = IpNet::new("192.168.7.0".parse().unwrap(), prefix).unwrap();
         let room = (1_usize << (32 - prefix)) - 3;
         let mut leases = Leases::default();

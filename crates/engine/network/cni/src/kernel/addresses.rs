@@ -1,4 +1,4 @@
-//! Addresses of interfaces, routes, and who is behind an address.
+//! Interface addresses, routes, neighbour (ARP and NDP) entries and VXLAN FDB entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,51 +16,51 @@ use netlink_packet_route::route::{
 use rustix::io::Errno;
 
 use super::links::{Link, family};
-use super::{Doing, Kernel, allow};
+use super::{Context, Kernel, ignore_errno};
 use crate::error::Error;
 use crate::names::Mac;
 
-/// Marks routes of ours (`rtm_protocol`), so that those of others are left alone. Not in use by a routing program.
+/// `rtm_protocol` value that marks our routes, so that other routes are left alone. No routing daemon uses it.
 const PROTOCOL: RouteProtocol = RouteProtocol::Other(101);
 
-/// An address on an interface.
+/// An address to assign to an interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Placed {
-    /// The address, and the network that is behind the interface.
+pub(crate) struct InterfaceAddress {
+    /// The address, with the prefix length of the connected subnet.
     pub address: IpNet,
-    /// Whether the machine takes it as its own address when it sends something elsewhere.
+    /// True if the host may select it as the source address of outgoing traffic.
     pub as_source: bool,
 }
 
-/// A route to pods.
+/// The next hop of a route.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Hop {
-    /// Through which address.
+pub(crate) struct NextHop {
+    /// Gateway address.
     pub via: IpAddr,
-    /// Behind which interface.
+    /// Index of the outgoing interface.
     pub index: u32,
 }
 
 impl Kernel {
-    /// All addresses of the machine, with the numbers of their interfaces.
+    /// Lists all addresses, each with the index of its interface.
     pub async fn addresses(&self) -> Result<Vec<(u32, IpNet)>, Error> {
         let messages: Result<Vec<_>, _> = self.handle.address().get().execute().try_collect().await;
-        let messages = messages.doing(|| "addresses".to_owned())?;
+        let messages = messages.context(|| "list addresses".to_owned())?;
         Ok(messages.iter().filter_map(address_of).collect())
     }
 
-    /// Gives an interface these addresses, and takes all others from it but those that `kept` speaks for.
+    /// Assigns the `wanted` addresses to an interface, and removes all others except those that `kept` accepts.
     pub async fn set_addresses(
         &self,
         link: &Link,
-        wanted: &[Placed],
+        wanted: &[InterfaceAddress],
         kept: impl Fn(IpNet) -> bool,
     ) -> Result<(), Error> {
         let (index, name) = (link.index, &link.name);
         let messages = self.handle.address().get().set_link_index_filter(index).execute();
         let messages: Result<Vec<_>, _> = messages.try_collect().await;
         let mut present = BTreeSet::new();
-        for message in messages.doing(|| format!("addresses of {name}"))? {
+        for message in messages.context(|| format!("list the addresses of {name}"))? {
             let Some((_, address)) = address_of(&message) else {
                 continue;
             };
@@ -68,8 +68,8 @@ impl Kernel {
                 present.insert(address);
             } else if !is_link_local(address.addr()) && !kept(address) {
                 let deleted = self.handle.address().del(message).execute().await;
-                allow(
-                    deleted.doing(|| format!("taking {address} from {name}")),
+                ignore_errno(
+                    deleted.context(|| format!("remove address {address} from {name}")),
                     &[Errno::ADDRNOTAVAIL],
                 )?;
             }
@@ -80,8 +80,9 @@ impl Kernel {
         Ok(())
     }
 
-    /// Gives an interface an address that is usable at once: nobody else can have it, so nobody is asked (RFC 4862, 5.4).
-    pub async fn add_address(&self, index: u32, name: &str, placed: Placed) -> Result<(), Error> {
+    /// Adds an address that is usable at once. It cannot be in use elsewhere, so duplicate address detection (RFC 4862,
+    /// 5.4) is skipped.
+    pub async fn add_address(&self, index: u32, name: &str, placed: InterfaceAddress) -> Result<(), Error> {
         let address = placed.address;
         let mut request = self.handle.address().add(index, address.addr(), address.prefix_len());
         let message = request.message_mut();
@@ -99,25 +100,28 @@ impl Kernel {
             }
         }
         let added = request.execute().await;
-        allow(added.doing(|| format!("giving {address} to {name}")), &[Errno::EXIST])
+        ignore_errno(
+            added.context(|| format!("add address {address} to {name}")),
+            &[Errno::EXIST],
+        )
     }
 
-    /// Makes `gateway` the way to everywhere, though no network of the interface has it.
+    /// Adds an `onlink` default route via `gateway`, which is in no subnet of the interface.
     pub async fn add_default_route(&self, index: u32, gateway: IpAddr) -> Result<(), Error> {
         let everywhere = IpNet::new_assert(unspecified(gateway), 0);
-        let message = route_message(everywhere, Hop { via: gateway, index }, true, RouteProtocol::Static);
+        let message = route_message(everywhere, NextHop { via: gateway, index }, true, RouteProtocol::Static);
         let added = self.handle.route().add(message).execute().await;
-        added.doing(|| format!("route through {gateway}"))
+        added.context(|| format!("add a default route via {gateway}"))
     }
 
-    /// The routes that [`Kernel::set_route`] made.
-    pub async fn routes(&self) -> Result<BTreeMap<IpNet, Hop>, Error> {
+    /// Lists the routes that [`Kernel::set_route`] created.
+    pub async fn routes(&self) -> Result<BTreeMap<IpNet, NextHop>, Error> {
         let mut routes = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let mut message = RouteMessage::default();
             message.header.address_family = family;
             let mut messages = Box::pin(self.handle.route().get(message).execute());
-            while let Some(message) = messages.try_next().await.doing(|| "routes".to_owned())? {
+            while let Some(message) = messages.try_next().await.context(|| "list routes".to_owned())? {
                 if is_ours(&message) {
                     routes.extend(hop_of(&message));
                 }
@@ -126,18 +130,18 @@ impl Kernel {
         Ok(routes)
     }
 
-    /// Routes `range` to an interface if the host has no default route. Without some route, the host's own connections to
-    /// Services fail before they are translated. The route goes with the interface.
+    /// Routes `range` to an interface if the host has no default route. Without any route, the host's own connections
+    /// to Services fail before DNAT. The route is removed with the interface.
     pub async fn ensure_routable(&self, range: IpNet, index: u32) -> Result<(), Error> {
         let mut message = RouteMessage::default();
         message.header.address_family = family(range.addr());
         let routes: Result<Vec<_>, _> = self.handle.route().get(message).execute().try_collect().await;
-        if routes.doing(|| "routes".to_owned())?.iter().any(is_default) {
+        if routes.context(|| "list routes".to_owned())?.iter().any(is_default) {
             return Ok(());
         }
         let mut route = route_message(
             range,
-            Hop {
+            NextHop {
                 via: range.addr(),
                 index,
             },
@@ -149,27 +153,27 @@ impl Kernel {
             .retain(|attribute| !matches!(attribute, RouteAttribute::Gateway(_)));
         route.header.scope = RouteScope::Link;
         let added = self.handle.route().add(route).execute().await;
-        allow(added.doing(|| format!("route to {range}")), &[Errno::EXIST])
+        ignore_errno(added.context(|| format!("add a route to {range}")), &[Errno::EXIST])
     }
 
-    /// Makes `hop` the way to `destination`, whatever it was before.
-    pub async fn set_route(&self, destination: IpNet, hop: Hop, onlink: bool) -> Result<(), Error> {
+    /// Adds or replaces the route to `destination`.
+    pub async fn set_route(&self, destination: IpNet, hop: NextHop, onlink: bool) -> Result<(), Error> {
         let message = route_message(destination, hop, onlink, PROTOCOL);
         let added = self.handle.route().add(message).replace().execute().await;
-        added.doing(|| format!("route to {destination} through {}", hop.via))
+        added.context(|| format!("add a route to {destination} via {}", hop.via))
     }
 
-    /// Removes a route that [`Kernel::set_route`] made. Fine if there is none.
-    pub async fn delete_route(&self, destination: IpNet, hop: Hop) -> Result<(), Error> {
+    /// Deletes a route that [`Kernel::set_route`] created. Succeeds if it does not exist.
+    pub async fn delete_route(&self, destination: IpNet, hop: NextHop) -> Result<(), Error> {
         let message = route_message(destination, hop, false, PROTOCOL);
         let deleted = self.handle.route().del(message).execute().await;
-        allow(
-            deleted.doing(|| format!("removing the route to {destination}")),
+        ignore_errno(
+            deleted.context(|| format!("delete the route to {destination}")),
             &[Errno::SRCH, Errno::NOENT],
         )
     }
 
-    /// The addresses behind an interface that somebody set, with their hardware addresses.
+    /// Lists the permanent neighbour entries of an interface.
     pub async fn neighbours(&self, index: u32) -> Result<BTreeMap<IpAddr, Mac>, Error> {
         let mut found = BTreeMap::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
@@ -184,14 +188,14 @@ impl Kernel {
         Ok(found)
     }
 
-    /// Says which hardware address an address behind an interface has.
+    /// Adds or replaces a permanent neighbour entry.
     pub async fn set_neighbour(&self, index: u32, address: IpAddr, mac: Mac) -> Result<(), Error> {
         let request = self.handle.neighbours().add(index, address).link_layer_address(&mac);
         let set = request.replace().execute().await;
-        set.doing(|| format!("neighbour {address}"))
+        set.context(|| format!("add a neighbour entry for {address}"))
     }
 
-    /// Forgets what [`Kernel::set_neighbour`] said. Fine if it did not.
+    /// Deletes a neighbour entry. Succeeds if it does not exist.
     pub async fn delete_neighbour(&self, index: u32, address: IpAddr) -> Result<(), Error> {
         let mut message = NeighbourMessage::default();
         message.header.family = family(address);
@@ -202,25 +206,28 @@ impl Kernel {
         }));
         let deleted = self.handle.neighbours().del(message).execute().await;
         let gone = [Errno::NOENT, Errno::NODEV, Errno::NXIO];
-        allow(deleted.doing(|| format!("forgetting neighbour {address}")), &gone)
+        ignore_errno(
+            deleted.context(|| format!("delete the neighbour entry for {address}")),
+            &gone,
+        )
     }
 
-    /// The machines that a tunnel sends to, by the hardware address of their end.
-    pub async fn forwards(&self, index: u32) -> Result<BTreeMap<Mac, IpAddr>, Error> {
+    /// Lists the FDB of a VXLAN interface: the underlay IP for each remote MAC address.
+    pub async fn fdb_entries(&self, index: u32) -> Result<BTreeMap<Mac, IpAddr>, Error> {
         let messages = self.neighbour_messages(index, AddressFamily::Bridge).await?;
         let forward = |message: &NeighbourMessage| Some((mac_of(message)?, destination_of(message)?));
         Ok(messages.iter().filter_map(forward).collect())
     }
 
-    /// Says which machine has the end of the tunnel with this hardware address.
-    pub async fn set_forward(&self, index: u32, mac: Mac, machine: IpAddr) -> Result<(), Error> {
+    /// Adds or replaces the FDB entry that sends frames for `mac` to the underlay IP `machine`.
+    pub async fn set_fdb_entry(&self, index: u32, mac: Mac, machine: IpAddr) -> Result<(), Error> {
         let request = self.handle.neighbours().add_bridge(index, &mac).destination(machine);
         let set = request.flags(NeighbourFlags::Own).replace().execute().await;
-        set.doing(|| format!("tunnel to {machine}"))
+        set.context(|| format!("add a VXLAN FDB entry for {machine}"))
     }
 
-    /// Forgets what [`Kernel::set_forward`] said. Fine if it did not.
-    pub async fn delete_forward(&self, index: u32, mac: Mac) -> Result<(), Error> {
+    /// Deletes an FDB entry. Succeeds if it does not exist.
+    pub async fn delete_fdb_entry(&self, index: u32, mac: Mac) -> Result<(), Error> {
         let mut message = NeighbourMessage::default();
         message.header.family = AddressFamily::Bridge;
         message.header.ifindex = index;
@@ -230,8 +237,8 @@ impl Kernel {
             .attributes
             .push(NeighbourAttribute::LinkLayerAddress(mac.to_vec()));
         let deleted = self.handle.neighbours().del(message).execute().await;
-        allow(
-            deleted.doing(|| "removing an end of the tunnel".to_owned()),
+        ignore_errno(
+            deleted.context(|| "delete a VXLAN FDB entry".to_owned()),
             &[Errno::NOENT],
         )
     }
@@ -244,11 +251,11 @@ impl Kernel {
             async move { is }
         });
         let messages: Result<Vec<_>, _> = messages.try_collect().await;
-        messages.doing(|| "neighbours".to_owned())
+        messages.context(|| "list neighbour entries".to_owned())
     }
 }
 
-/// Whether [`Kernel::set_route`] made it.
+/// Returns whether [`Kernel::set_route`] created the route.
 pub(super) fn is_ours(route: &RouteMessage) -> bool {
     route.header.protocol == PROTOCOL && route.header.table == RouteHeader::RT_TABLE_MAIN
 }
@@ -264,13 +271,13 @@ fn unspecified(like: IpAddr) -> IpAddr {
     }
 }
 
-/// Whether the kernel gave it by itself.
+/// Returns whether this is an IPv6 link-local address, which the kernel assigns itself.
 fn is_link_local(address: IpAddr) -> bool {
     matches!(address, IpAddr::V6(address) if address.is_unicast_link_local())
 }
 
 fn address_of(message: &AddressMessage) -> Option<(u32, IpNet)> {
-    // With IPv4 `Address` is the other end of a point-to-point link and `Local` the interface's own.
+    // For IPv4, `Address` is the peer of a point-to-point link and `Local` is the interface's own address.
     let local = message.attributes.iter().find_map(|attribute| match attribute {
         AddressAttribute::Local(address) => Some(*address),
         _ => None,
@@ -285,7 +292,7 @@ fn address_of(message: &AddressMessage) -> Option<(u32, IpNet)> {
     Some((message.header.index, net))
 }
 
-fn route_message(destination: IpNet, hop: Hop, onlink: bool, protocol: RouteProtocol) -> RouteMessage {
+fn route_message(destination: IpNet, hop: NextHop, onlink: bool, protocol: RouteProtocol) -> RouteMessage {
     let mut message = RouteMessage::default();
     let header = &mut message.header;
     header.address_family = family(destination.addr());
@@ -307,7 +314,7 @@ fn route_message(destination: IpNet, hop: Hop, onlink: bool, protocol: RouteProt
     message
 }
 
-fn hop_of(message: &RouteMessage) -> Option<(IpNet, Hop)> {
+fn hop_of(message: &RouteMessage) -> Option<(IpNet, NextHop)> {
     let plain = |address: &RouteAddress| match address {
         RouteAddress::Inet(address) => Some(IpAddr::V4(*address)),
         RouteAddress::Inet6(address) => Some(IpAddr::V6(*address)),
@@ -325,7 +332,7 @@ fn hop_of(message: &RouteMessage) -> Option<(IpNet, Hop)> {
     let destination = IpNet::new(destination?, message.header.destination_prefix_length).ok()?;
     Some((
         destination,
-        Hop {
+        NextHop {
             via: via?,
             index: index?,
         },
@@ -343,7 +350,7 @@ fn destination_of(message: &NeighbourMessage) -> Option<IpAddr> {
     message.attributes.iter().find_map(|attribute| match attribute {
         NeighbourAttribute::Destination(NeighbourAddress::Inet(address)) => Some(IpAddr::V4(*address)),
         NeighbourAttribute::Destination(NeighbourAddress::Inet6(address)) => Some(IpAddr::V6(*address)),
-        // Those of a tunnel come without their family.
+        // FDB entries of a VXLAN interface carry no IP family.
         NeighbourAttribute::Destination(NeighbourAddress::Other(bytes)) => match bytes.len() {
             4 => <[u8; 4]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),
             16 => <[u8; 16]>::try_from(bytes.as_slice()).ok().map(IpAddr::from),

@@ -1,4 +1,4 @@
-//! Interfaces: the bridge, pods' veth pairs, the tunnel.
+//! Network interfaces: the bridge, veth pairs of pods, and the VXLAN and WireGuard interfaces.
 
 use futures_util::TryStreamExt;
 use netlink_packet_route::AddressFamily;
@@ -11,69 +11,70 @@ use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, Link
 use rustix::io::Errno;
 
 use super::namespace::Namespace;
-use super::{Doing, Kernel, allow};
+use super::{Context, Kernel, ignore_errno};
 use crate::error::Error;
 use crate::names::{self, Mac};
 
-/// Longest text that an interface can have beside its name, in bytes.
+/// Maximum length of an interface alias, in bytes.
 const ALIAS_BYTES_MAX: usize = 255;
 
-/// An interface as the kernel describes it.
+/// A network interface as the kernel reports it.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Link {
-    /// Its number in its network namespace.
+    /// Interface index in its network namespace.
     pub index: u32,
-    /// Its name.
+    /// Interface name.
     pub name: String,
-    /// Its hardware address.
+    /// MAC address.
     pub mac: Vec<u8>,
-    /// Bytes in a packet.
+    /// MTU, in bytes.
     pub mtu: u32,
-    /// Whether it is switched on.
+    /// True if the interface is administratively up.
     pub up: bool,
-    /// Whether it is that of `127.0.0.1`.
+    /// True for the loopback interface.
     pub loopback: bool,
-    /// What made it: `bridge`, `veth`. Nothing for hardware.
+    /// Link type, such as `bridge` or `veth`. `None` for hardware.
     pub kind: Option<InfoKind>,
-    /// The number of the bridge it is on.
+    /// Index of the bridge to which the interface is attached.
     pub controller: Option<u32>,
-    /// What a VXLAN interface does.
-    pub tunnel: Option<TunnelLink>,
-    /// A text beside the name.
+    /// Parameters of a VXLAN interface.
+    pub tunnel: Option<VxlanLink>,
+    /// Interface alias (`IFLA_IFALIAS`).
     pub alias: String,
 }
 
-/// What cannot be changed of a VXLAN interface.
+/// The immutable parameters of a VXLAN interface.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) struct TunnelLink {
-    /// The number of the virtual network.
+pub(crate) struct VxlanLink {
+    /// VXLAN network identifier.
     pub vni: u32,
-    /// The UDP port.
+    /// UDP port.
     pub port: u16,
-    /// Whether its packets travel in IPv6.
+    /// True if the underlay is IPv6.
     pub over_ipv6: bool,
-    /// Their IPv6 source address. Left to itself, the kernel prefers a temporary one, which other nodes do not know.
+    /// IPv6 source address of the underlay. By default the kernel prefers a temporary address, which other nodes do not
+    /// know.
     pub source: Option<std::net::Ipv6Addr>,
 }
 
-impl TunnelLink {
-    /// The kernel does not tell of a tunnel whether it is over IPv6, so its alias does.
+impl VxlanLink {
+    /// Interface aliases that record the underlay's IP family, which the kernel does not report.
     const OVER_IPV6: &str = "pods of other nodes, over IPv6";
     const OVER_IPV4: &str = "pods of other nodes, over IPv4";
 }
 
-/// A pod's link to the bridge.
+/// The veth pair that connects a pod to the bridge.
 #[derive(Debug, Clone)]
-pub(crate) struct Port<'a> {
-    /// The name on the machine.
+pub(crate) struct VethPair<'a> {
+    /// Name of the host end.
     pub name: &'a str,
-    /// The hardware address on the machine.
+    /// MAC address of the host end.
     pub mac: Mac,
-    /// The name in the pod.
+    /// Name of the pod end.
     pub pod_name: &'a str,
-    /// The hardware address in the pod.
+    /// MAC address of the pod end.
     pub pod_mac: Mac,
-    /// For who looks at the machine's interfaces.
+    /// Alias of the host end, for operators who read `ip link`.
     pub alias: String,
 }
 
@@ -98,7 +99,7 @@ impl From<LinkMessage> for Link {
             }
         }
         if let Some(tunnel) = &mut link.tunnel {
-            tunnel.over_ipv6 = link.alias == TunnelLink::OVER_IPV6;
+            tunnel.over_ipv6 = link.alias == VxlanLink::OVER_IPV6;
         }
         link
     }
@@ -110,11 +111,11 @@ impl Link {
             match info {
                 LinkInfo::Kind(kind) => self.kind = Some(kind),
                 LinkInfo::Data(InfoData::Vxlan(data)) => {
-                    let mut tunnel = TunnelLink::default();
+                    let mut tunnel = VxlanLink::default();
                     for item in data {
                         match item {
                             InfoVxlan::Id(vni) => tunnel.vni = vni,
-                            InfoVxlan::Port(port) => tunnel.port = port,
+                            InfoVxlan::VethPair(port) => tunnel.port = port,
                             InfoVxlan::Local6(source) => tunnel.source = Some(source),
                             _ => {}
                         }
@@ -128,17 +129,17 @@ impl Link {
 }
 
 impl Kernel {
-    /// The interface of this name.
+    /// Looks up an interface by name.
     pub async fn link(&self, name: &str) -> Result<Option<Link>, Error> {
         let found = self.handle.link().get().match_name(name).execute().try_next().await;
-        match found.doing(|| format!("interface {name}")) {
+        match found.context(|| format!("look up interface {name}")) {
             Ok(message) => Ok(message.map(Link::from)),
             Err(error) if error.errno() == Some(Errno::NODEV) => Ok(None),
             Err(error) => Err(error),
         }
     }
 
-    /// All interfaces.
+    /// Lists all interfaces.
     pub async fn links(&self) -> Result<Vec<Link>, Error> {
         let links = self
             .handle
@@ -148,27 +149,27 @@ impl Kernel {
             .map_ok(Link::from)
             .try_collect()
             .await;
-        links.doing(|| "interfaces".to_owned())
+        links.context(|| "list interfaces".to_owned())
     }
 
-    /// Removes an interface. Fine if there is none.
+    /// Deletes an interface by name. Succeeds if it does not exist.
     pub async fn delete_link(&self, name: &str) -> Result<(), Error> {
         let mut message = LinkMessage::default();
         message.attributes.push(LinkAttribute::IfName(name.to_owned()));
         let deleted = self.handle.link().del_with_message(message).execute().await;
-        allow(deleted.doing(|| format!("removing interface {name}")), &[Errno::NODEV])
+        ignore_errno(deleted.context(|| format!("delete interface {name}")), &[Errno::NODEV])
     }
 
-    /// Removes just this interface, and none that got its name since. Fine if it is gone.
+    /// Deletes an interface by index, so that a newer one of the same name is spared. Succeeds if it does not exist.
     pub async fn delete(&self, link: &Link) -> Result<(), Error> {
         let deleted = self.handle.link().del(link.index).execute().await;
-        allow(
-            deleted.doing(|| format!("removing interface {}", link.name)),
+        ignore_errno(
+            deleted.context(|| format!("delete interface {}", link.name)),
             &[Errno::NODEV],
         )
     }
 
-    /// Makes the bridge `name` be there and up. Without ports it serves as an interface that only has addresses.
+    /// Ensures that the bridge `name` exists and is up. Without ports it serves as a dummy interface.
     pub async fn ensure_bridge(&self, name: &str, mac: Mac, mtu: Option<u32>) -> Result<Link, Error> {
         let link = match self.link(name).await? {
             Some(link) => link,
@@ -177,24 +178,24 @@ impl Kernel {
                     .address(mac.to_vec())
                     .build();
                 let made = self.handle.link().add(message).execute().await;
-                allow(made.doing(|| format!("making bridge {name}")), &[Errno::EXIST])?;
+                ignore_errno(made.context(|| format!("create bridge {name}")), &[Errno::EXIST])?;
                 self.link(name).await?.ok_or_else(|| vanished(name))?
             }
         };
         if link.kind != Some(InfoKind::Bridge) {
-            let why = "an interface of this name is there and no bridge; remove it or choose another name";
-            return Err(Error::invalid("bridge", name, why));
+            let why = "an interface of this name exists and is not a bridge; delete it or choose another name";
+            return Err(Error::invalid("bridge name", name, why));
         }
         self.ensure_settings(link, Some(mac), mtu).await
     }
 
-    /// Makes the VXLAN interface `name` be there and up. One with other properties is replaced.
-    pub async fn ensure_tunnel(&self, name: &str, tunnel: TunnelLink, mac: Mac, mtu: u32) -> Result<Link, Error> {
+    /// Ensures that the VXLAN interface `name` exists and is up. Recreates it if its parameters differ.
+    pub async fn ensure_vxlan(&self, name: &str, tunnel: VxlanLink, mac: Mac, mtu: u32) -> Result<Link, Error> {
         let link = match self.link(name).await? {
             Some(link) if link.tunnel == Some(tunnel) => link,
             Some(link) if link.kind != Some(InfoKind::Vxlan) => {
-                let why = "an interface of this name is there and no tunnel; remove it or choose another name";
-                return Err(Error::invalid("tunnel", name, why));
+                let why = "an interface of this name exists and is not VXLAN; delete it or choose another name";
+                return Err(Error::invalid("VXLAN interface name", name, why));
             }
             other => {
                 if other.is_some() {
@@ -206,44 +207,44 @@ impl Kernel {
                     .learning(false)
                     .address(mac.to_vec());
                 if tunnel.over_ipv6 {
-                    // Only a local address tells the kernel the IP version.
+                    // The kernel derives the underlay's IP family only from the local address.
                     message = message.local6(tunnel.source.unwrap_or(std::net::Ipv6Addr::UNSPECIFIED));
                 }
                 let made = self.handle.link().add(message.build()).execute().await;
-                made.doing(|| {
-                    let TunnelLink { vni, port, .. } = tunnel;
-                    format!("making tunnel {name} (is VNI {vni} on UDP port {port} in use by another program?)")
+                made.context(|| {
+                    let VxlanLink { vni, port, .. } = tunnel;
+                    format!("create VXLAN interface {name} (does another program use VNI {vni} on UDP port {port}?)")
                 })?;
                 let link = self.link(name).await?.ok_or_else(|| vanished(name))?;
                 let alias = match tunnel.over_ipv6 {
-                    true => TunnelLink::OVER_IPV6,
-                    false => TunnelLink::OVER_IPV4,
+                    true => VxlanLink::OVER_IPV6,
+                    false => VxlanLink::OVER_IPV4,
                 };
                 let message = LinkUnspec::new_with_index(link.index).alias(alias).build();
                 let set = self.handle.link().change(message).execute().await;
-                set.doing(|| format!("alias of {name}"))?;
+                set.context(|| format!("set the alias of {name}"))?;
                 link
             }
         };
         self.ensure_settings(link, Some(mac), Some(mtu)).await
     }
 
-    /// Creates a WireGuard interface. A kernel that has none refuses with `EOPNOTSUPP`.
+    /// Creates a WireGuard interface. Fails with `EOPNOTSUPP` if the kernel lacks WireGuard.
     pub async fn add_wireguard(&self, name: &str) -> Result<(), Error> {
         let made = self.handle.link().add(LinkWireguard::new(name).build()).execute().await;
-        made.doing(|| format!("creating WireGuard interface {name}"))
+        made.context(|| format!("create WireGuard interface {name}"))
     }
 
-    /// Gives an interface this hardware address and MTU, and brings it up.
+    /// Sets an interface's MAC address and MTU, and brings it up.
     pub async fn ensure_settings(&self, mut link: Link, mac: Option<Mac>, mtu: Option<u32>) -> Result<Link, Error> {
         let name = link.name.clone();
         if !link.up {
-            self.without_own_address(link.index, &name).await?;
+            self.disable_link_local(link.index, &name).await?;
         }
         if let Some(mac) = mac.filter(|mac| link.mac != *mac) {
             let message = LinkUnspec::new_with_index(link.index).address(mac.to_vec()).build();
             let set = self.handle.link().change(message).execute().await;
-            set.doing(|| format!("hardware address of {name}"))?;
+            set.context(|| format!("set the MAC address of {name}"))?;
             link.mac = mac.to_vec();
         }
         if let Some(mtu) = mtu.filter(|mtu| *mtu != link.mtu) {
@@ -261,30 +262,33 @@ impl Kernel {
     pub async fn set_mtu(&self, link: &Link, mtu: u32) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(link.index).mtu(mtu).build();
         let set = self.handle.link().change(message).execute().await;
-        set.doing(|| format!("MTU {mtu} of {}", link.name))
+        set.context(|| format!("set MTU {mtu} on {}", link.name))
     }
 
-    /// Switches an interface on.
+    /// Brings an interface up.
     pub async fn up(&self, index: u32, name: &str) -> Result<(), Error> {
         let message = LinkUnspec::new_with_index(index).up().build();
         let set = self.handle.link().change(message).execute().await;
-        set.doing(|| format!("switching {name} on"))
+        set.context(|| format!("bring up {name}"))
     }
 
-    /// Keeps the kernel from giving an interface a link-local address (RFC 4862). Without one the machine sends no
-    /// redirects (RFC 4861, 8.2) to pods, which could not follow them.
-    async fn without_own_address(&self, index: u32, name: &str) -> Result<(), Error> {
+    /// Disables the automatic IPv6 link-local address (RFC 4862). Without one the host sends no redirects (RFC 4861,
+    /// 8.2), which pods could not follow.
+    async fn disable_link_local(&self, index: u32, name: &str) -> Result<(), Error> {
         let mode = AfSpecUnspec::Inet6(vec![AfSpecInet6::AddrGenMode(In6AddrGenMode::None)]);
         let message = LinkUnspec::new_with_index(index)
             .append_extra_attribute(LinkAttribute::AfSpecUnspec(vec![mode]))
             .build();
         let set = self.handle.link().change(message).execute().await;
-        // There is no such setting where there is no IPv6.
-        allow(set.doing(|| format!("addresses of {name}")), &[Errno::AFNOSUPPORT])
+        // The setting does not exist on a kernel without IPv6.
+        ignore_errno(
+            set.context(|| format!("disable IPv6 address generation on {name}")),
+            &[Errno::AFNOSUPPORT],
+        )
     }
 
-    /// Makes a pod's link to the bridge. Its end on the machine is up afterwards, that in the pod is not.
-    pub async fn add_port(&self, port: &Port<'_>, bridge: &Link, pod: &Namespace) -> Result<(), Error> {
+    /// Creates a pod's veth pair and attaches it to the bridge. The host end is up afterwards; the pod end is down.
+    pub async fn add_port(&self, port: &VethPair<'_>, bridge: &Link, pod: &Namespace) -> Result<(), Error> {
         let inside = LinkMessageBuilder::<LinkUnspec>::new()
             .name(port.pod_name)
             .address(port.pod_mac.to_vec())
@@ -295,13 +299,13 @@ impl Kernel {
             .address(port.mac.to_vec())
             .mtu(bridge.mtu);
         let made = self.handle.link().add(message.build()).execute().await;
-        made.doing(|| format!("making interface {}", port.name))?;
+        made.context(|| format!("create veth {}", port.name))?;
         self.connect_port(port, bridge).await
     }
 
-    /// Makes a link as [`Kernel::add_port`] does, but with both ends here, to see whether the kernel can.
+    /// Probes kernel support by creating a veth pair like [`Kernel::add_port`], with both ends in this namespace.
     pub async fn try_port(&self, bridge: &Link) -> Result<(), Error> {
-        let port = Port {
+        let port = VethPair {
             name: "outside",
             mac: names::port_mac("outside"),
             pod_name: "inside",
@@ -314,24 +318,25 @@ impl Kernel {
             .add(LinkVeth::new(port.name, port.pod_name).build())
             .execute()
             .await;
-        made.doing(|| "making a veth pair".to_owned())?;
+        made.context(|| "create a veth pair".to_owned())?;
         self.connect_port(&port, bridge).await
     }
 
     /// Adapts the bridge and its ports to whether the host filters bridged packets. See [`isolation`].
     pub async fn set_filtering(&self, bridge: &Link, is_filtered: bool) -> Result<(), Error> {
-        // For both IP versions, whatever the host does later: network policies depend on it while ports are not isolated.
+        // Pin both IP families, whatever the host changes later: NetworkPolicies depend on it while ports are not
+        // isolated.
         let mut message = LinkMessageBuilder::<LinkBridge>::new(&bridge.name)
             .index(bridge.index)
             .nf_call_iptables(is_filtered)
             .nf_call_ip6tables(is_filtered)
             .build();
-        // A name beside the index is a rename, which Linux 6.1 refuses for an interface that is up.
+        // A name together with the index is a rename, which Linux 6.1 rejects for an interface that is up.
         message
             .attributes
             .retain(|attribute| !matches!(attribute, LinkAttribute::IfName(_)));
         let set = self.handle.link().change(message).execute().await;
-        set.doing(|| format!("setting nf_call_iptables of {}", bridge.name))?;
+        set.context(|| format!("set nf_call_iptables on {}", bridge.name))?;
         for port in self
             .links()
             .await?
@@ -344,20 +349,23 @@ impl Kernel {
                 .set_port(isolation(port.index, is_filtered).build())
                 .execute()
                 .await;
-            allow(set.doing(|| format!("isolating {}", port.name)), &[Errno::NODEV])?;
+            ignore_errno(
+                set.context(|| format!("isolate bridge port {}", port.name)),
+                &[Errno::NODEV],
+            )?;
         }
         Ok(())
     }
 
-    /// Puts a pod's link on the bridge: what it sends gets to the machine and nowhere else, and
-    /// only packets to the pod's hardware address get to it.
-    pub async fn connect_port(&self, port: &Port<'_>, bridge: &Link) -> Result<(), Error> {
+    /// Attaches a pod's veth to the bridge. The pod's frames reach only the host, and the pod receives only frames for
+    /// its MAC address.
+    pub async fn connect_port(&self, port: &VethPair<'_>, bridge: &Link) -> Result<(), Error> {
         let name = port.name;
         let link = self.link(name).await?.ok_or_else(|| vanished(name))?;
         if link.controller != Some(bridge.index) {
             let message = LinkUnspec::new_with_index(link.index).controller(bridge.index).build();
             let set = self.handle.link().change(message).execute().await;
-            set.doing(|| format!("putting {name} on {}", bridge.name))?;
+            set.context(|| format!("attach {name} to bridge {}", bridge.name))?;
         }
         let alias: String = port
             .alias
@@ -374,27 +382,28 @@ impl Kernel {
             message = message.alias(alias);
         }
         let set = self.handle.link().set_port(message.build()).execute().await;
-        set.doing(|| format!("isolating {name}"))?;
+        set.context(|| format!("isolate bridge port {name}"))?;
         let entry = self.handle.neighbours().add_bridge(link.index, &port.pod_mac);
         let entry = entry.state(NeighbourState::Noarp).flags(NeighbourFlags::Controller);
         let set = entry.replace().execute().await;
-        set.doing(|| format!("way to the pod behind {name}"))?;
-        self.without_own_address(link.index, name).await?;
+        set.context(|| format!("add a bridge FDB entry for {name}"))?;
+        self.disable_link_local(link.index, name).await?;
         self.up(link.index, name).await
     }
 }
 
-/// Returns the settings of a bridge port. With `br_netfilter` the kernel bridges what a Service translates to another pod of
-/// the bridge, or to the sender itself, so ports cannot be isolated. Every bridged IP packet then passes our rules instead.
+/// Returns the settings of a bridge port. With `br_netfilter` the kernel bridges packets that Service DNAT sends to
+/// another pod on the bridge, or back to the sender, so ports cannot be isolated. Every bridged IP packet then passes
+/// our nftables rules instead.
 fn isolation(index: u32, is_filtered: bool) -> LinkMessageBuilder<LinkBridgePort> {
     LinkBridgePort::new(index).isolated(!is_filtered).hairpin(is_filtered)
 }
 
 fn vanished(name: &str) -> Error {
-    Error::kernel(format!("interface {name}"), Errno::NODEV)
+    Error::kernel(format!("look up interface {name}"), Errno::NODEV)
 }
 
-/// The family of an address, for the kernel.
+/// Returns the netlink address family of an IP address.
 pub(super) fn family(address: std::net::IpAddr) -> AddressFamily {
     match address {
         std::net::IpAddr::V4(_) => AddressFamily::Inet,

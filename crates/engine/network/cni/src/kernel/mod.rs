@@ -1,12 +1,12 @@
-//! What the kernel has and does: links, addresses, routes, neighbours, traffic control, sysctls.
+//! Kernel networking over rtnetlink: links, addresses, routes, neighbours, traffic control and sysctls.
 //!
-//! [`Kernel`] is a netlink socket in one network namespace. Requests go through `rtnetlink`; this adds what was to be
-//! done to errors, which are bare numbers.
+//! [`Kernel`] is a netlink socket in one network namespace. It wraps the `rtnetlink` crate and adds the failed
+//! operation to errors, which are otherwise bare errno values.
 
 mod addresses;
-mod changes;
+mod host;
 mod links;
-mod machine;
+mod monitor;
 mod namespace;
 mod os;
 mod shaping;
@@ -17,39 +17,40 @@ use std::io;
 use rtnetlink::Handle;
 use rustix::io::Errno;
 
-pub(crate) use self::addresses::{Hop, Placed};
-pub(crate) use self::changes::Changes;
-pub(crate) use self::links::{Link, Port, TunnelLink};
+pub(crate) use self::addresses::{InterfaceAddress, NextHop};
+pub(crate) use self::host::HostInterfaces;
 #[cfg(test)]
-pub(crate) use self::machine::Interface;
-pub(crate) use self::machine::Machine;
+pub(crate) use self::host::Interface;
+pub(crate) use self::links::{Link, VethPair, VxlanLink};
+pub(crate) use self::monitor::NetlinkMonitor;
 pub use self::namespace::scratch;
 pub(crate) use self::namespace::{Namespace, interfaces};
 use crate::error::Error;
 
-/// A netlink socket. Its task ends when the last clone is dropped.
+/// An rtnetlink socket. Its task ends when the last clone is dropped.
 #[derive(Clone)]
 pub(crate) struct Kernel {
     handle: Handle,
 }
 
 impl Kernel {
-    /// Opens a socket in the network namespace of the calling thread. Has to be called in a tokio runtime.
+    /// Opens a socket in the calling thread's network namespace. Must be called in a tokio runtime.
     pub fn open() -> Result<Self, Error> {
-        let (connection, handle, _) = rtnetlink::new_connection().map_err(|e| Error::kernel("netlink", e))?;
+        let (connection, handle, _) =
+            rtnetlink::new_connection().map_err(|e| Error::kernel("open a netlink socket", e))?;
         tokio::spawn(connection);
         Ok(Self { handle })
     }
 }
 
-/// What a request came to, with words for what it was.
-pub(crate) trait Doing<T> {
-    /// Says what was to be done if it failed.
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error>;
+/// Adds the name of the operation to an rtnetlink error.
+pub(crate) trait Context<T> {
+    /// Wraps an error. `what` returns the verb phrase that follows "failed to".
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, Error>;
 }
 
-impl<T> Doing<T> for Result<T, rtnetlink::Error> {
-    fn doing(self, what: impl FnOnce() -> String) -> Result<T, Error> {
+impl<T> Context<T> for Result<T, rtnetlink::Error> {
+    fn context(self, what: impl FnOnce() -> String) -> Result<T, Error> {
         self.map_err(|error| Error::kernel(what(), to_io(error)))
     }
 }
@@ -61,8 +62,8 @@ fn to_io(error: rtnetlink::Error) -> io::Error {
     }
 }
 
-/// Treats one refusal as done: what was to be made is there, or what was to go is gone.
-pub(crate) fn allow(result: Result<(), Error>, allowed: &[Errno]) -> Result<(), Error> {
+/// Treats the `allowed` errno values as success, such as `EEXIST` on creation or `ENOENT` on deletion.
+pub(crate) fn ignore_errno(result: Result<(), Error>, allowed: &[Errno]) -> Result<(), Error> {
     match result {
         Err(error) if error.errno().is_some_and(|errno| allowed.contains(&errno)) => Ok(()),
         result => result,

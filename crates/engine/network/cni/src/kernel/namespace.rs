@@ -1,7 +1,8 @@
-//! Work in other network namespaces.
+//! Operations in other network namespaces.
 //!
-//! A thread is in one network namespace, and a socket stays in that of the thread that opened it. So a thread of its own
-//! goes in, opens a socket and ends; no thread of the runtime is ever in the wrong place.
+//! A network namespace is a property of a thread, and a socket stays in the namespace in which it was opened. A
+//! dedicated thread therefore enters the namespace, opens a socket and exits, and no runtime thread ever changes its
+//! namespace.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -16,9 +17,9 @@ use tokio::sync::oneshot;
 use super::{Kernel, os};
 use crate::error::Error;
 
-/// The interfaces in the namespace of the thread that reads it.
+/// Lists the interfaces in the reading thread's network namespace.
 const INTERFACES: &str = "/proc/thread-self/net/dev";
-/// The network namespace of the thread that reads it.
+/// The reading thread's network namespace.
 const OWN: &str = "/proc/thread-self/ns/net";
 
 /// The network namespace of a pod.
@@ -38,7 +39,7 @@ impl Namespace {
         let is = file.metadata().map_err(|error| refused(error.to_string()))?;
         let own = std::fs::metadata(OWN).map_err(Error::file(Path::new(OWN)))?;
         match (is.dev(), is.ino()) == (own.dev(), own.ino()) {
-            true => Err(refused("it is that of the machine".to_owned())),
+            true => Err(refused("it is the host's network namespace".to_owned())),
             false => Ok(Self {
                 path: path.to_owned(),
                 file,
@@ -46,12 +47,12 @@ impl Namespace {
         }
     }
 
-    /// For messages to the kernel. Valid as long as this is.
+    /// Returns the file descriptor for netlink messages. It is valid while `self` lives.
     pub fn fd(&self) -> RawFd {
         self.file.as_raw_fd()
     }
 
-    /// A netlink socket in the namespace.
+    /// Opens a netlink socket in the namespace.
     pub async fn kernel(&self) -> Result<Kernel, Error> {
         let file = self.file.try_clone().map_err(Error::file(&self.path))?;
         let path = self.path.clone();
@@ -59,22 +60,22 @@ impl Namespace {
             move_into_link_name_space(file.as_fd(), Some(LinkNameSpaceType::Network)).map_err(|error| {
                 Error::Namespace {
                     path,
-                    why: format!("it cannot be entered: {error}"),
+                    why: format!("setns failed: {error}"),
                 }
             })
         };
-        elsewhere(enter, Kernel::open).await
+        on_namespace_thread(enter, Kernel::open).await
     }
 }
 
-/// Runs `work` in a new, empty network namespace, which goes with the last socket that was opened there.
+/// Runs `work` in a new, empty network namespace, which is destroyed when its last socket is closed.
 pub async fn scratch<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-    let enter = || os::enter_new_network_namespace().map_err(|e| Error::kernel("a new network namespace", e));
-    elsewhere(enter, || Ok(work())).await
+    let enter = || os::enter_new_network_namespace().map_err(|e| Error::kernel("create a network namespace", e));
+    on_namespace_thread(enter, || Ok(work())).await
 }
 
-/// Runs `work` on a thread that `enter` takes somewhere else.
-async fn elsewhere<T: Send + 'static>(
+/// Runs `work` on a dedicated thread, after `enter` has switched that thread's namespace.
+async fn on_namespace_thread<T: Send + 'static>(
     enter: impl FnOnce() -> Result<(), Error> + Send + 'static,
     work: impl FnOnce() -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -85,14 +86,19 @@ async fn elsewhere<T: Send + 'static>(
         let _ = done.send(enter().and_then(|()| work()));
     };
     let thread = std::thread::Builder::new().name("netns".to_owned());
-    thread.spawn(on_thread).map_err(|e| Error::kernel("a thread", e))?;
+    thread
+        .spawn(on_thread)
+        .map_err(|e| Error::kernel("spawn a thread", e))?;
     match result.await {
         Ok(result) => result,
-        Err(_) => Err(Error::kernel("a thread", io::Error::other("it ended early"))),
+        Err(_) => Err(Error::kernel(
+            "run in a network namespace",
+            io::Error::other("the thread exited early"),
+        )),
     }
 }
 
-/// The names of all interfaces in the calling thread's network namespace.
+/// Returns the names of all interfaces in the calling thread's network namespace.
 pub(crate) fn interfaces() -> Result<BTreeSet<String>, Error> {
     let table = std::fs::read_to_string(INTERFACES).map_err(Error::file(Path::new(INTERFACES)))?;
     let names = table.lines().filter_map(|line| line.split_once(':'));

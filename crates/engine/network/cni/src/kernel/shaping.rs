@@ -1,7 +1,7 @@
-//! Limits of what goes through an interface: token buckets (`tc-tbf(8)`).
+//! Traffic shaping with token bucket filters (`tc-tbf(8)`).
 //!
-//! The machine can hold back what it sends to a pod. What a pod sends it can only hold back after it has arrived, so that
-//! goes through an interface of its own (`ifb`) first.
+//! A qdisc shapes only outgoing traffic. Traffic to a pod is shaped on the host veth. Traffic from a pod arrives on
+//! that veth, so it is redirected to an `ifb` interface and shaped there.
 
 use netlink_packet_route::link::InfoKind;
 use netlink_packet_route::tc::{TcAttribute, TcHandle, TcMessage, TcOption};
@@ -14,7 +14,7 @@ use rustix::io::Errno;
 
 use futures_util::StreamExt;
 
-use super::{Doing, Kernel};
+use super::{Context, Kernel};
 use crate::bandwidth::Limit;
 use crate::error::Error;
 
@@ -22,17 +22,17 @@ use crate::error::Error;
 const TCA_TBF_PARMS: u16 = 1;
 const TCA_TBF_RATE64: u16 = 4;
 const TCA_TBF_BURST: u16 = 6;
-/// Packets are counted as they are on an Ethernet. The kernel needs no table of times then.
+/// Ethernet accounting, for which the kernel needs no rate table.
 const TC_LINKLAYER_ETHERNET: u8 = 1;
 /// Nanoseconds in a tick of the kernel's packet scheduler.
 const TICK_NS: u64 = 64;
-/// Filters see packets of every protocol, in the byte order of a network.
+/// Makes a tc filter match every protocol. In network byte order.
 const ETH_P_ALL: u16 = 0x0003_u16.to_be();
 
 impl Kernel {
-    /// Holds back what the machine sends through an interface.
-    pub async fn limit_sending(&self, index: u32, name: &str, limit: Limit) -> Result<(), Error> {
-        let what = || format!("limit of {} bytes per second on {name}", limit.rate);
+    /// Limits the egress of an interface.
+    pub async fn limit_egress(&self, index: u32, name: &str, limit: Limit) -> Result<(), Error> {
+        let what = || format!("set an egress limit of {} bytes per second on {name}", limit.rate);
         let index = i32::try_from(index).map_err(|_| Error::kernel(what(), Errno::RANGE))?;
         let mut message = TcMessage::with_index(index);
         message.header.parent = TcHandle::ROOT;
@@ -41,7 +41,7 @@ impl Kernel {
         message.attributes.push(TcAttribute::Options(bucket(limit)));
         let mut request = NetlinkMessage::from(RouteNetlinkMessage::NewQueueDiscipline(message));
         request.header.flags = NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE | NLM_F_EXCL;
-        let mut answers = self.handle.clone().request(request).doing(what)?;
+        let mut answers = self.handle.clone().request(request).context(what)?;
         while let Some(answer) = answers.next().await {
             if let NetlinkPayload::Error(error) = answer.payload {
                 return Err(Error::kernel(what(), error.to_io()));
@@ -50,32 +50,38 @@ impl Kernel {
         Ok(())
     }
 
-    /// Holds back what arrives at an interface, through another one named `shaper` that is made for it.
-    pub async fn limit_receiving(&self, index: u32, name: &str, shaper: &str, limit: Limit) -> Result<(), Error> {
-        let what = || format!("limit of {} bytes per second for {name}", limit.rate);
+    /// Limits the ingress of an interface by redirecting it to a new `ifb` interface named `shaper`.
+    pub async fn limit_ingress(&self, index: u32, name: &str, shaper: &str, limit: Limit) -> Result<(), Error> {
+        let what = || format!("set an ingress limit of {} bytes per second on {name}", limit.rate);
         let made = self
             .handle
             .link()
             .add(LinkIfb::new(shaper).up().build())
             .execute()
             .await;
-        made.doing(what)?;
+        made.context(what)?;
         let through = self.link(shaper).await?.filter(|link| link.kind == Some(InfoKind::Ifb));
         let through = through.ok_or_else(|| Error::kernel(what(), Errno::NODEV))?;
-        self.limit_sending(through.index, shaper, limit).await?;
+        self.limit_egress(through.index, shaper, limit).await?;
         let signed = i32::try_from(index).map_err(|_| Error::kernel(what(), Errno::RANGE))?;
-        self.handle.qdisc().add(signed).ingress().execute().await.doing(what)?;
+        self.handle
+            .qdisc()
+            .add(signed)
+            .ingress()
+            .execute()
+            .await
+            .context(what)?;
         let filter = self.handle.traffic_filter(signed).add().parent(0xffff_0000);
         let filter = filter
             .priority(1)
             .protocol(ETH_P_ALL)
             .redirect(through.index)
-            .doing(what)?;
-        filter.execute().await.doing(what)
+            .context(what)?;
+        filter.execute().await.context(what)
     }
 }
 
-/// The options of a token bucket: `struct tc_tbf_qopt`, the exact rate, and the burst in bytes.
+/// Encodes the options of a token bucket: `struct tc_tbf_qopt`, the exact rate, and the burst in bytes.
 fn bucket(limit: Limit) -> Vec<TcOption> {
     let rate = u32::try_from(limit.rate).unwrap_or(u32::MAX);
     let burst_ns = u64::from(limit.burst).saturating_mul(1_000_000_000) / limit.rate.max(1);

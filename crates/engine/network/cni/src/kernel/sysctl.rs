@@ -1,5 +1,5 @@
-//! Settings of the kernel under `/proc/sys/net`, in the network namespace of the calling thread. What they were before is
-//! remembered, so that they can be put back.
+//! Sysctls under `/proc/sys/net` in the calling thread's network namespace. Original values are saved so that a reset
+//! can restore them.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,24 +8,24 @@ use std::path::{Path, PathBuf};
 use crate::error::Error;
 use crate::files::{self, Lock};
 
-/// Where the kernel has them.
+/// Root of the network sysctls.
 const ROOT: &str = "/proc/sys/net";
-/// Largest file of what was before, in bytes.
+/// Maximum size of the file of saved values, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// A setting that is needed.
+/// A required sysctl value.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Setting {
-    /// Its path below `/proc/sys/net`.
+pub(crate) struct Sysctl {
+    /// Path relative to `/proc/sys/net`.
     pub path: String,
-    /// What it has to be.
+    /// Required value.
     pub value: String,
-    /// What does not work otherwise.
+    /// Consequence if the value cannot be set.
     pub otherwise: &'static str,
 }
 
-impl Setting {
-    /// The setting `path` as it has to be.
+impl Sysctl {
+    /// Requires `path` to have `value`.
     pub fn new(path: impl Into<String>, value: impl ToString, otherwise: &'static str) -> Self {
         Self {
             path: path.into(),
@@ -35,13 +35,13 @@ impl Setting {
     }
 }
 
-/// The value of a setting, if there is such a one.
+/// Reads a sysctl. Returns `None` if it cannot be read.
 pub(crate) fn read(path: &str) -> Option<String> {
     let value = fs::read_to_string(Path::new(ROOT).join(path)).ok()?;
     Some(value.trim().to_owned())
 }
 
-/// Whether a setting can be changed by this process. Nothing is.
+/// Returns whether this process can write a sysctl, without changing it.
 pub(crate) fn is_writable(path: &str) -> bool {
     fs::OpenOptions::new()
         .write(true)
@@ -49,30 +49,30 @@ pub(crate) fn is_writable(path: &str) -> bool {
         .is_ok()
 }
 
-/// Returns whether `br_netfilter` passes bridged packets through the IP hooks. It is a setting of all bridges of the host,
-/// which Docker and others depend on, so we adapt to it.
+/// Returns whether `br_netfilter` passes bridged packets through the IP hooks. The setting applies to all bridges of
+/// the host, and Docker and others depend on it, so we adapt to it.
 pub(crate) fn are_bridges_filtered() -> bool {
     let is_on = |family: &str| read(&format!("bridge/bridge-nf-call-{family}")).is_some_and(|value| value == "1");
     is_on("iptables") || is_on("ip6tables")
 }
 
-/// What settings were before this program changed them.
+/// The values that sysctls had before engenho changed them (`sysctls.json`).
 #[derive(Debug, Clone)]
-pub(crate) struct Before {
+pub(crate) struct SavedSysctls {
     dir: PathBuf,
 }
 
-impl Before {
-    /// Remembered in `dir`.
+impl SavedSysctls {
+    /// Keeps the saved values in `dir`.
     pub fn new(dir: &Path) -> Self {
         Self { dir: dir.to_owned() }
     }
 
-    /// Makes settings what they have to be. Those of an interface that comes and goes with this program (`passing`) need
-    /// not be remembered. Returns what cannot be set, each with what does not work.
-    pub fn set(&self, settings: &[Setting], passing: &[&str]) -> Result<Vec<String>, Error> {
-        let differs = |setting: &&Setting| read(&setting.path).is_none_or(|value| value != setting.value);
-        let needed: Vec<&Setting> = settings.iter().filter(differs).collect();
+    /// Sets sysctls and saves their original values, except for the interfaces in `passing`, which engenho creates and
+    /// deletes itself. Returns a problem, with its consequence, for each sysctl that cannot be set.
+    pub fn set(&self, settings: &[Sysctl], passing: &[&str]) -> Result<Vec<String>, Error> {
+        let differs = |setting: &&Sysctl| read(&setting.path).is_none_or(|value| value != setting.value);
+        let needed: Vec<&Sysctl> = settings.iter().filter(differs).collect();
         if needed.is_empty() {
             return Ok(Vec::new());
         }
@@ -89,15 +89,15 @@ impl Before {
                     .or_insert((value, setting.value.clone()));
             }
         }
-        // First what was, then the change: who is interrupted between the two puts back what is there.
+        // Save before changing: after a crash between the two, restoring is a no-op.
         if before.len() > known {
             self.store(&before)?;
         }
-        let failed = |setting: &&Setting| {
+        let failed = |setting: &&Sysctl| {
             let path = Path::new(ROOT).join(&setting.path);
             let error = fs::write(&path, &setting.value).err()?;
             Some(format!(
-                "{} cannot be set to {}: {error}; {}",
+                "failed to set {} to {}: {error}; {}",
                 path.display(),
                 setting.value,
                 setting.otherwise
@@ -106,7 +106,7 @@ impl Before {
         Ok(needed.iter().filter_map(failed).collect())
     }
 
-    /// Puts back what was before, where nobody has changed it since. `keep` says which stay as they are.
+    /// Restores the original values, except those changed since by another program and those that `keep` accepts.
     pub fn restore(&self, keep: impl Fn(&str) -> bool) -> Result<(), Error> {
         for (path, (value, ours)) in self.load()? {
             if !keep(&path) && read(&path).is_some_and(|now| now == ours) {
@@ -117,14 +117,14 @@ impl Before {
         files::remove(&self.file())
     }
 
-    /// Puts back the `bridge-nf-call` settings, which release 0.1 switched off.
+    /// Restores the `bridge-nf-call` settings, which release 0.1 disabled.
     pub fn restore_bridges(&self) -> Result<(), Error> {
         let (bridges, rest): (BTreeMap<_, _>, _) = self
             .load()?
             .into_iter()
             .partition(|(path, _)| path.starts_with("bridge/"));
         for (path, (value, _)) in &bridges {
-            // The module may be gone.
+            // The `br_netfilter` module may have been unloaded.
             let _ = fs::write(Path::new(ROOT).join(path), value);
         }
         if bridges.is_empty() { Ok(()) } else { self.store(&rest) }
@@ -140,7 +140,7 @@ impl Before {
         };
         serde_json::from_slice(&content).map_err(|error| Error::Content {
             path: self.file(),
-            why: format!("{error}. It only says what to put back at a reset, and can be removed"),
+            why: format!("{error}. The file only holds the sysctl values that a reset restores, and can be removed"),
         })
     }
 

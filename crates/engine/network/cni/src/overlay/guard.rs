@@ -1,25 +1,26 @@
 //! nftables rules that accept VXLAN packets from members only.
 //!
-//! The kernel decapsulates packets of any sender, which could then reach every pod with a source address of its choice.
-//! The rules match the overlay's port and VNI, so that other VXLAN networks on the host are not affected.
+//! The kernel decapsulates packets from any sender, which could then reach every pod with a spoofed source address. The
+//! rules match the overlay's port and VNI, so that other VXLAN networks on the host are not affected.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engenho_nft::{
-    Base, Chain, Error, Expression, Header, Hook, Kind, Protocol, Rule, Side, Table, Verdict, Version, priority, steps,
+    Base, Chain, ChainType, Error, Expression, Header, Hook, Protocol, Rule, Side, Table, Verdict, Version, priority,
+    steps,
 };
 use ipnet::IpNet;
 
-use crate::kernel::TunnelLink;
-use crate::table::{FIRST, address_sets, is_in, is_not_in, replace};
+use crate::kernel::VxlanLink;
+use crate::nftables::{FIRST, address_sets, is_in, is_not_in, replace};
 
 const TABLE: &str = "engenho-overlay";
 /// Offset of the VNI from the UDP header (RFC 7348).
 const VNI_OFFSET: u32 = 8 + 4;
 
-/// Installs the rules for an overlay whose members have the addresses `members`. Blocks for the kernel's work.
-pub(crate) fn apply(link: TunnelLink, members: &BTreeSet<IpAddr>, pods: &BTreeSet<IpNet>) -> Result<(), Error> {
+/// Installs the rules for an overlay whose members have the addresses `members`. Blocking.
+pub(crate) fn apply(link: VxlanLink, members: &BTreeSet<IpAddr>, pods: &BTreeSet<IpNet>) -> Result<(), Error> {
     let members: Vec<IpNet> = members.iter().copied().map(IpNet::from).collect();
     let sets = [address_sets("members", &members), address_sets("pods", pods)].concat();
     let drop_if = |version: Version, conditions: &[[Expression; 2]]| {
@@ -42,7 +43,7 @@ pub(crate) fn apply(link: TunnelLink, members: &BTreeSet<IpAddr>, pods: &BTreeSe
         [drop_if(version, &to_member), drop_if(version, &of_pod)]
     });
     let base = |hook| Base {
-        kind: Kind::Filter,
+        kind: ChainType::Filter,
         hook,
         priority: priority::FILTER,
     };
@@ -58,7 +59,7 @@ pub(crate) fn remove() -> Result<(), Error> {
     engenho_nft::remove(&Table::inet(TABLE))
 }
 
-fn is_overlay(link: TunnelLink) -> impl Iterator<Item = Expression> {
+fn is_overlay(link: VxlanLink) -> impl Iterator<Item = Expression> {
     let [_, vni @ ..] = link.vni.to_be_bytes();
     steps::load_port(FIRST).into_iter().chain([
         steps::equals(FIRST, [Protocol::Udp.number()]),

@@ -1,4 +1,4 @@
-//! The way to other nodes' pods: planned in `plan`, made so here.
+//! VXLAN overlay and routes to the pods of other nodes. `plan` computes the desired state; this module applies it.
 
 pub(crate) mod guard;
 mod nodes;
@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 
 use ipnet::IpNet;
 
-pub(crate) use self::nodes::Nodes;
-pub(crate) use self::plan::{Encrypted, Facts, Plan, listed, plan};
-use self::plan::{Tunnel, changes};
+pub(crate) use self::nodes::NodeCache;
+pub(crate) use self::plan::{NodeInfo, Plan, WireGuardPlan, listed, plan};
+use self::plan::{VxlanPlan, changes};
 use crate::error::Error;
-use crate::kernel::{Hop, Kernel, Placed};
+use crate::kernel::{InterfaceAddress, Kernel, NextHop};
 use crate::options;
 
-/// Makes tunnel, neighbours and routes as planned, and removes what no plan wants any more. What fails does not keep the
-/// rest from being done; the first failure is returned. `wireguard` is the index of that interface, if there is one.
+/// Reconciles the VXLAN interface, FDB, neighbour entries and routes with the plan. Continues after a failure and
+/// returns the first one. `wireguard` is the index of the WireGuard interface, if there is one.
 pub(crate) async fn apply(
     kernel: &Kernel,
     plan: &Plan,
@@ -29,20 +29,20 @@ pub(crate) async fn apply(
             encrypted
                 .routes
                 .iter()
-                .map(|(range, via)| (*range, Hop { via: *via, index })),
+                .map(|(range, via)| (*range, NextHop { via: *via, index })),
         );
     }
     let mut index = None;
     let mut first = Ok(());
     if interface.is_none() {
-        // Of a time when there was to be one.
-        first = kernel.delete_link(&options::Tunnel::default().interface).await;
+        // Left over from when VXLAN was in use.
+        first = kernel.delete_link(&options::VxlanOptions::default().interface).await;
     }
     if let (Some(tunnel), Some(name)) = (&plan.tunnel, interface) {
-        match ends(kernel, tunnel, name, &plan.settings.ranges).await {
+        match sync_vxlan(kernel, tunnel, name, &plan.settings.ranges).await {
             Ok(made) => {
                 index = Some(made);
-                let hop = |(range, via): (&IpNet, &std::net::IpAddr)| (*range, Hop { via: *via, index: made });
+                let hop = |(range, via): (&IpNet, &std::net::IpAddr)| (*range, NextHop { via: *via, index: made });
                 routes.extend(tunnel.routes.iter().map(hop));
             }
             Err(error) => first = Err(error),
@@ -52,7 +52,7 @@ pub(crate) async fn apply(
     let changed = changes(&current, &routes);
     for (range, hop) in changed.set {
         let is_onlink = [index, wireguard].contains(&Some(hop.index));
-        // Many kernels refuse an IPv6 gateway that a route on another interface covers.
+        // Many kernels reject an IPv6 gateway that a route on another interface covers.
         if let Some(old) = current.get(&range).filter(|_| is_onlink && hop.via.is_ipv6()) {
             first = first.and(kernel.delete_route(range, *old).await);
         }
@@ -62,17 +62,17 @@ pub(crate) async fn apply(
         first = first.and(kernel.delete_route(range, hop).await);
     }
     if let (Some(tunnel), Some(index)) = (&plan.tunnel, index) {
-        first = first.and(forget(kernel, tunnel, index).await);
+        first = first.and(prune_vxlan(kernel, tunnel, index).await);
     }
     first
 }
 
-/// Makes the tunnel and says who is at its other ends. Returns the number of its interface.
-async fn ends(kernel: &Kernel, tunnel: &Tunnel, name: &str, ranges: &[IpNet]) -> Result<u32, Error> {
-    let link = kernel.ensure_tunnel(name, tunnel.link, tunnel.mac, tunnel.mtu).await?;
+/// Ensures the VXLAN interface and its FDB and neighbour entries. Returns the interface's index.
+async fn sync_vxlan(kernel: &Kernel, tunnel: &VxlanPlan, name: &str, ranges: &[IpNet]) -> Result<u32, Error> {
+    let link = kernel.ensure_vxlan(name, tunnel.link, tunnel.mac, tunnel.mtu).await?;
     kernel.set_addresses(&link, &gateways(ranges), |_| false).await?;
-    for (mac, machine) in changes(&kernel.forwards(link.index).await?, &tunnel.machines).set {
-        kernel.set_forward(link.index, mac, machine).await?;
+    for (mac, machine) in changes(&kernel.fdb_entries(link.index).await?, &tunnel.machines).set {
+        kernel.set_fdb_entry(link.index, mac, machine).await?;
     }
     for (gateway, mac) in changes(&kernel.neighbours(link.index).await?, &tunnel.gateways).set {
         kernel.set_neighbour(link.index, gateway, mac).await?;
@@ -80,29 +80,29 @@ async fn ends(kernel: &Kernel, tunnel: &Tunnel, name: &str, ranges: &[IpNet]) ->
     Ok(link.index)
 }
 
-/// Returns the addresses of a tunnel interface: the gateways of this node's pods. The host sends from them to the pods of
-/// other nodes, so that the answers come back through the tunnel.
-pub(crate) fn gateways(ranges: &[IpNet]) -> Vec<Placed> {
+/// Returns the addresses of a VXLAN or WireGuard interface: this node's pod gateways. The host uses them as the source
+/// of traffic to remote pods, so that replies return through the overlay.
+pub(crate) fn gateways(ranges: &[IpNet]) -> Vec<InterfaceAddress> {
     let gateways = ranges.iter().filter_map(|range| crate::ipam::gateway(*range));
-    let placed = |gateway| Placed {
+    let placed = |gateway| InterfaceAddress {
         address: IpNet::from(gateway),
         as_source: true,
     };
     gateways.map(placed).collect()
 }
 
-/// Forgets ends of the tunnel that are gone, after no route leads there any more.
-async fn forget(kernel: &Kernel, tunnel: &Tunnel, index: u32) -> Result<(), Error> {
+/// Deletes stale neighbour and FDB entries. Call it after the routes that use them are gone.
+async fn prune_vxlan(kernel: &Kernel, tunnel: &VxlanPlan, index: u32) -> Result<(), Error> {
     for (gateway, _) in changes(&kernel.neighbours(index).await?, &tunnel.gateways).gone {
         kernel.delete_neighbour(index, gateway).await?;
     }
-    for (mac, _) in changes(&kernel.forwards(index).await?, &tunnel.machines).gone {
-        kernel.delete_forward(index, mac).await?;
+    for (mac, _) in changes(&kernel.fdb_entries(index).await?, &tunnel.machines).gone {
+        kernel.delete_fdb_entry(index, mac).await?;
     }
     Ok(())
 }
 
-/// Removes the tunnel and all routes.
+/// Deletes the VXLAN interface and all our routes.
 pub(crate) async fn clear(kernel: &Kernel, interface: Option<&str>) -> Result<(), Error> {
     for (range, hop) in changes(&kernel.routes().await?, &BTreeMap::new()).gone {
         kernel.delete_route(range, hop).await?;

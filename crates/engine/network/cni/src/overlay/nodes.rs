@@ -1,4 +1,4 @@
-//! The Nodes of the cluster, as far as the network cares.
+//! Watch cache of Nodes, reduced to their pod CIDRs and addresses.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,23 +7,23 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 use kube::runtime::watcher::Event;
 
-use super::Facts;
+use super::NodeInfo;
 
-/// Types of addresses that other nodes can use, the best first.
+/// Node address types that other nodes can use, in order of preference.
 const ADDRESS_TYPES: [&str; 2] = ["InternalIP", "ExternalIP"];
 
-/// All Nodes, fed by a watch.
+/// All Nodes, kept current by a watch.
 #[derive(Debug, Default)]
-pub(crate) struct Nodes {
-    known: BTreeMap<String, Facts>,
-    /// A list that is on its way. What it does not have is gone, but only when it is complete.
-    listed: BTreeMap<String, Facts>,
-    /// Whether a list was complete once.
+pub(crate) struct NodeCache {
+    known: BTreeMap<String, NodeInfo>,
+    /// The relist in progress. It replaces `known` only when it is complete.
+    listed: BTreeMap<String, NodeInfo>,
+    /// True once the initial list has completed.
     complete: bool,
 }
 
-impl Nodes {
-    /// Takes an event in. Returns whether something changed that matters to the network.
+impl NodeCache {
+    /// Applies a watch event. Returns whether anything relevant to the network changed.
     pub fn take(&mut self, event: Event<Node>) -> bool {
         match event {
             Event::Init => {
@@ -41,8 +41,8 @@ impl Nodes {
                 changed
             }
             Event::Apply(node) => match named(&node) {
-                Some((name, facts)) if self.known.get(&name) != Some(&facts) => {
-                    self.known.insert(name, facts);
+                Some((name, node_info)) if self.known.get(&name) != Some(&node_info) => {
+                    self.known.insert(name, node_info);
                     true
                 }
                 _ => false,
@@ -54,24 +54,24 @@ impl Nodes {
         }
     }
 
-    /// The Nodes, once all are known.
-    pub fn all(&self) -> Option<&BTreeMap<String, Facts>> {
+    /// Returns the Nodes, or `None` before the initial list has completed.
+    pub fn all(&self) -> Option<&BTreeMap<String, NodeInfo>> {
         self.complete.then_some(&self.known)
     }
 }
 
-fn named(node: &Node) -> Option<(String, Facts)> {
-    Some((node.metadata.name.clone()?, facts(node)))
+fn named(node: &Node) -> Option<(String, NodeInfo)> {
+    Some((node.metadata.name.clone()?, node_info(node)))
 }
 
-/// What a Node says of its addresses. What is none is left out.
-fn facts(node: &Node) -> Facts {
+/// Extracts a Node's pod CIDRs and addresses, skipping unparsable values.
+fn node_info(node: &Node) -> NodeInfo {
     let spec = node.spec.as_ref();
     let several = spec.and_then(|spec| spec.pod_cidrs.clone()).unwrap_or_default();
     let one = spec.and_then(|spec| spec.pod_cidr.clone());
     let mut ranges: Vec<IpNet> = Vec::new();
     for range in several.iter().chain(&one).filter_map(|text| text.parse::<IpNet>().ok()) {
-        // One of each family (upstream allows no more).
+        // One CIDR per IP family; upstream allows no more.
         if !ranges
             .iter()
             .any(|other| other.addr().is_ipv4() == range.addr().is_ipv4())
@@ -86,7 +86,7 @@ fn facts(node: &Node) -> Facts {
         .unwrap_or_default();
     let of_type = |kind: &'static str| reported.iter().filter(move |address| address.type_ == kind);
     let addresses = ADDRESS_TYPES.into_iter().flat_map(of_type);
-    Facts {
+    NodeInfo {
         ranges,
         created_s: node.metadata.creation_timestamp.as_ref().map(|at| at.0.as_second()),
         addresses: addresses
@@ -116,18 +116,18 @@ mod tests {
     }
 
     #[test]
-    fn facts_are_ranges_and_addresses() {
-        let facts = facts(&node("a", json!(["10.244.1.0/24", "fd44:1::/64", "10.9.0.0/24", "?"])));
-        let ranges: Vec<String> = facts.ranges.iter().map(IpNet::to_string).collect();
-        let addresses: Vec<String> = facts.addresses.iter().map(IpAddr::to_string).collect();
+    fn node_info_holds_pod_cidrs_and_addresses() {
+        let node_info = node_info(&node("a", json!(["10.244.1.0/24", "fd44:1::/64", "10.9.0.0/24", "?"])));
+        let ranges: Vec<String> = node_info.ranges.iter().map(IpNet::to_string).collect();
+        let addresses: Vec<String> = node_info.addresses.iter().map(IpAddr::to_string).collect();
         assert_eq!(ranges, ["10.244.1.0/24", "fd44:1::/64"]);
         assert_eq!(addresses, ["192.0.2.7", "fd99::7", "198.51.100.7"]);
-        assert_eq!(super::facts(&Node::default()), Facts::default());
+        assert_eq!(super::node_info(&Node::default()), NodeInfo::default());
     }
 
     #[test]
-    fn a_list_counts_when_it_is_complete() {
-        let mut nodes = Nodes::default();
+    fn relist_takes_effect_only_when_complete() {
+        let mut nodes = NodeCache::default();
         let (a, b) = (node("a", json!(["10.0.1.0/24"])), node("b", json!(["10.0.2.0/24"])));
         for event in [Event::Init, Event::InitApply(a.clone()), Event::InitApply(b.clone())] {
             assert!(!nodes.take(event));

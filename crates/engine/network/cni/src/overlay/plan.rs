@@ -1,4 +1,5 @@
-//! The way to other nodes' pods, decided from what the Nodes say and what the machine has.
+//! Desired state of the overlay (routes, VXLAN FDB, WireGuard peers, MTU), computed from the Nodes and the host's
+//! interfaces. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -6,98 +7,98 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 
 use crate::ipam::gateway;
-use crate::kernel::{Hop, Machine, TunnelLink};
+use crate::kernel::{HostInterfaces, NextHop, VxlanLink};
 use crate::names::{self, Mac};
 use crate::options::Options;
 use crate::settings::Settings;
-use crate::wireguard::{EncryptedPeer, Key, Peer, Wanted};
+use crate::wireguard::{DesiredPeer, EncryptedPeer, Key, Peer};
 
-/// What VXLAN puts around a packet (RFC 7348), in bytes: Ethernet, VXLAN, UDP and IP.
+/// VXLAN encapsulation overhead (RFC 7348), in bytes: Ethernet, VXLAN, UDP and IP headers.
 const OVERHEAD_IPV4: u32 = 14 + 8 + 8 + 20;
 const OVERHEAD_IPV6: u32 = 14 + 8 + 8 + 40;
-/// The same for WireGuard: its header and tag, UDP and IPv6. A peer may roam to either IP version.
+/// WireGuard overhead, in bytes: its header and tag, UDP and IPv6. A peer may roam to either IP family.
 const OVERHEAD_WIREGUARD: u32 = 32 + 8 + 40;
-/// The MTU of a machine of which nothing is known.
+/// MTU assumed for a host without any usable interface.
 const MTU_USUAL: u32 = 1500;
-/// The least that every IP stack takes: RFC 791 and RFC 8200.
+/// Minimum MTU that every IP stack supports: RFC 791 and RFC 8200.
 const MTU_MIN_IPV4: u32 = 576;
 const MTU_MIN_IPV6: u32 = 1280;
-/// Most problems that are told one by one.
+/// Maximum number of problems that are reported individually.
 const PROBLEMS_MAX: usize = 8;
 
-/// What a Node says that matters here.
+/// The fields of a Node that the overlay uses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Facts {
-    /// The addresses of its pods, one range a family.
+pub(crate) struct NodeInfo {
+    /// Pod CIDRs, one per IP family.
     pub ranges: Vec<IpNet>,
-    /// Its own addresses, the best first.
+    /// Node addresses, in order of preference.
     pub addresses: Vec<IpAddr>,
-    /// When it was created, in seconds since the Unix epoch.
+    /// Creation time, in seconds since the Unix epoch.
     pub created_s: Option<i64>,
 }
 
-/// How the network of this node should be.
+/// Desired state of this node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// What its pods get.
+    /// Settings for attaching local pods.
     pub settings: Settings,
-    /// The addresses of all pods of the cluster.
+    /// Pod CIDRs of this node and all reachable nodes.
     pub pods: BTreeSet<IpNet>,
-    /// The tunnel, if there is to be one.
-    pub tunnel: Option<Tunnel>,
-    /// Routes to nodes that are on a network with this one.
-    pub direct: BTreeMap<IpNet, Hop>,
+    /// VXLAN overlay, if enabled.
+    pub tunnel: Option<VxlanPlan>,
+    /// Direct routes to nodes on a shared subnet.
+    pub direct: BTreeMap<IpNet, NextHop>,
     /// WireGuard, if encryption is on.
-    pub encrypted: Option<Encrypted>,
-    /// What cannot be reached, and why.
+    pub encrypted: Option<WireGuardPlan>,
+    /// Unreachable pod CIDRs, each with the reason.
     pub problems: Vec<String>,
 }
 
-/// The WireGuard peers, and the addresses that must not be seen outside of WireGuard.
+/// The WireGuard peers, and the addresses that must not appear outside WireGuard.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Encrypted {
-    /// The peers by their public keys.
-    pub peers: BTreeMap<Key, Wanted>,
-    /// Which gateway leads to which pods.
+pub(crate) struct WireGuardPlan {
+    /// Peers by public key.
+    pub peers: BTreeMap<Key, DesiredPeer>,
+    /// Gateway for each remote pod CIDR.
     pub routes: BTreeMap<IpNet, IpAddr>,
-    /// Pod addresses, also those that no Node has yet.
+    /// Pod CIDRs to protect, including those not yet assigned to a Node.
     pub protected: BTreeSet<IpNet>,
-    /// The exceptions: pods of this node, and of members that have encryption off.
+    /// Exceptions: the pod CIDRs of this node and of members that have encryption off.
     pub clear: BTreeSet<IpNet>,
 }
 
 impl Plan {
     /// Returns whether VXLAN is needed. Its port closes when all members encrypt.
     pub fn needs_vxlan(&self) -> bool {
-        let is_used = |tunnel: &Tunnel| self.encrypted.is_none() || !tunnel.routes.is_empty();
+        let is_used = |tunnel: &VxlanPlan| self.encrypted.is_none() || !tunnel.routes.is_empty();
         self.tunnel.as_ref().is_some_and(is_used)
     }
 }
 
-/// The tunnel, and who is behind it.
+/// Desired state of the VXLAN interface and its remote endpoints.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Tunnel {
-    /// What kind of tunnel.
-    pub link: TunnelLink,
-    /// The hardware address of this end.
+pub(crate) struct VxlanPlan {
+    /// Immutable interface parameters.
+    pub link: VxlanLink,
+    /// MAC address of the local VXLAN interface.
     pub mac: Mac,
-    /// Bytes in a packet.
+    /// MTU, in bytes.
     pub mtu: u32,
-    /// The other ends, by their hardware address: which machine each is on.
+    /// FDB: the underlay IP for each remote VXLAN MAC address.
     pub machines: BTreeMap<Mac, IpAddr>,
-    /// The gateways of other nodes: the hardware address of the end that each is behind.
+    /// Neighbour entries: the remote VXLAN MAC address for each remote gateway.
     pub gateways: BTreeMap<IpAddr, Mac>,
-    /// Which gateway leads to which pods.
+    /// Gateway for each remote pod CIDR.
     pub routes: BTreeMap<IpNet, IpAddr>,
 }
 
-/// Plans the network of the node `options.node`. Nothing as long as that has no addresses for pods. `peers` count only
+/// Plans the network of the node `options.node`. Returns `None` while that node has no pod CIDR. `peers` is used only
 /// with encryption.
 pub(crate) fn plan(
     options: &Options,
-    nodes: &BTreeMap<String, Facts>,
+    nodes: &BTreeMap<String, NodeInfo>,
     peers: &BTreeMap<String, Peer>,
-    machine: &Machine,
+    machine: &HostInterfaces,
 ) -> Option<Plan> {
     let own = nodes.get(&options.node).filter(|own| !own.ranges.is_empty())?;
     let over_ipv6 = over_ipv6(nodes);
@@ -116,8 +117,8 @@ pub(crate) fn plan(
                 mtu,
             },
             pods: own.ranges.iter().copied().collect(),
-            tunnel: options.tunnel.as_ref().map(|tunnel| Tunnel {
-                link: TunnelLink {
+            tunnel: options.tunnel.as_ref().map(|tunnel| VxlanPlan {
+                link: VxlanLink {
                     vni: tunnel.vni,
                     port: tunnel.port,
                     over_ipv6,
@@ -133,16 +134,16 @@ pub(crate) fn plan(
                 routes: BTreeMap::new(),
             }),
             direct: BTreeMap::new(),
-            encrypted: options.encryption.as_ref().map(|_| Encrypted {
+            encrypted: options.encryption.as_ref().map(|_| WireGuardPlan {
                 clear: own.ranges.iter().copied().collect(),
-                ..Encrypted::default()
+                ..WireGuardPlan::default()
             }),
             problems: Vec::new(),
         },
     };
     let mut problems = Vec::new();
     let mut others: Vec<_> = nodes.iter().filter(|(name, _)| **name != options.node).collect();
-    // A kubelet can choose the pod CIDR of a Node that it creates. It must not take that of an older one.
+    // A kubelet can choose the pod CIDR of a Node that it creates. It must not take over the CIDR of an older Node.
     others.sort_by_key(|(_, node)| node.created_s);
     let mut unencrypted = BTreeSet::new();
     for (name, node) in others {
@@ -154,8 +155,8 @@ pub(crate) fn plan(
             unencrypted.insert(name.as_str());
         }
         for range in &node.ranges {
-            if let Err(why) = planner.lead_to(name, node, peer, *range) {
-                problems.push(format!("pods of node {name} ({range}) cannot be reached: {why}"));
+            if let Err(why) = planner.plan_route(name, node, peer, *range) {
+                problems.push(format!("pod CIDR {range} of node {name} is unreachable: {why}"));
             }
         }
     }
@@ -167,7 +168,7 @@ pub(crate) fn plan(
     if !unencrypted.is_empty() {
         let names = listed(&unencrypted);
         problems.push(format!(
-            "pod traffic to {names} is not encrypted: give all members `--pod-encryption on`"
+            "pod traffic to {names} is not encrypted: set `--pod-encryption on` on all members"
         ));
     }
     planner.plan.problems = problems;
@@ -175,7 +176,7 @@ pub(crate) fn plan(
     Some(planner.plan)
 }
 
-/// Lists the first few names.
+/// Formats the first few names and a count of the rest.
 pub(crate) fn listed(names: &BTreeSet<&str>) -> String {
     let first: Vec<&str> = names.iter().copied().take(PROBLEMS_MAX).collect();
     match names.len() - first.len() {
@@ -184,9 +185,9 @@ pub(crate) fn listed(names: &BTreeSet<&str>) -> String {
     }
 }
 
-/// Tunnels can only end where there are sockets of the same family. So all nodes choose the same: IPv6 if every node has
-/// such an address and some have no other.
-fn over_ipv6(nodes: &BTreeMap<String, Facts>) -> bool {
+/// Returns whether the VXLAN underlay is IPv6. Both ends need sockets of the same family, so all nodes apply one rule:
+/// IPv6 if every node has an IPv6 address and some have no IPv4 address.
+fn over_ipv6(nodes: &BTreeMap<String, NodeInfo>) -> bool {
     let mut some = nodes.values().filter(|node| !node.addresses.is_empty()).peekable();
     let any = some.peek().is_some();
     let (mut all_v4, mut all_v6) = (true, true);
@@ -197,8 +198,8 @@ fn over_ipv6(nodes: &BTreeMap<String, Facts>) -> bool {
     any && all_v6 && !all_v4
 }
 
-/// Bytes in a packet of a pod: what the interface with the node's address takes, less what a tunnel needs.
-fn mtu(options: &Options, own: &Facts, machine: &Machine, over_ipv6: bool) -> u32 {
+/// Returns the pod MTU: the MTU of the interface with the node's address, minus the encapsulation overhead.
+fn mtu(options: &Options, own: &NodeInfo, machine: &HostInterfaces, over_ipv6: bool) -> u32 {
     if let Some(mtu) = options.mtu {
         return mtu;
     }
@@ -222,44 +223,45 @@ fn mtu(options: &Options, own: &Facts, machine: &Machine, over_ipv6: bool) -> u3
 
 struct Planner<'a> {
     options: &'a Options,
-    own: &'a Facts,
-    machine: &'a Machine,
+    own: &'a NodeInfo,
+    machine: &'a HostInterfaces,
     /// The addresses of all nodes.
     machines: BTreeSet<IpAddr>,
-    /// The pod CIDRs of the nodes so far, whether or not they can be reached.
+    /// Pod CIDRs of the nodes planned so far, reachable or not.
     claimed: BTreeSet<IpNet>,
     plan: Plan,
 }
 
 impl Planner<'_> {
-    /// Plans the way to the pods of another node, or says why there is none. Without `peer` the Node is no member's.
-    fn lead_to(&mut self, name: &str, node: &Facts, peer: Option<&Peer>, range: IpNet) -> Result<(), String> {
+    /// Plans the route to a pod CIDR of another node, or returns why there is none. `peer` is `None` if the Node
+    /// belongs to no member.
+    fn plan_route(&mut self, name: &str, node: &NodeInfo, peer: Option<&Peer>, range: IpNet) -> Result<(), String> {
         let overlaps = |other: &&IpNet| other.contains(&range) || range.contains(*other);
         if self.own.ranges.iter().any(|own| overlaps(&own)) {
-            return Err("this node's pods have the same addresses".to_owned());
+            return Err("it overlaps this node's pod CIDR".to_owned());
         }
         if let Some(other) = self.claimed.iter().find(overlaps) {
-            return Err(format!("another node has {other}"));
+            return Err(format!("it overlaps another node's pod CIDR {other}"));
         }
         self.claimed.insert(range);
         match peer {
             Some(Peer::Encrypted(peer)) => self.encrypt_to(name, node, peer, range)?,
             Some(Peer::Clear) => self.route_to(name, node, range)?,
-            Some(Peer::Unknown) => return Err("it is not known yet whether that member encrypts".to_owned()),
+            Some(Peer::Unknown) => return Err("the member's encryption setting is not known yet".to_owned()),
             None => return Ok(()),
         }
         self.plan.pods.insert(range);
         Ok(())
     }
 
-    /// Plans the way through WireGuard. The node's addresses are only hints here.
-    fn encrypt_to(&mut self, name: &str, node: &Facts, peer: &EncryptedPeer, range: IpNet) -> Result<(), String> {
+    /// Plans a route through WireGuard. The node's addresses are only endpoint hints here.
+    fn encrypt_to(&mut self, name: &str, node: &NodeInfo, peer: &EncryptedPeer, range: IpNet) -> Result<(), String> {
         let (Some(encryption), Some(encrypted)) = (&self.options.encryption, &mut self.plan.encrypted) else {
             return Err("encryption is off".to_owned());
         };
         let cluster = &self.options.pod_ranges;
         if !cluster.is_empty() && !cluster.iter().any(|cluster| cluster.contains(&range)) {
-            return Err("they are outside of the cluster's --pod-cidr".to_owned());
+            return Err("it is outside the cluster's --pod-cidr".to_owned());
         }
         let mut local = self
             .machine
@@ -267,9 +269,9 @@ impl Planner<'_> {
             .iter()
             .flat_map(|interface| &interface.addresses);
         if let Some(own) = local.find(|own| range.contains(&own.addr())) {
-            return Err(format!("{}, an address of this machine, is among them", own.addr()));
+            return Err(format!("it contains this host's address {}", own.addr()));
         }
-        let via = gateway(range).ok_or("there are too few for a gateway")?;
+        let via = gateway(range).ok_or("it is too small for a gateway address")?;
         let mut endpoints = Vec::new();
         for address in node.addresses.iter().chain(&peer.address) {
             let endpoint = SocketAddr::new(*address, encryption.port);
@@ -278,7 +280,7 @@ impl Planner<'_> {
                 endpoints.push(endpoint);
             }
         }
-        let wanted = encrypted.peers.entry(peer.public_key).or_insert_with(|| Wanted {
+        let wanted = encrypted.peers.entry(peer.public_key).or_insert_with(|| DesiredPeer {
             name: name.to_owned(),
             ranges: BTreeSet::new(),
             endpoints,
@@ -286,14 +288,14 @@ impl Planner<'_> {
             is_alive: peer.is_alive,
         });
         if wanted.name != name {
-            return Err(format!("it has the WireGuard key of {}", wanted.name));
+            return Err(format!("the node has the WireGuard key of {}", wanted.name));
         }
         wanted.ranges.insert(range);
         encrypted.routes.insert(range, via);
         Ok(())
     }
 
-    /// Lists the protected addresses, once all nodes are planned.
+    /// Computes the protected CIDRs, after all nodes are planned.
     fn protect(&mut self) {
         let Some(encrypted) = &mut self.plan.encrypted else {
             return;
@@ -310,18 +312,18 @@ impl Planner<'_> {
             .protected
             .extend(self.options.pod_ranges.iter().filter(is_apart));
         encrypted.protected.extend(encrypted.routes.keys());
-        // An endpoint among them would lead WireGuard's own packets into the tunnel.
+        // An endpoint inside a routed CIDR would send WireGuard's own packets into the tunnel.
         for peer in encrypted.peers.values_mut() {
             let is_inside = |endpoint: &SocketAddr| encrypted.routes.keys().any(|range| range.contains(&endpoint.ip()));
             peer.endpoints.retain(|endpoint| !is_inside(endpoint));
         }
     }
 
-    /// Plans a direct route, or the way through VXLAN.
-    fn route_to(&mut self, name: &str, node: &Facts, range: IpNet) -> Result<(), String> {
-        // Such a route would lead the tunnel's own packets into the tunnel.
+    /// Plans a direct route, or a route through VXLAN.
+    fn route_to(&mut self, name: &str, node: &NodeInfo, range: IpNet) -> Result<(), String> {
+        // Such a route would send the overlay's own packets into the overlay.
         if let Some(machine) = self.machines.iter().find(|machine| range.contains(*machine)) {
-            return Err(format!("{machine}, the address of a node, is among them"));
+            return Err(format!("it contains the node address {machine}"));
         }
         if node.addresses.is_empty() {
             return Err("the node has no address".to_owned());
@@ -331,19 +333,19 @@ impl Planner<'_> {
             .iter()
             .find(|address| self.machine.with_address(**address).is_some())
         {
-            return Err(format!("the node has the address {own} of this machine"));
+            return Err(format!("the node has this host's address {own}"));
         }
-        let via = gateway(range).ok_or("there are too few for a gateway")?;
+        let via = gateway(range).ok_or("it is too small for a gateway address")?;
         if let Some(hop) = self.direct(node, range) {
             self.plan.direct.insert(range, hop);
         } else {
             let Some(tunnel) = &mut self.plan.tunnel else {
-                return Err("the node is on no network with this one, and tunnels are off".to_owned());
+                return Err("the node shares no subnet with this one, and the VXLAN overlay is disabled".to_owned());
             };
             let over_ipv6 = tunnel.link.over_ipv6;
             let machine = node.addresses.iter().find(|address| address.is_ipv6() == over_ipv6);
             let family = if over_ipv6 { "IPv6" } else { "IPv4" };
-            let machine = machine.ok_or_else(|| format!("the node has no {family} address for the tunnel"))?;
+            let machine = machine.ok_or_else(|| format!("the node has no {family} address for the VXLAN overlay"))?;
             let mac = names::tunnel_mac(name);
             tunnel.machines.insert(mac, *machine);
             tunnel.gateways.insert(via, mac);
@@ -355,8 +357,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A plain route to the range, if the node is on a network with this one.
-    fn direct(&self, node: &Facts, range: IpNet) -> Option<Hop> {
+    /// Returns a direct next hop for `range`, if the node is on a directly connected subnet.
+    fn direct(&self, node: &NodeInfo, range: IpNet) -> Option<NextHop> {
         if !self.options.direct_routes {
             return None;
         }
@@ -364,7 +366,7 @@ impl Planner<'_> {
         let mut addresses = node.addresses.iter().filter(same_family);
         addresses.find_map(|address| {
             let interface = self.machine.neighbour_of(*address)?;
-            Some(Hop {
+            Some(NextHop {
                 via: *address,
                 index: interface.index,
             })
@@ -372,24 +374,21 @@ impl Planner<'_> {
     }
 }
 
-/// What to do so that what is becomes what should be.
+/// The difference between the current and the desired entries of a table.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Changes<K, V> {
+pub(crate) struct Diff<K, V> {
     /// Entries that are missing or different.
     pub set: Vec<(K, V)>,
-    /// Entries that nobody wants any more.
+    /// Entries that are no longer desired.
     pub gone: Vec<(K, V)>,
 }
 
-/// Compares what is with what should be.
-pub(crate) fn changes<K: Ord + Copy, V: PartialEq + Copy>(
-    is: &BTreeMap<K, V>,
-    should: &BTreeMap<K, V>,
-) -> Changes<K, V> {
+/// Compares the current entries (`is`) with the desired ones (`should`).
+pub(crate) fn changes<K: Ord + Copy, V: PartialEq + Copy>(is: &BTreeMap<K, V>, should: &BTreeMap<K, V>) -> Diff<K, V> {
     let differs = |(key, value): &(&K, &V)| is.get(*key) != Some(*value);
     let unwanted = |(key, _): &(&K, &V)| !should.contains_key(*key);
     let copied = |(key, value): (&K, &V)| (*key, *value);
-    Changes {
+    Diff {
         set: should.iter().filter(differs).map(copied).collect(),
         gone: is.iter().filter(unwanted).map(copied).collect(),
     }

@@ -1,4 +1,4 @@
-//! Tables of nodes, and the ways that follow.
+//! Table-driven tests of overlay planning.
 
 use proptest::prelude::*;
 
@@ -6,7 +6,7 @@ use super::*;
 use crate::kernel::Interface;
 
 /// Plans without peers.
-fn plan(options: &Options, nodes: &BTreeMap<String, Facts>, machine: &Machine) -> Option<Plan> {
+fn plan(options: &Options, nodes: &BTreeMap<String, NodeInfo>, machine: &HostInterfaces) -> Option<Plan> {
     super::plan(options, nodes, &BTreeMap::new(), machine)
 }
 
@@ -14,26 +14,26 @@ fn net(text: &str) -> IpNet {
     text.parse().unwrap()
 }
 
-fn nodes(table: &[(&str, &str, &str)]) -> BTreeMap<String, Facts> {
-    let facts = |(name, ranges, addresses): &(&str, &str, &str)| {
-        let facts = Facts {
+fn nodes(table: &[(&str, &str, &str)]) -> BTreeMap<String, NodeInfo> {
+    let node_info = |(name, ranges, addresses): &(&str, &str, &str)| {
+        let node_info = NodeInfo {
             ranges: ranges.split_whitespace().map(net).collect(),
             addresses: addresses.split_whitespace().map(|text| text.parse().unwrap()).collect(),
             created_s: None,
         };
-        ((*name).to_owned(), facts)
+        ((*name).to_owned(), node_info)
     };
-    table.iter().map(facts).collect()
+    table.iter().map(node_info).collect()
 }
 
-fn machine(table: &[(&str, u32, &str)]) -> Machine {
+fn machine(table: &[(&str, u32, &str)]) -> HostInterfaces {
     let interface = |(index, (name, mtu, addresses)): (usize, &(&str, u32, &str))| Interface {
         index: index as u32 + 2,
         name: (*name).to_owned(),
         mtu: *mtu,
         addresses: addresses.split_whitespace().map(net).collect(),
     };
-    Machine {
+    HostInterfaces {
         interfaces: table.iter().enumerate().map(interface).collect(),
     }
 }
@@ -46,8 +46,8 @@ fn options(direct_routes: bool) -> Options {
     }
 }
 
-/// Every way of a plan, a line each.
-fn ways(plan: &Plan) -> Vec<String> {
+/// Formats every route of a plan, one per line.
+fn route_lines(plan: &Plan) -> Vec<String> {
     let direct = plan
         .direct
         .iter()
@@ -62,7 +62,7 @@ fn ways(plan: &Plan) -> Vec<String> {
 }
 
 #[test]
-fn pods_of_other_nodes_are_behind_their_gateways() {
+fn remote_pod_cidrs_are_routed_via_their_gateways() {
     let nodes = nodes(&[
         ("a", "10.244.1.0/24 fd44:1::/64", "192.168.9.1 fd99::1"),
         ("b", "10.244.2.0/24 fd44:2::/64", "192.168.9.2 fd99::2"),
@@ -72,7 +72,7 @@ fn pods_of_other_nodes_are_behind_their_gateways() {
     let machine = machine(&[("eth0", 1500, "192.168.9.1/24 fd99::1/64")]);
     let tunnelled = plan(&options(false), &nodes, &machine).unwrap();
     assert_eq!(
-        ways(&tunnelled),
+        route_lines(&tunnelled),
         [
             "10.244.2.0/24 via 10.244.2.1 in tunnel to 192.168.9.2",
             "10.244.3.0/24 via 10.244.3.1 in tunnel to 172.16.0.3",
@@ -83,7 +83,7 @@ fn pods_of_other_nodes_are_behind_their_gateways() {
     assert_eq!(tunnelled.problems, [""; 0]);
     let direct = plan(&options(true), &nodes, &machine).unwrap();
     assert_eq!(
-        ways(&direct),
+        route_lines(&direct),
         [
             "10.244.2.0/24 via 192.168.9.2 dev 2",
             "fd44:2::/64 via fd99::2 dev 2",
@@ -93,7 +93,7 @@ fn pods_of_other_nodes_are_behind_their_gateways() {
 }
 
 #[test]
-fn without_addresses_for_pods_there_is_no_plan() {
+fn node_without_pod_cidr_has_no_plan() {
     let machine = machine(&[]);
     assert_eq!(
         plan(&options(false), &nodes(&[("b", "10.0.2.0/24", "192.0.2.2")]), &machine),
@@ -103,7 +103,7 @@ fn without_addresses_for_pods_there_is_no_plan() {
 }
 
 #[test]
-fn the_mtu_is_that_of_the_interface_with_the_nodes_address() {
+fn mtu_is_derived_from_the_interface_with_the_node_address() {
     let table: [(&[(&str, u32, &str)], &str, Option<u32>, bool, u32); 7] = [
         (
             &[("eth0", 1500, "192.0.2.1/24"), ("eth1", 9000, "198.51.100.1/24")],
@@ -135,7 +135,7 @@ fn the_mtu_is_that_of_the_interface_with_the_nodes_address() {
 }
 
 #[test]
-fn all_nodes_choose_the_same_family_for_the_tunnel() {
+fn all_nodes_choose_the_same_underlay_family() {
     let table = [
         (["192.0.2.1 2001:db8::1", "2001:db8::2 192.0.2.2"], false),
         (["192.0.2.1 2001:db8::1", "2001:db8::2"], true),
@@ -150,27 +150,23 @@ fn all_nodes_choose_the_same_family_for_the_tunnel() {
 }
 
 #[test]
-fn a_way_that_cannot_be_says_why() {
+fn unreachable_pod_cidr_is_reported_with_a_reason() {
     let table = [
-        ("10.0.1.0/25", "192.0.2.2", "this node's pods have the same addresses"),
-        (
-            "192.0.0.0/16",
-            "192.0.2.2",
-            "192.0.2.1, the address of a node, is among them",
-        ),
+        ("10.0.1.0/25", "192.0.2.2", "it overlaps this node's pod CIDR"),
+        ("192.0.0.0/16", "192.0.2.2", "it contains the node address 192.0.2.1"),
         ("10.0.2.0/24", "", "the node has no address"),
-        (
-            "10.0.2.0/24",
-            "192.0.2.1",
-            "the node has the address 192.0.2.1 of this machine",
-        ),
-        ("10.0.2.0/32", "192.0.2.2", "there are too few for a gateway"),
+        ("10.0.2.0/24", "192.0.2.1", "the node has this host's address 192.0.2.1"),
+        ("10.0.2.0/32", "192.0.2.2", "it is too small for a gateway address"),
         (
             "10.0.2.0/24",
             "2001:db8::2",
-            "the node has no IPv4 address for the tunnel",
+            "the node has no IPv4 address for the VXLAN overlay",
         ),
-        ("10.0.9.0/24", "192.0.2.2", "another node has 10.0.9.0/24"),
+        (
+            "10.0.9.0/24",
+            "192.0.2.2",
+            "it overlaps another node's pod CIDR 10.0.9.0/24",
+        ),
     ];
     let machine = machine(&[("eth0", 1500, "192.0.2.1/24")]);
     for (range, address, why) in table {
@@ -182,9 +178,9 @@ fn a_way_that_cannot_be_says_why() {
         let plan = plan(&options(false), &nodes, &machine).unwrap();
         assert_eq!(
             plan.problems,
-            [format!("pods of node b ({range}) cannot be reached: {why}")]
+            [format!("pod CIDR {range} of node b is unreachable: {why}")]
         );
-        assert_eq!(ways(&plan).len(), 1, "the others stay: {range}");
+        assert_eq!(route_lines(&plan).len(), 1, "other routes are kept: {range}");
     }
     let mut without = options(true);
     without.tunnel = None;
@@ -199,7 +195,7 @@ fn a_way_that_cannot_be_says_why() {
     let problems = plan(&without, &nodes(&table), &machine).unwrap().problems;
     assert_eq!(problems.len(), PROBLEMS_MAX + 1);
     assert!(
-        problems[0].ends_with("the node is on no network with this one, and tunnels are off"),
+        problems[0].ends_with("the node shares no subnet with this one, and the VXLAN overlay is disabled"),
         "{}",
         problems[0]
     );
@@ -207,10 +203,10 @@ fn a_way_that_cannot_be_says_why() {
 }
 
 #[test]
-fn only_what_differs_is_changed() {
+fn diff_holds_only_changed_and_stale_entries() {
     let is = BTreeMap::from([(1, 'a'), (2, 'b'), (3, 'c')]);
     let should = BTreeMap::from([(2, 'b'), (3, 'x'), (4, 'd')]);
-    let expected = Changes {
+    let expected = Diff {
         set: vec![(3, 'x'), (4, 'd')],
         gone: vec![(1, 'a')],
     };
@@ -226,7 +222,7 @@ fn encrypted(key: u8, address: &str) -> Peer {
     })
 }
 
-fn plan_encrypted(nodes: &BTreeMap<String, Facts>, peers: &[(&str, Peer)], addresses: &str) -> Plan {
+fn plan_encrypted(nodes: &BTreeMap<String, NodeInfo>, peers: &[(&str, Peer)], addresses: &str) -> Plan {
     let options = Options {
         encryption: Some(crate::Encryption::default()),
         pod_ranges: vec![net("10.244.0.0/16")],
@@ -257,7 +253,10 @@ fn only_members_known_to_have_encryption_off_get_clear_text() {
         ("off", Peer::Clear),
     ];
     let plan = plan_encrypted(&nodes, &peers, "192.168.9.1/24");
-    assert_eq!(ways(&plan), ["10.244.2.0/24 via 10.244.2.1 in tunnel to 172.16.0.2"]);
+    assert_eq!(
+        route_lines(&plan),
+        ["10.244.2.0/24 via 10.244.2.1 in tunnel to 172.16.0.2"]
+    );
     assert_eq!(plan.settings.mtu, 1420);
     assert!(plan.needs_vxlan());
     let wireguard = plan.encrypted.as_ref().unwrap();
@@ -297,21 +296,22 @@ fn newer_node_takes_neither_the_pod_cidr_nor_the_key_of_an_older_one() {
     assert_eq!(peers.len(), 1);
     assert_eq!(peers[&[1; 32]].ranges, [net("10.244.2.0/24")].into());
     assert!(matches!(&plan.problems[..], [b, c, d]
-        if b.ends_with("another node has 10.244.2.0/24") && c.ends_with("the WireGuard key of older") && d.contains("outside")));
+        if b.ends_with("another node's pod CIDR 10.244.2.0/24") && c.ends_with("the WireGuard key of older") && d.contains("outside")));
 }
 
 proptest! {
-    /// Whatever nodes say, no route takes this node's pods or any machine away, no two overlap, and each leads somewhere.
+    /// For any Nodes, no route covers this node's pod CIDR or a node address, no two routes overlap, and each has a
+    /// next hop.
     #[test]
-    fn routes_never_lead_astray(
+    fn routes_are_disjoint_and_never_cover_node_addresses(
         others in prop::collection::vec((0_u8..6, 16_u8..=32, 0_u8..6), 0..8),
         direct in any::<bool>(),
     ) {
         let mut all = nodes(&[("a", "10.1.0.0/24", "10.9.0.1")]);
         for (number, (range, prefix, address)) in others.iter().enumerate() {
             let range = IpNet::new(IpAddr::from([10, *range, 0, 0]), *prefix).unwrap().trunc();
-            let facts = Facts { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])], created_s: None };
-            all.insert(format!("b{number}"), facts);
+            let node_info = NodeInfo { ranges: vec![range], addresses: vec![IpAddr::from([10, 9, 0, *address])], created_s: None };
+            all.insert(format!("b{number}"), node_info);
         }
         let plan = plan(&options(direct), &all, &machine(&[("eth0", 1500, "10.9.0.1/24")])).unwrap();
         let tunnel = plan.tunnel.as_ref().unwrap();

@@ -1,4 +1,4 @@
-//! Offering the network to other runtimes: a configuration, and links to the program in their folders for plugins.
+//! Installation of the CNI plugin for external runtimes: a conflist, and symlinks in the CNI binary directories.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -10,16 +10,15 @@ use serde_json::json;
 use super::{ENGENHO, LOOPBACK};
 use crate::error::Error;
 use crate::files;
-use crate::options::Install;
+use crate::options::CniInstall;
 
-/// Runtimes take the first configuration by name.
+/// File name of the conflist. Runtimes use the first configuration in lexical order.
 const CONFIGURATION: &str = "10-engenho.conflist";
-/// Largest configuration that is compared, in bytes.
+/// Maximum size of an existing conflist that is compared, in bytes.
 const CONFIGURATION_BYTES_MAX: u64 = 1 << 20;
 
-/// Puts configuration and links where `install` says. What is as it should be is not touched, as runtimes look again at
-/// each change.
-pub(crate) fn install(install: &Install, state_dir: &Path) -> Result<(), Error> {
+/// Installs the conflist and the symlinks. Up-to-date files are not touched, because runtimes reload at each change.
+pub(crate) fn install(install: &CniInstall, state_dir: &Path) -> Result<(), Error> {
     for (at, dir) in install.bin_dirs.iter().enumerate() {
         if at == 0 {
             make_dir(dir)?;
@@ -27,12 +26,12 @@ pub(crate) fn install(install: &Install, state_dir: &Path) -> Result<(), Error> 
             continue;
         }
         link(&install.program, &dir.join(ENGENHO), true)?;
-        // Others have that as well, and it does the same.
+        // An existing `loopback` plugin is equivalent, so keep it.
         link(&install.program, &dir.join(LOOPBACK), false)?;
     }
     make_dir(&install.conf_dir)?;
     let path = install.conf_dir.join(CONFIGURATION);
-    // Runtimes that know `cniVersions` take the latest that they speak, older ones `cniVersion`.
+    // Runtimes that understand `cniVersions` pick the latest that they support. Older ones use `cniVersion`.
     let configuration = json!({
         "cniVersion": "0.4.0",
         "cniVersions": ["0.4.0", "1.0.0", "1.1.0"],
@@ -50,8 +49,8 @@ pub(crate) fn install(install: &Install, state_dir: &Path) -> Result<(), Error> 
     }
 }
 
-/// Removes what [`install`] made. Links to other programs stay.
-pub(crate) fn uninstall(install: &Install) -> Result<(), Error> {
+/// Removes the files that [`install`] created. Symlinks to other programs are kept.
+pub(crate) fn uninstall(install: &CniInstall) -> Result<(), Error> {
     files::remove(&install.conf_dir.join(CONFIGURATION))?;
     for dir in &install.bin_dirs {
         for name in [ENGENHO, LOOPBACK] {
@@ -70,12 +69,12 @@ fn make_dir(dir: &Path) -> Result<(), Error> {
     builder.create(dir).map_err(Error::file(dir))
 }
 
-/// Where a link leads. Nothing if it is none.
+/// Returns a symlink's target, or `None` if `path` is not a symlink.
 fn target(path: &Path) -> Option<PathBuf> {
     fs::read_link(path).ok()
 }
 
-/// Makes `path` a link to `program`. Something else that is there and works stays, unless `replace`.
+/// Makes `path` a symlink to `program`. An existing file or valid symlink is kept unless `replace` is set.
 fn link(program: &Path, path: &Path, replace: bool) -> Result<(), Error> {
     if target(path).is_some_and(|target| target == program) || (path.exists() && !replace) {
         return Ok(());
@@ -86,7 +85,7 @@ fn link(program: &Path, path: &Path, replace: bool) -> Result<(), Error> {
     made.map_err(|error| {
         let _ = fs::remove_file(&new);
         match error.kind() {
-            ErrorKind::IsADirectory => Error::file(path)(std::io::Error::other("a folder is in the way")),
+            ErrorKind::IsADirectory => Error::file(path)(std::io::Error::other("the path is a directory")),
             _ => Error::file(path)(error),
         }
     })
@@ -97,10 +96,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_installed_goes_again_and_the_rest_stays() {
+    fn uninstall_removes_only_installed_files() {
         let dir = tempfile::tempdir().unwrap();
         let path = |name: &str| dir.path().join(name);
-        let install = Install {
+        let install = CniInstall {
             program: path("engenho-1"),
             conf_dir: path("net.d"),
             bin_dirs: vec![path("bin/a"), path("bin/b"), path("bin/none")],

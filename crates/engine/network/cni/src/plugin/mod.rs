@@ -1,40 +1,40 @@
-//! The network as a CNI plugin (CNI specification 1.1.0), for runtimes that bring pods by themselves.
+//! CNI plugin (specification 1.1.0) for external container runtimes.
 //!
-//! One program is two plugins, told apart by the `type` in the configuration: `engenho` does all that [`crate::Network`]
-//! does for a pod, and `loopback` switches the interface for `127.0.0.1` on, which some runtimes ask a plugin for.
+//! One executable provides two plugins, selected by `type` in the configuration. `engenho` attaches a pod as
+//! [`crate::Network`] does. `loopback` brings up `lo`, which some runtimes delegate to a plugin.
 
-mod answer;
 mod install;
 mod request;
+mod result;
 
 use std::io::Read;
 use std::process::ExitCode;
 
 use serde_json::{Value, json};
 
-use self::answer::{Refusal, added, loopback};
 pub(crate) use self::install::{install, uninstall};
 use self::request::{Command, Request};
+use self::result::{CniError, added, loopback};
 use crate::error::Error;
 use crate::kernel::Namespace;
 use crate::pods::Pods;
 use crate::settings::Settings;
 
-/// The versions of the specification that this plugin speaks.
+/// Supported versions of the CNI specification.
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
-/// The `type` of the plugin that makes interfaces.
+/// `type` of the main plugin.
 const ENGENHO: &str = "engenho";
-/// The `type` of the other.
+/// `type` of the loopback plugin.
 const LOOPBACK: &str = "loopback";
 
-/// Whether this process was started as a CNI plugin: without arguments, and with a command for one in the environment. A
-/// link to the program in a runtime's folder for plugins is all that is needed then.
+/// Returns whether this process was started as a CNI plugin: without arguments, and with `CNI_COMMAND` set. A symlink
+/// to the executable in the CNI binary directory is therefore enough.
 pub fn called_as_plugin() -> bool {
     std::env::args_os().len() <= 1 && std::env::var_os("CNI_COMMAND").is_some()
 }
 
-/// Does what a runtime asks a CNI plugin for, and writes the answer to standard output. `environment` gives variables by
-/// their names. Starts a runtime of its own, so not to be called in one.
+/// Handles one CNI invocation and writes the result to stdout. `environment` looks up environment variables. Starts its
+/// own tokio runtime, so it must not be called inside one.
 pub fn cni_main(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> ExitCode {
     let (answer, code) = match serve(stdin, environment) {
         Ok(answer) => (answer, ExitCode::SUCCESS),
@@ -46,41 +46,42 @@ pub fn cni_main(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) 
     code
 }
 
-fn serve(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Option<Value>, Refusal> {
+fn serve(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Option<Value>, CniError> {
     let request = Request::read(stdin, environment)?;
     let version = request.version.clone();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| Refusal::from(Error::kernel("tokio", error)).version(&version))?;
+    let runtime =
+        runtime.map_err(|error| CniError::from(Error::kernel("start the tokio runtime", error)).version(&version))?;
     runtime
-        .block_on(obey(&request))
+        .block_on(dispatch(&request))
         .map_err(|refusal| refusal.version(&version))
 }
 
-async fn obey(request: &Request) -> Result<Option<Value>, Refusal> {
+async fn dispatch(request: &Request) -> Result<Option<Value>, CniError> {
     match (request.kind.as_str(), &request.command) {
         (_, Command::Version) => Ok(Some(
             json!({"cniVersion": request.version, "supportedVersions": VERSIONS}),
         )),
-        (LOOPBACK, command) => obey_loopback(request, command).await,
-        (ENGENHO, command) => obey_engenho(request, command).await,
+        (LOOPBACK, command) => run_loopback(request, command).await,
+        (ENGENHO, command) => run_engenho(request, command).await,
         (other, _) => {
-            let why = format!("{other:?} is no plugin of this program: it is {ENGENHO:?} and {LOOPBACK:?}");
-            Err(Refusal::new(Refusal::CONFIGURATION, "unknown type of plugin", why))
+            let why = format!("this executable provides {ENGENHO:?} and {LOOPBACK:?}, not {other:?}");
+            Err(CniError::new(CniError::CONFIGURATION, "unknown plugin type", why))
         }
     }
 }
 
-async fn obey_engenho(request: &Request, command: &Command) -> Result<Option<Value>, Refusal> {
+async fn run_engenho(request: &Request, command: &Command) -> Result<Option<Value>, CniError> {
     let Some(dir) = &request.state_dir else {
-        return Err(Refusal::new(
-            Refusal::CONFIGURATION,
+        return Err(CniError::new(
+            CniError::CONFIGURATION,
             "missing field",
-            "`stateDir`, the folder of the node's daemon",
+            "`stateDir` must be the network state directory of the engenho daemon",
         ));
     };
     let pods = Pods::new(dir);
     let settings = || {
-        let missing = || Error::NotReady("the node's daemon has not said yet which addresses pods have".to_owned());
+        let missing = || Error::NotReady("the engenho daemon has not written the pod CIDR yet".to_owned());
         Settings::load(dir)?.ok_or_else(missing)
     };
     match command {
@@ -102,17 +103,17 @@ async fn obey_engenho(request: &Request, command: &Command) -> Result<Option<Val
             Ok(None)
         }
         Command::Status => {
-            let ready = async { pods.has_room(&settings()?).await };
+            let ready = async { pods.check_capacity(&settings()?).await };
             ready
                 .await
-                .map_err(|error| Refusal::new(Refusal::UNAVAILABLE, "not ready", error.to_string()))?;
+                .map_err(|error| CniError::new(CniError::UNAVAILABLE, "not ready", error.to_string()))?;
             Ok(None)
         }
         Command::Version => Ok(None),
     }
 }
 
-async fn obey_loopback(request: &Request, command: &Command) -> Result<Option<Value>, Refusal> {
+async fn run_loopback(request: &Request, command: &Command) -> Result<Option<Value>, CniError> {
     match command {
         Command::Add(pod, _) => {
             let inside = Namespace::open(&pod.netns)?.kernel().await?;
@@ -124,9 +125,9 @@ async fn obey_loopback(request: &Request, command: &Command) -> Result<Option<Va
         }
         Command::Check { netns, .. } => match Namespace::open(netns)?.kernel().await?.link("lo").await? {
             Some(link) if link.up => Ok(None),
-            _ => Err(Error::Damaged("its interface lo is off".to_owned()).into()),
+            _ => Err(Error::Damaged("interface lo is down".to_owned()).into()),
         },
-        // It goes with its network namespace.
+        // The loopback interface is removed with its network namespace.
         _ => Ok(None),
     }
 }
@@ -144,19 +145,19 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_told() {
+    fn version_command_lists_supported_versions() {
         let answer = call(&[("CNI_COMMAND", "VERSION")], r#"{"cniVersion": "1.0.0"}"#)
             .unwrap()
             .unwrap();
         assert_eq!(answer, json!({"cniVersion": "1.0.0", "supportedVersions": VERSIONS}));
         assert!(
             call(&[("CNI_COMMAND", "VERSION")], "").is_ok(),
-            "the reference library sends nothing to some"
+            "libcni may send an empty stdin"
         );
     }
 
     #[test]
-    fn refusals_have_the_codes_of_the_specification() {
+    fn errors_use_the_codes_of_the_specification() {
         let pod = [
             ("CNI_COMMAND", "ADD"),
             ("CNI_CONTAINERID", "a"),

@@ -1,4 +1,4 @@
-//! What a runtime asks a CNI plugin for: variables of the environment, and a configuration on standard input.
+//! Parsing of a CNI invocation: environment variables, and the network configuration on stdin.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,76 +8,76 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::VERSIONS;
-use super::answer::Refusal;
+use super::result::CniError;
 use crate::attachment::{Attachment, check_id};
 use crate::bandwidth::Bandwidth;
+use crate::capabilities::{BandwidthEntry, PortMappingEntry};
 use crate::options::interface_name;
-use crate::wire::{Port, Rates};
 
-/// Longest configuration, in bytes. It has all ports and the result of other plugins in it.
+/// Maximum size of the configuration, in bytes. It includes all port mappings and the previous plugin's result.
 const CONFIGURATION_BYTES_MAX: u64 = 4 << 20;
 
-/// What is to be done.
+/// A CNI operation (`CNI_COMMAND`).
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Command {
-    /// Put a pod on the network.
+    /// Attach a pod.
     Add(Box<Attachment>, Bandwidth),
-    /// Take it off.
+    /// Detach a pod.
     Del { id: String, interface: String },
-    /// See whether it is on it as it should be.
+    /// Verify a pod's attachment.
     Check {
         id: String,
         interface: String,
         netns: PathBuf,
     },
-    /// Say whether pods can be put on the network.
+    /// Report whether pods can be attached.
     Status,
-    /// Take all off but these pairs of sandbox and interface.
+    /// Detach all attachments except these pairs of sandbox ID and interface name.
     Gc(Vec<(String, String)>),
-    /// Say which versions of the specification are known.
+    /// Report the supported versions of the specification.
     Version,
 }
 
-/// A call of a plugin.
+/// A parsed CNI invocation.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Request {
     pub command: Command,
-    /// The version of the specification that the answer has to follow.
+    /// The CNI version that the result must follow.
     pub version: String,
-    /// Which plugin is meant.
+    /// The plugin's `type`.
     pub kind: String,
-    /// The folder that is shared with the node's daemon.
+    /// State directory shared with the daemon.
     pub state_dir: Option<PathBuf>,
-    /// The answer of the plugin before this one.
+    /// `prevResult`: the result of the previous plugin in the chain.
     pub previous: Option<Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct RuntimeConfig {
-    port_mappings: Option<Vec<Port>>,
-    bandwidth: Option<Rates>,
+    port_mappings: Option<Vec<PortMappingEntry>>,
+    bandwidth: Option<BandwidthEntry>,
 }
 
 #[derive(Debug, Deserialize)]
-struct Valid {
+struct ValidAttachment {
     #[serde(rename = "containerID")]
     container_id: String,
     ifname: String,
 }
 
 impl Request {
-    /// Reads a call, and refuses what is wrong with it by the codes of the specification.
-    pub fn read(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Self, Refusal> {
+    /// Parses and validates an invocation. Errors use the codes of the specification.
+    pub fn read(stdin: impl Read, environment: impl Fn(&str) -> Option<String>) -> Result<Self, CniError> {
         let command = environment("CNI_COMMAND").unwrap_or_default();
         let mut text = Vec::new();
         let read = stdin.take(CONFIGURATION_BYTES_MAX + 1).read_to_end(&mut text);
-        read.map_err(|error| Refusal::new(Refusal::IO, "configuration cannot be read", error.to_string()))?;
+        read.map_err(|error| CniError::new(CniError::IO, "failed to read the configuration", error.to_string()))?;
         if text.len() as u64 > CONFIGURATION_BYTES_MAX {
-            return Err(Refusal::new(
-                Refusal::IO,
-                "configuration is too long",
-                "it has more than 4 MiB",
+            return Err(CniError::new(
+                CniError::IO,
+                "configuration is too large",
+                "the limit is 4 MiB",
             ));
         }
         if command == "VERSION" {
@@ -114,11 +114,11 @@ impl Request {
     }
 }
 
-fn parse<T>(what: &str, parsed: serde_json::Result<T>) -> Result<T, Refusal> {
-    parsed.map_err(|error| Refusal::new(Refusal::DECODE, format!("{what} cannot be read"), error.to_string()))
+fn parse<T>(what: &str, parsed: serde_json::Result<T>) -> Result<T, CniError> {
+    parsed.map_err(|error| CniError::new(CniError::DECODE, format!("failed to decode {what}"), error.to_string()))
 }
 
-fn check(version: &str, name: &str, command: &Command) -> Result<(), Refusal> {
+fn check(version: &str, name: &str, command: &Command) -> Result<(), CniError> {
     let since = match command {
         Command::Check { .. } => "0.4.0",
         Command::Status | Command::Gc(_) => "1.1.0",
@@ -126,15 +126,14 @@ fn check(version: &str, name: &str, command: &Command) -> Result<(), Refusal> {
     };
     let position = |version: &str| VERSIONS.iter().position(|known| *known == version);
     if position(version) < position(since) {
-        let why =
-            format!("the configuration is of version {version:?}; this command is in {since} and later up to 1.1.0");
-        return Err(Refusal::new(Refusal::VERSION, "incompatible CNI versions", why));
+        let why = format!("the configuration has version {version:?}; this command requires {since} to 1.1.0");
+        return Err(CniError::new(CniError::VERSION, "incompatible CNI versions", why));
     }
     match check_id(name) {
         Ok(()) => Ok(()),
-        Err(_) => Err(Refusal::new(
-            Refusal::CONFIGURATION,
-            "invalid name of the network",
+        Err(_) => Err(CniError::new(
+            CniError::CONFIGURATION,
+            "invalid network name",
             format!("{name:?}"),
         )),
     }
@@ -144,22 +143,22 @@ fn read_command(
     command: &str,
     configuration: &Map<String, Value>,
     environment: &impl Fn(&str) -> Option<String>,
-) -> Result<Command, Refusal> {
+) -> Result<Command, CniError> {
     let required = |name: &str| match environment(name).filter(|value| !value.is_empty()) {
         Some(value) => Ok(value),
-        None => Err(Refusal::new(
-            Refusal::ENVIRONMENT,
+        None => Err(CniError::new(
+            CniError::ENVIRONMENT,
             format!("missing variable {name}"),
             "",
         )),
     };
     let wrong = |name: &'static str| {
-        move |error: crate::Error| Refusal::new(Refusal::ENVIRONMENT, format!("invalid {name}"), error.to_string())
+        move |error: crate::Error| CniError::new(CniError::ENVIRONMENT, format!("invalid {name}"), error.to_string())
     };
     let sandbox = || {
         let (id, interface) = (required("CNI_CONTAINERID")?, required("CNI_IFNAME")?);
         check_id(&id).map_err(wrong("CNI_CONTAINERID"))?;
-        interface_name("name of the interface", &interface).map_err(wrong("CNI_IFNAME"))?;
+        interface_name("interface name", &interface).map_err(wrong("CNI_IFNAME"))?;
         Ok((id, interface))
     };
     match command {
@@ -201,32 +200,32 @@ fn read_command(
         }
         "STATUS" => Ok(Command::Status),
         "GC" => {
-            // The second is how an earlier text of the specification had it. `null` is a list without members.
+            // The second key is from an earlier revision of the specification. `null` means an empty list.
             let keys = ["cni.dev/valid-attachments", "cni.dev/attachments"];
             let Some(valid) = keys.into_iter().find_map(|key| configuration.get(key)) else {
-                let why = "without it every pod would be taken off the network";
-                return Err(Refusal::new(
-                    Refusal::CONFIGURATION,
+                let why = "without it, GC would detach every pod";
+                return Err(CniError::new(
+                    CniError::CONFIGURATION,
                     "missing field cni.dev/valid-attachments",
                     why,
                 ));
             };
-            let valid: Option<Vec<Valid>> = parse("cni.dev/valid-attachments", Option::deserialize(valid))?;
+            let valid: Option<Vec<ValidAttachment>> = parse("cni.dev/valid-attachments", Option::deserialize(valid))?;
             let valid = valid.unwrap_or_default().into_iter();
             Ok(Command::Gc(
                 valid.map(|valid| (valid.container_id, valid.ifname)).collect(),
             ))
         }
-        "" => Err(Refusal::new(Refusal::ENVIRONMENT, "missing variable CNI_COMMAND", "")),
-        other => Err(Refusal::new(
-            Refusal::ENVIRONMENT,
+        "" => Err(CniError::new(CniError::ENVIRONMENT, "missing variable CNI_COMMAND", "")),
+        other => Err(CniError::new(
+            CniError::ENVIRONMENT,
             "invalid CNI_COMMAND",
             format!("{other:?}"),
         )),
     }
 }
 
-/// `A=1;B=2`.
+/// Parses `CNI_ARGS`, such as `A=1;B=2`.
 fn arguments(text: &str) -> BTreeMap<&str, String> {
     let pairs = text.split(';').filter_map(|pair| pair.split_once('='));
     pairs.map(|(key, value)| (key, value.to_owned())).collect()
@@ -238,7 +237,7 @@ mod tests {
 
     use super::*;
 
-    fn read(command: &str, configuration: Value) -> Result<Request, Refusal> {
+    fn read(command: &str, configuration: Value) -> Result<Request, CniError> {
         let environment = |name: &str| match name {
             "CNI_COMMAND" => Some(command.to_owned()),
             "CNI_CONTAINERID" => Some("a1".to_owned()),
@@ -251,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_comes_with_ports_and_limits() {
+    fn add_parses_port_mappings_and_bandwidth() {
         let configuration = json!({
             "cniVersion": "0.4.0", "name": "n", "type": "engenho", "stateDir": "/run/x",
             "runtimeConfig": {
@@ -274,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn garbage_is_collected_only_by_a_list() {
+    fn gc_requires_a_list_of_valid_attachments() {
         let with = |key: &str, value: Value| json!({"cniVersion": "1.1.0", "name": "n", key: value});
         let one = json!([{"containerID": "a", "ifname": "eth0"}]);
         let both = json!({

@@ -1,9 +1,9 @@
-//! What a pod gets on this node: an interface, addresses, the way out, ports of the machine, limits.
+//! Pod attachment on this node: veth pair, IPs, default routes, host ports and bandwidth limits.
 //!
-//! The daemon and the CNI plugin do the same here. All of it can be cut off anywhere: [`Pods::detach`] takes away whatever
-//! is there, as every name follows from the sandbox's identifier.
+//! The daemon and the CNI plugin share this code. Any step may be interrupted: [`Pods::detach`] removes whatever
+//! exists, because every name is derived from the sandbox ID.
 
-mod collect;
+mod gc;
 mod ports;
 
 use std::net::IpAddr;
@@ -16,35 +16,35 @@ use crate::attachment::{Attachment, PortMapping};
 use crate::bandwidth::Bandwidth;
 use crate::blocking::blocking;
 use crate::error::Error;
-use crate::ipam::{self, Holder, Lease};
-use crate::kernel::{Kernel, Link, Namespace, Placed, Port};
+use crate::ipam::{self, Lease, LeaseRequest};
+use crate::kernel::{InterfaceAddress, Kernel, Link, Namespace, VethPair};
 use crate::names::{self, Mac};
 use crate::settings::Settings;
 
-/// The pods of this node.
+/// The pod attachments of this node.
 #[derive(Debug, Clone)]
 pub(crate) struct Pods {
     leases: ipam::Store,
     ports: ports::HostPorts,
 }
 
-/// What a pod got.
+/// The interfaces and IPs of an attached pod.
 #[derive(Debug, Clone)]
-pub(crate) struct Given {
-    /// The bridge.
+pub(crate) struct PodInterface {
+    /// The pod bridge.
     pub bridge: Link,
-    /// The name of the pod's interface on the machine.
+    /// Name of the host end of the veth pair.
     pub port: String,
-    /// Its hardware address.
+    /// MAC address of the host end.
     pub port_mac: Mac,
-    /// The hardware address in the pod.
+    /// MAC address of the pod end.
     pub pod_mac: Mac,
-    /// Its addresses, each with its gateway.
+    /// The pod's IPs, each with its gateway.
     pub addresses: Vec<(IpAddr, IpAddr)>,
 }
 
 impl Pods {
-    /// Leases are kept in `dir`.
+    /// Keeps the IPAM leases and host port files in `dir`.
     pub fn new(dir: &Path) -> Self {
         Self {
             leases: ipam::Store::new(dir),
@@ -52,13 +52,18 @@ impl Pods {
         }
     }
 
-    /// Forgets pods of earlier runs of the machine.
-    pub fn forget_earlier(&self) -> Result<(), Error> {
+    /// Removes the leases of earlier boots.
+    pub fn remove_earlier_boots(&self) -> Result<(), Error> {
         self.leases.clear(false)
     }
 
-    /// Puts a pod on the network. Nothing of it is left if that fails.
-    pub async fn attach(&self, settings: &Settings, pod: &Attachment, bandwidth: Bandwidth) -> Result<Given, Error> {
+    /// Attaches a pod. Rolls back on failure.
+    pub async fn attach(
+        &self,
+        settings: &Settings,
+        pod: &Attachment,
+        bandwidth: Bandwidth,
+    ) -> Result<PodInterface, Error> {
         pod.validate()?;
         let namespace = Namespace::open(&pod.netns)?;
         let inside = namespace.kernel().await?;
@@ -87,19 +92,19 @@ impl Pods {
         if given.is_err()
             && let Err(error) = self.remove(&key, Some(&lease)).await
         {
-            tracing::warn!(%error, sandbox = pod.id, "left over from a pod that could not be put on the network");
+            tracing::warn!(%error, sandbox = pod.id, "failed to clean up after a failed network attachment");
         }
         given
     }
 
-    /// Takes a pod off the network. Fine if it is not on it, or only half.
+    /// Detaches a pod. Succeeds if it is not attached, or only partly.
     pub async fn detach(&self, id: &str, interface: &str) -> Result<(), Error> {
         let key = names::port(id, interface);
         let lease = self.held(&key).await?;
         self.remove(&key, lease.as_ref()).await
     }
 
-    /// Takes all interfaces of a pod off the network.
+    /// Detaches all interfaces of a sandbox.
     pub async fn detach_all(&self, id: &str, usual: &str) -> Result<(), Error> {
         let leases = self.leases.clone();
         let held = blocking(move || leases.read()).await?.held;
@@ -109,27 +114,27 @@ impl Pods {
         self.detach(id, usual).await
     }
 
-    /// Says what of a pod's network is not as [`Pods::attach`] made it.
+    /// Verifies that a pod's network is as [`Pods::attach`] left it (CNI `CHECK`).
     pub async fn check(&self, settings: &Settings, id: &str, interface: &str, netns: &Path) -> Result<(), Error> {
         let key = names::port(id, interface);
         let damaged = |what: String| Err(Error::Damaged(what));
         let Some(lease) = self.held(&key).await? else {
-            return damaged(format!("it has no addresses as {interface}"));
+            return damaged(format!("no IP lease for interface {interface}"));
         };
         let kernel = Kernel::open()?;
         let (bridge, port) = (kernel.link(&settings.bridge).await?, kernel.link(&key).await?);
         match (bridge, port) {
-            (None, _) => return damaged(format!("there is no bridge {}", settings.bridge)),
-            (_, None) => return damaged(format!("its interface {key} on the machine is gone")),
+            (None, _) => return damaged(format!("bridge {} not found", settings.bridge)),
+            (_, None) => return damaged(format!("host veth {key} not found")),
             (Some(bridge), Some(port)) if port.controller != Some(bridge.index) => {
-                return damaged(format!("its interface {key} is not on the bridge {}", bridge.name));
+                return damaged(format!("host veth {key} is not attached to bridge {}", bridge.name));
             }
-            (_, Some(port)) if !port.up => return damaged(format!("its interface {key} is off")),
+            (_, Some(port)) if !port.up => return damaged(format!("host veth {key} is down")),
             _ => {}
         }
         let inside = Namespace::open(netns)?.kernel().await?;
         let Some(link) = inside.link(interface).await? else {
-            return damaged(format!("it has no interface {interface}"));
+            return damaged(format!("interface {interface} not found in the pod"));
         };
         let addresses = inside.addresses().await?;
         let has = |wanted: &&IpAddr| {
@@ -143,12 +148,12 @@ impl Pods {
         }
     }
 
-    /// Whether a pod more would get its addresses.
-    pub async fn has_room(&self, settings: &Settings) -> Result<(), Error> {
+    /// Checks that IPAM has free addresses for one more pod.
+    pub async fn check_capacity(&self, settings: &Settings) -> Result<(), Error> {
         let leases = self.leases.clone();
         let ranges = settings.ranges.clone();
         blocking(move || {
-            let holder = Holder {
+            let holder = LeaseRequest {
                 id: "",
                 interface: "",
                 netns: Path::new(""),
@@ -171,7 +176,7 @@ impl Pods {
         let (id, interface, netns) = (pod.id.clone(), pod.interface.clone(), pod.netns.clone());
         let ports = !pod.ports.is_empty();
         blocking(move || {
-            let holder = Holder {
+            let holder = LeaseRequest {
                 id: &id,
                 interface: &interface,
                 netns: &netns,
@@ -187,7 +192,7 @@ impl Pods {
         blocking(move || Ok(leases.read()?.held.remove(&key))).await
     }
 
-    /// Removes what belongs to `key`. Its addresses are free only when nothing that has them is left.
+    /// Removes the attachment `key`. Its IPs are released last, when nothing uses them any more.
     async fn remove(&self, key: &str, lease: Option<&Lease>) -> Result<(), Error> {
         if lease.is_some_and(|lease| lease.ports) {
             let (ports, owner) = (self.ports.clone(), key.to_owned());
@@ -210,7 +215,7 @@ impl Pods {
     }
 }
 
-/// Makes the bridge be there with the gateway's addresses. `kept` speaks for others that it may have.
+/// Ensures that the bridge exists with the gateway addresses. Other addresses are removed unless `kept` accepts them.
 pub(crate) async fn ensure_bridge(
     kernel: &Kernel,
     settings: &Settings,
@@ -219,25 +224,25 @@ pub(crate) async fn ensure_bridge(
     let bridge = kernel
         .ensure_bridge(&settings.bridge, settings.bridge_mac, Some(settings.mtu))
         .await?;
-    let gateways: Vec<Placed> = settings
+    let gateways: Vec<InterfaceAddress> = settings
         .ranges
         .iter()
-        .filter_map(|range| placed_gateway(*range))
+        .filter_map(|range| gateway_address(*range))
         .collect();
     kernel.set_addresses(&bridge, &gateways, kept).await?;
     Ok(bridge)
 }
 
-/// The gateway's address on the bridge, which has the whole range behind it.
-fn placed_gateway(range: IpNet) -> Option<Placed> {
+/// Returns the bridge's gateway address, with the prefix length of the pod CIDR.
+fn gateway_address(range: IpNet) -> Option<InterfaceAddress> {
     let address = IpNet::new(ipam::gateway(range)?, range.prefix_len()).ok()?;
-    Some(Placed {
+    Some(InterfaceAddress {
         address,
         as_source: true,
     })
 }
 
-/// Makes the link between the bridge and the pod, with addresses and routes.
+/// Creates the veth pair between the bridge and the pod, with addresses and routes.
 async fn connect(
     settings: &Settings,
     pod: &Attachment,
@@ -245,10 +250,10 @@ async fn connect(
     lease: &Lease,
     namespace: &Namespace,
     inside: &Kernel,
-) -> Result<Given, Error> {
+) -> Result<PodInterface, Error> {
     let kernel = Kernel::open()?;
     let bridge = ensure_bridge(&kernel, settings, |_| true).await?;
-    // Of a try that was cut off.
+    // Left over from an interrupted attempt.
     kernel.delete_link(key).await?;
     let port = port(key, &pod.interface, lease, format!("{}/{}", pod.namespace, pod.name));
     kernel.add_port(&port, &bridge, namespace).await?;
@@ -259,13 +264,13 @@ async fn connect(
         inside.up(loopback.index, "lo").await?;
     }
     let (name, missing) = (&pod.interface, || {
-        Error::Damaged(format!("its interface {} is gone", pod.interface))
+        Error::Damaged(format!("interface {} not found in the pod", pod.interface))
     });
     let link = inside.link(name).await?.ok_or_else(missing)?;
     inside.up(link.index, name).await?;
     let mut addresses = Vec::with_capacity(lease.addresses.len());
     for (address, range) in lease.addresses.iter().zip(&settings.ranges) {
-        let placed = Placed {
+        let placed = InterfaceAddress {
             address: IpNet::from(*address),
             as_source: true,
         };
@@ -275,7 +280,7 @@ async fn connect(
             addresses.push((*address, gateway));
         }
     }
-    Ok(Given {
+    Ok(PodInterface {
         bridge,
         port: key.to_owned(),
         port_mac: port.mac,
@@ -284,9 +289,9 @@ async fn connect(
     })
 }
 
-/// The pod's link as its lease says.
-fn port<'a>(key: &'a str, interface: &'a str, lease: &Lease, alias: String) -> Port<'a> {
-    Port {
+/// Returns the veth pair's parameters for a lease.
+fn port<'a>(key: &'a str, interface: &'a str, lease: &Lease, alias: String) -> VethPair<'a> {
+    VethPair {
         name: key,
         mac: names::port_mac(key),
         pod_name: interface,
@@ -303,20 +308,20 @@ async fn limit(kernel: &Kernel, key: &str, bandwidth: Bandwidth) -> Result<(), E
         return Ok(());
     }
     let Some(link) = kernel.link(key).await? else {
-        return Err(Error::Damaged(format!("its interface {key} is gone")));
+        return Err(Error::Damaged(format!("host veth {key} not found")));
     };
     if let Some(limit) = bandwidth.ingress {
-        kernel.limit_sending(link.index, key, limit).await?;
+        kernel.limit_egress(link.index, key, limit).await?;
     }
     if let Some(limit) = bandwidth.egress {
         let shaper = names::shaper(key);
         kernel.delete_link(&shaper).await?;
-        kernel.limit_receiving(link.index, key, &shaper, limit).await?;
+        kernel.limit_ingress(link.index, key, &shaper, limit).await?;
     }
     Ok(())
 }
 
-/// Each port leads to the pod's address of its own family, or of both.
+/// Maps each host port to the pod IP of the same family, or to both if it has no host IP.
 fn host_ports(ports: &[PortMapping], addresses: &[IpAddr]) -> Vec<HostPort> {
     let of_port = |port: &PortMapping| {
         let port = *port;
@@ -339,7 +344,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_lead_to_the_address_of_their_family() {
+    fn host_ports_map_to_the_pod_ip_of_their_family() {
         let port = |host: Option<&str>| PortMapping {
             host_ip: host.map(|text| text.parse().unwrap()),
             host_port: 80,

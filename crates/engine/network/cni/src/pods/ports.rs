@@ -38,7 +38,8 @@ impl HostPorts {
         Ok(hostports::remove(owner)?)
     }
 
-    /// Makes the rules match the file. A pod that an older release attached has none yet, and gets it from its rules.
+    /// Makes the rules match the file. A pod that an older release attached has no file yet, so one is written from its
+    /// rules.
     pub fn restore(&self, owner: &str) -> Result<(), Error> {
         let _lock = self.lock()?;
         let content = files::read(&self.dir.join(owner), FILE_BYTES_MAX)?;

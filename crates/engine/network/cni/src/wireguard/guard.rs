@@ -1,21 +1,22 @@
 //! nftables rules that keep pod traffic inside WireGuard.
 //!
-//! Routes alone do not: when the interface is down or a member's key is not known, packets would take the default route.
-//! And a host on the link could send plain packets with the source address of a pod.
+//! Routes alone are not enough: when the interface is down or a member's key is unknown, packets would take the default
+//! route. A host on the link could also send unencrypted packets with a pod's source address.
 
 use std::collections::BTreeSet;
 
 use engenho_nft::{
-    Base, Chain, Error, Expression, Hook, Kind, Meta, Protocol, Rule, Side, Table, Verdict, Version, priority, steps,
+    Base, Chain, ChainType, Error, Expression, Hook, Meta, Protocol, Rule, Side, Table, Verdict, Version, priority,
+    steps,
 };
 use ipnet::IpNet;
 
-use crate::table::{FIRST, address_sets, is_in, is_not_in, replace};
+use crate::nftables::{FIRST, address_sets, is_in, is_not_in, replace};
 
 const TABLE: &str = "engenho-wireguard";
 
-/// Lets addresses that are in `protected` and not in `clear` pass only the interface `index`. Without an interface they pass
-/// none. Blocks for the kernel's work.
+/// Confines traffic of addresses in `protected` but not in `clear` to the interface `index`. Without an interface it is
+/// dropped. Blocking.
 pub(super) fn apply(
     index: Option<u32>,
     port: u16,
@@ -61,12 +62,12 @@ pub(super) fn apply(
         )
     });
     let filter = |hook| Base {
-        kind: Kind::Filter,
+        kind: ChainType::Filter,
         hook,
         priority: priority::FILTER,
     };
     let after_services = Base {
-        kind: Kind::Nat,
+        kind: ChainType::Nat,
         hook: Hook::Postrouting,
         priority: priority::SOURCE_NAT + 5,
     };

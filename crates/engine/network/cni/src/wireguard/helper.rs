@@ -1,7 +1,9 @@
-//! The process that runs WireGuard in user space, and its client. It is separate so that pod traffic outlives the daemon.
+//! The userspace WireGuard helper process, and its client. It is a separate process so that pod traffic survives a
+//! restart of the daemon.
 //!
 //! The daemon binds a Unix socket in its private state directory, and passes it to the helper as standard input. Each
-//! connection carries one JSON request and its response. The helper ends at [`Request::Stop`], or with its TUN device.
+//! connection carries one JSON request and its response. The helper exits at [`Request::Stop`], or when its TUN device
+//! is deleted.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::os::fd::{AsFd, OwnedFd};
@@ -14,21 +16,21 @@ use std::time::{Duration, Instant};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::plan::{Device, Observed, Update};
+use super::plan::{Device, ObservedPeer, Update};
 use super::userspace::Userspace;
 use super::{Key, os};
 use crate::error::Error;
 use crate::files;
 
-/// The hidden subcommand that must lead to [`wireguard_main`].
+/// The hidden subcommand that must call [`wireguard_main`].
 pub const WIREGUARD_HELPER: &str = "wireguard-helper";
 /// Interval of the protocol's timers.
 const TICK: Duration = Duration::from_millis(250);
-/// How long the daemon waits for a response.
+/// Time that the daemon waits for a response.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// How long the helper waits for the daemon. No packets move meanwhile.
+/// Time that the helper waits for the daemon. No packets are forwarded meanwhile.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
-/// Largest request or response, in bytes.
+/// Maximum size of a request or response, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -55,7 +57,7 @@ fn binary() -> (u64, u64) {
     std::fs::metadata("/proc/self/exe").map_or((0, 0), |file| (file.dev(), file.ino()))
 }
 
-/// The daemon's side.
+/// The daemon's client of the helper process.
 pub(super) struct Helper {
     socket: PathBuf,
     program: PathBuf,
@@ -67,9 +69,9 @@ impl Helper {
         Self { socket, program }
     }
 
-    /// Returns the state of the device. Starts a helper if there is none, and replaces one of another binary. In that case
-    /// the old helper's peers are returned too, since only it knows the endpoints of members behind NAT.
-    pub async fn read(&self) -> Result<(Device, Vec<Observed>), Error> {
+    /// Returns the state of the device. Starts a helper if there is none, and replaces one that runs another binary. In
+    /// that case the old helper's peers are returned too, because only it has the endpoints of members behind NAT.
+    pub async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
         let former = match self.ask(&Request::Read).await {
             Ok(response) if response.binary == binary() => return Ok((response.device.map_err(refused)?, Vec::new())),
             Ok(response) => response.device.unwrap_or_default().peers,
@@ -91,7 +93,7 @@ impl Helper {
         response.device.map(drop).map_err(refused)
     }
 
-    /// Ends the helper, if there is one. Its port and device are free afterwards.
+    /// Stops the helper, if there is one. Its port and device are free afterwards.
     pub async fn stop(&self) -> Result<(), Error> {
         match self.exchange(&Request::Stop).await {
             Err(error) if error.kind() == ErrorKind::TimedOut => Err(failed(error)),
@@ -102,7 +104,7 @@ impl Helper {
     fn spawn(&self) -> Result<(), Error> {
         let listener = UnixListener::bind(&self.socket).map_err(Error::file(&self.socket))?;
         let mut command = tokio::process::Command::new(&self.program);
-        // A process group of its own: Ctrl-C is for the daemon.
+        // Use a separate process group, so that Ctrl-C reaches only the daemon.
         command.arg0("engenho").arg(WIREGUARD_HELPER).process_group(0);
         command.env_clear().current_dir("/").stdin(OwnedFd::from(listener));
         command.stdout(Stdio::null()).stderr(Stdio::null());
@@ -128,7 +130,7 @@ impl Helper {
 }
 
 fn failed(error: io::Error) -> Error {
-    Error::kernel(format!("the process `engenho {WIREGUARD_HELPER}`"), error)
+    Error::kernel(format!("call the `engenho {WIREGUARD_HELPER}` process"), error)
 }
 
 fn refused(reason: String) -> Error {
@@ -148,7 +150,8 @@ pub fn wireguard_main() -> ExitCode {
     }
 }
 
-/// Runs WireGuard in the calling thread's network namespace, as the clients of `listener` configure it, until one stops it.
+/// Runs WireGuard in the calling thread's network namespace, configured by the clients of `listener`, until a client
+/// stops it.
 ///
 /// # Errors
 /// The listener has failed, or the TUN device was deleted.
@@ -181,7 +184,7 @@ pub fn serve_wireguard(listener: &UnixListener) -> io::Result<()> {
                 update,
             }) => configure(&mut device, private_key, port, update),
             Ok(Request::Stop) => {
-                // Before the connection ends, which tells the client that the port is free.
+                // Drop it before the connection closes, which signals to the client that the port is free.
                 drop(device);
                 return Ok(());
             }
@@ -191,7 +194,7 @@ pub fn serve_wireguard(listener: &UnixListener) -> io::Result<()> {
             binary: binary(),
             device: state.map_err(|error| error.to_string()),
         };
-        // A client that has gone asks again.
+        // A client that has disconnected will retry.
         let _ = client.write_all(&serde_json::to_vec(&response)?);
     }
 }

@@ -9,7 +9,7 @@ use nl_wireguard::{
     WireguardError, WireguardHandle, WireguardIpAddress, WireguardParsed, WireguardParsedPeerFlags, WireguardPeerParsed,
 };
 
-use super::plan::{Device, Observed, PeerUpdate, Update};
+use super::plan::{Device, ObservedPeer, PeerUpdate, Update};
 use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key};
 use crate::error::Error;
 
@@ -21,7 +21,7 @@ pub(super) async fn read() -> Result<Device, Error> {
         let ranges = peer.allowed_ips.iter().flatten();
         let ranges = ranges.filter_map(|range| IpNet::new(range.ip_addr, range.prefix_length).ok());
         let is_recent = |at: Duration| now.saturating_sub(at).as_secs() < CONNECTED_S;
-        Some(Observed {
+        Some(ObservedPeer {
             key: decode(peer.public_key.as_deref()?)?,
             ranges: ranges.collect(),
             endpoint: peer.endpoint,
@@ -35,7 +35,7 @@ pub(super) async fn read() -> Result<Device, Error> {
     })
 }
 
-/// Changes the device. Sessions stay if the key and port are those that it has.
+/// Configures the device. Sessions survive if the key and port are unchanged.
 pub(super) async fn write(private_key: Key, port: u16, update: Update) -> Result<(), Error> {
     let removed = update.remove.iter();
     let removed = removed.map(|key| WireguardPeerParsed::remove(&BASE64.encode(key)));
@@ -64,7 +64,8 @@ fn peer(update: &PeerUpdate) -> WireguardPeerParsed {
 
 /// Opens a socket. Its task ends when the handle is dropped.
 fn open() -> Result<WireguardHandle, Error> {
-    let (connection, handle, _) = nl_wireguard::new_connection().map_err(|error| Error::kernel("netlink", error))?;
+    let (connection, handle, _) =
+        nl_wireguard::new_connection().map_err(|error| Error::kernel("open a generic netlink socket", error))?;
     tokio::spawn(connection);
     Ok(handle)
 }
@@ -73,7 +74,10 @@ fn decode(text: &str) -> Option<Key> {
     BASE64.decode(text.as_bytes()).ok()?.try_into().ok()
 }
 
-/// Leaves out the request that the library's own text quotes.
+/// Converts an error, omitting the request that the library's own message quotes.
 fn failed(error: WireguardError) -> Error {
-    Error::kernel(format!("interface {INTERFACE}"), io::Error::other(error.msg))
+    Error::kernel(
+        format!("access WireGuard interface {INTERFACE}"),
+        io::Error::other(error.msg),
+    )
 }

@@ -2,7 +2,7 @@
 //!
 //! | part | file |
 //! |---|---|
-//! | what the caller knows of each member, and its last known state | `peers.rs` |
+//! | encryption state of each member, and its cache on disk | `peers.rs` |
 //! | changes to the device's peers; choice of endpoints | `plan.rs` |
 //! | the kernel's implementation | `kernel.rs` |
 //! | boringtun on a TUN device, and the process that runs it | `userspace.rs`, `helper.rs` |
@@ -26,20 +26,20 @@ use tokio::time::Instant;
 
 use self::helper::Helper;
 pub use self::helper::{WIREGUARD_HELPER, serve_wireguard, wireguard_main};
-use self::peers::Memory;
+use self::peers::PeerCache;
 pub use self::peers::{EncryptedPeer, Keyring, Peer};
+pub(crate) use self::plan::DesiredPeer;
 use self::plan::Tracker;
-pub(crate) use self::plan::Wanted;
 use crate::blocking::blocking;
 use crate::error::Error;
 use crate::kernel::{Kernel, Link};
 use crate::options::Encryption;
-use crate::overlay::{self, Encrypted};
+use crate::overlay::{self, WireGuardPlan};
 use crate::settings::Settings;
 
 /// Name of the WireGuard interface.
 pub const INTERFACE: &str = "engenho-wg";
-/// Interval of keepalives, in seconds. It holds a NAT's mapping open.
+/// Persistent keepalive interval, in seconds. Keepalives hold NAT mappings open.
 const KEEPALIVE_S: u16 = 25;
 /// A peer counts as connected for this long after a handshake: a session's 180 s, and the keepalive that renews it.
 const CONNECTED_S: u64 = 210;
@@ -51,7 +51,7 @@ pub(crate) type Key = [u8; 32];
 pub(crate) struct WireGuard {
     port: u16,
     helper: Helper,
-    memory: Memory,
+    peer_cache: PeerCache,
     tracker: Tracker,
     started: Instant,
     target: Option<Target>,
@@ -62,7 +62,7 @@ pub(crate) struct WireGuard {
 struct Target {
     is_in_kernel: bool,
     private_key: Key,
-    peers: BTreeMap<Key, Wanted>,
+    peers: BTreeMap<Key, DesiredPeer>,
 }
 
 impl WireGuard {
@@ -70,7 +70,7 @@ impl WireGuard {
         Self {
             port: encryption.port,
             helper: Helper::new(dir, encryption.helper.clone()),
-            memory: Memory::load(dir),
+            peer_cache: PeerCache::load(dir),
             tracker: Tracker::default(),
             started: Instant::now(),
             target: None,
@@ -78,25 +78,26 @@ impl WireGuard {
         }
     }
 
-    /// Returns `peers` with the last known state in the place of each [`Peer::Unknown`], and stores the result.
+    /// Returns `peers` with each [`Peer::Unknown`] replaced by its last known state, and stores the result.
     pub fn resolve(&mut self, peers: &BTreeMap<String, Peer>) -> Result<BTreeMap<String, Peer>, Error> {
-        self.memory.resolve(peers)
+        self.peer_cache.resolve(peers)
     }
 
-    /// Sets up the device and the rules. Returns the interface's index, unless it could not be created, and the problems.
+    /// Sets up the device and the rules. Returns the interface's index, unless it could not be created, and the
+    /// problems.
     pub async fn apply(
         &mut self,
         kernel: &Kernel,
         private_key: Key,
         settings: &Settings,
-        plan: &Encrypted,
+        plan: &WireGuardPlan,
     ) -> (Option<u32>, Vec<String>) {
         let mut problems = Vec::new();
         let link = match prepare(kernel, settings).await {
             Ok(link) => Some(link),
             Err(error) => {
                 problems.push(format!(
-                    "pods of members with encryption cannot be reached: failed to create the WireGuard interface: {error}"
+                    "pods on members with encryption are unreachable: failed to create the WireGuard interface: {error}"
                 ));
                 None
             }
@@ -122,7 +123,8 @@ impl WireGuard {
         (index, problems)
     }
 
-    /// Restarts a helper that has died, and tries other endpoints of silent peers. Returns whether the problems changed.
+    /// Restarts a helper that has died, and tries other endpoints of silent peers. Returns whether the problems
+    /// changed.
     pub async fn check(&mut self) -> bool {
         let problems = match self.reconcile().await {
             Ok(problems) => problems,
@@ -141,7 +143,7 @@ impl WireGuard {
         };
         let now = self.started.elapsed();
         if !former.is_empty() {
-            // Only for the endpoints that the tracker learns.
+            // Lets the tracker learn the former helper's endpoints. The update is discarded.
             self.tracker.step(&target.peers, &former, now);
         }
         let update = self.tracker.step(&target.peers, &device.peers, now);
@@ -169,7 +171,8 @@ async fn prepare(kernel: &Kernel, settings: &Settings) -> Result<Link, Error> {
     Ok(link)
 }
 
-/// Brings up the kernel's WireGuard interface, or a TUN device if the kernel has none. An existing one keeps its kind.
+/// Brings up the kernel's WireGuard interface, or a TUN device if the kernel has none. An existing interface keeps its
+/// type.
 async fn ensure_link(kernel: &Kernel, mtu: u32) -> Result<Link, Error> {
     if kernel.link(INTERFACE).await?.is_none() {
         match kernel.add_wireguard(INTERFACE).await {
@@ -200,12 +203,12 @@ pub(crate) async fn probe(kernel: &Kernel) -> Result<(), Error> {
 }
 
 fn no_tun(error: std::io::Error) -> Error {
-    Error::kernel("the kernel has no WireGuard, and /dev/net/tun cannot be used", error)
+    Error::kernel("use /dev/net/tun on a kernel without WireGuard", error)
 }
 
 /// Returns whether encryption has been on since the host started, and [`remove`] has not run since.
 pub(crate) fn is_installed(dir: &Path) -> bool {
-    Memory::path(dir).exists()
+    PeerCache::path(dir).exists()
 }
 
 /// Removes the interface, the helper process, the rules and the files.
@@ -214,5 +217,5 @@ pub(crate) async fn remove(kernel: &Kernel, dir: &Path) -> Result<(), Error> {
     let deleted = kernel.delete_link(INTERFACE).await;
     let unguarded = blocking(|| Ok(guard::remove()?)).await;
     stopped.and(deleted).and(unguarded)?;
-    crate::files::remove(&Memory::path(dir))
+    crate::files::remove(&PeerCache::path(dir))
 }

@@ -11,8 +11,8 @@ use std::os::fd::{AsRawFd, BorrowedFd};
 use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 
-/// Attaches to the TUN device `name`, and creates it if necessary. The device outlives the file, so that its routes survive
-/// a restart of the process. Reads and writes do not block, and carry bare IP packets.
+/// Attaches to the TUN device `name`, and creates it if necessary. The device outlives the file, so that its routes
+/// survive a restart of the process. Reads and writes do not block, and carry bare IP packets.
 pub(super) fn open_tun(name: &str) -> io::Result<File> {
     let file = OpenOptions::new()
         .read(true)

@@ -1,4 +1,4 @@
-//! Which members encrypt, and the file that remembers it across restarts of the daemon.
+//! Encryption state of the other members, cached in a file across restarts of the daemon.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::error::Error;
 use crate::files;
 
-/// Largest file of peers, in bytes.
+/// Maximum size of the peer cache file, in bytes.
 const FILE_BYTES_MAX: u64 = 16 << 20;
 
 /// This node's WireGuard key, and the other members that run pods.
@@ -17,19 +17,19 @@ const FILE_BYTES_MAX: u64 = 16 << 20;
 pub struct Keyring {
     /// The X25519 private key.
     pub private_key: [u8; 32],
-    /// The members by the names of their Nodes. The pods of other Nodes get no traffic.
+    /// Members by Node name. Pods on other Nodes get no traffic.
     pub peers: BTreeMap<String, Peer>,
 }
 
-/// How pod traffic travels to a member.
+/// The encryption state of a member.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Peer {
-    /// In WireGuard only.
+    /// Pod traffic uses only WireGuard.
     Encrypted(EncryptedPeer),
-    /// Without encryption: the member is known to have it off.
+    /// Pod traffic is unencrypted: the member is known to have encryption off.
     Clear,
-    /// Nothing current is known. The last known state holds; without one, the member's pods get no traffic.
+    /// The current state is unknown. The last known state applies; without one, the member's pods get no traffic.
     Unknown,
 }
 
@@ -37,30 +37,30 @@ pub enum Peer {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct EncryptedPeer {
-    /// Its X25519 public key. The caller has verified that the member owns it.
+    /// X25519 public key. The caller has verified that the member owns it.
     pub public_key: [u8; 32],
-    /// The address that it connects from. Behind NAT, that is none of its Node's.
+    /// The address from which the member connects. Behind NAT, it is not one of its Node's addresses.
     pub address: Option<IpAddr>,
-    /// Changes when its host restarts, and so loses its sessions.
+    /// Changes when the member's host reboots and so loses its sessions.
     pub boot_id: String,
-    /// Whether it is running. A missing handshake is a problem only then.
+    /// True if the member is running. A missing handshake is a problem only then.
     #[serde(skip)]
     pub is_alive: bool,
 }
 
 /// The last known state of each member.
-pub(super) struct Memory {
+pub(super) struct PeerCache {
     path: PathBuf,
     /// The content of the file, if it is readable.
     stored: Option<BTreeMap<String, Peer>>,
 }
 
-impl Memory {
+impl PeerCache {
     pub fn path(dir: &Path) -> PathBuf {
         dir.join("wireguard.json")
     }
 
-    /// Reads the file. A damaged one counts as empty, which blocks traffic and never exposes it.
+    /// Reads the file. A corrupt file counts as empty, which blocks traffic and never exposes it.
     pub fn load(dir: &Path) -> Self {
         let path = Self::path(dir);
         let content = files::read(&path, FILE_BYTES_MAX).ok().flatten();
@@ -68,7 +68,7 @@ impl Memory {
         Self { path, stored }
     }
 
-    /// Returns `peers` with the last known state in the place of each unknown one, and stores the result.
+    /// Returns `peers` with each unknown state replaced by the last known one, and stores the result.
     pub fn resolve(&mut self, peers: &BTreeMap<String, Peer>) -> Result<BTreeMap<String, Peer>, Error> {
         let resolve = |(name, peer): (&String, &Peer)| {
             let last = self.stored.as_ref().and_then(|stored| stored.get(name));
@@ -107,7 +107,7 @@ mod tests {
             boot_id: "boot".to_owned(),
             is_alive: false,
         });
-        let resolve = |table: &[(&str, &Peer)]| Memory::load(dir.path()).resolve(&peers(table)).unwrap();
+        let resolve = |table: &[(&str, &Peer)]| PeerCache::load(dir.path()).resolve(&peers(table)).unwrap();
         resolve(&[("a", encrypted), ("b", clear), ("expelled", encrypted)]);
         assert_eq!(
             resolve(&[("a", unknown), ("b", unknown), ("new", unknown)]),
@@ -117,7 +117,7 @@ mod tests {
             resolve(&[("a", clear), ("expelled", unknown)]),
             peers(&[("a", clear), ("expelled", unknown)])
         );
-        std::fs::write(Memory::path(dir.path()), "{").unwrap();
+        std::fs::write(PeerCache::path(dir.path()), "{").unwrap();
         assert_eq!(resolve(&[("a", unknown)]), peers(&[("a", unknown)]));
     }
 }

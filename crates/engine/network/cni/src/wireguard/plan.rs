@@ -1,7 +1,7 @@
 //! Changes to the peers of a WireGuard device, and the choice of their endpoints.
 //!
-//! WireGuard moves a peer's endpoint to wherever its last authenticated packet came from. That is the only way to learn the
-//! port of a member behind NAT, so the endpoint of a connected peer is left alone.
+//! WireGuard moves a peer's endpoint to the source of its last authenticated packet (roaming). That is the only way to
+//! learn the port of a member behind NAT, so the endpoint of a connected peer is left alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -15,16 +15,16 @@ use super::Key;
 /// Time for a handshake at one endpoint, before the next is tried. WireGuard retries every 5 s.
 const ATTEMPT: Duration = Duration::from_secs(6);
 /// Time without a handshake after which a peer is reported.
-const PATIENCE: Duration = Duration::from_secs(30);
+const HANDSHAKE_GRACE: Duration = Duration::from_secs(30);
 
 /// A peer that the device should have.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Wanted {
-    /// Name of its Node.
+pub(crate) struct DesiredPeer {
+    /// Name of the peer's Node.
     pub name: String,
-    /// Its pod CIDRs: the destinations that go to it, and the only sources accepted from it.
+    /// The peer's pod CIDRs, used as its `AllowedIPs`.
     pub ranges: BTreeSet<IpNet>,
-    /// Where it may listen, the best first.
+    /// Candidate endpoints, in order of preference.
     pub endpoints: Vec<SocketAddr>,
     pub boot_id: String,
     pub is_alive: bool,
@@ -35,12 +35,12 @@ pub(crate) struct Wanted {
 pub(super) struct Device {
     pub public_key: Option<Key>,
     pub port: u16,
-    pub peers: Vec<Observed>,
+    pub peers: Vec<ObservedPeer>,
 }
 
 /// A peer that the device has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Observed {
+pub(super) struct ObservedPeer {
     pub key: Key,
     pub ranges: BTreeSet<IpNet>,
     pub endpoint: Option<SocketAddr>,
@@ -69,35 +69,36 @@ impl Update {
     }
 }
 
-/// The connection attempts to each peer. Times count from any fixed moment.
+/// The connection attempts to each peer. Times are relative to an arbitrary fixed instant.
 #[derive(Default)]
-pub(super) struct Tracker(BTreeMap<Key, Track>);
+pub(super) struct Tracker(BTreeMap<Key, PeerAttempts>);
 
-struct Track {
+struct PeerAttempts {
     boot_id: String,
     endpoints: Vec<SocketAddr>,
-    /// Where the peer was last connected.
+    /// The endpoint at which the peer was last connected.
     last_good: Option<SocketAddr>,
     attempts: usize,
     attempted_at: Duration,
-    /// Since when the peer has been alive and not connected.
+    /// Start of the period in which the peer has been alive but not connected.
     silent_since: Option<Duration>,
 }
 
 impl Tracker {
     /// Returns the changes that the device needs now.
-    pub fn step(&mut self, wanted: &BTreeMap<Key, Wanted>, observed: &[Observed], now: Duration) -> Update {
-        let observed: BTreeMap<Key, &Observed> = observed.iter().map(|peer| (peer.key, peer)).collect();
+    pub fn step(&mut self, wanted: &BTreeMap<Key, DesiredPeer>, observed: &[ObservedPeer], now: Duration) -> Update {
+        let observed: BTreeMap<Key, &ObservedPeer> = observed.iter().map(|peer| (peer.key, peer)).collect();
         let mut update = Update::default();
         update
             .remove
             .extend(observed.keys().filter(|key| !wanted.contains_key(*key)));
         self.0.retain(|key, _| wanted.contains_key(key));
         for (key, peer) in wanted {
-            let track = self.0.entry(*key).or_insert_with(|| Track::new(peer, now));
+            let track = self.0.entry(*key).or_insert_with(|| PeerAttempts::new(peer, now));
             let mut seen = observed.get(key).copied();
             track.observe(peer, seen, now);
-            // A restarted host cannot call a member behind NAT, which would keep its dead session for minutes.
+            // A rebooted host cannot initiate a handshake with a member behind NAT, which would keep its dead session
+            // for minutes.
             if std::mem::replace(&mut track.boot_id, peer.boot_id.clone()) != peer.boot_id && seen.take().is_some() {
                 update.remove.push(*key);
             }
@@ -114,18 +115,18 @@ impl Tracker {
     }
 
     /// Returns the names of live members with which no handshake succeeds.
-    pub fn silent<'a>(&self, wanted: &'a BTreeMap<Key, Wanted>, now: Duration) -> BTreeSet<&'a str> {
+    pub fn silent<'a>(&self, wanted: &'a BTreeMap<Key, DesiredPeer>, now: Duration) -> BTreeSet<&'a str> {
         let is_silent = |key: &Key| {
             let since = self.0.get(key).and_then(|track| track.silent_since);
-            since.is_some_and(|since| now >= since + PATIENCE)
+            since.is_some_and(|since| now >= since + HANDSHAKE_GRACE)
         };
         let silent = wanted.iter().filter(|(key, _)| is_silent(key));
         silent.map(|(_, peer)| peer.name.as_str()).collect()
     }
 }
 
-impl Track {
-    fn new(peer: &Wanted, now: Duration) -> Self {
+impl PeerAttempts {
+    fn new(peer: &DesiredPeer, now: Duration) -> Self {
         Self {
             boot_id: peer.boot_id.clone(),
             endpoints: peer.endpoints.clone(),
@@ -136,7 +137,7 @@ impl Track {
         }
     }
 
-    fn observe(&mut self, peer: &Wanted, seen: Option<&Observed>, now: Duration) {
+    fn observe(&mut self, peer: &DesiredPeer, seen: Option<&ObservedPeer>, now: Duration) {
         let connected = seen.filter(|seen| seen.is_connected);
         if let Some(seen) = connected {
             (self.last_good, self.attempts, self.attempted_at) = (seen.endpoint, 0, now);
@@ -145,7 +146,7 @@ impl Track {
     }
 
     /// Returns the endpoint to set, if it should change.
-    fn next_endpoint(&mut self, peer: &Wanted, seen: Option<&Observed>, now: Duration) -> Option<SocketAddr> {
+    fn next_endpoint(&mut self, peer: &DesiredPeer, seen: Option<&ObservedPeer>, now: Duration) -> Option<SocketAddr> {
         let before = std::mem::replace(&mut self.endpoints, peer.endpoints.clone());
         let others = peer.endpoints.iter().filter(|other| Some(**other) != self.last_good);
         let candidates: Vec<SocketAddr> = self.last_good.iter().chain(others).copied().collect();
@@ -156,7 +157,7 @@ impl Track {
         let is_listed = |current: SocketAddr| peer.endpoints.iter().any(|listed| listed.ip() == current.ip());
         let added = peer.endpoints.iter().find(|endpoint| !before.contains(endpoint));
         if added.is_some() && !seen.endpoint.is_some_and(is_listed) {
-            // The member has moved.
+            // The member's address has changed.
             self.attempted_at = now;
             return added.copied();
         }
@@ -177,8 +178,8 @@ mod tests {
     const PUBLIC: &str = "192.0.2.2:8473";
     const MAPPED: &str = "192.0.2.2:40000";
 
-    fn wanted(endpoints: &[&str], boot_id: &str) -> BTreeMap<Key, Wanted> {
-        let peer = Wanted {
+    fn wanted(endpoints: &[&str], boot_id: &str) -> BTreeMap<Key, DesiredPeer> {
+        let peer = DesiredPeer {
             name: "b".to_owned(),
             ranges: ["10.244.2.0/24".parse().unwrap()].into(),
             endpoints: endpoints.iter().map(|text| text.parse().unwrap()).collect(),
@@ -188,8 +189,8 @@ mod tests {
         [(KEY, peer)].into()
     }
 
-    fn observed(endpoint: &str, is_connected: bool) -> Vec<Observed> {
-        vec![Observed {
+    fn observed(endpoint: &str, is_connected: bool) -> Vec<ObservedPeer> {
+        vec![ObservedPeer {
             key: KEY,
             ranges: ["10.244.2.0/24".parse().unwrap()].into(),
             endpoint: endpoint.parse().ok(),
@@ -198,7 +199,12 @@ mod tests {
     }
 
     /// Returns the step's changes as text.
-    fn step(tracker: &mut Tracker, wanted: &BTreeMap<Key, Wanted>, observed: &[Observed], seconds: u64) -> String {
+    fn step(
+        tracker: &mut Tracker,
+        wanted: &BTreeMap<Key, DesiredPeer>,
+        observed: &[ObservedPeer],
+        seconds: u64,
+    ) -> String {
         let update = tracker.step(wanted, observed, Duration::from_secs(seconds));
         let removed = update.remove.iter().map(|_| "remove".to_owned());
         let set = update.set.iter().map(|peer| peer.endpoint.unwrap().to_string());
@@ -213,10 +219,10 @@ mod tests {
         assert_eq!(step(tracker, &peers, &observed(PRIVATE, false), 6), PUBLIC);
         assert_eq!(step(tracker, &peers, &observed(PUBLIC, false), 12), PRIVATE);
         assert!(tracker.silent(&peers, Duration::from_secs(12)).is_empty());
-        assert_eq!(tracker.silent(&peers, PATIENCE), ["b"].into());
+        assert_eq!(tracker.silent(&peers, HANDSHAKE_GRACE), ["b"].into());
         peers.get_mut(&KEY).unwrap().is_alive = false;
         step(tracker, &peers, &observed(PRIVATE, false), 30);
-        assert!(tracker.silent(&peers, PATIENCE).is_empty());
+        assert!(tracker.silent(&peers, HANDSHAKE_GRACE).is_empty());
     }
 
     #[test]

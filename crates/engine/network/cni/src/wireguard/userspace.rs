@@ -16,18 +16,18 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use ipnet::IpNet;
 use socket2::{Domain, Type};
 
-use super::plan::{Device, Observed, PeerUpdate, Update};
+use super::plan::{Device, ObservedPeer, PeerUpdate, Update};
 use super::{CONNECTED_S, INTERFACE, KEEPALIVE_S, Key, os};
 
-/// Largest packet or datagram, in bytes.
+/// Maximum size of a packet or datagram, in bytes.
 const PACKET_BYTES_MAX: usize = 65_536;
-/// Room that boringtun needs beyond a packet, in bytes.
+/// Buffer space that boringtun needs beyond a packet, in bytes.
 const HEADROOM_BYTES: usize = 148;
-/// Most packets that are moved in one direction before the other has its turn.
+/// Maximum number of packets handled in one direction before switching to the other.
 const BATCH_MAX: usize = 64;
 /// Size of the socket's buffers, in bytes.
 const SOCKET_BUFFER_BYTES: i32 = 4 << 20;
-/// Handshakes a second above which a sender has to prove its address with a cookie.
+/// Handshakes per second above which a sender must prove its address with a cookie.
 const HANDSHAKES_PER_S: u64 = 100;
 /// boringtun numbers a session with its peer's index in the upper 24 bits.
 const INDEX_SHIFT: u32 = 8;
@@ -41,7 +41,8 @@ pub(super) struct Userspace {
     socket: Socket,
     /// Checks each datagram before its peer is known.
     limiter: RateLimiter,
-    /// For the peers, which check the datagram again. It never asks for a cookie, so their answers are to authenticated packets.
+    /// Limiter for the peers, which check the datagram again. It never demands a cookie, so they respond only to
+    /// authenticated packets.
     unlimited: Arc<RateLimiter>,
     peers: BTreeMap<u32, Peer>,
     indexes: BTreeMap<Key, u32>,
@@ -57,7 +58,7 @@ struct Peer {
     tunnel: Tunn,
     ranges: BTreeSet<IpNet>,
     endpoint: Option<SocketAddr>,
-    /// When a packet of an established session last came.
+    /// Arrival time of the last packet of an established session.
     heard_at: Option<Instant>,
 }
 
@@ -94,7 +95,7 @@ impl Userspace {
     }
 
     pub fn state(&self) -> Device {
-        let observed = |peer: &Peer| Observed {
+        let observed = |peer: &Peer| ObservedPeer {
             key: peer.key,
             ranges: peer.ranges.clone(),
             endpoint: peer.endpoint,
@@ -152,7 +153,8 @@ impl Userspace {
         self.limiter.reset_count();
         for peer in self.peers.values_mut() {
             match peer.tunnel.update_timers(&mut self.output) {
-                // boringtun gives up after 90 s, but a member behind NAT is reachable only while it keeps calling.
+                // boringtun gives up after 90 s, but a member behind NAT is reachable only while it keeps initiating
+                // handshakes.
                 TunnResult::Err(WireGuardError::ConnectionExpired) => {
                     let initiation = peer.tunnel.format_handshake_initiation(&mut self.output, false);
                     self.socket.forward(initiation, peer.endpoint);
@@ -162,10 +164,10 @@ impl Userspace {
         }
     }
 
-    /// Sends waiting packets to their peers.
+    /// Encrypts pending packets and sends them to their peers.
     ///
     /// # Errors
-    /// The TUN device is gone.
+    /// The TUN device was deleted.
     pub fn encrypt(&mut self) -> io::Result<()> {
         for _ in 0..BATCH_MAX {
             let packet = match self.tun.read(&mut self.input) {
@@ -185,7 +187,7 @@ impl Userspace {
         Ok(())
     }
 
-    /// Handles waiting datagrams.
+    /// Handles pending datagrams.
     pub fn decrypt(&mut self) {
         for _ in 0..BATCH_MAX {
             let Ok((length, from)) = self.socket.udp.recv_from(&mut self.input) else {
@@ -219,7 +221,7 @@ impl Userspace {
         };
         let mut deliver = |inner: &[u8], source: IpAddr| {
             if peer.ranges.iter().any(|range| range.contains(&source)) {
-                // As on any link, a packet that the kernel refuses is lost.
+                // As on any link, a packet that the kernel rejects is lost.
                 let _ = self.tun.write_all(inner);
             }
         };
@@ -230,12 +232,12 @@ impl Userspace {
             answer => self.socket.forward(answer, Some(from)),
         }
         match packet {
-            // Anybody who has seen our handshake can make one.
+            // Any observer of our handshake can forge a cookie reply, so it must not change the endpoint.
             Packet::PacketCookieReply(_) => {}
             Packet::HandshakeInit(_) => peer.endpoint = Some(from),
             Packet::HandshakeResponse(_) | Packet::PacketData(_) => {
                 (peer.endpoint, peer.heard_at) = (Some(from), Some(Instant::now()));
-                // Packets that have waited for a session.
+                // Flush the packets that were queued for a session.
                 while let TunnResult::WriteToNetwork(queued) = peer.tunnel.decapsulate(None, &[], &mut self.output) {
                     self.socket.send(queued, from);
                 }
@@ -280,7 +282,7 @@ impl Socket {
         })
     }
 
-    /// Sends the datagram that boringtun has made, if any.
+    /// Sends the datagram that boringtun produced, if any.
     fn forward(&self, result: TunnResult<'_>, to: Option<SocketAddr>) {
         if let (TunnResult::WriteToNetwork(datagram), Some(to)) = (result, to) {
             self.send(datagram, to);

@@ -1,4 +1,4 @@
-//! An API server that has Nodes and nothing else, for the client of the crate under test.
+//! Fake API server that serves only Nodes.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex};
@@ -11,7 +11,7 @@ use http_body_util::StreamBody;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
-/// Nodes by name, each with a list of ranges and one of addresses.
+/// The Nodes, each with pod CIDRs and addresses.
 #[derive(Clone)]
 pub struct Nodes {
     state: Arc<Mutex<Vec<Value>>>,
@@ -19,7 +19,7 @@ pub struct Nodes {
 }
 
 impl Nodes {
-    /// Nodes as in `(name, "range range", "address address")`.
+    /// Creates Nodes from rows of `(name, "cidr cidr", "address address")`.
     pub fn new(table: &[(&str, &str, &str)]) -> Self {
         let nodes = Self {
             state: Arc::default(),
@@ -29,7 +29,7 @@ impl Nodes {
         nodes
     }
 
-    /// Makes the Nodes these.
+    /// Replaces all Nodes.
     pub fn set(&self, table: &[(&str, &str, &str)]) {
         let node = |(name, ranges, addresses): &(&str, &str, &str)| {
             let ranges: Vec<&str> = ranges.split_whitespace().collect();
@@ -44,7 +44,7 @@ impl Nodes {
         self.changed.send_modify(|version| *version += 1);
     }
 
-    /// A client of this server.
+    /// Returns a client of this server.
     pub fn client(&self) -> kube::Client {
         let nodes = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
@@ -68,7 +68,7 @@ impl Nodes {
         Response::new(StreamBody::new(frames))
     }
 
-    /// A watch: first what there is, then what changes.
+    /// Streams a watch: the existing Nodes, then changes.
     fn events(&self) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send + use<> {
         let (state, changed) = (self.state.clone(), self.changed.subscribe());
         let known: Vec<Value> = Vec::new();

@@ -1,11 +1,11 @@
-//! The network of pods on the real kernel: machines and pods are network namespaces. Needs root.
+//! Pod network tests against the real kernel. Hosts and pods are network namespaces. Requires root.
 
 mod api;
-mod foreign;
-mod ground;
+mod external;
 mod node;
 mod nodes;
 mod overlay_guard;
 mod plugin;
 mod pods;
+mod testbed;
 mod wireguard;

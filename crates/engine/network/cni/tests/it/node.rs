@@ -1,4 +1,4 @@
-//! A node: a machine with the network under test, and pods on it.
+//! Test node: a host with the pod network under test, and its pods.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,29 +9,29 @@ use tempfile::TempDir;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Nodes;
-use crate::ground::{Place, eventually};
+use crate::testbed::{Netns, eventually};
 
-/// A node whose network follows the Nodes.
+/// A node whose pod network watches the fake API server.
 pub struct Node {
-    pub place: Place,
+    pub netns: Netns,
     pub network: Network,
     pub options: Options,
     cancel: CancellationToken,
     running: Option<JoinHandle<()>>,
-    /// Folders for state and whatever a test needs.
+    /// Temporary directory for state and test files.
     pub dir: TempDir,
 }
 
-/// A pod on the network.
+/// An attached pod.
 pub struct Pod {
-    pub place: Place,
+    pub netns: Netns,
     pub id: String,
     pub addresses: Vec<IpAddr>,
 }
 
 impl Node {
-    /// Starts the network of the Node `name` on a machine. Waits until pods can come.
-    pub fn start(place: &Place, name: &str, nodes: &Nodes, change: impl FnOnce(&mut Options, &TempDir)) -> Self {
+    /// Starts the pod network of the Node `name` on a host, and waits until it is ready.
+    pub fn start(netns: &Netns, name: &str, nodes: &Nodes, change: impl FnOnce(&mut Options, &TempDir)) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut options = Options {
             node: name.to_owned(),
@@ -41,7 +41,7 @@ impl Node {
         change(&mut options, &dir);
         let network = Network::open(options.clone()).unwrap();
         let mut node = Self {
-            place: place.clone(),
+            netns: netns.clone(),
             network,
             options,
             cancel: CancellationToken::new(),
@@ -49,27 +49,27 @@ impl Node {
             dir,
         };
         node.run(nodes);
-        eventually("pods can come", || match node.status().waiting {
+        eventually("the pod network is ready", || match node.status().waiting {
             Some(waiting) => Err(waiting),
             None => Ok(()),
         });
         node
     }
 
-    /// Lets the network follow the Nodes, on a thread with a runtime of its own.
+    /// Runs the sync loop on a thread with its own runtime.
     pub fn run(&mut self, nodes: &Nodes) {
         self.cancel = CancellationToken::new();
-        let (place, network, cancel, client) = (
-            self.place.clone(),
+        let (netns, network, cancel, client) = (
+            self.netns.clone(),
             self.network.clone(),
             self.cancel.clone(),
             nodes.clone(),
         );
-        let running = move || place.block_on(async || network.run(client.client(), cancel).await);
+        let running = move || netns.block_on(async || network.run(client.client(), cancel).await);
         self.running = Some(thread::spawn(running));
     }
 
-    /// Stops following.
+    /// Stops the sync loop.
     pub fn stop(&mut self) {
         self.cancel.cancel();
         if let Some(running) = self.running.take() {
@@ -81,14 +81,14 @@ impl Node {
         self.network.status().borrow().clone()
     }
 
-    /// Puts a pod on the network that serves at port 80.
-    pub fn attach(&self, place: Place, ports: &[PortMapping], annotations: &[(&str, &str)]) -> Result<Pod, Error> {
-        let id = place.path().file_name().unwrap().to_string_lossy().into_owned();
+    /// Attaches a pod that serves port 80.
+    pub fn attach(&self, netns: Netns, ports: &[PortMapping], annotations: &[(&str, &str)]) -> Result<Pod, Error> {
+        let id = netns.path().file_name().unwrap().to_string_lossy().into_owned();
         let annotations = annotations
             .iter()
             .map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
         let attachment = Attachment {
-            netns: place.path(),
+            netns: netns.path(),
             interface: "eth0".to_owned(),
             namespace: "default".to_owned(),
             name: id.clone(),
@@ -97,24 +97,24 @@ impl Node {
             annotations: annotations.collect::<BTreeMap<_, _>>(),
             id: id.clone(),
         };
-        let attached = self.place.block_on(async || self.network.attach(&attachment).await)?;
-        place.serve("::", 80);
+        let attached = self.netns.block_on(async || self.network.attach(&attachment).await)?;
+        netns.serve("::", 80);
         Ok(Pod {
-            place,
+            netns,
             id,
             addresses: attached.addresses,
         })
     }
 
     pub fn detach(&self, pod: &Pod) {
-        self.place
+        self.netns
             .block_on(async || self.network.detach(&pod.id, None).await)
             .unwrap();
     }
 
-    /// The interfaces of the machine that belong to pods.
+    /// Returns the host's interfaces that belong to pods.
     pub fn ports(&self) -> Vec<String> {
-        let links = self.place.ip("-o link");
+        let links = self.netns.ip("-o link");
         let names = links.lines().filter_map(|line| line.split(": ").nth(1));
         let is = |name: &&str| name.len() > 14 && (name.starts_with("pod") || name.starts_with("out"));
         names.filter(is).map(str::to_owned).collect()

@@ -1,23 +1,23 @@
-//! Pods of several nodes.
+//! Pod connectivity between nodes.
 
 use crate::api::Nodes;
-use crate::ground::{Ground, Place, eventually};
 use crate::node::{Node, Pod};
+use crate::testbed::{Netns, Testbed, eventually};
 
-/// Every pod reaches every other at each address, and is seen there with its own.
+/// Asserts that every pod reaches every other pod at each IP, without source NAT.
 fn matrix(pods: &[&Pod]) {
     for from in pods {
         for to in pods.iter().filter(|to| to.id != from.id) {
             for (own, address) in from.addresses.iter().zip(&to.addresses) {
-                let seen = from.place.ask(&address.to_string(), 80);
+                let seen = from.netns.ask(&address.to_string(), 80);
                 assert_eq!(seen, own.to_string(), "{} as {} sees it", from.id, to.id);
             }
         }
     }
 }
 
-fn has_route(place: &Place, range: &str, through: &str) -> bool {
-    let routes = place.ip("route") + &place.ip("-6 route");
+fn has_route(netns: &Netns, range: &str, through: &str) -> bool {
+    let routes = netns.ip("route") + &netns.ip("-6 route");
     routes
         .lines()
         .any(|route| route.starts_with(range) && route.contains(through))
@@ -30,64 +30,63 @@ const ADDRESSES: [(&str, &str, &str); 3] = [
 ];
 
 #[test]
-fn pods_reach_pods_of_all_nodes_through_the_tunnel() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, b, c, world] = ground.machines(["a", "b", "c", "world"]);
+fn pods_reach_all_nodes_through_the_vxlan_overlay() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, b, c, world] = testbed.machines(["a", "b", "c", "world"]);
     let nodes = Nodes::new(&ADDRESSES);
     let a = Node::start(&a, "a", &nodes, |_, _| {});
     let b = Node::start(&b, "b", &nodes, |_, _| {});
     let c = Node::start(&c, "c", &nodes, |_, _| {});
-    let a1 = a.attach(ground.place("a1"), &[], &[]).unwrap();
-    let a2 = a.attach(ground.place("a2"), &[], &[]).unwrap();
-    let b1 = b.attach(ground.place("b1"), &[], &[]).unwrap();
-    let c1 = c.attach(ground.place("c1"), &[], &[]).unwrap();
+    let a1 = a.attach(testbed.netns("a1"), &[], &[]).unwrap();
+    let a2 = a.attach(testbed.netns("a2"), &[], &[]).unwrap();
+    let b1 = b.attach(testbed.netns("b1"), &[], &[]).unwrap();
+    let c1 = c.attach(testbed.netns("c1"), &[], &[]).unwrap();
     matrix(&[&a1, &a2, &b1, &c1]);
     assert_eq!(
-        a.place.ask(&b1.addresses[0].to_string(), 80),
+        a.netns.ask(&b1.addresses[0].to_string(), 80),
         "10.244.1.1",
-        "a machine uses the address its pods know"
+        "a host uses its pod gateway as the source address"
     );
 
-    // Out there nobody knows pods.
+    // Traffic that leaves the cluster is masqueraded.
     world.serve("192.168.9.4", 80);
     world.serve("fd99::4", 80);
-    assert_eq!(a1.place.ask("192.168.9.4", 80), "192.168.9.1");
-    assert_eq!(a1.place.ask("fd99::4", 80), "fd99::1");
+    assert_eq!(a1.netns.ask("192.168.9.4", 80), "192.168.9.1");
+    assert_eq!(a1.netns.ask("fd99::4", 80), "fd99::1");
 
-    // A machine gets another address.
-    // In this order: some kernels remove further addresses of a network with its first one.
-    b.place.ip("addr del 192.168.9.2/24 dev eth0");
-    b.place.ip("addr add 192.168.9.22/24 dev eth0");
+    // A host changes its address. Delete first: some kernels remove secondary addresses together with the primary one.
+    b.netns.ip("addr del 192.168.9.2/24 dev eth0");
+    b.netns.ip("addr add 192.168.9.22/24 dev eth0");
     let mut moved = ADDRESSES;
     moved[1].2 = "192.168.9.22 fd99::2";
     nodes.set(&moved);
     matrix(&[&a1, &b1, &c1]);
 
-    // A machine leaves.
-    assert!(has_route(&a.place, "10.244.3.0/24", "dev engenho-vx"));
+    // A node leaves.
+    assert!(has_route(&a.netns, "10.244.3.0/24", "dev engenho-vx"));
     nodes.set(&moved[..2]);
-    eventually("the way to a node that left is gone", || {
-        let left = has_route(&a.place, "10.244.3.0/24", "") || has_route(&a.place, "fd44:0:0:3::/64", "");
+    eventually("the route to a removed node is deleted", || {
+        let left = has_route(&a.netns, "10.244.3.0/24", "") || has_route(&a.netns, "fd44:0:0:3::/64", "");
         if left { Err("there is a route") } else { Ok(()) }
     });
     assert!(
-        !a.place
+        !a.netns
             .run("bridge fdb show dev engenho-vx")
             .unwrap()
             .contains("192.168.9.3")
     );
     assert_eq!(a.status().problems, [""; 0]);
 
-    // Somebody removes what is needed.
-    a.place.ip("link del engenho0");
-    a.place.ip("link del engenho-vx");
+    // Another program deletes the bridge and the VXLAN interface.
+    a.netns.ip("link del engenho0");
+    a.netns.ip("link del engenho-vx");
     matrix(&[&a1, &a2, &b1]);
 }
 
 #[test]
-fn nodes_with_a_network_in_common_need_no_tunnel() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, b] = ground.machines(["a", "b"]);
+fn nodes_on_one_subnet_use_direct_routes() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, b] = testbed.machines(["a", "b"]);
     let nodes = Nodes::new(&ADDRESSES[..2]);
     let direct = |options: &mut engenho_cni::Options, _: &tempfile::TempDir| {
         (options.direct_routes, options.tunnel) = (true, None);
@@ -96,19 +95,19 @@ fn nodes_with_a_network_in_common_need_no_tunnel() {
         Node::start(&a, "a", &nodes, direct),
         Node::start(&b, "b", &nodes, direct),
     );
-    let a1 = a.attach(ground.place("a1"), &[], &[]).unwrap();
-    let b1 = b.attach(ground.place("b1"), &[], &[]).unwrap();
+    let a1 = a.attach(testbed.netns("a1"), &[], &[]).unwrap();
+    let b1 = b.attach(testbed.netns("b1"), &[], &[]).unwrap();
     matrix(&[&a1, &b1]);
-    assert!(has_route(&a.place, "10.244.2.0/24", "via 192.168.9.2 dev eth0"));
-    assert!(a1.place.ip("link show eth0").contains("mtu 1500"));
-    a.place.ip("route del 10.244.2.0/24");
+    assert!(has_route(&a.netns, "10.244.2.0/24", "via 192.168.9.2 dev eth0"));
+    assert!(a1.netns.ip("link show eth0").contains("mtu 1500"));
+    a.netns.ip("route del 10.244.2.0/24");
     matrix(&[&a1, &b1]);
 }
 
 #[test]
-fn tunnels_travel_over_ipv6_where_there_is_nothing_else() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, b] = ground.machines(["a", "b"]);
+fn vxlan_uses_an_ipv6_underlay_without_ipv4() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, b] = testbed.machines(["a", "b"]);
     for (machine, number) in [(&a, 1), (&b, 2)] {
         machine.ip(&format!("addr del 192.168.9.{number}/24 dev eth0"));
     }
@@ -117,15 +116,15 @@ fn tunnels_travel_over_ipv6_where_there_is_nothing_else() {
         Node::start(&a, "a", &nodes, |_, _| {}),
         Node::start(&b, "b", &nodes, |_, _| {}),
     );
-    let a1 = a.attach(ground.place("a1"), &[], &[]).unwrap();
-    let b1 = b.attach(ground.place("b1"), &[], &[]).unwrap();
+    let a1 = a.attach(testbed.netns("a1"), &[], &[]).unwrap();
+    let b1 = b.attach(testbed.netns("b1"), &[], &[]).unwrap();
     matrix(&[&a1, &b1]);
-    assert!(a1.place.ip("link show eth0").contains("mtu 1430"));
-    let index = a.place.ip("-o link show engenho-vx");
-    a.place
+    assert!(a1.netns.ip("link show eth0").contains("mtu 1430"));
+    let index = a.netns.ip("-o link show engenho-vx");
+    a.netns
         .ip("route add 10.99.0.0/24 via 10.244.2.1 dev engenho-vx onlink");
-    eventually("nothing is made anew that is as it should be", || {
-        let same = a.place.ip("-o link show engenho-vx").split(':').next() == index.split(':').next();
+    eventually("up-to-date state is not recreated", || {
+        let same = a.netns.ip("-o link show engenho-vx").split(':').next() == index.split(':').next();
         if same { Ok(()) } else { Err("another tunnel") }
     });
 }

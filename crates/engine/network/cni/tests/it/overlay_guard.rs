@@ -1,13 +1,13 @@
-//! The overlay accepts VXLAN packets from members only.
+//! Source filter of the VXLAN overlay: only packets from members are accepted.
 
 use std::net::UdpSocket;
 
 use crate::api::Nodes;
-use crate::ground::{Ground, Place, eventually};
 use crate::node::Node;
+use crate::testbed::{Netns, Testbed, eventually};
 
 /// Sends `count` VXLAN packets, each with an Ethernet frame of an experimental type.
-fn send(from: &Place, source: &str, to: &str, node: &Node, count: usize) {
+fn send(from: &Netns, source: &str, to: &str, node: &Node, count: usize) {
     let tunnel = node.options.tunnel.as_ref().unwrap();
     let header = [[8, 0, 0, 0], (tunnel.vni << 8).to_be_bytes()].concat();
     let packet = [&header[..], &[0xff; 6], &[2, 0, 0, 0, 0, 9], &[0x88, 0xb5], &[0; 46]].concat();
@@ -21,7 +21,7 @@ fn send(from: &Place, source: &str, to: &str, node: &Node, count: usize) {
 
 /// Returns the number of packets that the node's overlay interface has decapsulated.
 fn received(node: &Node) -> u64 {
-    let links: serde_json::Value = serde_json::from_str(&node.place.ip("-j -s link show engenho-vx")).unwrap();
+    let links: serde_json::Value = serde_json::from_str(&node.netns.ip("-j -s link show engenho-vx")).unwrap();
     links[0]["stats64"]["rx"]["packets"].as_u64().unwrap()
 }
 
@@ -29,8 +29,8 @@ fn received(node: &Node) -> u64 {
 const BURST: usize = 500;
 
 fn only_members_are_accepted([a_ip, b_ip, outsider_ip]: [&str; 3]) {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, b, outsider] = ground.machines(["a", "b", "outsider"]);
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, b, outsider] = testbed.machines(["a", "b", "outsider"]);
     let nodes = Nodes::new(&[
         ("a", "10.244.1.0/24 fd44:0:0:1::/64", a_ip),
         ("b", "10.244.2.0/24 fd44:0:0:2::/64", b_ip),
@@ -40,15 +40,15 @@ fn only_members_are_accepted([a_ip, b_ip, outsider_ip]: [&str; 3]) {
         Node::start(&b, "b", &nodes, |_, _| {}),
     );
     let (a1, b1) = (
-        a.attach(ground.place("a1"), &[], &[]).unwrap(),
-        b.attach(ground.place("b1"), &[], &[]).unwrap(),
+        a.attach(testbed.netns("a1"), &[], &[]).unwrap(),
+        b.attach(testbed.netns("b1"), &[], &[]).unwrap(),
     );
-    a1.place.ask(&b1.addresses[0].to_string(), 80);
-    a.place.serve(a_ip, 80);
+    a1.netns.ask(&b1.addresses[0].to_string(), 80);
+    a.netns.serve(a_ip, 80);
 
     let any = if a_ip.contains(':') { "::" } else { "0.0.0.0" };
     // The pod of the other node is masqueraded to a member's address.
-    for from in [&outsider, &a1.place, &b1.place] {
+    for from in [&outsider, &a1.netns, &b1.netns] {
         // Resolves the neighbours, and afterwards shows that the burst has passed the same path.
         from.ask(a_ip, 80);
         let before = received(&a);
@@ -86,8 +86,8 @@ fn ipv6_overlay_accepts_only_members() {
 
 #[test]
 fn ipv6_overlay_sends_from_the_node_address() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, b] = ground.machines(["a", "b"]);
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, b] = testbed.machines(["a", "b"]);
     // Stands in for a temporary address, which the kernel prefers.
     a.ip("addr add fd99::3/128 dev eth0 nodad");
     a.ip("route add fd99::2/128 dev eth0 src fd99::3");
@@ -97,11 +97,11 @@ fn ipv6_overlay_sends_from_the_node_address() {
         Node::start(&b, "b", &nodes, |_, _| {}),
     );
     let (a1, b1) = (
-        a.attach(ground.place("a1"), &[], &[]).unwrap(),
-        b.attach(ground.place("b1"), &[], &[]).unwrap(),
+        a.attach(testbed.netns("a1"), &[], &[]).unwrap(),
+        b.attach(testbed.netns("b1"), &[], &[]).unwrap(),
     );
     assert_eq!(
-        a1.place.ask(&b1.addresses[0].to_string(), 80),
+        a1.netns.ask(&b1.addresses[0].to_string(), 80),
         a1.addresses[0].to_string()
     );
 }

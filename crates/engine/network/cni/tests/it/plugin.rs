@@ -1,4 +1,4 @@
-//! The CNI plugin as runtimes call it: another process, variables, and JSON on standard input.
+//! The CNI plugin as runtimes invoke it: a separate process, environment variables, and JSON on stdin.
 
 use std::io::Write;
 use std::process::{Command, ExitCode, Stdio};
@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use crate::api::Nodes;
-use crate::ground::{Ground, Place};
 use crate::node::Node;
+use crate::testbed::{Netns, Testbed};
 
-/// The plugin itself: this test binary, started by the tests below.
+/// Entry point of the plugin: the tests below re-execute this test binary.
 #[test]
 #[ignore = "other tests run it as a CNI plugin"]
 fn entry() -> ExitCode {
@@ -20,18 +20,18 @@ fn entry() -> ExitCode {
     engenho_cni::cni_main(std::io::stdin(), |name| std::env::var(name).ok())
 }
 
-/// A runtime on a node.
+/// A fake container runtime on a node.
 struct Runtime<'a> {
     node: &'a Node,
-    /// The configuration that the plugin gets.
+    /// The network configuration passed to the plugin.
     configuration: Value,
 }
 
 impl Runtime<'_> {
-    fn command(&self, command: &str, pod: &Place) -> Command {
+    fn command(&self, command: &str, pod: &Netns) -> Command {
         let mut process = Command::new("nsenter");
         process
-            .arg(format!("--net={}", self.node.place.path().display()))
+            .arg(format!("--net={}", self.node.netns.path().display()))
             .arg(std::env::current_exe().unwrap())
             .args(["--ignored", "--exact", "plugin::entry", "--nocapture"])
             .env("CNI_COMMAND", command)
@@ -46,8 +46,8 @@ impl Runtime<'_> {
         process
     }
 
-    /// Calls the plugin. What it says stands between words of the test harness.
-    fn call_with(&self, command: &str, pod: &Place, more: &[(&str, Value)]) -> Result<Value, Value> {
+    /// Invokes the plugin, and extracts its JSON from the test harness's output.
+    fn call_with(&self, command: &str, pod: &Netns, more: &[(&str, Value)]) -> Result<Value, Value> {
         let mut configuration = self.configuration.clone();
         for (key, value) in more {
             configuration[*key] = value.clone();
@@ -72,11 +72,11 @@ impl Runtime<'_> {
         }
     }
 
-    fn call(&self, command: &str, pod: &Place) -> Result<Value, Value> {
+    fn call(&self, command: &str, pod: &Netns) -> Result<Value, Value> {
         self.call_with(command, pod, &[])
     }
 
-    /// How many addresses are taken.
+    /// Returns the number of IPAM leases.
     fn leases(&self) -> usize {
         let files = std::fs::read_dir(&self.node.options.state_dir).unwrap();
         let paths = files.map(|entry| entry.unwrap().path());
@@ -87,8 +87,8 @@ impl Runtime<'_> {
     }
 }
 
-fn node(ground: &mut Ground) -> Node {
-    let [a] = ground.machines(["a"]);
+fn node(testbed: &mut Testbed) -> Node {
+    let [a] = testbed.machines(["a"]);
     let nodes = Nodes::new(&[("a", "10.244.1.0/24 fd44::/64", "192.168.9.1")]);
     Node::start(&a, "a", &nodes, |_, _| {})
 }
@@ -106,9 +106,9 @@ fn runtime(node: &Node) -> Runtime<'_> {
 }
 
 #[test]
-fn a_runtime_brings_checks_and_removes_pods() {
-    let Some(mut ground) = Ground::new() else { return };
-    let (node, pod) = (node(&mut ground), ground.place("pod"));
+fn add_check_del_and_gc_manage_an_attachment() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let (node, pod) = (node(&mut testbed), testbed.netns("pod"));
     let runtime = runtime(&node);
     assert_eq!(runtime.call("VERSION", &pod).unwrap()["cniVersion"], "1.1.0");
     runtime.call("STATUS", &pod).unwrap();
@@ -117,8 +117,8 @@ fn a_runtime_brings_checks_and_removes_pods() {
     assert_eq!(added["ips"][0]["address"], "10.244.1.2/32", "{added}");
     assert_eq!(added["interfaces"][2]["sandbox"], json!(pod.path()));
     pod.serve("::", 80);
-    assert_eq!(node.place.ask("10.244.1.2", 80), "10.244.1.1");
-    assert_eq!(node.place.ask("127.0.0.1", 8080), "10.244.1.1");
+    assert_eq!(node.netns.ask("10.244.1.2", 80), "10.244.1.1");
+    assert_eq!(node.netns.ask("127.0.0.1", 8080), "10.244.1.1");
     let previous = [("prevResult", added)];
     assert_eq!(runtime.call_with("CHECK", &pod, &previous), Ok(Value::Null));
     let again = runtime.call("ADD", &pod).unwrap_err();
@@ -126,10 +126,10 @@ fn a_runtime_brings_checks_and_removes_pods() {
         again["details"]
             .as_str()
             .unwrap()
-            .contains("has an interface eth0 already"),
+            .contains("interface eth0 already exists"),
         "{again}"
     );
-    assert_eq!(node.place.ask("10.244.1.2", 80), "10.244.1.1", "it is still there");
+    assert_eq!(node.netns.ask("10.244.1.2", 80), "10.244.1.1", "it is still there");
 
     pod.ip("addr del 10.244.1.2/32 dev eth0");
     let damaged = runtime.call_with("CHECK", &pod, &previous).unwrap_err();
@@ -154,9 +154,9 @@ fn a_runtime_brings_checks_and_removes_pods() {
 }
 
 #[test]
-fn loopback_is_switched_on() {
-    let Some(mut ground) = Ground::new() else { return };
-    let (node, pod) = (node(&mut ground), ground.place("pod"));
+fn loopback_plugin_brings_up_lo() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let (node, pod) = (node(&mut testbed), testbed.netns("pod"));
     pod.ip("link set lo down");
     let runtime = Runtime {
         node: &node,
@@ -172,13 +172,13 @@ fn loopback_is_switched_on() {
 }
 
 #[test]
-fn a_plugin_that_is_killed_leaves_nothing_that_del_does_not_find() {
-    let Some(mut ground) = Ground::new() else { return };
-    let node = node(&mut ground);
+fn del_cleans_up_after_a_killed_add() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let node = node(&mut testbed);
     let runtime = runtime(&node);
     let mut half = 0;
     for delay_ms in (0..90).step_by(3) {
-        let pod = ground.place(&format!("pod{delay_ms}"));
+        let pod = testbed.netns(&format!("pod{delay_ms}"));
         let mut child = runtime.command("ADD", &pod).spawn().unwrap();
         child
             .stdin
@@ -199,8 +199,8 @@ fn a_plugin_that_is_killed_leaves_nothing_that_del_does_not_find() {
         assert!(!pod.ip("link").contains("eth0"));
     }
     println!("{half} of 30 were killed after they had begun");
-    let pod = ground.place("last");
+    let pod = testbed.netns("last");
     runtime.call("ADD", &pod).expect("the host ports are free");
     pod.serve("::", 80);
-    assert_eq!(node.place.ask("192.168.9.1", 8080), "192.168.9.1");
+    assert_eq!(node.netns.ask("192.168.9.1", 8080), "192.168.9.1");
 }

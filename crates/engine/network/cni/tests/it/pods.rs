@@ -1,19 +1,19 @@
-//! Pods of one node: ports, limits, addresses for Services, and what is left afterwards.
+//! Pods on one node: host ports, bandwidth limits, node-local service addresses and cleanup.
 
 use std::time::Duration;
 
-use engenho_cni::{Install, Options, PortMapping, Protocol, missing, reset};
+use engenho_cni::{CniInstall, Options, PortMapping, Protocol, missing, reset};
 
 use crate::api::Nodes;
-use crate::ground::{Ground, Place, eventually};
 use crate::node::Node;
+use crate::testbed::{Netns, Testbed, eventually};
 
 const NODE: [(&str, &str, &str); 1] = [("a", "10.244.1.0/24", "192.168.9.1")];
 
 #[test]
-fn host_ports_lead_to_pods_from_everywhere() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, world] = ground.machines(["a", "world"]);
+fn host_ports_are_reachable_from_everywhere() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, world] = testbed.machines(["a", "world"]);
     let a = Node::start(&a, "a", &Nodes::new(&NODE), |_, _| {});
     let ports = [Protocol::Tcp, Protocol::Udp].map(|protocol| PortMapping {
         host_ip: None,
@@ -21,63 +21,63 @@ fn host_ports_lead_to_pods_from_everywhere() {
         protocol,
         container_port: 80,
     });
-    let pod = a.attach(ground.place("pod"), &ports, &[]).unwrap();
-    let other = a.attach(ground.place("other"), &[], &[]).unwrap();
+    let pod = a.attach(testbed.netns("pod"), &ports, &[]).unwrap();
+    let other = a.attach(testbed.netns("other"), &[], &[]).unwrap();
     assert_eq!(world.ask("192.168.9.1", 8080), "192.168.9.2");
-    assert_eq!(other.place.ask("192.168.9.1", 8080), other.addresses[0].to_string());
-    assert_eq!(
-        pod.place.ask("192.168.9.1", 8080),
-        "10.244.1.1",
-        "a pod that calls itself"
-    );
-    assert_eq!(a.place.ask("127.0.0.1", 8080), "10.244.1.1");
+    assert_eq!(other.netns.ask("192.168.9.1", 8080), other.addresses[0].to_string());
+    assert_eq!(pod.netns.ask("192.168.9.1", 8080), "10.244.1.1", "hairpin traffic");
+    assert_eq!(a.netns.ask("127.0.0.1", 8080), "10.244.1.1");
     assert!(
-        a.attach(ground.place("late"), &ports, &[]).is_err(),
+        a.attach(testbed.netns("late"), &ports, &[]).is_err(),
         "the ports are taken"
     );
-    assert_eq!(a.ports().len(), 2, "nothing is left of the one that could not come");
+    assert_eq!(a.ports().len(), 2, "the failed attachment is rolled back");
     a.detach(&pod);
     a.detach(&pod);
-    a.attach(ground.place("next"), &ports, &[]).unwrap();
+    a.attach(testbed.netns("next"), &ports, &[]).unwrap();
 
-    // What listens on the machine's 127.0.0.1 is not for pods, though packets to there can be forwarded now.
-    a.place.serve("127.0.0.1", 99);
-    other.place.ip("addr del 127.0.0.1/8 dev lo");
-    other.place.ip("route add 127.0.0.1/32 via 10.244.1.1 dev eth0 onlink");
+    // Pods cannot reach listeners on the host's 127.0.0.1, although `route_localnet` is enabled.
+    a.netns.serve("127.0.0.1", 99);
+    other.netns.ip("addr del 127.0.0.1/8 dev lo");
+    other.netns.ip("route add 127.0.0.1/32 via 10.244.1.1 dev eth0 onlink");
     other
-        .place
+        .netns
         .inside(|| std::fs::write("/proc/sys/net/ipv4/conf/all/route_localnet", "1").unwrap());
-    assert!(other.place.ask_once("127.0.0.1".parse().unwrap(), 99).is_err());
+    assert!(other.netns.ask_once("127.0.0.1".parse().unwrap(), 99).is_err());
 }
 
 #[test]
-fn annotations_limit_what_a_pod_sends_and_receives() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn bandwidth_annotations_limit_ingress_and_egress() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let a = Node::start(&a, "a", &Nodes::new(&NODE), |_, _| {});
-    let free = a.attach(ground.place("free"), &[], &[]).unwrap();
-    let slow = |name: &str, ground: &mut Ground, direction: &str| {
+    let free = a.attach(testbed.netns("free"), &[], &[]).unwrap();
+    let slow = |name: &str, testbed: &mut Testbed, direction: &str| {
         let annotation = format!("kubernetes.io/{direction}-bandwidth");
-        a.attach(ground.place(name), &[], &[(&annotation, "8M")]).unwrap()
+        a.attach(testbed.netns(name), &[], &[(&annotation, "8M")]).unwrap()
     };
     let (receiver, sender) = (
-        slow("receiver", &mut ground, "ingress"),
-        slow("sender", &mut ground, "egress"),
+        slow("receiver", &mut testbed, "ingress"),
+        slow("sender", &mut testbed, "egress"),
     );
     let bytes = 1_500_000;
     let time = |pod: &crate::node::Pod| {
-        a.place.ask(&pod.addresses[0].to_string(), 80);
-        a.place.echo(pod.addresses[0], 80, bytes)
+        a.netns.ask(&pod.addresses[0].to_string(), 80);
+        a.netns.echo(pod.addresses[0], 80, bytes)
     };
     let (free_time, receiving, sending) = (time(&free), time(&receiver), time(&sender));
     println!("free {free_time:?}, receiving {receiving:?}, sending {sending:?}");
     let least = Duration::from_millis(1000);
     assert!(free_time < least && receiving > least && sending > least);
-    assert_eq!(a.ports().len(), 4, "one more for the pod whose sending is limited");
+    assert_eq!(
+        a.ports().len(),
+        4,
+        "the pod with an egress limit also has an ifb interface"
+    );
     a.detach(&sender);
     assert_eq!(a.ports().len(), 2);
     let wrong = a.attach(
-        ground.place("wrong"),
+        testbed.netns("wrong"),
         &[],
         &[("kubernetes.io/egress-bandwidth", "fast")],
     );
@@ -91,36 +91,36 @@ fn annotations_limit_what_a_pod_sends_and_receives() {
 }
 
 #[test]
-fn addresses_for_services_are_on_the_node_itself() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn service_addresses_are_bound_on_the_node() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let dual = [("a", "10.244.1.0/24 fd44::/64", "192.168.9.1")];
     let a = Node::start(&a, "a", &Nodes::new(&dual), |_, _| {});
-    let pod = a.attach(ground.place("pod"), &[], &[]).unwrap();
+    let pod = a.attach(testbed.netns("pod"), &[], &[]).unwrap();
     let bind = |addresses: &[&str]| {
         let addresses: Vec<std::net::IpAddr> = addresses.iter().map(|text| text.parse().unwrap()).collect();
-        a.place
+        a.netns
             .block_on(async || a.network.bind_service_addresses(&addresses).await)
             .unwrap();
     };
     bind(&["10.96.0.10", "fd96::a"]);
     bind(&["10.96.0.10", "fd96::a"]);
     for address in ["10.96.0.10", "fd96::a"] {
-        a.place.serve(address, 53);
+        a.netns.serve(address, 53);
         let family = usize::from(address.contains(':'));
-        assert_eq!(pod.place.ask(address, 53), pod.addresses[family].to_string());
-        assert_eq!(a.place.ask(address, 53), address);
+        assert_eq!(pod.netns.ask(address, 53), pod.addresses[family].to_string());
+        assert_eq!(a.netns.ask(address, 53), address);
     }
     bind(&["10.96.0.11"]);
-    assert!(!a.place.ip("addr show engenho-dns").contains("10.96.0.10"));
+    assert!(!a.netns.ip("addr show engenho-dns").contains("10.96.0.10"));
     bind(&[]);
-    assert!(!a.place.ip("link").contains("engenho-dns"));
+    assert!(!a.netns.ip("link").contains("engenho-dns"));
 }
 
 #[test]
-fn nothing_is_left_after_a_reset() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn reset_restores_the_host_state() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let before = state(&a);
     let nodes = Nodes::new(&[
         ("a", "10.244.1.0/24 fd44:0:0:1::/64", "192.168.9.1"),
@@ -129,51 +129,51 @@ fn nothing_is_left_after_a_reset() {
     ]);
     let mut a = Node::start(&a, "a", &nodes, |options, dir| {
         options.direct_routes = true;
-        options.install = Some(Install {
+        options.install = Some(CniInstall {
             program: "/bin/true".into(),
             conf_dir: dir.path().join("net.d"),
             bin_dirs: vec![dir.path().join("bin")],
         });
     });
     let pod = a
-        .attach(ground.place("pod"), &[], &[("kubernetes.io/egress-bandwidth", "8M")])
+        .attach(testbed.netns("pod"), &[], &[("kubernetes.io/egress-bandwidth", "8M")])
         .unwrap();
-    a.place
+    a.netns
         .block_on(async || a.network.bind_service_addresses(&["10.96.0.10".parse().unwrap()]).await)
         .unwrap();
-    eventually("all is made", || {
-        let made = a.place.ip("-6 route").contains("fd44:0:0:3::/64") && a.dir.path().join("net.d").exists();
+    eventually("the routes and the CNI configuration exist", || {
+        let made = a.netns.ip("-6 route").contains("fd44:0:0:3::/64") && a.dir.path().join("net.d").exists();
         if made { Ok(()) } else { Err("not yet") }
     });
-    assert_ne!(state(&a.place), before);
+    assert_ne!(state(&a.netns), before);
     a.stop();
     let options: Options = a.options.clone();
     for _ in 0..2 {
-        a.place.block_on(async || reset(&options).await).unwrap();
+        a.netns.block_on(async || reset(&options).await).unwrap();
     }
-    assert_eq!(state(&a.place), before);
-    assert!(!pod.place.ip("link").contains("eth0"));
+    assert_eq!(state(&a.netns), before);
+    assert!(!pod.netns.ip("link").contains("eth0"));
     let left = |name: &str| std::fs::read_dir(a.dir.path().join(name)).map_or(0, Iterator::count);
     assert_eq!((left("state"), left("net.d"), left("bin")), (0, 0, 0));
 }
 
-/// Interfaces, routes, packet filter and settings of a machine.
-fn state(place: &Place) -> Vec<String> {
-    let links = place.ip("-o link");
+/// Returns a host's interfaces, routes, nftables tables and sysctls.
+fn state(netns: &Netns) -> Vec<String> {
+    let links = netns.ip("-o link");
     let mut state: Vec<String> = links
         .lines()
         .filter_map(|line| line.split(": ").nth(1))
         .map(str::to_owned)
         .collect();
-    state.push(place.ip("-4 route show table all"));
+    state.push(netns.ip("-4 route show table all"));
     state.extend(
-        place
+        netns
             .ip("-6 route")
             .lines()
             .filter(|line| !line.contains("fe80"))
             .map(str::to_owned),
     );
-    state.push(place.run("nft list tables").unwrap_or_default());
+    state.push(netns.run("nft list tables").unwrap_or_default());
     let settings = [
         "ipv4/ip_forward",
         "ipv4/conf/all/send_redirects",
@@ -181,41 +181,41 @@ fn state(place: &Place) -> Vec<String> {
         "ipv6/conf/eth0/accept_ra",
     ];
     let read = |path: &str| std::fs::read_to_string(format!("/proc/sys/net/{path}")).unwrap_or_default();
-    state.extend(place.inside(|| settings.map(read)));
+    state.extend(netns.inside(|| settings.map(read)));
     state
 }
 
 #[test]
-fn a_daemon_that_was_away_finds_everything_in_place() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn restarted_daemon_adopts_existing_attachments() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let nodes = Nodes::new(&NODE);
     let mut a = Node::start(&a, "a", &nodes, |_, _| {});
-    let pod = a.attach(ground.place("pod"), &[], &[]).unwrap();
-    let gone = a.attach(ground.place("gone"), &[], &[]).unwrap();
+    let pod = a.attach(testbed.netns("pod"), &[], &[]).unwrap();
+    let gone = a.attach(testbed.netns("gone"), &[], &[]).unwrap();
     a.stop();
-    assert_eq!(a.place.ask(&pod.addresses[0].to_string(), 80), "10.244.1.1");
-    // Another process, and no API to ask.
+    assert_eq!(a.netns.ask(&pod.addresses[0].to_string(), 80), "10.244.1.1");
+    // Simulate a new process without an API server.
     let network = engenho_cni::Network::open(a.options.clone()).unwrap();
     assert_eq!(network.status().borrow().waiting, None);
     a.network = network;
-    let next = a.attach(ground.place("next"), &[], &[]).unwrap();
+    let next = a.attach(testbed.netns("next"), &[], &[]).unwrap();
     assert_eq!(next.addresses[0].to_string(), "10.244.1.4");
     let kept = [pod.id.clone(), next.id.clone()];
-    a.place.block_on(async || a.network.retain(&kept).await).unwrap();
+    a.netns.block_on(async || a.network.retain(&kept).await).unwrap();
     assert_eq!(a.ports().len(), 2);
-    assert!(a.place.ask_once(gone.addresses[0], 80).is_err());
+    assert!(a.netns.ask_once(gone.addresses[0], 80).is_err());
     assert_eq!(
-        pod.place.ask(&next.addresses[0].to_string(), 80),
+        pod.netns.ask(&next.addresses[0].to_string(), 80),
         pod.addresses[0].to_string()
     );
 }
 
-/// Docker and others drop what a machine forwards, unless a rule says otherwise.
+/// Docker and others set the `FORWARD` policy to `DROP`.
 #[test]
-fn pods_get_through_the_firewall_of_others() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, world] = ground.machines(["a", "world"]);
+fn pod_traffic_passes_an_iptables_forward_drop_policy() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, world] = testbed.machines(["a", "world"]);
     for program in ["iptables", "ip6tables"] {
         if let Err(error) = a.run(&format!("{program} -P FORWARD DROP")) {
             println!("skipped: {error}");
@@ -225,26 +225,26 @@ fn pods_get_through_the_firewall_of_others() {
     let before = a.run("iptables -S").unwrap();
     let dual = [("a", "10.244.1.0/24 fd44::/64", "192.168.9.1")];
     let mut a = Node::start(&a, "a", &Nodes::new(&dual), |_, _| {});
-    let (one, other) = (ground.place("one"), ground.place("other"));
+    let (one, other) = (testbed.netns("one"), testbed.netns("other"));
     let (one, other) = (a.attach(one, &[], &[]).unwrap(), a.attach(other, &[], &[]).unwrap());
     world.serve("192.168.9.2", 80);
-    assert_eq!(one.place.ask("192.168.9.2", 80), "192.168.9.1");
+    assert_eq!(one.netns.ask("192.168.9.2", 80), "192.168.9.1");
     for (own, address) in one.addresses.iter().zip(&other.addresses) {
-        assert_eq!(one.place.ask(&address.to_string(), 80), own.to_string());
+        assert_eq!(one.netns.ask(&address.to_string(), 80), own.to_string());
     }
     a.stop();
-    a.place.block_on(async || reset(&a.options).await).unwrap();
-    assert_eq!(a.place.run("iptables -S").unwrap(), before);
+    a.netns.block_on(async || reset(&a.options).await).unwrap();
+    assert_eq!(a.netns.run("iptables -S").unwrap(), before);
 }
 
-/// Other programs want bridges to show their packets to the rules for IP, and switch that on at any time.
+/// Other programs may enable `bridge-nf-call-iptables` at any time.
 #[test]
-fn pods_need_no_rules_on_bridges() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn host_ports_work_with_and_without_br_netfilter() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let setting = "/proc/sys/net/bridge/bridge-nf-call-iptables";
     let a = Node::start(&a, "a", &Nodes::new(&NODE), |_, _| {});
-    if a.place.inside(|| std::fs::write(setting, "1")).is_err() {
+    if a.netns.inside(|| std::fs::write(setting, "1")).is_err() {
         println!("skipped: there is no {setting}");
         return;
     }
@@ -254,32 +254,32 @@ fn pods_need_no_rules_on_bridges() {
         protocol,
         container_port: 80,
     });
-    a.attach(ground.place("pod"), &ports, &[]).unwrap();
-    let other = a.attach(ground.place("other"), &[], &[]).unwrap();
-    // Something that has nothing to do with pods, to have it look at everything again.
-    a.place.ip("link add docker0 type bridge");
-    assert_eq!(other.place.ask("192.168.9.1", 8080), other.addresses[0].to_string());
+    a.attach(testbed.netns("pod"), &ports, &[]).unwrap();
+    let other = a.attach(testbed.netns("other"), &[], &[]).unwrap();
+    // An unrelated link change triggers a sync.
+    a.netns.ip("link add docker0 type bridge");
+    assert_eq!(other.netns.ask("192.168.9.1", 8080), other.addresses[0].to_string());
     assert_eq!(
-        a.place.inside(|| std::fs::read_to_string(setting)).unwrap(),
+        a.netns.inside(|| std::fs::read_to_string(setting)).unwrap(),
         "1\n",
         "Docker needs it"
     );
 
-    // And back, with the pods in place.
-    a.place.inside(|| std::fs::write(setting, "0")).unwrap();
-    a.place.run("nft flush ruleset").unwrap();
-    assert_eq!(other.place.ask("192.168.9.1", 8080), other.addresses[0].to_string());
+    // Disable it again while the pods are attached.
+    a.netns.inside(|| std::fs::write(setting, "0")).unwrap();
+    a.netns.run("nft flush ruleset").unwrap();
+    assert_eq!(other.netns.ask("192.168.9.1", 8080), other.addresses[0].to_string());
 }
 
 #[test]
-fn this_machine_lacks_nothing() {
-    let Some(mut ground) = Ground::new() else { return };
-    let place = ground.place("a");
+fn probe_finds_no_missing_prerequisites() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let netns = testbed.netns("a");
     let options = Options {
         node: "a".to_owned(),
         ..Options::default()
     };
-    let missing = place.block_on(async || missing(&options).await);
+    let missing = netns.block_on(async || missing(&options).await);
     assert_eq!(missing, [], "if the kernel cannot do it, other tests here fail as well");
-    assert_eq!(place.ip("-o link").lines().count(), 1, "what was tried is gone");
+    assert_eq!(netns.ip("-o link").lines().count(), 1, "the probe interfaces are gone");
 }

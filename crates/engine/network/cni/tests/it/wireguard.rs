@@ -9,8 +9,8 @@ use boringtun::x25519::{PublicKey, StaticSecret};
 use engenho_cni::{EncryptedPeer, Encryption, Keyring, Network, Peer};
 
 use crate::api::Nodes;
-use crate::ground::{DEADLINE, Ground, Place, eventually};
 use crate::node::{Node, Pod};
+use crate::testbed::{DEADLINE, Netns, Testbed, eventually};
 
 /// Two nodes without encryption, each with a pod.
 struct Pair {
@@ -19,19 +19,19 @@ struct Pair {
     a1: Pod,
     b1: Pod,
     nodes: Nodes,
-    /// A machine on their link that is no node.
-    outsider: Place,
-    _ground: Ground,
+    /// A host on the same link that is not a node.
+    outsider: Netns,
+    _ground: Testbed,
 }
 
 impl Pair {
     fn new([a_ip, b_ip]: [&str; 2]) -> Option<Self> {
-        let mut ground = Ground::new()?;
+        let mut testbed = Testbed::new()?;
         if !std::path::Path::new("/dev/net/tun").exists() {
             println!("skipped: there is no /dev/net/tun");
             return None;
         }
-        let [a, b, outsider] = ground.machines(["a", "b", "outsider"]);
+        let [a, b, outsider] = testbed.machines(["a", "b", "outsider"]);
         let nodes = Nodes::new(&[
             ("a", "10.244.1.0/24 fd44:0:0:1::/64", a_ip),
             ("b", "10.244.2.0/24 fd44:0:0:2::/64", b_ip),
@@ -41,10 +41,10 @@ impl Pair {
             Node::start(&b, "b", &nodes, |_, _| {}),
         );
         let (a1, b1) = (
-            a.attach(ground.place("a1"), &[], &[]).unwrap(),
-            b.attach(ground.place("b1"), &[], &[]).unwrap(),
+            a.attach(testbed.netns("a1"), &[], &[]).unwrap(),
+            b.attach(testbed.netns("b1"), &[], &[]).unwrap(),
         );
-        a1.place.ask(&b1.addresses[0].to_string(), 80);
+        a1.netns.ask(&b1.addresses[0].to_string(), 80);
         Some(Self {
             a,
             b,
@@ -52,7 +52,7 @@ impl Pair {
             b1,
             nodes,
             outsider,
-            _ground: ground,
+            _ground: testbed,
         })
     }
 
@@ -66,24 +66,24 @@ impl Pair {
 
     fn until_encrypted(&self) {
         for node in [&self.a, &self.b] {
-            until_shown(&node.place, "route", "engenho-wg", true);
+            until_shown(&node.netns, "route", "engenho-wg", true);
             until_shown(
-                &node.place,
+                &node.netns,
                 "-6 route show root fd44::/48 proto 101",
                 "engenho-wg",
                 true,
             );
-            until_shown(&node.place, "link", "engenho-vx", false);
+            until_shown(&node.netns, "link", "engenho-vx", false);
         }
         self.pods_talk();
     }
 
-    /// In both directions and IP versions, from their own addresses, and with full-size packets.
+    /// Asserts connectivity in both directions and IP families, without source NAT and with full-size packets.
     fn pods_talk(&self) {
         for (from, to) in [(&self.a1, &self.b1), (&self.b1, &self.a1)] {
             for (source, destination) in from.addresses.iter().zip(&to.addresses) {
-                assert_eq!(from.place.ask(&destination.to_string(), 80), source.to_string());
-                from.place.echo(*destination, 80, 200_000);
+                assert_eq!(from.netns.ask(&destination.to_string(), 80), source.to_string());
+                from.netns.echo(*destination, 80, 200_000);
             }
         }
     }
@@ -102,7 +102,7 @@ fn encrypted(node: &str) -> Peer {
     })
 }
 
-/// Tells a node how the other one is.
+/// Sets the other node's encryption state in `node`'s keyring.
 fn set_peer(node: &Node, peer: Peer) {
     let other = if node.options.node == "a" { "b" } else { "a" };
     node.network.set_keyring(Keyring {
@@ -119,13 +119,13 @@ fn restart(node: &mut Node, nodes: &Nodes, encryption: Option<Encryption>) {
     node.run(nodes);
 }
 
-/// Restarts a node with encryption. A thread takes the place of the helper process.
+/// Restarts a node with encryption. A thread replaces the helper process.
 fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     if node.options.node == "a" {
-        node.place.ip("tuntap add engenho-wg mode tun");
+        node.netns.ip("tuntap add engenho-wg mode tun");
     }
     let listener = UnixListener::bind(node.options.state_dir.join("wireguard.sock")).unwrap();
-    node.place
+    node.netns
         .inside(|| std::thread::spawn(move || engenho_cni::serve_wireguard(&listener)));
     let encryption = Encryption {
         helper: "/bin/false".into(),
@@ -135,9 +135,9 @@ fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     set_peer(node, peer);
 }
 
-fn until_shown(place: &Place, command: &str, text: &str, is_shown: bool) {
+fn until_shown(netns: &Netns, command: &str, text: &str, is_shown: bool) {
     eventually(&format!("`ip {command}` shows {text}: {is_shown}"), || {
-        let output = place.ip(command);
+        let output = netns.ip(command);
         if output.contains(text) == is_shown {
             Ok(())
         } else {
@@ -158,21 +158,21 @@ struct Inbox(UdpSocket);
 
 impl Inbox {
     fn of(pod: &Pod) -> Self {
-        let socket = pod.place.inside(|| UdpSocket::bind((pod.addresses[0], 0))).unwrap();
+        let socket = pod.netns.inside(|| UdpSocket::bind((pod.addresses[0], 0))).unwrap();
         socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
         Self(socket)
     }
 
-    fn send(&self, from: &Place, source: IpAddr, text: &str) {
+    fn send(&self, from: &Netns, source: IpAddr, text: &str) {
         let socket = from.inside(|| UdpSocket::bind((source, 0))).unwrap();
         socket.send_to(text.as_bytes(), self.0.local_addr().unwrap()).unwrap();
     }
 
-    /// Sends from a pod until a datagram arrives, and fails if that is one which was sent before.
+    /// Sends from a pod until a datagram arrives. Fails if an earlier datagram arrives first.
     fn is_empty_until_reached_by(&self, pod: &Pod) {
         let mut buffer = [0; 64];
         let length = eventually("a datagram arrives", || {
-            self.send(&pod.place, pod.addresses[0], "allowed");
+            self.send(&pod.netns, pod.addresses[0], "allowed");
             self.0.recv(&mut buffer)
         });
         assert_eq!(String::from_utf8_lossy(&buffer[..length]), "allowed");
@@ -185,7 +185,7 @@ const IPV4: [&str; 2] = ["192.168.9.1", "192.168.9.2"];
 fn connections_survive_turning_encryption_on_and_off() {
     let Some(mut pair) = Pair::new(IPV4) else { return };
     let server = (pair.b1.addresses[0], 80);
-    let stream = pair.a1.place.inside(|| TcpStream::connect(server)).unwrap();
+    let stream = pair.a1.netns.inside(|| TcpStream::connect(server)).unwrap();
     stream.set_read_timeout(Some(3 * DEADLINE)).unwrap();
     let mut lines = BufReader::new(&stream).lines().skip(1);
     let mut echo = || {
@@ -197,7 +197,7 @@ fn connections_survive_turning_encryption_on_and_off() {
 
     turn_on(&mut pair.a, &pair.nodes, Peer::Clear);
     until_problem(&pair.a, "pod traffic to b is not encrypted");
-    until_shown(&pair.a1.place, "link", "mtu 1420", true);
+    until_shown(&pair.a1.netns, "link", "mtu 1420", true);
     echo();
 
     turn_on(&mut pair.b, &pair.nodes, encrypted("a"));
@@ -207,18 +207,18 @@ fn connections_survive_turning_encryption_on_and_off() {
 
     restart(&mut pair.b, &pair.nodes, None);
     set_peer(&pair.a, Peer::Clear);
-    until_shown(&pair.b.place, "link", "engenho-wg", false);
-    until_shown(&pair.b1.place, "link", "mtu 1450", true);
+    until_shown(&pair.b.netns, "link", "engenho-wg", false);
+    until_shown(&pair.b1.netns, "link", "mtu 1450", true);
     pair.pods_talk();
     echo();
 
     pair.a.stop();
     let reset = pair
         .a
-        .place
+        .netns
         .block_on(async || engenho_cni::reset(&pair.a.options).await);
     reset.unwrap();
-    until_shown(&pair.a.place, "link", "engenho-wg", false);
+    until_shown(&pair.a.netns, "link", "engenho-wg", false);
     assert!(!pair.a.options.state_dir.exists());
 }
 
@@ -227,17 +227,17 @@ fn wireguard_runs_over_ipv6() {
     let Some(pair) = Pair::encrypted(["fd99::1", "fd99::2"]) else {
         return;
     };
-    assert_eq!(pair.b.place.ask(&pair.a1.addresses[1].to_string(), 80), "fd44:0:0:2::1");
+    assert_eq!(pair.b.netns.ask(&pair.a1.addresses[1].to_string(), 80), "fd44:0:0:2::1");
 }
 
 #[test]
 fn pods_of_an_unknown_member_get_nothing_by_the_default_route() {
     let Some(mut pair) = Pair::new(IPV4) else { return };
-    pair.a.place.ip("route add default via 192.168.9.2");
+    pair.a.netns.ip("route add default via 192.168.9.2");
     let inbox = Inbox::of(&pair.b1);
     turn_on(&mut pair.a, &pair.nodes, Peer::Unknown);
-    until_problem(&pair.a, "not known yet whether that member encrypts");
-    inbox.send(&pair.a1.place, pair.a1.addresses[0], "leaked");
+    until_problem(&pair.a, "the member's encryption setting is not known yet");
+    inbox.send(&pair.a1.netns, pair.a1.addresses[0], "leaked");
     set_peer(&pair.a, Peer::Clear);
     inbox.is_empty_until_reached_by(&pair.a1);
 }
@@ -246,7 +246,7 @@ fn pods_of_an_unknown_member_get_nothing_by_the_default_route() {
 fn pod_addresses_are_accepted_only_from_their_own_peer() {
     let Some(pair) = Pair::encrypted(IPV4) else { return };
     let inbox = Inbox::of(&pair.a1);
-    // In clear text on the link, with the address of b's pod. The first question resolves the neighbour.
+    // In clear text on the link, with the address of b's pod. The first request resolves the neighbour.
     pair.outsider.ip("route add 10.244.1.0/24 via 192.168.9.1");
     pair.outsider.ask(&pair.a1.addresses[0].to_string(), 80);
     pair.outsider
@@ -255,7 +255,7 @@ fn pod_addresses_are_accepted_only_from_their_own_peer() {
     // Through b's tunnel, with an address that is not in b's pod CIDR.
     pair.outsider.ip("route replace 10.244.1.0/24 via 192.168.9.2");
     pair.outsider.ip("neigh flush all");
-    pair.b.place.serve(IPV4[1], 80);
+    pair.b.netns.serve(IPV4[1], 80);
     pair.outsider.ask(IPV4[1], 80);
     inbox.send(&pair.outsider, "192.168.9.3".parse().unwrap(), "foreign source");
     inbox.is_empty_until_reached_by(&pair.b1);
@@ -263,7 +263,7 @@ fn pod_addresses_are_accepted_only_from_their_own_peer() {
     // The host itself may send from any of its addresses.
     let (inbox, mut buffer) = (Inbox::of(&pair.a1), [0; 64]);
     let (_, source) = eventually("a datagram of the host arrives", || {
-        inbox.send(&pair.b.place, IPV4[1].parse().unwrap(), "host");
+        inbox.send(&pair.b.netns, IPV4[1].parse().unwrap(), "host");
         inbox.0.recv_from(&mut buffer)
     });
     assert_eq!(source.ip().to_string(), "10.244.2.1");
@@ -289,6 +289,6 @@ fn malformed_datagrams_and_a_restart_of_the_daemon_leave_the_tunnel_working() {
     restart(&mut pair.a, &pair.nodes, encryption);
     set_peer(&pair.a, Peer::Unknown);
     // Repairing the route shows that the new daemon remembers the peer.
-    pair.a.place.ip("route del 10.244.2.0/24");
+    pair.a.netns.ip("route del 10.244.2.0/24");
     pair.until_encrypted();
 }

@@ -1,24 +1,25 @@
-//! Settings of the kernel that the network needs, and what does not work without each.
+//! Sysctls that the pod network requires (forwarding, `rp_filter`, conntrack), each with the consequence of its
+//! absence.
 
 use ipnet::IpNet;
 
-use crate::kernel::Machine;
-use crate::kernel::sysctl::{self, Setting};
+use crate::kernel::HostInterfaces;
+use crate::kernel::sysctl::{self, Sysctl};
 
-/// What pods need to get anywhere.
-pub(crate) fn of_pods(bridge: &str, machine: &Machine, ranges: &[IpNet]) -> Vec<Setting> {
+/// Returns the sysctls required for pod connectivity.
+pub(crate) fn of_pods(bridge: &str, machine: &HostInterfaces, ranges: &[IpNet]) -> Vec<Sysctl> {
     let mut settings = vec![
-        Setting::new("ipv4/ip_forward", "1", "pods reach this machine only"),
-        // The kernel sends redirects if either of the two says so.
-        Setting::new("ipv4/conf/all/send_redirects", "0", REDIRECTS),
-        Setting::new(format!("ipv4/conf/{bridge}/send_redirects"), "0", REDIRECTS),
-        Setting::new(
+        Sysctl::new("ipv4/ip_forward", "1", "pods can reach only this host"),
+        // The kernel sends ICMP redirects if either of these is enabled.
+        Sysctl::new("ipv4/conf/all/send_redirects", "0", REDIRECTS),
+        Sysctl::new(format!("ipv4/conf/{bridge}/send_redirects"), "0", REDIRECTS),
+        Sysctl::new(
             format!("ipv4/conf/{bridge}/rp_filter"),
             "1",
-            "pods can send with the addresses of others",
+            "pods can spoof source addresses",
         ),
-        // What pods send to 127.0.0.0/8 is dropped by a rule of this program.
-        Setting::new(
+        // An nftables rule in `masquerade.rs` drops pod traffic to 127.0.0.0/8.
+        Sysctl::new(
             format!("ipv4/conf/{bridge}/route_localnet"),
             "1",
             "host ports cannot be reached at 127.0.0.1",
@@ -28,20 +29,21 @@ pub(crate) fn of_pods(bridge: &str, machine: &Machine, ranges: &[IpNet]) -> Vec<
     if ranges.iter().any(|range| matches!(range, IpNet::V6(_))) {
         let forwards = sysctl::read("ipv6/conf/all/forwarding").is_some_and(|value| value != "0");
         for interface in machine.interfaces.iter().filter(|_| !forwards) {
-            // A router listens to no other router unless it is told to, and would lose its own way out.
+            // With forwarding on, the kernel ignores router advertisements unless `accept_ra` is 2, and the host would
+            // lose its default route.
             let path = format!("ipv6/conf/{}/accept_ra", interface.name);
             if sysctl::read(&path).is_some_and(|value| value == "1") {
-                settings.push(Setting::new(path, "2", "this machine may lose its IPv6 routes"));
+                settings.push(Sysctl::new(path, "2", "this host may lose its IPv6 routes"));
             }
         }
-        let otherwise = "pods reach this machine only with IPv6";
-        settings.push(Setting::new("ipv6/conf/all/forwarding", "1", otherwise));
+        let otherwise = "over IPv6, pods can reach only this host";
+        settings.push(Sysctl::new("ipv6/conf/all/forwarding", "1", otherwise));
     }
     settings
 }
 
-/// Returns kube-proxy's conntrack settings. Larger limits, and a timeout that somebody has chosen, stay.
-fn conntrack() -> Vec<Setting> {
+/// Returns kube-proxy's conntrack settings. Higher limits and a customised timeout are left unchanged.
+fn conntrack() -> Vec<Sysctl> {
     const KERNEL_ESTABLISHED_S: u64 = 432_000;
     let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get() as u64);
     let entries = (32_768 * cores).max(131_072);
@@ -49,7 +51,7 @@ fn conntrack() -> Vec<Setting> {
         let path = format!("netfilter/nf_conntrack_{name}");
         let current = sysctl::read(&path)?.parse().ok()?;
         // Limits are read-only outside of the host's network namespace.
-        (is_wrong(current, value) && sysctl::is_writable(&path)).then(|| Setting::new(path, value, otherwise))
+        (is_wrong(current, value) && sysctl::is_writable(&path)).then(|| Sysctl::new(path, value, otherwise))
     };
     let is_lower = |current, wanted| current < wanted;
     let is_default = |current, _| current == KERNEL_ESTABLISHED_S;
@@ -79,11 +81,11 @@ fn conntrack() -> Vec<Setting> {
     .collect()
 }
 
-const REDIRECTS: &str = "pods are told of ways that they cannot take";
+const REDIRECTS: &str = "pods receive ICMP redirects that they cannot follow";
 
-/// What the tunnel needs.
-pub(crate) fn of_tunnel(tunnel: &str) -> Vec<Setting> {
-    // Other machines may send through the tunnel what they would send directly.
+/// Returns the sysctls required for a VXLAN or WireGuard interface.
+pub(crate) fn of_tunnel(tunnel: &str) -> Vec<Sysctl> {
+    // Loose mode: other hosts may send through the overlay packets whose return route is direct.
     let path = format!("ipv4/conf/{tunnel}/rp_filter");
-    vec![Setting::new(path, "2", "some packets of other nodes are dropped")]
+    vec![Sysctl::new(path, "2", "some packets from other nodes are dropped")]
 }

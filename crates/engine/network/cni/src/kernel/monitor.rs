@@ -1,4 +1,4 @@
-//! Hearing of changes that others make to interfaces, addresses and our routes.
+//! Netlink monitor for external changes to links, addresses and our routes.
 
 use std::future::pending;
 
@@ -15,15 +15,15 @@ use crate::names;
 
 type Payload = NetlinkPayload<RouteNetlinkMessage>;
 
-/// Changes of the machine's network, as they come.
-pub(crate) struct Changes {
+/// A subscription to rtnetlink multicast notifications.
+pub(crate) struct NetlinkMonitor {
     heard: Option<(Box<dyn Stream<Item = Payload> + Send + Unpin>, JoinHandle<()>)>,
     ours: Vec<String>,
 }
 
-impl Changes {
-    /// Listens from now on. `ours` are the interfaces that this program makes, pods' apart. Who looks at everything now and
-    /// then can do without, so there is no error.
+impl NetlinkMonitor {
+    /// Subscribes to notifications. `ours` names the interfaces that engenho creates, except those of pods. A failure
+    /// is only logged, because the periodic resync finds changes too.
     pub fn follow(ours: &[&str]) -> Self {
         let groups = [
             MulticastGroup::Link,
@@ -39,7 +39,7 @@ impl Changes {
                 Some((payloads, tokio::spawn(connection)))
             }
             Err(error) => {
-                tracing::warn!(%error, "changes of interfaces are seen late");
+                tracing::warn!(%error, "failed to subscribe to netlink notifications; relying on resyncs");
                 None
             }
         };
@@ -49,7 +49,7 @@ impl Changes {
         }
     }
 
-    /// Waits for a change that may matter.
+    /// Waits for a change that may require a sync.
     pub async fn next(&mut self) {
         while let Some((messages, _)) = &mut self.heard {
             let Some(message) = messages.next().await else {
@@ -64,7 +64,7 @@ impl Changes {
     }
 }
 
-impl Drop for Changes {
+impl Drop for NetlinkMonitor {
     fn drop(&mut self) {
         if let Some((_, task)) = &self.heard {
             task.abort();
@@ -72,27 +72,27 @@ impl Drop for Changes {
     }
 }
 
-/// Whether a change can make a plan look different. Pods come and go all the time, and do not.
+/// Returns whether a notification can change the plan. The frequent churn of pod interfaces cannot.
 fn matters(message: Payload, ours: &[String]) -> bool {
     match message {
         NetlinkPayload::InnerMessage(message) => match message {
             RouteNetlinkMessage::NewLink(link) => {
                 let link = Link::from(link);
-                !is_of_pods(&link) && (!link.up || !ours.contains(&link.name))
+                !is_pod_interface(&link) && (!link.up || !ours.contains(&link.name))
             }
-            RouteNetlinkMessage::DelLink(link) => !is_of_pods(&Link::from(link)),
+            RouteNetlinkMessage::DelLink(link) => !is_pod_interface(&Link::from(link)),
             RouteNetlinkMessage::NewAddress(_) | RouteNetlinkMessage::DelAddress(_) => true,
             RouteNetlinkMessage::DelRoute(route) => is_ours(&route) || is_default(&route),
             _ => false,
         },
-        // Some were lost.
+        // Notifications were lost.
         NetlinkPayload::Overrun(_) => true,
         _ => false,
     }
 }
 
-/// Whether it is the interface of a pod or container, of this program or another.
-fn is_of_pods(link: &Link) -> bool {
+/// Returns whether the interface belongs to a pod or container, of engenho or another program.
+fn is_pod_interface(link: &Link) -> bool {
     names::is_port(&link.name) || matches!(link.kind, Some(InfoKind::Veth | InfoKind::Ifb))
 }
 
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_come_and_go_do_not_matter() {
+    fn pod_interface_churn_triggers_no_sync() {
         let ours = ["engenho0".to_owned()];
         let pod = names::port("a", "eth0");
         let table = [

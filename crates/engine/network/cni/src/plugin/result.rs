@@ -1,4 +1,4 @@
-//! What a CNI plugin answers: the results and errors of the specification.
+//! CNI results and errors, as the specification defines them.
 
 use std::path::Path;
 
@@ -7,36 +7,36 @@ use serde_json::{Value, json};
 use crate::attachment::Attachment;
 use crate::error::Error;
 use crate::names::mac_text;
-use crate::pods::Given;
+use crate::pods::PodInterface;
 use crate::settings::Settings;
 
-/// An error as runtimes get it.
+/// A CNI error result.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
+pub(super) struct CniError {
     version: String,
     code: u32,
     message: String,
     details: String,
 }
 
-impl Refusal {
-    /// The version of the configuration is not known, or does not have the command.
+impl CniError {
+    /// The configuration's CNI version is unsupported, or lacks the command.
     pub const VERSION: u32 = 1;
-    /// There is no such network namespace. Nothing has to be cleaned up.
+    /// The network namespace does not exist. No cleanup is needed.
     pub const CONTAINER: u32 = 3;
-    /// A variable of the environment is missing or wrong.
+    /// An environment variable is missing or invalid.
     pub const ENVIRONMENT: u32 = 4;
-    /// Something cannot be read or written.
+    /// I/O failure.
     pub const IO: u32 = 5;
-    /// The configuration is no JSON, or of the wrong form.
+    /// The configuration is not JSON, or has the wrong structure.
     pub const DECODE: u32 = 6;
-    /// The configuration says something impossible.
+    /// The network configuration is invalid.
     pub const CONFIGURATION: u32 = 7;
-    /// It may work later.
+    /// Transient failure; try again later.
     pub const LATER: u32 = 11;
-    /// No pod can be put on the network.
+    /// The plugin cannot serve `ADD` requests.
     pub const UNAVAILABLE: u32 = 50;
-    /// The first code that a plugin can give a meaning to: here that the kernel refused something.
+    /// The first plugin-specific code. Here it means that a kernel operation failed.
     pub const KERNEL: u32 = 100;
 
     pub fn new(code: u32, message: impl Into<String>, details: impl Into<String>) -> Self {
@@ -48,7 +48,7 @@ impl Refusal {
         }
     }
 
-    /// The same for a runtime that speaks this version.
+    /// Sets the `cniVersion` of the error.
     pub fn version(mut self, version: &str) -> Self {
         version.clone_into(&mut self.version);
         self
@@ -64,22 +64,22 @@ impl Refusal {
     }
 }
 
-impl From<Error> for Refusal {
+impl From<Error> for CniError {
     fn from(error: Error) -> Self {
         let (code, message) = match &error {
             Error::NotReady(_) | Error::Busy { .. } | Error::Exhausted { .. } => (Self::LATER, "try again later"),
             Error::Invalid { .. } => (Self::CONFIGURATION, "invalid configuration"),
             Error::Namespace { .. } => (Self::CONTAINER, "no such network namespace"),
-            Error::File { .. } | Error::Content { .. } => (Self::IO, "a file cannot be read or written"),
-            Error::Damaged(_) => (Self::KERNEL, "the pod is not on the network as it should be"),
-            _ => (Self::KERNEL, "the pod cannot be put on the network"),
+            Error::File { .. } | Error::Content { .. } => (Self::IO, "failed to read or write a file"),
+            Error::Damaged(_) => (Self::KERNEL, "the pod's network is not in the expected state"),
+            _ => (Self::KERNEL, "failed to configure the pod's network"),
         };
         Self::new(code, message, error.to_string())
     }
 }
 
-/// The result for a pod that was put on the network.
-pub(super) fn added(version: &str, settings: &Settings, pod: &Attachment, given: &Given) -> Value {
+/// Builds the result of `ADD`.
+pub(super) fn added(version: &str, settings: &Settings, pod: &Attachment, given: &PodInterface) -> Value {
     let mut inside = json!({"name": pod.interface, "mac": mac_text(&given.pod_mac), "sandbox": pod.netns});
     if version == "1.1.0" {
         inside["mtu"] = json!(settings.mtu);
@@ -101,7 +101,7 @@ pub(super) fn added(version: &str, settings: &Settings, pod: &Attachment, given:
     json!({"cniVersion": version, "interfaces": interfaces, "ips": addresses, "routes": routes, "dns": {}})
 }
 
-/// The result of the plugin `loopback`.
+/// Builds the result of the `loopback` plugin.
 pub(super) fn loopback(version: &str, netns: &Path) -> Value {
     let interface = json!({"name": "lo", "mac": "00:00:00:00:00:00", "sandbox": netns});
     let addresses = [ip(version, "127.0.0.1/8", None, 0), ip(version, "::1/128", None, 0)];
@@ -113,7 +113,7 @@ fn ip(version: &str, address: &str, gateway: Option<String>, interface: u32) -> 
     if let Some(gateway) = gateway {
         ip["gateway"] = gateway.into();
     }
-    // Until 0.4.0 the family stood beside the address.
+    // Up to version 0.4.0, each IP also states its family.
     if version.starts_with("0.") {
         ip["version"] = if address.contains(':') { "6" } else { "4" }.into();
     }
@@ -126,7 +126,7 @@ mod tests {
     use crate::kernel::Link;
 
     #[test]
-    fn results_follow_the_version_that_was_asked_for() {
+    fn result_format_follows_the_requested_version() {
         let settings = Settings {
             bridge: "engenho0".to_owned(),
             bridge_mac: [2; 6],
@@ -143,7 +143,7 @@ mod tests {
             ports: Vec::new(),
             annotations: Default::default(),
         };
-        let given = Given {
+        let given = PodInterface {
             bridge: Link {
                 name: "engenho0".to_owned(),
                 mac: vec![2; 6],

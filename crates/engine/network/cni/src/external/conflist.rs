@@ -1,33 +1,33 @@
-//! A network configuration of CNI: which plugins run, and what each is told.
+//! CNI network configuration list (`.conflist`): parsing, and the request for each plugin.
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-/// Versions of the specification that are spoken to plugins.
+/// Supported versions of the CNI specification.
 const VERSIONS: [&str; 5] = ["0.3.0", "0.3.1", "0.4.0", "1.0.0", "1.1.0"];
 
-/// A configuration: a name, and plugins that run one after the other.
+/// A network configuration list: a name and a chain of plugins.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(super) struct List {
-    /// The name of the network.
+pub(super) struct ConfList {
+    /// Name of the network.
     pub name: String,
-    /// The version of the specification that plugins are spoken to in.
+    /// Negotiated version of the CNI specification.
     pub version: String,
-    /// Whether plugins may be asked to collect garbage.
+    /// True unless `disableGC` is set.
     pub collects: bool,
-    /// The configurations of plugins.
+    /// Plugin configurations, in execution order.
     pub plugins: Vec<Map<String, Value>>,
-    /// Whether there may be more plugins in files of their own.
+    /// True if more plugins may be loaded from separate files (`loadOnlyInlinedPlugins` is not set).
     pub open: bool,
 }
 
-impl List {
-    /// Reads a `.conflist`, or the configuration of a single plugin.
+impl ConfList {
+    /// Parses a `.conflist`, or the configuration of a single plugin.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let mut all: Map<String, Value> = serde_json::from_slice(text).map_err(|error| error.to_string())?;
         let name = all.get("name").and_then(Value::as_str).unwrap_or_default().to_owned();
         if name.is_empty() || name.contains('/') {
-            return Err("it has no name of a network".to_owned());
+            return Err("missing or invalid network `name`".to_owned());
         }
         let version = version(&all)?;
         let is_set = |key: &str| match all.get(key) {
@@ -39,7 +39,7 @@ impl List {
         let is_list = all.contains_key("plugins") || !all.contains_key("type");
         let plugins = match all.remove("plugins") {
             Some(Value::Array(plugins)) => plugins,
-            Some(_) => return Err("`plugins` is no list".to_owned()),
+            Some(_) => return Err("`plugins` is not a list".to_owned()),
             None if is_list => Vec::new(),
             None => vec![Value::Object(all)],
         };
@@ -56,14 +56,14 @@ impl List {
         Ok(list)
     }
 
-    /// Adds a plugin at the end.
+    /// Appends a plugin to the chain.
     pub fn add(&mut self, plugin: Value) -> Result<(), String> {
         let Value::Object(plugin) = plugin else {
-            return Err("a plugin is no object".to_owned());
+            return Err("a plugin is not a JSON object".to_owned());
         };
         match kind(&plugin) {
             "" => Err("a plugin has no `type`".to_owned()),
-            kind if kind.contains('/') || kind.starts_with('.') => Err(format!("`{kind}` is no name of a plugin")),
+            kind if kind.contains('/') || kind.starts_with('.') => Err(format!("invalid plugin type `{kind}`")),
             _ => {
                 self.plugins.push(plugin);
                 Ok(())
@@ -71,13 +71,13 @@ impl List {
         }
     }
 
-    /// Whether the version has what came with another.
-    pub fn speaks(&self, since: &str) -> bool {
+    /// Returns whether the negotiated version is at least `since`.
+    pub fn supports(&self, since: &str) -> bool {
         let position = |version: &str| VERSIONS.iter().position(|known| *known == version);
         position(&self.version) >= position(since)
     }
 
-    /// What a plugin is told, with the answer of the one before. Of `capabilities` it gets those that it asks for.
+    /// Builds a plugin's request, with the previous plugin's result and those `capabilities` that the plugin declares.
     pub fn request(&self, plugin: &Map<String, Value>, capabilities: &Value, previous: Option<&Value>) -> Value {
         let mut request = plugin.clone();
         let asked = request.remove("capabilities");
@@ -97,19 +97,19 @@ impl List {
     }
 }
 
-/// The `type` of a plugin: the name of its executable.
+/// Returns a plugin's `type`, which is the name of its executable.
 pub(super) fn kind(plugin: &Map<String, Value>) -> &str {
     plugin.get("type").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// The latest version that both the configuration and this program know.
+/// Returns the latest version that both the configuration and engenho support.
 fn version(all: &Map<String, Value>) -> Result<String, String> {
     let several = all.get("cniVersions").and_then(Value::as_array).into_iter().flatten();
     let offered: Vec<&str> = several.chain(all.get("cniVersion")).filter_map(Value::as_str).collect();
     let known = VERSIONS.iter().rev().find(|version| offered.contains(*version));
     known.map(|version| (*version).to_owned()).ok_or_else(|| {
         let known = VERSIONS.join(", ");
-        format!("its cniVersion is {offered:?}; this program speaks {known}")
+        format!("unsupported cniVersion {offered:?}; supported versions are {known}")
     })
 }
 
@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plugins_get_what_the_specification_says() {
+    fn plugin_requests_follow_the_specification() {
         let text = json!({
             "cniVersion": "0.4.0",
             "cniVersions": ["1.0.0", "9.0.0"],
@@ -128,8 +128,8 @@ mod tests {
                 {"type": "portmap", "capabilities": {"portMappings": true, "mac": false, "other": true}},
             ],
         });
-        let list = List::parse(text.to_string().as_bytes()).unwrap();
-        assert!(list.speaks("1.0.0") && !list.speaks("1.1.0") && list.open && list.collects);
+        let list = ConfList::parse(text.to_string().as_bytes()).unwrap();
+        assert!(list.supports("1.0.0") && !list.supports("1.1.0") && list.open && list.collects);
         let capabilities = json!({"portMappings": [{"hostPort": 1}], "mac": "x"});
         let first = list.request(&list.plugins[0], &capabilities, None);
         let expected = json!({
@@ -146,8 +146,8 @@ mod tests {
     }
 
     #[test]
-    fn a_single_plugin_is_a_list_of_one() {
-        let list = List::parse(br#"{"cniVersion": "0.3.1", "name": "n", "type": "macvlan", "mode": "x"}"#).unwrap();
+    fn single_plugin_configuration_is_parsed_as_a_list() {
+        let list = ConfList::parse(br#"{"cniVersion": "0.3.1", "name": "n", "type": "macvlan", "mode": "x"}"#).unwrap();
         assert_eq!(
             (list.plugins.len(), list.open, kind(&list.plugins[0])),
             (1, false, "macvlan")
@@ -155,12 +155,12 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_run_says_why() {
+    fn invalid_configuration_is_rejected_with_a_reason() {
         let table = [
             ("[]", "map"),
-            (r#"{"cniVersion": "1.0.0", "plugins": []}"#, "no name"),
+            (r#"{"cniVersion": "1.0.0", "plugins": []}"#, "network `name`"),
             (r#"{"cniVersion": "0.1.0", "name": "n", "plugins": []}"#, "0.1.0"),
-            (r#"{"cniVersion": "1.0.0", "name": "n", "plugins": {}}"#, "no list"),
+            (r#"{"cniVersion": "1.0.0", "name": "n", "plugins": {}}"#, "not a list"),
             (r#"{"cniVersion": "1.0.0", "name": "n", "plugins": [{}]}"#, "`type`"),
             (
                 r#"{"cniVersion": "1.0.0", "name": "n", "plugins": [{"type": "../sh"}]}"#,
@@ -168,7 +168,7 @@ mod tests {
             ),
         ];
         for (text, why) in table {
-            let error = List::parse(text.as_bytes()).unwrap_err();
+            let error = ConfList::parse(text.as_bytes()).unwrap_err();
             assert!(error.contains(why), "{text}: {error}");
         }
     }

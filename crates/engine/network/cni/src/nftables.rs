@@ -3,10 +3,10 @@
 use engenho_nft::{Batch, Chain, Element, Error, Expression, Netlink, Register, Set, Side, Table, Value, Version};
 use ipnet::IpNet;
 
-/// The register that rules work in.
+/// The register that the rules use.
 pub(crate) const FIRST: Register = Register::new(0);
 
-/// Replaces a table in one transaction, unless it has this content already. Blocks for the kernel's work.
+/// Replaces a table in one transaction, unless it already has this content. Blocking.
 pub(crate) fn replace(name: &str, sets: Vec<(Set, Vec<Element>)>, chains: Vec<Chain>) -> Result<(), Error> {
     let table = Table::inet(name);
     let mut netlink = Netlink::open()?;
@@ -14,7 +14,7 @@ pub(crate) fn replace(name: &str, sets: Vec<(Set, Vec<Element>)>, chains: Vec<Ch
         return Ok(());
     }
     let mut batch = Batch::new(&table);
-    // One that is not there cannot be removed.
+    // Add the table first, because deleting a missing table fails.
     batch.add_table();
     batch.delete_table();
     batch.add_table();
@@ -66,7 +66,7 @@ pub(crate) fn address_sets<'a>(
                 Value::Address(net.broadcast()).bytes(),
             )
         };
-        // Fewer and larger ranges for the same addresses.
+        // Aggregate adjacent and overlapping CIDRs.
         let mut elements: Vec<Element> = IpNet::aggregate(&nets.copied().collect())
             .into_iter()
             .map(element)
@@ -84,7 +84,7 @@ pub(crate) fn is_in(name: &str, version: Version, side: Side) -> [Expression; 2]
     lookup(name, version, side, false)
 }
 
-/// The opposite of [`is_in`].
+/// The negation of [`is_in`].
 pub(crate) fn is_not_in(name: &str, version: Version, side: Side) -> [Expression; 2] {
     lookup(name, version, side, true)
 }

@@ -1,4 +1,4 @@
-//! Cleaning up after pods that went without a word, and putting back what somebody else removed.
+//! Garbage collection of leaked IPAM leases and veths, and repair of state that another program removed.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::names;
 use crate::settings::Settings;
 
 impl Pods {
-    /// Takes every pod off the network that is not among `attachments`: pairs of sandbox and interface.
+    /// Detaches every attachment that is not in `attachments`, a list of sandbox IDs with interface names.
     pub async fn retain(&self, attachments: &[(String, String)]) -> Result<(), Error> {
         let keys: BTreeSet<String> = attachments
             .iter()
@@ -23,33 +23,33 @@ impl Pods {
         let held = blocking(move || leases.read()).await?.held;
         let mut first = Ok(());
         for (key, lease) in held.iter().filter(|(key, _)| !keys.contains(*key)) {
-            // One that resists is no reason to keep the others.
+            // Continue with the others after a failure.
             let removed = self.remove(key, Some(lease)).await;
             first = first.and(removed);
         }
         first
     }
 
-    /// Frees what pods hold that are gone, and removes interfaces without a pod.
+    /// Releases the leases and host ports of vanished pods, and deletes orphaned interfaces.
     pub async fn collect(&self, settings: &Settings) -> Result<(), Error> {
         let kernel = Kernel::open()?;
-        // First the interfaces, then the leases: each interface in the list had its lease before.
+        // List interfaces before leases: every listed interface got its lease first.
         let links = kernel.links().await?;
         let leases = self.leases.clone();
         let (gone, held) = blocking(move || Ok((leases.release_gone()?, leases.read()?))).await?;
         if !gone.is_empty() {
-            tracing::info!(pods = gone.len(), "addresses of pods that are gone are free again");
+            tracing::info!(pods = gone.len(), "released the IPs of pods that no longer exist");
             let ports = self.ports.clone();
             blocking(move || gone.iter().try_for_each(|owner| ports.close(owner))).await?;
         }
-        for stray in strays(&links, &settings.bridge, &held) {
+        for stray in orphans(&links, &settings.bridge, &held) {
             kernel.delete(stray).await?;
         }
         Ok(())
     }
 
-    /// Makes the bridge be there, with all pods on it that it should have. Addresses of earlier ranges stay as long as a
-    /// pod has one from there.
+    /// Ensures that the bridge exists and that all pod veths are attached to it. The gateway of a former pod CIDR is
+    /// kept while a pod has an IP from it.
     pub async fn repair(&self, kernel: &Kernel, settings: &Settings) -> Result<Link, Error> {
         let leases = self.leases.clone();
         let held = blocking(move || leases.read()).await?.held;
@@ -60,7 +60,7 @@ impl Pods {
         };
         let bridge = ensure_bridge(kernel, settings, in_use).await?;
         let links = kernel.links().await?;
-        // One that is still off is just being made.
+        // A veth that is still down is being set up.
         let lost = |link: &&Link| link.up && names::is_port(&link.name) && link.controller != Some(bridge.index);
         for link in links.iter().filter(lost) {
             let Some(lease) = held.get(&link.name) else {
@@ -74,7 +74,7 @@ impl Pods {
             tracing::warn!(
                 sandbox = lease.id,
                 bridge = bridge.name,
-                "a pod was not on its bridge and is again"
+                "reattached a pod's veth to the bridge"
             );
         }
         for port in links.iter().filter(|link| link.up && link.mtu != settings.mtu) {
@@ -87,7 +87,7 @@ impl Pods {
         Ok(bridge)
     }
 
-    /// Puts back the host ports of all pods, after somebody flushed the ruleset.
+    /// Restores the host ports of all pods after a flush of the nftables ruleset.
     pub async fn restore_ports(&self) -> Result<(), Error> {
         let (leases, ports) = (self.leases.clone(), self.ports.clone());
         blocking(move || {
@@ -96,16 +96,16 @@ impl Pods {
                 .iter()
                 .filter(|(_, lease)| lease.ports)
                 .map(|(owner, _)| ports.restore(owner));
-            // One that fails does not hold up the others.
+            // Continue with the others after a failure.
             restored.collect::<Vec<_>>().into_iter().collect()
         })
         .await
     }
 
-    /// Takes all pods off the network and forgets them.
+    /// Detaches all pods and removes their leases.
     pub async fn clear(&self, bridge: &str) -> Result<(), Error> {
         let kernel = Kernel::open()?;
-        for stray in strays(&kernel.links().await?, bridge, &Leases::default()) {
+        for stray in orphans(&kernel.links().await?, bridge, &Leases::default()) {
             kernel.delete(stray).await?;
         }
         let leases = self.leases.clone();
@@ -113,7 +113,7 @@ impl Pods {
     }
 }
 
-/// Gives both ends of a running pod's link another MTU. The host's end is last, so that a failure is retried.
+/// Changes the MTU of both ends of a running pod's veth pair. The host end is last, so that a failure is retried.
 async fn resize(kernel: &Kernel, port: &Link, lease: &Lease, mtu: u32) -> Result<(), Error> {
     let inside = Namespace::open(&lease.netns)?.kernel().await?;
     if let Some(link) = inside.link(&lease.interface).await? {
@@ -122,8 +122,9 @@ async fn resize(kernel: &Kernel, port: &Link, lease: &Lease, mtu: u32) -> Result
     kernel.set_mtu(port, mtu).await
 }
 
-/// Interfaces of pods that have no lease. Who makes one has a lease before, and gives it back afterwards.
-fn strays<'a>(links: &'a [Link], bridge: &str, leases: &Leases) -> Vec<&'a Link> {
+/// Returns the pod interfaces that have no lease. A lease is taken before its interface is created, and released after
+/// it is deleted.
+fn orphans<'a>(links: &'a [Link], bridge: &str, leases: &Leases) -> Vec<&'a Link> {
     let bridge = links.iter().find(|link| link.name == bridge).map(|link| link.index);
     let is_stray = |link: &&Link| match link.kind {
         Some(InfoKind::Veth) => {
@@ -141,7 +142,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::ipam::Holder;
+    use crate::ipam::LeaseRequest;
 
     fn link(name: &str, kind: InfoKind, controller: Option<u32>) -> Link {
         Link {
@@ -154,10 +155,10 @@ mod tests {
     }
 
     #[test]
-    fn only_interfaces_of_ours_without_a_lease_are_strays() {
+    fn only_our_interfaces_without_a_lease_are_orphans() {
         let (with, without) = (names::port("a", "eth0"), names::port("b", "eth0"));
         let mut leases = Leases::default();
-        let holder = Holder {
+        let holder = LeaseRequest {
             id: "a",
             interface: "eth0",
             netns: Path::new("/proc/1/ns/net"),
@@ -174,8 +175,8 @@ mod tests {
             link("veth12", InfoKind::Veth, Some(7)),
             link("ifb0", InfoKind::Ifb, None),
         ];
-        let strays = strays(&links, "engenho0", &leases);
-        let names: Vec<&String> = strays.iter().map(|link| &link.name).collect();
+        let orphans = orphans(&links, "engenho0", &leases);
+        let names: Vec<&String> = orphans.iter().map(|link| &link.name).collect();
         assert_eq!(names, [&without, &names::shaper(&without)]);
     }
 }

@@ -1,4 +1,4 @@
-//! The machine's own interfaces with their addresses, as plans look at them.
+//! Snapshot of the host's interfaces and addresses, the input of overlay planning.
 
 use std::net::IpAddr;
 
@@ -10,31 +10,32 @@ use crate::error::Error;
 /// An interface with its addresses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Interface {
-    /// Its number.
+    /// Interface index.
     pub index: u32,
-    /// Its name.
+    /// Interface name.
     pub name: String,
-    /// Bytes in a packet.
+    /// MTU, in bytes.
     pub mtu: u32,
-    /// Its addresses, each with the network that is behind the interface.
+    /// Addresses, each with the prefix length of its subnet.
     pub addresses: Vec<IpNet>,
 }
 
-/// What leads out of the machine: all interfaces that are on and have addresses, but for loopback and what this crate made.
+/// The host's uplinks: all interfaces that are up and have addresses, except loopback and those that this crate
+/// created.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Machine {
-    /// In the order of their numbers.
+pub(crate) struct HostInterfaces {
+    /// Sorted by index.
     pub interfaces: Vec<Interface>,
 }
 
-impl Machine {
-    /// The interface that has this address.
+impl HostInterfaces {
+    /// Returns the interface that has this address.
     pub fn with_address(&self, address: IpAddr) -> Option<&Interface> {
         let has = |interface: &&Interface| interface.addresses.iter().any(|net| net.addr() == address);
         self.interfaces.iter().find(has)
     }
 
-    /// The interface behind whose network this address is, without a router between.
+    /// Returns the interface whose directly connected subnet contains this address, by longest prefix.
     pub fn neighbour_of(&self, address: IpAddr) -> Option<&Interface> {
         let length = |interface: &Interface| {
             let nets = interface.addresses.iter().filter(|net| net.contains(&address));
@@ -49,8 +50,8 @@ impl Machine {
 }
 
 impl Kernel {
-    /// Reads the machine's interfaces, without those in `ours`.
-    pub async fn machine(&self, ours: &[&str]) -> Result<Machine, Error> {
+    /// Reads the host's interfaces, except those named in `ours`.
+    pub async fn machine(&self, ours: &[&str]) -> Result<HostInterfaces, Error> {
         let (links, addresses) = (self.links().await?, self.addresses().await?);
         let mut interfaces: Vec<Interface> = links
             .into_iter()
@@ -67,7 +68,7 @@ impl Kernel {
             .filter(|interface| !interface.addresses.is_empty())
             .collect();
         interfaces.sort_by_key(|interface| interface.index);
-        Ok(Machine { interfaces })
+        Ok(HostInterfaces { interfaces })
     }
 }
 

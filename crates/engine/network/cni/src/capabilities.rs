@@ -1,4 +1,4 @@
-//! What runtimes and CNI plugins tell each other beside the configuration: ports and limits, by the conventions of CNI.
+//! CNI capability arguments in `runtimeConfig`: `portMappings` and `bandwidth`, as the CNI conventions define them.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,9 +6,9 @@ use crate::attachment::PortMapping;
 use crate::bandwidth::{Bandwidth, Limit};
 use crate::error::Error;
 
-/// A port of the capability `portMappings`. Some runtimes write the names of fields with a capital first.
+/// An entry of the `portMappings` capability. Some runtimes capitalise the field names.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Port {
+pub(crate) struct PortMappingEntry {
     #[serde(rename = "hostPort", alias = "HostPort", default)]
     host_port: u16,
     #[serde(rename = "containerPort", alias = "ContainerPort")]
@@ -24,10 +24,10 @@ pub(crate) struct Port {
     host_ip: String,
 }
 
-/// The capability `bandwidth`: bits per second, and bits. 0 is no limit.
+/// The `bandwidth` capability. Rates are in bits per second and bursts in bits. 0 means unlimited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Rates {
+pub(crate) struct BandwidthEntry {
     #[serde(rename = "ingressRate", alias = "IngressRate")]
     ingress_rate: u64,
     #[serde(rename = "ingressBurst", alias = "IngressBurst")]
@@ -38,8 +38,8 @@ pub(crate) struct Rates {
     egress_burst: u64,
 }
 
-impl Port {
-    /// The mapping, or nothing if the port is open on no address of the machine.
+impl PortMappingEntry {
+    /// Converts the entry to a port mapping. Returns `None` if it has no host port.
     pub fn read(self) -> Result<Option<PortMapping>, Error> {
         if self.host_port == 0 {
             return Ok(None);
@@ -48,14 +48,14 @@ impl Port {
             "" => engenho_nft::Protocol::Tcp,
             text => text
                 .parse()
-                .map_err(|_| Error::invalid("protocol of a port", text, "it has to be tcp, udp or sctp"))?,
+                .map_err(|_| Error::invalid("port protocol", text, "must be tcp, udp or sctp"))?,
         };
         let host_ip = match self.host_ip.as_str() {
             "" => None,
             text => {
                 let address = text
                     .parse::<std::net::IpAddr>()
-                    .map_err(|_| Error::invalid("hostIP of a port", text, "it is no IP address"))?;
+                    .map_err(|_| Error::invalid("hostIP", text, "not an IP address"))?;
                 Some(address)
             }
         };
@@ -68,7 +68,7 @@ impl Port {
     }
 }
 
-impl From<&PortMapping> for Port {
+impl From<&PortMapping> for PortMappingEntry {
     fn from(port: &PortMapping) -> Self {
         Self {
             host_port: port.host_port,
@@ -79,8 +79,8 @@ impl From<&PortMapping> for Port {
     }
 }
 
-impl From<Rates> for Bandwidth {
-    fn from(rates: Rates) -> Self {
+impl From<BandwidthEntry> for Bandwidth {
+    fn from(rates: BandwidthEntry) -> Self {
         let limit = |rate: u64, burst: u64| (rate > 0).then(|| Limit::new(rate, Some(burst)));
         Self {
             ingress: limit(rates.ingress_rate, rates.ingress_burst),
@@ -89,7 +89,7 @@ impl From<Rates> for Bandwidth {
     }
 }
 
-impl From<Bandwidth> for Rates {
+impl From<Bandwidth> for BandwidthEntry {
     fn from(bandwidth: Bandwidth) -> Self {
         let rate = |limit: Option<Limit>| limit.map_or(0, |limit| limit.rate.saturating_mul(8));
         let burst = |limit: Option<Limit>| limit.map_or(0, |limit| u64::from(limit.burst) * 8);
@@ -107,28 +107,29 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_read_with_small_and_capital_letters() {
+    fn capitalised_field_names_are_accepted() {
         let small = r#"[{"hostPort": 8080, "containerPort": 80, "protocol": "tcp"}]"#;
         let capital = r#"[{"HostPort": 8080, "ContainerPort": 80, "Protocol": "TCP", "HostIP": ""}]"#;
         let read = |text: &str| {
-            let ports: Vec<Port> = serde_json::from_str(text).unwrap();
+            let ports: Vec<PortMappingEntry> = serde_json::from_str(text).unwrap();
             ports.into_iter().map(|port| port.read().unwrap()).collect::<Vec<_>>()
         };
         assert_eq!(read(small), read(capital));
         let port = read(small)[0].unwrap();
-        assert_eq!(Port::from(&port).read().unwrap(), Some(port));
+        assert_eq!(PortMappingEntry::from(&port).read().unwrap(), Some(port));
         assert_eq!(read(r#"[{"HostPort": 0, "ContainerPort": 80}]"#), [None]);
-        let rates: Rates = serde_json::from_str(r#"{"IngressRate": 8000000, "IngressBurst": 4294967295}"#).unwrap();
+        let rates: BandwidthEntry =
+            serde_json::from_str(r#"{"IngressRate": 8000000, "IngressBurst": 4294967295}"#).unwrap();
         let bandwidth = Bandwidth::from(rates);
         assert_eq!((bandwidth.ingress.unwrap().rate, bandwidth.egress), (1_000_000, None));
-        assert_eq!(Bandwidth::from(Rates::from(bandwidth)), bandwidth);
+        assert_eq!(Bandwidth::from(BandwidthEntry::from(bandwidth)), bandwidth);
     }
 
     #[test]
-    fn what_is_no_port_is_named() {
+    fn invalid_port_mapping_error_names_the_value() {
         for (field, value) in [("hostIP", "10.0.0"), ("protocol", "icmp")] {
             let text = format!(r#"{{"hostPort": 1, "containerPort": 2, "{field}": "{value}"}}"#);
-            let error = serde_json::from_str::<Port>(&text)
+            let error = serde_json::from_str::<PortMappingEntry>(&text)
                 .unwrap()
                 .read()
                 .unwrap_err()

@@ -1,7 +1,7 @@
-//! CNI plugins of others: finds their configuration, runs them one after the other, and remembers what they said.
+//! External CNI plugins: loads the network configuration, runs the plugin chain, and caches the results, like libcni.
 
-mod call;
-mod list;
+mod conflist;
+mod exec;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,47 +13,48 @@ use ipnet::IpNet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::call::{Call, find};
-use self::list::{List, kind};
-use crate::attachment::{Attached, Attachment, check_id};
+use self::conflist::{ConfList, kind};
+use self::exec::{Invocation, find};
+use crate::attachment::{AttachResult, Attachment, check_id};
 use crate::bandwidth::Bandwidth;
 use crate::blocking::blocking;
+use crate::capabilities::{BandwidthEntry, PortMappingEntry};
 use crate::error::Error;
 use crate::files;
 use crate::kernel::Namespace;
 use crate::network::POD_INTERFACE;
-use crate::options::Foreign;
-use crate::wire::{Port, Rates};
+use crate::options::ExternalCni;
 
-/// Largest file that is read, in bytes.
+/// Maximum size of a configuration or cache file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
-/// Endings of files with configurations.
+/// File extensions of CNI configurations.
 const ENDINGS: [&str; 3] = ["conflist", "conf", "json"];
 
-/// The plugins that a folder with configurations names.
+/// The plugin chain of a CNI configuration directory.
 #[derive(Debug, Clone)]
-pub(crate) struct Plugins {
+pub(crate) struct ExternalPlugins {
     conf_dir: PathBuf,
     bin_dirs: Vec<PathBuf>,
-    /// Where it is remembered how each pod was put on the network.
+    /// Directory of the cached attachments, one file per sandbox.
     records: PathBuf,
 }
 
-/// How a pod was put on the network. It is taken off in the same way, whatever the configuration says by then.
+/// The configuration and arguments of a sandbox's `ADD`. `DEL` reuses them, even if the configuration has changed
+/// since.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Record {
-    list: List,
+struct CachedAttachment {
+    list: ConfList,
     netns: PathBuf,
     interface: String,
     arguments: String,
     capabilities: Value,
-    /// What the last plugin answered. Nothing if none came that far.
+    /// Result of the last plugin. `None` if `ADD` did not complete.
     result: Option<Value>,
 }
 
-impl Plugins {
-    /// The plugins that `foreign` leads to.
-    pub fn new(foreign: &Foreign, state_dir: &Path) -> Self {
+impl ExternalPlugins {
+    /// Uses the directories in `foreign`. Reads nothing yet.
+    pub fn new(foreign: &ExternalCni, state_dir: &Path) -> Self {
         Self {
             conf_dir: foreign.conf_dir.clone(),
             bin_dirs: foreign.bin_dirs.clone(),
@@ -61,13 +62,13 @@ impl Plugins {
         }
     }
 
-    /// Whether pods can be put on the network, as far as that can be known.
+    /// Checks that the configuration and the plugin binaries exist, and calls `STATUS` if the version has it.
     pub async fn ready(&self) -> Result<(), Error> {
         let list = self.configuration().await?;
         for plugin in &list.plugins {
             find(kind(plugin), &self.bin_dirs)?;
         }
-        if !list.speaks("1.1.0") {
+        if !list.supports("1.1.0") {
             return Ok(());
         }
         let call = self.call("STATUS", "", "", "", "");
@@ -78,8 +79,8 @@ impl Plugins {
         Ok(())
     }
 
-    /// Puts a pod on the network. Nothing of it is left if that fails.
-    pub async fn attach(&self, pod: &Attachment) -> Result<Attached, Error> {
+    /// Attaches a pod (`ADD`). Rolls back on failure.
+    pub async fn attach(&self, pod: &Attachment) -> Result<AttachResult, Error> {
         pod.validate()?;
         let list = self.configuration().await?;
         let inside = Namespace::open(&pod.netns)?.kernel().await?;
@@ -87,15 +88,15 @@ impl Plugins {
             inside.up(loopback.index, "lo").await?;
         }
         let bandwidth = Bandwidth::of_annotations(&pod.annotations)?;
-        let ports: Vec<Port> = pod.ports.iter().map(Port::from).collect();
+        let ports: Vec<PortMappingEntry> = pod.ports.iter().map(PortMappingEntry::from).collect();
         let mut capabilities = json!({"io.kubernetes.cri.pod-annotations": pod.annotations});
         if !ports.is_empty() {
             capabilities["portMappings"] = json!(ports);
         }
         if bandwidth != Bandwidth::default() {
-            capabilities["bandwidth"] = json!(Rates::from(bandwidth));
+            capabilities["bandwidth"] = json!(BandwidthEntry::from(bandwidth));
         }
-        let mut record = Record {
+        let mut record = CachedAttachment {
             list,
             netns: pod.netns.clone(),
             interface: pod.interface.clone(),
@@ -103,35 +104,35 @@ impl Plugins {
             capabilities,
             result: None,
         };
-        self.remember(&pod.id, &record).await?;
+        self.save_attachment(&pod.id, &record).await?;
         let added = self.add(&pod.id, &record).await.and_then(|result| {
             let addresses = addresses(&result, &pod.interface);
             if addresses.is_empty() {
-                return Err(Error::Damaged("the CNI plugins gave it no address".to_owned()));
+                return Err(Error::Damaged("the CNI plugins returned no IP address".to_owned()));
             }
             record.result = Some(result);
-            Ok(Attached { addresses })
+            Ok(AttachResult { addresses })
         });
         let added = match added {
-            Ok(attached) => self.remember(&pod.id, &record).await.map(|()| attached),
+            Ok(attached) => self.save_attachment(&pod.id, &record).await.map(|()| attached),
             Err(error) => Err(error),
         };
         if added.is_err()
             && let Err(error) = self.detach(&pod.id, Some(&pod.netns)).await
         {
-            tracing::warn!(%error, sandbox = pod.id, "left over from a pod that could not be put on the network");
+            tracing::warn!(%error, sandbox = pod.id, "failed to clean up after a failed network attachment");
         }
         added
     }
 
-    /// Takes a pod off the network. Fine if it is not on it.
+    /// Detaches a pod (`DEL`). Succeeds if it is not attached.
     pub async fn detach(&self, id: &str, netns: Option<&Path>) -> Result<(), Error> {
         check_id(id)?;
-        let record = match self.recall(id).await? {
+        let record = match self.load_attachment(id).await? {
             Some(record) => record,
-            // Who forgot about it may have forgotten to take it off as well.
+            // The cache entry may be lost while the pod is still attached, so use the current configuration.
             None => match self.configuration().await {
-                Ok(list) => Record {
+                Ok(list) => CachedAttachment {
                     list,
                     netns: netns.map(Path::to_owned).unwrap_or_default(),
                     interface: POD_INTERFACE.to_owned(),
@@ -147,7 +148,7 @@ impl Plugins {
             .filter(|_| record.netns.exists())
             .unwrap_or_default();
         let call = self.call("DEL", id, &netns, &record.interface, &record.arguments);
-        let previous = record.result.as_ref().filter(|_| record.list.speaks("0.4.0"));
+        let previous = record.result.as_ref().filter(|_| record.list.supports("0.4.0"));
         for plugin in record.list.plugins.iter().rev() {
             call.run(
                 kind(plugin),
@@ -158,7 +159,7 @@ impl Plugins {
         files::remove(&self.path(id))
     }
 
-    /// Takes all pods off the network whose sandbox is not among `ids`, and lets plugins look for what else is left.
+    /// Detaches every sandbox that is not in `ids`, then lets the plugins collect garbage (`GC`).
     pub async fn retain(&self, ids: &[String]) -> Result<(), Error> {
         let known = self.known()?;
         let kept: BTreeSet<&String> = ids.iter().collect();
@@ -168,7 +169,7 @@ impl Plugins {
         }
         first?;
         let list = match self.configuration().await {
-            Ok(list) if list.speaks("1.1.0") && list.collects => list,
+            Ok(list) if list.supports("1.1.0") && list.collects => list,
             Ok(_) | Err(Error::NotReady(_)) => return Ok(()),
             Err(error) => return Err(error),
         };
@@ -185,14 +186,14 @@ impl Plugins {
         Ok(())
     }
 
-    async fn add(&self, id: &str, record: &Record) -> Result<Value, Error> {
+    async fn add(&self, id: &str, record: &CachedAttachment) -> Result<Value, Error> {
         let netns = record.netns.to_string_lossy();
         let call = self.call("ADD", id, &netns, &record.interface, &record.arguments);
         let mut result = None;
         for plugin in &record.list.plugins {
             let request = record.list.request(plugin, &record.capabilities, result.as_ref());
             let mut answer = call.run(kind(plugin), &request).await?.unwrap_or_else(|| json!({}));
-            // Some leave the version out.
+            // Some plugins omit the version.
             if answer.is_object() && answer.get("cniVersion").is_none() {
                 answer["cniVersion"] = json!(record.list.version);
             }
@@ -208,8 +209,8 @@ impl Plugins {
         netns: &'a str,
         interface: &'a str,
         arguments: &'a str,
-    ) -> Call<'a> {
-        Call {
+    ) -> Invocation<'a> {
+        Invocation {
             command,
             id,
             netns,
@@ -219,13 +220,13 @@ impl Plugins {
         }
     }
 
-    /// The first configuration by name, as runtimes choose it.
-    async fn configuration(&self) -> Result<List, Error> {
+    /// Loads the first configuration in lexical order, as runtimes do.
+    async fn configuration(&self) -> Result<ConfList, Error> {
         let dir = self.conf_dir.clone();
         blocking(move || {
             let Some(path) = configurations(&dir)?.into_iter().next() else {
                 return Err(Error::NotReady(format!(
-                    "there is no CNI configuration in {}",
+                    "no CNI configuration found in {}",
                     dir.display()
                 )));
             };
@@ -234,7 +235,7 @@ impl Plugins {
                 move |why: String| Error::Content { path, why }
             };
             let text = files::read(&path, FILE_BYTES_MAX)?.unwrap_or_default();
-            let mut list = List::parse(&text).map_err(wrong(&path))?;
+            let mut list = ConfList::parse(&text).map_err(wrong(&path))?;
             if list.open {
                 for path in configurations(&dir.join(&list.name))? {
                     let text = files::read(&path, FILE_BYTES_MAX)?.unwrap_or_default();
@@ -251,7 +252,7 @@ impl Plugins {
         self.records.join(format!("{id}.json"))
     }
 
-    async fn remember(&self, id: &str, record: &Record) -> Result<(), Error> {
+    async fn save_attachment(&self, id: &str, record: &CachedAttachment) -> Result<(), Error> {
         let (path, dir, content) = (self.path(id), self.records.clone(), serde_json::to_vec(record));
         blocking(move || {
             files::private_dir(&dir)?;
@@ -264,7 +265,7 @@ impl Plugins {
         .await
     }
 
-    async fn recall(&self, id: &str) -> Result<Option<Record>, Error> {
+    async fn load_attachment(&self, id: &str) -> Result<Option<CachedAttachment>, Error> {
         let path = self.path(id);
         blocking(move || {
             let Some(content) = files::read(&path, FILE_BYTES_MAX)? else {
@@ -272,15 +273,15 @@ impl Plugins {
             };
             let record = serde_json::from_slice(&content);
             if let Err(error) = &record {
-                // Cut off by a loss of power: then the pod is gone as well.
-                tracing::warn!(%error, path = %path.display(), "forgetting how a pod was put on the network");
+                // Truncated by a power loss, which also ended the pod.
+                tracing::warn!(%error, path = %path.display(), "ignoring a corrupt cached CNI result");
             }
             Ok(record.ok())
         })
         .await
     }
 
-    /// The sandboxes that were put on the network.
+    /// Returns the IDs of the attached sandboxes.
     fn known(&self) -> Result<Vec<String>, Error> {
         let names = names(&self.records)?;
         Ok(names
@@ -291,7 +292,7 @@ impl Plugins {
     }
 }
 
-/// What plugins for Kubernetes want to know about a pod.
+/// Returns the `CNI_ARGS` that Kubernetes plugins expect.
 fn arguments(pod: &Attachment) -> String {
     let Attachment {
         id,
@@ -305,7 +306,7 @@ fn arguments(pod: &Attachment) -> String {
     )
 }
 
-/// The addresses of a pod's interface in a result. An address that says nothing of an interface is the pod's.
+/// Returns the IPs of the pod's interface in a CNI result. An IP without an interface index belongs to the pod.
 fn addresses(result: &Value, interface: &str) -> Vec<IpAddr> {
     let is_pods = |ip: &&Value| match ip["interface"].as_u64().and_then(|at| usize::try_from(at).ok()) {
         Some(at) => {
@@ -321,7 +322,7 @@ fn addresses(result: &Value, interface: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// The files with configurations in a folder, in their order.
+/// Returns the configuration files in `dir`, in lexical order.
 fn configurations(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     let is = |name: &&String| {
         name.rsplit_once('.')
@@ -330,7 +331,7 @@ fn configurations(dir: &Path) -> Result<Vec<PathBuf>, Error> {
     Ok(names(dir)?.iter().filter(is).map(|name| dir.join(name)).collect())
 }
 
-/// The names in a folder, sorted. None if it is not there.
+/// Returns the sorted file names in `dir`, or none if it does not exist.
 fn names(dir: &Path) -> Result<Vec<String>, Error> {
     let entries = match fs::read_dir(dir) {
         Ok(entries) => entries,

@@ -1,4 +1,4 @@
-//! Running a CNI plugin: variables and a configuration in, an answer out.
+//! Execution of one CNI plugin: environment variables and the configuration on stdin, the result on stdout.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -11,34 +11,34 @@ use tokio::process::Command;
 
 use crate::error::Error;
 
-/// Time that a plugin has.
-const CALL: Duration = Duration::from_secs(120);
-/// Longest answer, in bytes.
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
-/// Of what a plugin complains about so much is kept, in bytes.
-const COMPLAINT_BYTES_MAX: u64 = 4 << 10;
-/// A plugin that is just being replaced cannot be run. It is tried so often, with such a pause.
+/// Timeout of one plugin invocation.
+const TIMEOUT: Duration = Duration::from_secs(120);
+/// Maximum size of a plugin's stdout, in bytes.
+const STDOUT_BYTES_MAX: u64 = 4 << 20;
+/// Maximum amount of a plugin's stderr that is kept, in bytes.
+const STDERR_BYTES_MAX: u64 = 4 << 10;
+/// Attempts and delay for `ETXTBSY`: a plugin binary cannot be executed while it is being replaced.
 const BUSY_TRIES: u32 = 5;
 const BUSY_PAUSE: Duration = Duration::from_millis(200);
 
-/// What is the same for all plugins of a call.
+/// The environment shared by all plugins of one CNI operation.
 #[derive(Debug, Clone)]
-pub(super) struct Call<'a> {
-    /// `ADD`, `DEL` and so on.
+pub(super) struct Invocation<'a> {
+    /// `CNI_COMMAND`: `ADD`, `DEL` and so on.
     pub command: &'a str,
-    /// The sandbox.
+    /// `CNI_CONTAINERID`: the sandbox ID.
     pub id: &'a str,
-    /// The path of its network namespace. Empty if it is gone.
+    /// `CNI_NETNS`: path of the network namespace. Empty if it no longer exists.
     pub netns: &'a str,
-    /// The interface in it.
+    /// `CNI_IFNAME`: name of the interface in the pod.
     pub interface: &'a str,
-    /// `A=1;B=2`.
+    /// `CNI_ARGS`, as `A=1;B=2`.
     pub arguments: &'a str,
-    /// Where executables are.
+    /// `CNI_PATH`: the plugin binary directories.
     pub bin_dirs: &'a [PathBuf],
 }
 
-/// The executable of a plugin.
+/// Finds a plugin's executable.
 pub(super) fn find(kind: &str, bin_dirs: &[PathBuf]) -> Result<PathBuf, Error> {
     let found = bin_dirs.iter().map(|dir| dir.join(kind)).find(|path| path.is_file());
     found.ok_or_else(|| {
@@ -46,13 +46,13 @@ pub(super) fn find(kind: &str, bin_dirs: &[PathBuf]) -> Result<PathBuf, Error> {
         Error::Plugin {
             plugin: kind.to_owned(),
             code: 0,
-            message: format!("there is no such program in {}", dirs.join(", ")),
+            message: format!("executable not found in {}", dirs.join(", ")),
         }
     })
 }
 
-impl Call<'_> {
-    /// Runs the plugin `kind`. Nothing is an answer as well.
+impl Invocation<'_> {
+    /// Runs the plugin `kind`. Returns `None` if it succeeds without a result.
     pub async fn run(&self, kind: &str, request: &Value) -> Result<Option<Value>, Error> {
         let failed = |code: u32, message: String| Error::Plugin {
             plugin: kind.to_owned(),
@@ -61,9 +61,9 @@ impl Call<'_> {
         };
         let program = find(kind, self.bin_dirs)?;
         let input = request.to_string();
-        let output = match tokio::time::timeout(CALL, self.output(&program, input.as_bytes())).await {
+        let output = match tokio::time::timeout(TIMEOUT, self.output(&program, input.as_bytes())).await {
             Ok(output) => output.map_err(Error::file(&program))?,
-            Err(_) => return Err(failed(0, format!("no answer after {} s", CALL.as_secs()))),
+            Err(_) => return Err(failed(0, format!("timed out after {} s", TIMEOUT.as_secs()))),
         };
         let answer = serde_json::from_slice::<Value>(&output.stdout).ok();
         if output.status.success() {
@@ -88,24 +88,21 @@ impl Call<'_> {
         let (stdin, stdout, stderr) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
         let give = async {
             if let Some(mut stdin) = stdin {
-                // A plugin that does not listen says itself what is wrong.
+                // A plugin that does not read stdin reports its own error.
                 let _ = stdin.write_all(input).await;
             }
         };
         let (mut answer, mut complaint) = (Vec::new(), Vec::new());
         let hear = async {
             if let Some(stdout) = stdout {
-                stdout.take(ANSWER_BYTES_MAX).read_to_end(&mut answer).await?;
+                stdout.take(STDOUT_BYTES_MAX).read_to_end(&mut answer).await?;
             }
             io::Result::Ok(())
         };
         let complain = async {
             if let Some(mut stderr) = stderr {
-                (&mut stderr)
-                    .take(COMPLAINT_BYTES_MAX)
-                    .read_to_end(&mut complaint)
-                    .await?;
-                // It must not wait for somebody to read the rest.
+                (&mut stderr).take(STDERR_BYTES_MAX).read_to_end(&mut complaint).await?;
+                // Drain the rest, so that the plugin does not block on a full pipe.
                 tokio::io::copy(&mut stderr, &mut tokio::io::sink()).await?;
             }
             io::Result::Ok(())

@@ -1,4 +1,4 @@
-//! Machines and pods as network namespaces. All that is made goes with the [`Ground`].
+//! Test hosts and pods as network namespaces. Dropping the [`Testbed`] deletes them.
 
 use std::io::{Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -11,24 +11,24 @@ use std::time::{Duration, Instant};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-/// Time that anything may take.
+/// Timeout of every wait.
 pub const DEADLINE: Duration = Duration::from_secs(20);
 
 static NUMBER: AtomicU32 = AtomicU32::new(0);
 
-/// Network namespaces with names of this process.
-pub struct Ground {
+/// A set of network namespaces whose names are unique to this process.
+pub struct Testbed {
     prefix: String,
-    places: Vec<Place>,
+    namespaces: Vec<Netns>,
 }
 
 /// A network namespace.
 #[derive(Debug, Clone)]
-pub struct Place {
+pub struct Netns {
     name: String,
 }
 
-/// Runs a command and returns what it said.
+/// Runs a command and returns its output.
 pub fn command(line: &str) -> Result<String, String> {
     let words: Vec<&str> = line.split_whitespace().collect();
     let output = Command::new(words[0]).args(&words[1..]).output();
@@ -39,8 +39,8 @@ pub fn command(line: &str) -> Result<String, String> {
     }
 }
 
-impl Ground {
-    /// A ground, or nothing where there cannot be one, which is said.
+impl Testbed {
+    /// Creates a testbed. Prints the reason and returns `None` if network namespaces are unavailable.
     pub fn new() -> Option<Self> {
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
         let prefix = format!("engenho-{}-{number}", std::process::id());
@@ -53,30 +53,30 @@ impl Ground {
         }
         Some(Self {
             prefix,
-            places: Vec::new(),
+            namespaces: Vec::new(),
         })
     }
 
     /// A network namespace.
-    pub fn place(&mut self, name: &str) -> Place {
-        let place = Place {
+    pub fn netns(&mut self, name: &str) -> Netns {
+        let netns = Netns {
             name: format!("{}-{name}", self.prefix),
         };
-        command(&format!("ip netns add {}", place.name)).unwrap();
-        self.places.push(place.clone());
-        place.ip("link set lo up");
-        place
+        command(&format!("ip netns add {}", netns.name)).unwrap();
+        self.namespaces.push(netns.clone());
+        netns.ip("link set lo up");
+        netns
     }
 
-    /// Machines on one Ethernet, each with the addresses `192.168.9.N` and `fd99::N`, from 1 on.
-    pub fn machines<const N: usize>(&mut self, names: [&str; N]) -> [Place; N] {
-        let switch = self.place("switch");
+    /// Creates hosts on one Ethernet segment, with the addresses `192.168.9.N` and `fd99::N` from N = 1.
+    pub fn machines<const N: usize>(&mut self, names: [&str; N]) -> [Netns; N] {
+        let switch = self.netns("switch");
         switch.ip("link add switch type bridge");
         switch.ip("link set switch up");
         let mut number = 0;
         names.map(|name| {
             number += 1;
-            let machine = self.place(name);
+            let machine = self.netns(name);
             switch.ip(&format!(
                 "link add port{number} type veth peer name eth0 netns {}",
                 machine.name
@@ -90,33 +90,33 @@ impl Ground {
     }
 }
 
-impl Drop for Ground {
+impl Drop for Testbed {
     fn drop(&mut self) {
-        for place in &self.places {
-            if let Err(error) = command(&format!("ip netns del {}", place.name)) {
+        for netns in &self.namespaces {
+            if let Err(error) = command(&format!("ip netns del {}", netns.name)) {
                 println!("left over: {error}");
             }
         }
     }
 }
 
-impl Place {
-    /// The path of the namespace.
+impl Netns {
+    /// Returns the path of the namespace.
     pub fn path(&self) -> PathBuf {
         PathBuf::from("/run/netns").join(&self.name)
     }
 
-    /// Runs `ip` there.
+    /// Runs `ip` in the namespace.
     pub fn ip(&self, arguments: &str) -> String {
         command(&format!("ip -n {} {arguments}", self.name)).unwrap()
     }
 
-    /// Runs a program there.
+    /// Runs a program in the namespace.
     pub fn run(&self, line: &str) -> Result<String, String> {
         command(&format!("nsenter --net={} {line}", self.path().display()))
     }
 
-    /// Does something on a thread there. Threads that it starts are there as well.
+    /// Runs `work` on a thread in the namespace. Threads that it spawns inherit the namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let file = std::fs::File::open(self.path()).unwrap();
         let on_thread = || {
@@ -126,7 +126,7 @@ impl Place {
         thread::scope(|scope| scope.spawn(on_thread).join()).unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Does something in an async runtime there.
+    /// Runs `work` in an async runtime in the namespace.
     pub fn block_on<T: Send>(&self, work: impl AsyncFnOnce() -> T + Send) -> T {
         self.inside(|| {
             let runtime = tokio::runtime::Builder::new_current_thread()
@@ -137,7 +137,7 @@ impl Place {
         })
     }
 
-    /// Serves at a TCP and a UDP port of an address until the process ends. Says who asks, and then returns what it gets.
+    /// Serves a TCP and a UDP port until the process exits. Replies with the client's address, then echoes.
     pub fn serve(&self, address: &str, port: u16) {
         self.inside(|| {
             let at = SocketAddr::new(address.parse().unwrap(), port);
@@ -156,7 +156,7 @@ impl Place {
         });
     }
 
-    /// Connects to a server of [`Place::serve`]. Returns the address that it sees.
+    /// Connects to a [`Netns::serve`] server. Returns the source address that the server saw.
     pub fn ask_once(&self, address: IpAddr, port: u16) -> Result<IpAddr, String> {
         self.inside(|| {
             let seen = ask_tcp((address, port).into()).map_err(|error| format!("TCP: {error}"))?;
@@ -168,7 +168,7 @@ impl Place {
         })
     }
 
-    /// The time that a server of [`Place::serve`] needs to return so many bytes.
+    /// Measures the time that a [`Netns::serve`] server takes to echo `bytes` bytes.
     pub fn echo(&self, address: IpAddr, port: u16, bytes: usize) -> Duration {
         self.inside(|| {
             let begin = Instant::now();
@@ -187,10 +187,10 @@ impl Place {
         })
     }
 
-    /// The same as [`Place::ask_once`], tried until it works.
+    /// Retries [`Netns::ask_once`] until it succeeds.
     pub fn ask(&self, address: &str, port: u16) -> String {
         let address = address.parse().unwrap();
-        let what = format!("{} asks {address} at {port}", self.name);
+        let what = format!("{} connects to {address} port {port}", self.name);
         let seen = eventually(&what, || self.ask_once(address, port));
         seen.to_string()
     }
@@ -228,7 +228,7 @@ fn ask_udp(address: SocketAddr) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&buffer[..length]).into_owned())
 }
 
-/// Tries until it works.
+/// Retries `attempt` until it succeeds. Panics after the deadline.
 pub fn eventually<T, E: std::fmt::Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
     let begin = Instant::now();
     loop {

@@ -1,17 +1,17 @@
-//! CNI plugins of others, played by scripts that write down how they were called.
+//! External CNI plugins, faked by scripts that log their invocations.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use engenho_cni::{Foreign, PortMapping, Protocol};
+use engenho_cni::{ExternalCni, PortMapping, Protocol};
 use serde_json::{Value, json};
 
 use crate::api::Nodes;
-use crate::ground::Ground;
 use crate::node::Node;
+use crate::testbed::Testbed;
 
-/// A plugin that writes each call into `log`, one file a call, and answers with `answer` to ADD.
+/// Creates a plugin that logs each invocation to a file in `log`, and runs `answer` for `ADD`.
 fn script(dir: &Path, name: &str, answer: &str) {
     let log = dir.join("log");
     fs::create_dir_all(&log).unwrap();
@@ -26,7 +26,7 @@ fn script(dir: &Path, name: &str, answer: &str) {
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
 }
 
-/// The calls so far: the first line, and the configuration.
+/// Returns the logged invocations: the first line and the configuration of each.
 fn calls(dir: &Path) -> Vec<(String, Value)> {
     let read = |number: usize| {
         let text = fs::read_to_string(dir.join("log").join(number.to_string())).ok()?;
@@ -37,9 +37,9 @@ fn calls(dir: &Path) -> Vec<(String, Value)> {
 }
 
 #[test]
-fn plugins_of_others_run_in_order_and_back() {
-    let Some(mut ground) = Ground::new() else { return };
-    let [a] = ground.machines(["a"]);
+fn plugin_chain_runs_in_order_for_add_and_in_reverse_for_del() {
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a] = testbed.machines(["a"]);
     let node = Node::start(&a, "a", &Nodes::new(&[]), |options, dir| {
         let dir = dir.path();
         let result = json!({
@@ -54,7 +54,7 @@ fn plugins_of_others_run_in_order_and_back() {
             "broken",
             "echo '{\"code\": 11, \"msg\": \"no more\", \"details\": \"addresses\"}'; exit 1",
         );
-        options.foreign = Some(Foreign {
+        options.foreign = Some(ExternalCni {
             conf_dir: dir.join("net.d"),
             bin_dirs: vec![dir.join("nowhere"), dir.join("bin")],
         });
@@ -62,9 +62,9 @@ fn plugins_of_others_run_in_order_and_back() {
         configure(dir, &["first", "second"]);
     });
     let dir = node.dir.path();
-    let pod = node.attach(ground.place("pod"), &[], &[]).unwrap();
+    let pod = node.attach(testbed.netns("pod"), &[], &[]).unwrap();
     assert_eq!(pod.addresses, ["10.5.0.7".parse::<std::net::IpAddr>().unwrap()]);
-    // The configuration of later pods is not that of earlier ones.
+    // The configuration changes after the pod was attached.
     configure(dir, &["first", "broken"]);
     node.detach(&pod);
     let calls_of_pod = calls(dir);
@@ -85,7 +85,7 @@ fn plugins_of_others_run_in_order_and_back() {
     );
     assert_eq!(calls_of_pod[1].1["name"], "net");
 
-    let failed = node.attach(ground.place("late"), &[], &[]).err().unwrap();
+    let failed = node.attach(testbed.netns("late"), &[], &[]).err().unwrap();
     assert_eq!(failed.to_string(), "CNI plugin broken: no more: addresses");
     let rest: Vec<String> = calls(dir)[4..]
         .iter()
@@ -94,9 +94,9 @@ fn plugins_of_others_run_in_order_and_back() {
     assert_eq!(rest, ["ADD first", "ADD broken", "DEL broken", "DEL first"]);
 }
 
-/// The plugins of the CNI project, where they are installed (`containernetworking-plugins` of Debian).
+/// Uses the CNI reference plugins if they are installed (Debian's `containernetworking-plugins`).
 #[test]
-fn the_usual_plugins_bring_a_pod_with_a_port() {
+fn reference_plugins_attach_a_pod_with_a_host_port() {
     let bin_dir = Path::new("/usr/lib/cni");
     if !["bridge", "host-local", "portmap"]
         .iter()
@@ -105,8 +105,8 @@ fn the_usual_plugins_bring_a_pod_with_a_port() {
         println!("skipped: there are no plugins in {}", bin_dir.display());
         return;
     }
-    let Some(mut ground) = Ground::new() else { return };
-    let [a, world] = ground.machines(["a", "world"]);
+    let Some(mut testbed) = Testbed::new() else { return };
+    let [a, world] = testbed.machines(["a", "world"]);
     let node = Node::start(&a, "a", &Nodes::new(&[]), |options, dir| {
         let conf_dir = dir.path().join("net.d");
         fs::create_dir(&conf_dir).unwrap();
@@ -119,7 +119,7 @@ fn the_usual_plugins_bring_a_pod_with_a_port() {
             {"type": "portmap", "capabilities": {"portMappings": true}},
         ]});
         fs::write(conf_dir.join("10-usual.conflist"), list.to_string()).unwrap();
-        options.foreign = Some(Foreign {
+        options.foreign = Some(ExternalCni {
             conf_dir,
             bin_dirs: vec![bin_dir.to_owned()],
         });
@@ -130,12 +130,12 @@ fn the_usual_plugins_bring_a_pod_with_a_port() {
         protocol,
         container_port: 80,
     });
-    let pod = node.attach(ground.place("pod"), &ports, &[]).unwrap();
+    let pod = node.attach(testbed.netns("pod"), &ports, &[]).unwrap();
     assert_eq!(pod.addresses, ["10.5.0.2".parse::<std::net::IpAddr>().unwrap()]);
-    assert_eq!(node.place.ask("10.5.0.2", 80), "10.5.0.1");
+    assert_eq!(node.netns.ask("10.5.0.2", 80), "10.5.0.1");
     assert_eq!(world.ask("192.168.9.1", 8080), "192.168.9.2");
     node.detach(&pod);
-    assert!(!pod.place.ip("link").contains("eth0"));
+    assert!(!pod.netns.ip("link").contains("eth0"));
     assert!(!node.dir.path().join("leases/usual/10.5.0.2").exists());
 }
 
