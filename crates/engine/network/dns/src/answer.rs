@@ -1,7 +1,7 @@
-//! Finds what a question asks for in the zone. No input or output.
+//! DNS record lookup in the cluster zone: A, AAAA, SRV, PTR and CNAME. Pure.
 //!
-//! Where the specification leaves something open, answers are those that clients know from clusters with CoreDNS: a
-//! name that stands above others exists without records, and a headless service without ready endpoints does not exist.
+//! Where the specification is silent, answers match CoreDNS: an empty non-terminal exists without records, and a
+//! headless Service without ready endpoints does not exist.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -11,59 +11,59 @@ use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 
 use crate::zone::{Kind, Port, Zone};
 
-/// Seconds that clients may remember a record: short, as services come and go.
+/// TTL of records, in seconds. Short, because Services change often.
 const TTL: u32 = 5;
-/// The version never changes while a server runs.
+/// TTL of the `dns-version` record, which never changes while a server runs.
 const VERSION_TTL: u32 = 28800;
-/// Of the specification.
+/// Version of the Kubernetes DNS specification.
 const VERSION: &str = "1.1.0";
 
-/// What the zone has to say.
+/// The result of a zone lookup.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Answer {
-    /// Records of the type that was asked for, and others that the client will want next.
+    /// Records of the queried type, and records for the additional section.
     Records {
         answers: Vec<Record>,
         additionals: Vec<Record>,
     },
-    /// The name stands for that in this CNAME record.
+    /// The name is an alias, given by this CNAME record.
     Alias(Record),
-    /// The name exists, without records of the type.
-    Empty,
-    /// There is no such name.
-    Missing,
-    /// The zone is not given away as a whole.
+    /// NODATA: the name exists, but has no records of the type.
+    NoData,
+    /// NXDOMAIN: the name does not exist.
+    NxDomain,
+    /// Zone transfers are refused.
     Refused,
-    /// Others know about this name, or nobody.
-    Elsewhere,
+    /// The name is outside the zone, and must be forwarded.
+    Forward,
 }
 
-/// Which records of a service are meant.
+/// Filter on the records of a Service.
 #[derive(Clone, Copy, Default)]
-struct Wanted<'a> {
+struct RecordFilter<'a> {
     /// Name and protocol of a port.
     port: Option<(&'a str, &'a str)>,
-    /// First label of an endpoint's name.
+    /// First label of an endpoint's name: its hostname or dashed IP.
     endpoint: Option<&'a str>,
 }
 
-/// An address with a port: what both address and service records are made of.
-struct Place {
+/// An IP and port, from which both address and SRV records are built.
+struct Backend {
     address: IpAddr,
     port: Option<u16>,
-    /// Its own name without `svc` and the domain.
+    /// The target's name, without `svc` and the cluster domain.
     name: String,
 }
 
 impl Zone {
-    /// Answers a question. With each `turn` another address comes first, so that clients spread.
-    pub(crate) fn answer(&self, name: &Name, kind: RecordType, turn: usize) -> Answer {
+    /// Answers a query. `rotation` selects the first address, for round-robin load balancing.
+    pub(crate) fn answer(&self, name: &Name, kind: RecordType, rotation: usize) -> Answer {
         if !self.domain.zone_of(name) {
             return match name.parse_arpa_name() {
                 Ok(net) if kind == RecordType::PTR && net.prefix_len() == net.max_prefix_len() => {
                     self.reverse(name, net.addr())
                 }
-                _ => Answer::Elsewhere,
+                _ => Answer::Forward,
             };
         }
         if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
@@ -77,50 +77,52 @@ impl Zone {
             .collect();
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
         let exists = |namespace: &str| match self.namespaces.contains(namespace) {
-            true => Answer::Empty,
-            false => Answer::Missing,
+            true => Answer::NoData,
+            false => Answer::NxDomain,
         };
         match labels[..] {
             [] => self.apex(name, kind),
-            ["ns", "dns"] => addresses(name, kind, self.own.clone(), turn),
+            ["ns", "dns"] => addresses(name, kind, self.own.clone(), rotation),
             ["dns-version"] if kind == RecordType::TXT => {
                 let version = TXT::try_new(std::iter::once(VERSION.as_bytes()));
                 let record = |version| Record::from_rdata(name.clone(), VERSION_TTL, RData::TXT(version));
                 records(version.into_iter().map(record).collect())
             }
-            ["dns" | "dns-version" | "svc" | "pod"] => Answer::Empty,
+            ["dns" | "dns-version" | "svc" | "pod"] => Answer::NoData,
             [namespace, "svc" | "pod"] => exists(namespace),
             [pod, namespace, "pod"] => match (undashed(pod), exists(namespace)) {
-                (Some(address), Answer::Empty) => addresses(name, kind, vec![address], turn),
-                _ => Answer::Missing,
+                (Some(address), Answer::NoData) => addresses(name, kind, vec![address], rotation),
+                _ => Answer::NxDomain,
             },
-            [service, namespace, "svc"] => self.service(name, kind, service, namespace, Wanted::default(), turn),
+            [service, namespace, "svc"] => {
+                self.service(name, kind, service, namespace, RecordFilter::default(), rotation)
+            }
             [endpoint, service, namespace, "svc"] => {
-                let wanted = Wanted {
+                let wanted = RecordFilter {
                     endpoint: Some(endpoint),
                     port: None,
                 };
-                self.service(name, kind, service, namespace, wanted, turn)
+                self.service(name, kind, service, namespace, wanted, rotation)
             }
             [port, protocol, service, namespace, "svc"] => {
-                // Ports without a name have no records of their own.
+                // Unnamed ports have no SRV name of their own.
                 let (Some(port), Some(protocol)) = (port.strip_prefix('_'), protocol.strip_prefix('_')) else {
-                    return Answer::Missing;
+                    return Answer::NxDomain;
                 };
                 if port.is_empty() {
-                    return Answer::Missing;
+                    return Answer::NxDomain;
                 }
-                let wanted = Wanted {
+                let wanted = RecordFilter {
                     port: Some((port, protocol)),
                     endpoint: None,
                 };
-                self.service(name, kind, service, namespace, wanted, turn)
+                self.service(name, kind, service, namespace, wanted, rotation)
             }
-            _ => Answer::Missing,
+            _ => Answer::NxDomain,
         }
     }
 
-    /// Says to those who ask in vain how long they may remember it.
+    /// Returns the SOA record, which gives clients the TTL for negative caching.
     pub(crate) fn authority(&self) -> Record {
         let (server, master) = (self.below("ns.dns"), self.below("hostmaster"));
         let soa = SOA::new(server, master, self.serial, 7200, 1800, 86400, TTL);
@@ -137,7 +139,7 @@ impl Zone {
                     additionals: self.own.iter().map(|address| at(&server, *address)).collect(),
                 }
             }
-            _ => Answer::Empty,
+            _ => Answer::NoData,
         }
     }
 
@@ -147,98 +149,104 @@ impl Zone {
         kind: RecordType,
         service: &str,
         namespace: &str,
-        wanted: Wanted,
-        turn: usize,
+        wanted: RecordFilter,
+        rotation: usize,
     ) -> Answer {
         let key = format!("{service}.{namespace}");
         let Some(known) = self.services.get(&key) else {
-            return Answer::Missing;
+            return Answer::NxDomain;
         };
-        let places = match &known.kind {
+        let backends = match &known.kind {
             Kind::External(Some(target)) if wanted.port.is_none() && wanted.endpoint.is_none() => {
                 let alias = Record::from_rdata(name.clone(), TTL, RData::CNAME(CNAME(target.clone())));
                 return match kind {
                     RecordType::CNAME => records(vec![alias]),
                     RecordType::A | RecordType::AAAA => Answer::Alias(alias),
-                    _ => Answer::Empty,
+                    _ => Answer::NoData,
                 };
             }
-            Kind::External(_) => return Answer::Missing,
+            Kind::External(_) => return Answer::NxDomain,
             Kind::Cluster(own) if wanted.endpoint.is_none() => {
                 if !known.ports.iter().any(|port| wanted.allows(port)) {
-                    return Answer::Missing;
+                    return Answer::NxDomain;
                 }
-                let mut places = Vec::new();
+                let mut backends = Vec::new();
                 for port in known.ports.iter().filter(|port| wanted.allows(port)) {
-                    let place = |address: &IpAddr| Place {
+                    let backend = |address: &IpAddr| Backend {
                         address: *address,
                         port: port.number,
                         name: key.clone(),
                     };
-                    places.extend(own.iter().map(place));
+                    backends.extend(own.iter().map(backend));
                 }
-                places
+                backends
             }
             Kind::Cluster(_) | Kind::Headless => {
-                let places = self.endpoints(&key, wanted);
-                if places.is_empty() {
-                    return Answer::Missing;
+                let backends = self.endpoints(&key, wanted);
+                if backends.is_empty() {
+                    return Answer::NxDomain;
                 }
-                places
+                backends
             }
         };
         match kind {
-            RecordType::SRV => self.located(name, &places),
+            RecordType::SRV => self.srv_records(name, &backends),
             _ => addresses(
                 name,
                 kind,
-                places.into_iter().map(|place| place.address).collect(),
-                turn,
+                backends.into_iter().map(|backend| backend.address).collect(),
+                rotation,
             ),
         }
     }
 
-    fn endpoints(&self, service: &str, wanted: Wanted) -> Vec<Place> {
+    fn endpoints(&self, service: &str, wanted: RecordFilter) -> Vec<Backend> {
         let slices = self
             .slices_of
             .get(service)
             .into_iter()
             .flatten()
             .filter_map(|slice| self.slices.get(slice));
-        let mut places = Vec::new();
+        let mut backends = Vec::new();
         for slice in slices {
             for ready in slice
                 .endpoints
                 .iter()
                 .filter(|ready| wanted.endpoint.is_none_or(|host| host == ready.host))
             {
-                places.extend(slice.ports.iter().filter(|port| wanted.allows(port)).map(|port| Place {
-                    address: ready.address,
-                    port: port.number,
-                    name: format!("{}.{service}", ready.host),
-                }));
+                backends.extend(
+                    slice
+                        .ports
+                        .iter()
+                        .filter(|port| wanted.allows(port))
+                        .map(|port| Backend {
+                            address: ready.address,
+                            port: port.number,
+                            name: format!("{}.{service}", ready.host),
+                        }),
+                );
             }
         }
-        places
+        backends
     }
 
-    /// SRV records (RFC 2782) with equal weights, and the addresses that they lead to.
-    fn located(&self, name: &Name, places: &[Place]) -> Answer {
-        let weight = u16::try_from(100 / places.len().max(1)).unwrap_or(100).max(1);
+    /// Returns SRV records (RFC 2782) with equal weights, and the addresses of their targets.
+    fn srv_records(&self, name: &Name, backends: &[Backend]) -> Answer {
+        let weight = u16::try_from(100 / backends.len().max(1)).unwrap_or(100).max(1);
         let (mut answers, mut additionals, mut seen) = (Vec::new(), Vec::new(), HashSet::new());
-        for place in places {
-            let Some(port) = place.port else { continue };
-            let target = self.below(&format!("{}.svc", place.name));
-            if seen.insert((place.name.as_str(), Some(port), None)) {
+        for backend in backends {
+            let Some(port) = backend.port else { continue };
+            let target = self.below(&format!("{}.svc", backend.name));
+            if seen.insert((backend.name.as_str(), Some(port), None)) {
                 let service = RData::SRV(SRV::new(0, weight, port, target.clone()));
                 answers.push(Record::from_rdata(name.clone(), TTL, service));
             }
-            if seen.insert((place.name.as_str(), None, Some(place.address))) {
-                additionals.push(at(&target, place.address));
+            if seen.insert((backend.name.as_str(), None, Some(backend.address))) {
+                additionals.push(at(&target, backend.address));
             }
         }
         if answers.is_empty() {
-            Answer::Empty
+            Answer::NoData
         } else {
             Answer::Records { answers, additionals }
         }
@@ -257,7 +265,7 @@ impl Zone {
             }
         };
         if names.is_empty() {
-            return Answer::Elsewhere;
+            return Answer::Forward;
         }
         let target = |found: &str| RData::PTR(PTR(self.below(&format!("{found}.svc"))));
         records(
@@ -268,14 +276,14 @@ impl Zone {
         )
     }
 
-    /// A name in the domain. Names of objects always fit; should one not, the domain itself is as good as any.
+    /// Appends the cluster domain to `labels`. Object names always fit; the fallback is the domain itself.
     fn below(&self, labels: &str) -> Name {
         let name = Name::from_ascii(labels).and_then(|name| name.append_domain(&self.domain));
         name.unwrap_or_else(|_| self.domain.clone())
     }
 }
 
-impl Wanted<'_> {
+impl RecordFilter<'_> {
     fn allows(&self, port: &Port) -> bool {
         self.port
             .is_none_or(|(name, protocol)| port.name == name && port.protocol == protocol)
@@ -297,8 +305,8 @@ fn at(name: &Name, address: IpAddr) -> Record {
     Record::from_rdata(name.clone(), TTL, data)
 }
 
-/// Each address of the right family once.
-fn addresses(name: &Name, kind: RecordType, all: Vec<IpAddr>, turn: usize) -> Answer {
+/// Returns one record for each distinct address of the queried family.
+fn addresses(name: &Name, kind: RecordType, all: Vec<IpAddr>, rotation: usize) -> Answer {
     let mut seen = HashSet::new();
     let fits = |address: &IpAddr| match kind {
         RecordType::A => address.is_ipv4(),
@@ -310,14 +318,14 @@ fn addresses(name: &Name, kind: RecordType, all: Vec<IpAddr>, turn: usize) -> An
         .filter(|address| fits(address) && seen.insert(*address))
         .collect();
     if found.is_empty() {
-        return Answer::Empty;
+        return Answer::NoData;
     }
-    let first = turn % found.len();
+    let first = rotation % found.len();
     found.rotate_left(first);
     records(found.into_iter().map(|address| at(name, address)).collect())
 }
 
-/// The address in the name of a pod: `10-1-2-3`, or `fd00--3` for `fd00::3`.
+/// Parses the IP in a pod's DNS name: `10-1-2-3`, or `fd00--3` for `fd00::3`.
 fn undashed(label: &str) -> Option<IpAddr> {
     let four = label.matches('-').count() == 3 && !label.contains("--");
     label.replace('-', if four { "." } else { ":" }).parse().ok()

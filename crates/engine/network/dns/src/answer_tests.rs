@@ -1,4 +1,4 @@
-//! The examples of the specification, what clients know from CoreDNS, and that the zone stays true to the objects.
+//! Zone lookup tests: the specification's examples, CoreDNS compatibility, and consistency with the API objects.
 
 use std::collections::HashSet;
 
@@ -8,7 +8,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::zone::Table;
+use crate::zone::ResourceKind;
 
 fn service(name: &str, spec: Value) -> Service {
     serde_json::from_value(json!({"metadata": {"name": name, "namespace": "default"}, "spec": spec})).unwrap()
@@ -67,7 +67,7 @@ fn zone() -> Zone {
     zone
 }
 
-/// The answer to `NAME TYPE` as text: a record a line, additional ones with a `+`.
+/// Formats the answer to `NAME TYPE`: one record per line, additional records prefixed with `+`.
 fn ask(zone: &Zone, question: &str) -> String {
     let (name, kind) = question.split_once(' ').unwrap();
     match zone.answer(&Name::from_ascii(name).unwrap(), kind.parse().unwrap(), 0) {
@@ -84,7 +84,7 @@ fn ask(zone: &Zone, question: &str) -> String {
 }
 
 #[test]
-fn examples_of_the_specification() {
+fn answers_match_the_examples_of_the_specification() {
     let zone = zone();
     let table = [
         (
@@ -122,7 +122,7 @@ fn examples_of_the_specification() {
             "headless.default.svc.cluster.local. AAAA",
             "headless.default.svc.cluster.local. 5 IN AAAA 2001:db8::5",
         ),
-        ("idle.default.svc.cluster.local. A", "missing"),
+        ("idle.default.svc.cluster.local. A", "nxdomain"),
         (
             "my-pet.headless.default.svc.cluster.local. A",
             "my-pet.headless.default.svc.cluster.local. 5 IN A 10.3.0.100",
@@ -155,50 +155,50 @@ fn examples_of_the_specification() {
 }
 
 #[test]
-fn names_that_exist_without_records_and_names_that_do_not() {
+fn nodata_and_nxdomain_match_coredns() {
     let zone = zone();
     let table = [
-        ("cluster.local. A", "empty"),
+        ("cluster.local. A", "nodata"),
         (
             "cluster.local. NS",
             "cluster.local. 5 IN NS ns.dns.cluster.local.\n+ns.dns.cluster.local. 5 IN A 10.3.0.10",
         ),
         ("cluster.local. AXFR", "refused"),
         ("ns.dns.cluster.local. A", "ns.dns.cluster.local. 5 IN A 10.3.0.10"),
-        ("svc.cluster.local. A", "empty"),
-        ("pod.cluster.local. A", "empty"),
-        ("default.svc.cluster.local. A", "empty"),
-        ("other.svc.cluster.local. A", "missing"),
-        ("other.cluster.local. A", "missing"),
-        ("no.default.svc.cluster.local. A", "missing"),
+        ("svc.cluster.local. A", "nodata"),
+        ("pod.cluster.local. A", "nodata"),
+        ("default.svc.cluster.local. A", "nodata"),
+        ("other.svc.cluster.local. A", "nxdomain"),
+        ("other.cluster.local. A", "nxdomain"),
+        ("no.default.svc.cluster.local. A", "nxdomain"),
         (
             "quiet.default.svc.cluster.local. A",
             "quiet.default.svc.cluster.local. 5 IN A 10.3.0.2",
         ),
-        ("quiet.default.svc.cluster.local. AAAA", "empty"),
-        ("quiet.default.svc.cluster.local. SRV", "empty"),
-        ("quiet.default.svc.cluster.local. TXT", "empty"),
-        ("_https._tcp.quiet.default.svc.cluster.local. SRV", "missing"),
-        ("_dns._tcp.many.default.svc.cluster.local. SRV", "missing"),
+        ("quiet.default.svc.cluster.local. AAAA", "nodata"),
+        ("quiet.default.svc.cluster.local. SRV", "nodata"),
+        ("quiet.default.svc.cluster.local. TXT", "nodata"),
+        ("_https._tcp.quiet.default.svc.cluster.local. SRV", "nxdomain"),
+        ("_dns._tcp.many.default.svc.cluster.local. SRV", "nxdomain"),
         (
             "_https._tcp.kubernetes.default.svc.cluster.local. A",
             "_https._tcp.kubernetes.default.svc.cluster.local. 5 IN A 10.3.0.1",
         ),
-        ("https.tcp.kubernetes.default.svc.cluster.local. SRV", "missing"),
-        ("a._https._tcp.kubernetes.default.svc.cluster.local. SRV", "missing"),
-        ("no.headless.default.svc.cluster.local. A", "missing"),
-        ("my-pet.headless.default.svc.cluster.local. TXT", "empty"),
-        ("10-3-0-102.headless.default.svc.cluster.local. A", "missing"),
-        // Endpoints of a service with an address have names, too.
+        ("https.tcp.kubernetes.default.svc.cluster.local. SRV", "nxdomain"),
+        ("a._https._tcp.kubernetes.default.svc.cluster.local. SRV", "nxdomain"),
+        ("no.headless.default.svc.cluster.local. A", "nxdomain"),
+        ("my-pet.headless.default.svc.cluster.local. TXT", "nodata"),
+        ("10-3-0-102.headless.default.svc.cluster.local. A", "nxdomain"),
+        // Endpoints of a Service with a cluster IP have names too.
         (
             "10-3-0-101.kubernetes.default.svc.cluster.local. A",
             "10-3-0-101.kubernetes.default.svc.cluster.local. 5 IN A 10.3.0.101",
         ),
-        ("foo.default.svc.cluster.local. SRV", "empty"),
-        ("_https._tcp.foo.default.svc.cluster.local. SRV", "missing"),
-        ("a.foo.default.svc.cluster.local. A", "missing"),
-        ("number.default.svc.cluster.local. A", "missing"),
-        ("pending.default.svc.cluster.local. A", "empty"),
+        ("foo.default.svc.cluster.local. SRV", "nodata"),
+        ("_https._tcp.foo.default.svc.cluster.local. SRV", "nxdomain"),
+        ("a.foo.default.svc.cluster.local. A", "nxdomain"),
+        ("number.default.svc.cluster.local. A", "nxdomain"),
+        ("pending.default.svc.cluster.local. A", "nodata"),
         (
             "10-1-2-3.default.pod.cluster.local. A",
             "10-1-2-3.default.pod.cluster.local. 5 IN A 10.1.2.3",
@@ -207,18 +207,18 @@ fn names_that_exist_without_records_and_names_that_do_not() {
             "fd00--3.default.pod.cluster.local. AAAA",
             "fd00--3.default.pod.cluster.local. 5 IN AAAA fd00::3",
         ),
-        ("10-1-2-3.default.pod.cluster.local. AAAA", "empty"),
-        ("10-1-2-3.other.pod.cluster.local. A", "missing"),
-        ("web-0.default.pod.cluster.local. A", "missing"),
-        ("*.default.svc.cluster.local. A", "missing"),
+        ("10-1-2-3.default.pod.cluster.local. AAAA", "nodata"),
+        ("10-1-2-3.other.pod.cluster.local. A", "nxdomain"),
+        ("web-0.default.pod.cluster.local. A", "nxdomain"),
+        ("*.default.svc.cluster.local. A", "nxdomain"),
         (
             "KUBERNETES.Default.svc.CLUSTER.local. A",
             "KUBERNETES.Default.svc.CLUSTER.local. 5 IN A 10.3.0.1",
         ),
-        ("www.example.com. A", "elsewhere"),
-        ("cluster.local.example.com. A", "elsewhere"),
-        ("9.9.9.9.in-addr.arpa. PTR", "elsewhere"),
-        ("3.10.in-addr.arpa. PTR", "elsewhere"),
+        ("www.example.com. A", "forward"),
+        ("cluster.local.example.com. A", "forward"),
+        ("9.9.9.9.in-addr.arpa. PTR", "forward"),
+        ("3.10.in-addr.arpa. PTR", "forward"),
         (
             "101.0.3.10.in-addr.arpa. PTR",
             "101.0.3.10.in-addr.arpa. 5 IN PTR 10-3-0-101.headless.default.svc.cluster.local.\n\
@@ -231,9 +231,9 @@ fn names_that_exist_without_records_and_names_that_do_not() {
 }
 
 #[test]
-fn clients_spread_over_addresses() {
+fn addresses_are_rotated_round_robin() {
     let (zone, name) = (zone(), Name::from_ascii("headless.default.svc.cluster.local.").unwrap());
-    let first = |turn| match zone.answer(&name, RecordType::A, turn) {
+    let first = |rotation| match zone.answer(&name, RecordType::A, rotation) {
         Answer::Records { answers, .. } => answers[0].data.ip_addr().unwrap().to_string(),
         other => panic!("{other:?}"),
     };
@@ -244,20 +244,24 @@ fn clients_spread_over_addresses() {
 }
 
 #[test]
-fn what_is_gone_after_a_new_list_has_no_name() {
+fn relist_removes_records_of_deleted_objects() {
     let mut zone = zone();
     assert!(!zone.complete());
-    for table in [Table::Namespaces, Table::Services, Table::EndpointSlices] {
+    for table in [
+        ResourceKind::Namespaces,
+        ResourceKind::Services,
+        ResourceKind::EndpointSlices,
+    ] {
         zone.keep(table, &HashSet::from(["kubernetes.default".into()]));
     }
     assert!(zone.complete());
-    assert_eq!(ask(&zone, "default.svc.cluster.local. A"), "missing");
-    assert_eq!(ask(&zone, "headless.default.svc.cluster.local. A"), "missing");
-    assert_eq!(ask(&zone, "100.0.3.10.in-addr.arpa. PTR"), "elsewhere");
-    assert_ne!(ask(&zone, "kubernetes.default.svc.cluster.local. A"), "missing");
+    assert_eq!(ask(&zone, "default.svc.cluster.local. A"), "nxdomain");
+    assert_eq!(ask(&zone, "headless.default.svc.cluster.local. A"), "nxdomain");
+    assert_eq!(ask(&zone, "100.0.3.10.in-addr.arpa. PTR"), "forward");
+    assert_ne!(ask(&zone, "kubernetes.default.svc.cluster.local. A"), "nxdomain");
 }
 
-/// A Service with few possible names and addresses, so that they collide.
+/// Generates Services from few names and IPs, so that they collide.
 fn any_service() -> impl Strategy<Value = Service> {
     let spec = prop_oneof![
         (0..4u8).prop_map(|address| json!({"clusterIP": format!("10.0.0.{address}")})),
@@ -307,9 +311,9 @@ fn any_change() -> impl Strategy<Value = Change> {
 }
 
 proptest! {
-    /// Whatever happened before, the zone answers as one that only ever saw the objects that are there.
+    /// After any sequence of changes, the zone equals one built from only the final objects.
     #[test]
-    fn the_past_leaves_no_traces(changes in prop::collection::vec(any_change(), 0..40)) {
+    fn incremental_zone_equals_a_fresh_one(changes in prop::collection::vec(any_change(), 0..40)) {
         let empty = Zone::new(Name::from_ascii("cluster.local.").unwrap(), vec![], 0);
         let (mut zone, mut fresh) = (empty.clone(), empty);
         let (mut services, mut slices) = (std::collections::BTreeMap::new(), std::collections::BTreeMap::new());
@@ -324,11 +328,11 @@ proptest! {
                     slices.insert(crate::zone::key(&slice.metadata), slice);
                 }
                 Change::NoService(key) => {
-                    zone.remove(Table::Services, &key);
+                    zone.remove(ResourceKind::Services, &key);
                     services.remove(&key);
                 }
                 Change::NoSlice(key) => {
-                    zone.remove(Table::EndpointSlices, &key);
+                    zone.remove(ResourceKind::EndpointSlices, &key);
                     slices.remove(&key);
                 }
             }
@@ -341,11 +345,11 @@ proptest! {
         prop_assert_eq!(&zone.services_at, &fresh.services_at);
         prop_assert_eq!(&zone.endpoints_at, &fresh.endpoints_at);
 
-        // Names made from objects are found, others are not.
+        // Exactly the names derived from objects resolve.
         for name in ["a", "b", "c", "d"] {
             let answer = ask(&zone, &format!("{name}.default.svc.cluster.local. A"));
             let Some(service) = services.get(&format!("{name}.default")) else {
-                prop_assert_eq!(answer, "missing");
+                prop_assert_eq!(answer, "nxdomain");
                 continue;
             };
             let spec = service.spec.as_ref().unwrap();
@@ -359,16 +363,16 @@ proptest! {
                 let ready = own.flat_map(|slice| &slice.endpoints);
                 let ready = ready.filter(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true));
                 let ready: HashSet<_> = ready.map(|endpoint| &endpoint.addresses[0]).collect();
-                let found = if answer == "missing" { 0 } else { answer.lines().count() };
+                let found = if answer == "nxdomain" { 0 } else { answer.lines().count() };
                 prop_assert_eq!(found, ready.len());
                 prop_assert!(ready.iter().all(|address| answer.contains(address.as_str())));
             }
         }
     }
 
-    /// Questions come from anybody.
+    /// Queries are untrusted input.
     #[test]
-    fn no_question_is_too_odd(labels in prop::collection::vec("[a-z0-9_][a-z0-9_-]{0,9}|[*]|svc|pod|default", 0..8)) {
+    fn arbitrary_queries_do_not_panic(labels in prop::collection::vec("[a-z0-9_][a-z0-9_-]{0,9}|[*]|svc|pod|default", 0..8)) {
         let name = format!("{}.cluster.local.", labels.join("."));
         for kind in ["A", "SRV", "PTR", "ANY"] {
             ask(&zone(), &format!("{} {kind}", name.trim_start_matches('.')));

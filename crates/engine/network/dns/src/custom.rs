@@ -10,7 +10,7 @@ use hickory_server::proto::rr::{Name, RData, Record, RecordType};
 const TTL: u32 = 30;
 const DOMAINS_MAX: usize = 256;
 
-/// Settings for names outside of the cluster's domain.
+/// Settings for names outside the cluster domain.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Custom {
     /// Servers by domain. The root holds `upstreamNameservers`.
@@ -34,7 +34,7 @@ fn servers(texts: &[String]) -> Result<Vec<SocketAddr>, String> {
 }
 
 impl Custom {
-    /// Reads the ConfigMap's data. Also returns what is wrong with it.
+    /// Parses the ConfigMap's data. Also returns the validation errors.
     pub fn parse(data: &BTreeMap<String, String>) -> (Self, Vec<String>) {
         let (mut custom, mut errors) = (Self::default(), Vec::new());
         for (key, text) in data.iter().filter(|(_, text)| !text.trim().is_empty()) {
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_named_with_their_key() {
+    fn errors_name_their_configmap_key() {
         let (_, errors) = parse(&[
             ("stubDomains", r#"{"corp": ["ns1"]}"#),
             ("Corefile", "x"),

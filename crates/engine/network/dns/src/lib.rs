@@ -1,17 +1,19 @@
-//! DNS of the cluster, served by every node: names of services, endpoints and pods after the Kubernetes DNS-Based
-//! Service Discovery specification 1.1, and all other names through the resolvers of the machine.
+//! Cluster DNS server, run on every node in place of CoreDNS. It serves the records of Services, endpoints and pods
+//! according to the Kubernetes DNS-Based Service Discovery specification 1.1, and forwards other queries to the host's
+//! resolvers.
 //!
-//! [`Dns::start`] listens where it is told and follows Services, EndpointSlices and Namespaces. What it knows it
-//! answers from memory, also while the API is away; while the daemon is, a [`StandIn`] does. Decisions are pure code:
-//! [`zone`] holds the names, `answer` finds them, `resolvers` picks whom to ask for others.
+//! [`Dns::start`] binds the listen addresses and watches Services, EndpointSlices and Namespaces. Queries are answered
+//! from memory, also while the API server is unavailable. While the daemon is down, a [`StandIn`] process answers. The
+//! logic is pure: [`zone`] holds the records, `answer` looks them up, and `resolvers` selects the upstream servers.
 
 mod answer;
+mod compat;
 mod custom;
-mod figures;
-mod memory;
 mod resolvers;
 mod server;
+mod snapshot;
 mod stand_in;
+mod stats;
 mod tcp;
 mod upstream;
 mod watch;
@@ -23,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use futures_util::future::{OptionFuture, join_all};
+use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use hickory_server::Server;
 use hickory_server::proto::rr::Name;
 use parking_lot::RwLock;
@@ -32,151 +34,156 @@ use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-pub use figures::{Counters, Figures};
+#[allow(deprecated)]
+pub use compat::Figures;
 pub use stand_in::StandIn;
+pub use stats::{Counters, DnsStats};
 
 use server::Handler;
 use upstream::Upstream;
 use zone::Zone;
 
-/// How the names of a cluster are served.
+/// Options of the cluster DNS server.
 #[derive(Clone)]
 pub struct DnsOptions {
-    /// Reads Services, EndpointSlices and Namespaces of the whole cluster. Without it names stay as `memory` has them.
+    /// Client that watches Services, EndpointSlices and Namespaces in the whole cluster. Without it the zone stays as
+    /// loaded from `memory`.
     pub client: Option<kube::Client>,
-    /// A file with the names: read at the start if it is there, and written as they change.
+    /// Zone snapshot file: loaded at startup if it exists, and rewritten when the zone changes.
     pub memory: Option<PathBuf>,
-    /// The domain of the cluster, such as `cluster.local`.
+    /// The cluster domain, such as `cluster.local`.
     pub domain: String,
-    /// Addresses of this machine to listen at, both UDP and TCP: usually the DNS address of the cluster with port 53.
-    /// They are also the addresses of the domain's name server.
+    /// Local addresses to listen on, over UDP and TCP: usually the cluster DNS IP. They are also the addresses of the
+    /// domain's NS record.
     pub listen: Vec<SocketAddr>,
-    /// Whom to ask for names outside of the cluster; if empty, the resolvers in `resolv_conf`.
+    /// Upstream servers for names outside the cluster domain. If empty, those in `resolv_conf` are used.
     pub upstreams: Vec<SocketAddr>,
-    /// Usually `/etc/resolv.conf`. It is read again when it changes.
+    /// Usually `/etc/resolv.conf`. Reloaded when it changes.
     pub resolv_conf: PathBuf,
-    /// Ends the service.
+    /// Stops the server.
     pub stop: CancellationToken,
 }
 
-/// Why names cannot be served.
+/// A failure to start the DNS server.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// The domain is none.
-    #[error("{domain:?} cannot be the domain of a cluster: {reason}")]
+    /// The cluster domain is not a valid DNS name.
+    #[error("invalid cluster domain {domain:?}: {reason}")]
     Domain {
-        /// As it was given.
+        /// The rejected domain.
         domain: String,
-        /// What is wrong with it.
+        /// Reason for the rejection.
         reason: String,
     },
-    /// Another program listens there, or the address isn't one of this machine.
-    #[error("cannot serve DNS at {address}: {source}")]
+    /// The address is in use, or is not local.
+    #[error("failed to listen for DNS on {address}: {source}")]
     Listen {
-        /// Where to listen.
+        /// The listen address.
         address: SocketAddr,
-        /// What the kernel says.
+        /// The kernel's error.
         source: io::Error,
     },
 }
 
-/// A running name server.
+/// A running DNS server.
 pub struct Dns {
     shared: Arc<Shared>,
     addresses: Vec<SocketAddr>,
     task: JoinHandle<()>,
 }
 
-/// What the tasks of one name server have in common.
+/// State shared by the tasks of one DNS server.
 struct Shared {
     zone: RwLock<Zone>,
-    /// Told when the zone may have changed.
+    /// Notified when the zone may have changed.
     changed: Notify,
     upstream: Upstream,
     counters: Arc<Counters>,
 }
 
 impl Dns {
-    /// Begins to listen, and to follow the cluster. Until it knows all names it answers SERVFAIL for those that it
-    /// doesn't find, as clients ask again then.
-    pub async fn start(options: DnsOptions) -> Result<Self, DnsError> {
-        let domain = Name::from_ascii(&options.domain)
-            .map_err(|error| error.to_string())
-            .and_then(|name| {
-                if name.is_root() {
-                    Err("it is empty".into())
-                } else {
-                    Ok(name)
-                }
+    /// Starts listening and watching. Until the initial lists complete, unknown names get SERVFAIL, so that clients
+    /// retry.
+    pub fn start(options: DnsOptions) -> BoxFuture<'static, Result<Self, DnsError>> {
+        Box::pin(async move {
+            let domain = Name::from_ascii(&options.domain)
+                .map_err(|error| error.to_string())
+                .and_then(|name| {
+                    if name.is_root() {
+                        Err("must not be empty".into())
+                    } else {
+                        Ok(name)
+                    }
+                })
+                .map_err(|reason| DnsError::Domain {
+                    domain: options.domain.clone(),
+                    reason,
+                })?;
+
+            let mut sockets = Vec::new();
+            for &address in &options.listen {
+                sockets.push(
+                    listen(address)
+                        .await
+                        .map_err(|source| DnsError::Listen { address, source })?,
+                );
+            }
+            let addresses: Vec<_> = sockets.iter().map(|(address, ..)| *address).collect();
+            let own: Vec<IpAddr> = addresses
+                .iter()
+                .map(SocketAddr::ip)
+                .filter(|ip| !ip.is_unspecified())
+                .collect();
+
+            let counters = Arc::new(Counters::default());
+            // The SOA serial increases with each start.
+            let serial = SystemTime::now()
+                .duration_since(UNIX_EPOCH)
+                .map_or(0, |time| time.as_secs() as u32);
+            let mut zone = Zone::new(domain, own, serial);
+            if let Some(snapshot) = options.memory.as_deref().and_then(snapshot::load) {
+                zone.restore(snapshot);
+            }
+            let shared = Arc::new(Shared {
+                zone: RwLock::new(zone),
+                changed: Notify::new(),
+                upstream: Upstream::new(counters.clone(), &addresses),
+                counters,
+            });
+            if let Some(data) = options.memory.as_deref().and_then(snapshot::load_custom) {
+                shared.upstream.customise(&custom::Custom::parse(&data).0);
+            }
+            let mut server = Server::new(Handler::new(shared.clone()));
+            let mut listeners = Vec::new();
+            for (_, udp, tcp) in sockets {
+                server.register_socket(udp);
+                listeners.push(tcp);
+            }
+            let task = tokio::spawn(run(options, addresses.clone(), shared.clone(), server, listeners));
+            Ok(Self {
+                shared,
+                addresses,
+                task,
             })
-            .map_err(|reason| DnsError::Domain {
-                domain: options.domain.clone(),
-                reason,
-            })?;
-
-        let mut sockets = Vec::new();
-        for &address in &options.listen {
-            sockets.push(
-                listen(address)
-                    .await
-                    .map_err(|source| DnsError::Listen { address, source })?,
-            );
-        }
-        let addresses: Vec<_> = sockets.iter().map(|(address, ..)| *address).collect();
-        let own: Vec<IpAddr> = addresses
-            .iter()
-            .map(SocketAddr::ip)
-            .filter(|ip| !ip.is_unspecified())
-            .collect();
-
-        let counters = Arc::new(Counters::default());
-        // Higher after each start.
-        let serial = SystemTime::now()
-            .duration_since(UNIX_EPOCH)
-            .map_or(0, |time| time.as_secs() as u32);
-        let mut zone = Zone::new(domain, own, serial);
-        if let Some(learnt) = options.memory.as_deref().and_then(memory::recall) {
-            zone.recall(learnt);
-        }
-        let shared = Arc::new(Shared {
-            zone: RwLock::new(zone),
-            changed: Notify::new(),
-            upstream: Upstream::new(counters.clone(), &addresses),
-            counters,
-        });
-        if let Some(data) = options.memory.as_deref().and_then(memory::recall_custom) {
-            shared.upstream.customise(&custom::Custom::parse(&data).0);
-        }
-        let mut server = Server::new(Handler::new(shared.clone()));
-        let mut listeners = Vec::new();
-        for (_, udp, tcp) in sockets {
-            server.register_socket(udp);
-            listeners.push(tcp);
-        }
-        let task = tokio::spawn(run(options, addresses.clone(), shared.clone(), server, listeners));
-        Ok(Self {
-            shared,
-            addresses,
-            task,
         })
     }
 
-    /// Whether all names of the cluster are known. Stays so when the API is away.
+    /// Returns whether the zone has synced. Stays true while the API server is unavailable.
     pub fn ready(&self) -> bool {
         self.shared.zone.read().complete()
     }
 
-    /// Counts since the start.
+    /// Returns the query counters.
     pub fn counters(&self) -> Arc<Counters> {
         Arc::clone(&self.shared.counters)
     }
 
-    /// Where it listens; the ports are real ones where 0 was asked for.
+    /// Returns the bound addresses, with the actual port where 0 was requested.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// Waits until all is closed after the stop, or after the sockets failed.
+    /// Waits until the server has shut down, after a stop or a socket failure.
     pub async fn stopped(self) {
         let _ = self.task.await;
     }
@@ -213,7 +220,7 @@ async fn run(
             watch::slices(client.clone(), &shared),
             watch::namespaces(client.clone(), &shared),
             watch::custom(client.clone(), &shared, memory.as_deref()),
-            OptionFuture::from(memory.as_deref().map(|path| memory::keep(path, &shared))),
+            OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
         );
     };
     let following = async {
@@ -226,7 +233,7 @@ async fn run(
     tokio::select! {
         () = stop.cancelled() => {}
         _ = following => {}
-        ended = server.block_until_done() => tracing::error!(?ended, "DNS is no longer served"),
+        ended = server.block_until_done() => tracing::error!(?ended, "DNS server stopped unexpectedly"),
     }
     let _ = server.shutdown_gracefully().await;
 }

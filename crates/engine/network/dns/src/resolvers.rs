@@ -1,18 +1,18 @@
-//! Which resolvers of the machine are asked for names outside of the cluster. No input or output.
+//! Selection of upstream DNS resolvers from the host's `resolv.conf`. Pure.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use hickory_server::resolver::system_conf::parse_resolv_conf;
 
-/// Where systemd-resolved answers. It may itself ask the cluster's name server, so that questions would go in circles.
+/// Address of systemd-resolved's stub listener. It may forward to cluster DNS, which would create a loop.
 const RESOLVED: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 53));
-/// The resolvers that systemd-resolved asks.
+/// File that lists systemd-resolved's upstream servers.
 pub(crate) const RESOLVED_CONF: &str = "/run/systemd/resolve/resolv.conf";
-/// As many as the C library asks.
+/// Maximum number of servers, as in the C library (`MAXNS`).
 const SERVERS_MAX: usize = 3;
 
-/// The resolvers in the text of a resolv.conf(5), without `own` addresses. Where there is only systemd-resolved, those
-/// of `resolved`, the text of its own list.
+/// Returns the name servers in a resolv.conf(5), except `own` addresses. If the only server is systemd-resolved,
+/// returns those in `resolved`, the content of its upstream list.
 pub(crate) fn resolvers(resolv_conf: &str, resolved: Option<&str>, own: &[SocketAddr]) -> Vec<SocketAddr> {
     let mut servers = servers(resolv_conf);
     if servers == [RESOLVED]
@@ -22,7 +22,7 @@ pub(crate) fn resolvers(resolv_conf: &str, resolved: Option<&str>, own: &[Socket
     }
     let servers = servers.into_iter().map(|server| SocketAddr::new(server, 53));
     servers
-        // Port 53 of its own address is redirected to whichever port this server has.
+        // Port 53 of this server's IP is redirected to the server's actual port.
         .filter(|server| {
             !own.iter()
                 .any(|own| own.ip() == server.ip() && !own.ip().is_loopback() || own == server)
@@ -36,7 +36,7 @@ fn servers(resolv_conf: &str) -> Vec<IpAddr> {
         return Vec::new();
     };
     let servers = config.name_servers().iter().map(|server| server.ip);
-    // Without the interface, which gets lost, nobody can be reached there.
+    // A link-local address is unusable without its zone index, which parsing drops.
     servers
         .filter(|ip| !matches!(ip, IpAddr::V6(ip) if ip.is_unicast_link_local()))
         .collect()
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_asks_himself() {
+    fn own_address_is_not_used_as_upstream() {
         assert_eq!(
             of("nameserver 10.96.0.10\nnameserver 192.0.2.1\n", None),
             ["192.0.2.1:53"]
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn resolved_is_passed_by() {
+    fn systemd_resolved_stub_is_bypassed() {
         let stub = "nameserver 127.0.0.53\noptions edns0 trust-ad\n";
         assert_eq!(of(stub, Some("nameserver 192.0.2.7\n")), ["192.0.2.7:53"]);
         assert_eq!(of(stub, Some("# no resolvers\n")), ["127.0.0.53:53"]);

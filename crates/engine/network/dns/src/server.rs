@@ -1,4 +1,4 @@
-//! Answers requests: names of the cluster from the zone, others through resolvers.
+//! DNS request handler: answers cluster names from the zone, and forwards other names upstream.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,14 +13,14 @@ use hickory_server::zone_handler::MessageResponseBuilder;
 use crate::Shared;
 use crate::answer::Answer;
 
-/// Services that stand for other names, one after the other.
+/// Maximum length of a CNAME chain of ExternalName Services.
 const ALIASES_MAX: usize = 8;
-/// Passes through every network without being cut.
+/// Maximum EDNS UDP payload, in bytes. This size avoids IP fragmentation.
 const UDP_BYTES_MAX: u16 = 1232;
 
 pub(crate) struct Handler {
     shared: Arc<Shared>,
-    turn: AtomicUsize,
+    rotation: AtomicUsize,
 }
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Handler {
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         Self {
             shared,
-            turn: AtomicUsize::new(0),
+            rotation: AtomicUsize::new(0),
         }
     }
 
@@ -48,7 +48,7 @@ impl Handler {
         if request.metadata.op_code != OpCode::Query {
             return refused(ResponseCode::NotImp);
         }
-        // Of RFC 6891 there is one version.
+        // RFC 6891 defines only EDNS version 0.
         if request.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
             return refused(ResponseCode::BADVERS);
         }
@@ -62,16 +62,16 @@ impl Handler {
     }
 
     async fn resolve(&self, mut name: Name, kind: RecordType) -> Reply {
-        let turn = self.turn.fetch_add(1, Ordering::Relaxed);
+        let rotation = self.rotation.fetch_add(1, Ordering::Relaxed);
         let mut reply = Reply::default();
         for _ in 0..=ALIASES_MAX {
             let (answer, authority, complete) = {
                 let zone = self.shared.zone.read();
-                let answer = zone.answer(&name, kind, turn);
-                let authority = matches!(answer, Answer::Empty | Answer::Missing).then(|| zone.authority());
+                let answer = zone.answer(&name, kind, rotation);
+                let authority = matches!(answer, Answer::NoData | Answer::NxDomain).then(|| zone.authority());
                 (answer, authority, zone.complete())
             };
-            if answer == Answer::Elsewhere {
+            if answer == Answer::Forward {
                 if matches!(kind, RecordType::AXFR | RecordType::IXFR) {
                     reply.code = ResponseCode::Refused;
                     return reply;
@@ -95,25 +95,25 @@ impl Handler {
                     reply.answers.extend(answers);
                     reply.additionals = additionals;
                 }
-                Answer::Empty => reply.authorities.extend(authority),
-                Answer::Missing if complete => {
+                Answer::NoData => reply.authorities.extend(authority),
+                Answer::NxDomain if complete => {
                     reply.code = ResponseCode::NXDomain;
                     reply.authorities.extend(authority);
                 }
-                // It may only not have been read yet.
-                Answer::Missing => reply.code = ResponseCode::ServFail,
-                Answer::Refused | Answer::Elsewhere => reply.code = ResponseCode::Refused,
+                // The name may exist, because the zone has not synced yet.
+                Answer::NxDomain => reply.code = ResponseCode::ServFail,
+                Answer::Refused | Answer::Forward => reply.code = ResponseCode::Refused,
             }
             return reply;
         }
-        // Services that stand for each other.
+        // The ExternalName Services form a CNAME loop.
         Reply {
             code: ResponseCode::ServFail,
             ..Reply::default()
         }
     }
 
-    /// Answers a request, whichever way it came.
+    /// Responds to a request, over UDP or TCP.
     pub(crate) async fn respond<R: ResponseHandler>(&self, request: &Request, mut client: R) -> ResponseInfo {
         let reply = self.reply(request).await;
         self.shared.counters.answered(reply.code);
@@ -132,7 +132,7 @@ impl Handler {
         match client.send_response(response).await {
             Ok(info) => info,
             Err(error) => {
-                tracing::debug!(%error, client = %request.src(), "an answer does not arrive");
+                tracing::debug!(%error, client = %request.src(), "failed to send a DNS response");
                 ResponseInfo::from(Header {
                     metadata,
                     counts: HeaderCounts::default(),

@@ -1,7 +1,7 @@
-//! Names over TCP (RFC 7766), for answers that are too long for UDP.
+//! DNS over TCP (RFC 7766), for responses that are too large for UDP.
 //!
-//! The library's own listener takes as many connections as come. A single pod could use up the descriptors of the whole
-//! program with it, so connections are taken here, in all and of each client up to a limit.
+//! hickory's own listener accepts unlimited connections, so one pod could exhaust the process's file descriptors. This
+//! listener limits connections in total and per client.
 
 use std::collections::HashMap;
 use std::io;
@@ -24,28 +24,28 @@ use tokio::task::JoinSet;
 
 use crate::server::Handler;
 
-/// Connections at once.
+/// Maximum number of concurrent connections.
 const CONNECTIONS_MAX: usize = 1024;
-/// Connections of one client at once.
+/// Maximum number of concurrent connections per client IP.
 pub(crate) const CONNECTIONS_PER_CLIENT_MAX: usize = 64;
-/// Time that a connection may be silent, and that a client may take to read an answer.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Time until the next try when no connection can be taken, as when there are no descriptors left.
+/// Idle timeout of a connection, and write timeout of a response.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay after a failed `accept`, such as when file descriptors are exhausted.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// How many connections each client has.
+/// Number of open connections per client IP.
 #[derive(Clone, Default)]
 struct Clients(Arc<Mutex<HashMap<IpAddr, usize>>>);
 
-/// One connection of a client, as long as this is.
-struct Place {
+/// Permit for one connection, released on drop.
+struct Permit {
     clients: Clients,
     client: IpAddr,
 }
 
 impl Clients {
-    /// A place for a connection, if there is one left.
-    fn admit(&self, client: IpAddr) -> Option<Place> {
+    /// Returns a permit, or `None` if a limit is reached.
+    fn admit(&self, client: IpAddr) -> Option<Permit> {
         let mut clients = self.0.lock();
         if clients.values().sum::<usize>() >= CONNECTIONS_MAX {
             return None;
@@ -55,14 +55,14 @@ impl Clients {
             return None;
         }
         *connections += 1;
-        Some(Place {
+        Some(Permit {
             clients: self.clone(),
             client,
         })
     }
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         let mut clients = self.clients.0.lock();
         if let Some(connections) = clients.get_mut(&self.client) {
@@ -74,7 +74,7 @@ impl Drop for Place {
     }
 }
 
-/// Answers whoever connects. Never ends; connections end with it.
+/// Accepts and serves connections. Never returns; dropping the future closes them.
 pub(crate) async fn serve(listener: TcpListener, handler: Handler) {
     let (handler, clients) = (Arc::new(handler), Clients::default());
     let mut conversations = JoinSet::new();
@@ -82,41 +82,41 @@ pub(crate) async fn serve(listener: TcpListener, handler: Handler) {
         let (stream, client) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
-                tracing::debug!(%error, "a connection for DNS cannot be taken");
+                tracing::debug!(%error, "failed to accept a DNS TCP connection");
                 tokio::time::sleep(PAUSE).await;
                 continue;
             }
         };
         while conversations.try_join_next().is_some() {}
-        // One that is not admitted is closed: the client may try again, or take what UDP has.
-        if let Some(place) = clients.admit(client.ip()) {
+        // A connection over the limit is closed. The client can retry, or use the truncated UDP response.
+        if let Some(permit) = clients.admit(client.ip()) {
             let handler = handler.clone();
             conversations.spawn(async move {
-                let _place = place;
-                if let Err(error) = converse(stream, client, &handler).await {
-                    tracing::trace!(%error, %client, "a connection for DNS is over");
+                let _permit = permit;
+                if let Err(error) = serve_connection(stream, client, &handler).await {
+                    tracing::trace!(%error, %client, "DNS TCP connection closed");
                 }
             });
         }
     }
 }
 
-/// Answers one question after the other, until the client has no more.
-async fn converse(mut stream: TcpStream, client: SocketAddr, handler: &Handler) -> io::Result<()> {
+/// Serves the queries of one connection sequentially, until it closes or times out.
+async fn serve_connection(mut stream: TcpStream, client: SocketAddr, handler: &Handler) -> io::Result<()> {
     loop {
-        let question = tokio::time::timeout(SILENCE_MAX, read(&mut stream)).await??;
+        let question = tokio::time::timeout(IDLE_TIMEOUT, read(&mut stream)).await??;
         let request = Request::from_bytes(question, client, Protocol::Tcp).map_err(io::Error::other)?;
         if request.metadata.message_type != MessageType::Query {
-            return Err(io::Error::other("it sends answers"));
+            return Err(io::Error::other("the client sent a response instead of a query"));
         }
-        let sheet = Sheet::default();
-        handler.respond(&request, sheet.clone()).await;
-        let answer = std::mem::take(&mut *sheet.0.lock());
-        tokio::time::timeout(SILENCE_MAX, stream.write_all(&answer)).await??;
+        let buffer = ResponseBuffer::default();
+        handler.respond(&request, buffer.clone()).await;
+        let answer = std::mem::take(&mut *buffer.0.lock());
+        tokio::time::timeout(IDLE_TIMEOUT, stream.write_all(&answer)).await??;
     }
 }
 
-/// A message with its length in front.
+/// Reads one length-prefixed message.
 async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     let length = stream.read_u16().await?;
     let mut message = vec![0; usize::from(length)];
@@ -124,12 +124,12 @@ async fn read(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(message)
 }
 
-/// Where an answer is written, with its length in front.
+/// Buffer for a length-prefixed response.
 #[derive(Clone, Default)]
-struct Sheet(Arc<Mutex<Vec<u8>>>);
+struct ResponseBuffer(Arc<Mutex<Vec<u8>>>);
 
 #[async_trait]
-impl ResponseHandler for Sheet {
+impl ResponseHandler for ResponseBuffer {
     async fn send_response<'a>(
         &mut self,
         response: MessageResponse<
@@ -144,10 +144,10 @@ impl ResponseHandler for Sheet {
         let mut message = Vec::with_capacity(512);
         let info = response.destructive_emit(&mut BinEncoder::new(&mut message))?;
         // The encoder stops at 64 KiB.
-        let length = u16::try_from(message.len()).map_err(|_| NetError::Message("the answer is too long"))?;
-        let mut sheet = self.0.lock();
-        sheet.extend_from_slice(&length.to_be_bytes());
-        sheet.extend_from_slice(&message);
+        let length = u16::try_from(message.len()).map_err(|_| NetError::Message("the response is too large"))?;
+        let mut buffer = self.0.lock();
+        buffer.extend_from_slice(&length.to_be_bytes());
+        buffer.extend_from_slice(&message);
         Ok(info)
     }
 }
@@ -157,7 +157,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_client_takes_all_places() {
+    fn connections_are_limited_per_client_and_in_total() {
         let clients = Clients::default();
         let greedy: Vec<_> = (0..=CONNECTIONS_PER_CLIENT_MAX)
             .map_while(|_| clients.admit([10, 0, 0, 1].into()))

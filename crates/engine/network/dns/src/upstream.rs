@@ -1,4 +1,4 @@
-//! Asks the resolvers of the machine, and remembers what they said.
+//! Caching DNS forwarder for names outside the cluster domain.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -17,22 +17,22 @@ use parking_lot::RwLock;
 use tokio::sync::Semaphore;
 
 use crate::custom::Custom;
-use crate::figures::{Counters, count};
 use crate::resolvers::{RESOLVED_CONF, resolvers};
+use crate::stats::{Counters, count};
 
-/// Answers in memory.
+/// Maximum number of cached responses.
 const CACHE_ANSWERS_MAX: u64 = 8192;
-/// Names that come or change are seen after this, whatever their owners say.
+/// Upper bounds on the positive and negative TTL of cached responses.
 const TTL_MAX: Duration = Duration::from_secs(3600);
 const TTL_MISSING_MAX: Duration = Duration::from_secs(30);
-/// Questions on their way. Each takes a socket or two.
-const QUESTIONS_MAX: usize = 512;
-/// Two attempts are over before clients ask again, which is after 5 seconds.
+/// Maximum number of forwarded queries in flight. Each uses one or two sockets.
+const IN_FLIGHT_MAX: usize = 512;
+/// Timeouts that fit two attempts into the 5 seconds after which clients retry.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(4500);
-/// How often the list of resolvers is looked at.
+/// Interval between reloads of `resolv.conf`.
 const REREAD: Duration = Duration::from_secs(5);
-/// A longer list is none.
+/// Maximum size of `resolv.conf`, in bytes. A larger file is ignored.
 const RESOLV_CONF_BYTES_MAX: u64 = 64 * 1024;
 
 pub(crate) struct Upstream {
@@ -40,11 +40,11 @@ pub(crate) struct Upstream {
     overrides: RwLock<Arc<Overrides>>,
     /// This server's own addresses, which it never forwards to.
     own: Vec<IpAddr>,
-    questions: Semaphore,
+    in_flight: Semaphore,
     counters: Arc<Counters>,
 }
 
-/// The `kube-dns` ConfigMap in force, with the answers that were cached under it.
+/// The `kube-dns` ConfigMap in force, with the responses that were cached under it.
 struct Overrides {
     custom: Custom,
     /// Resolvers by domain, the longest first. The root stands for `upstreamNameservers`.
@@ -69,7 +69,7 @@ impl Overrides {
     }
 }
 
-/// What resolvers know about a question.
+/// The upstream response to a forwarded query.
 #[derive(Debug)]
 pub(crate) struct Forwarded {
     pub code: ResponseCode,
@@ -78,13 +78,13 @@ pub(crate) struct Forwarded {
 }
 
 impl Upstream {
-    /// Knows nobody to ask, until [`follow`] finds somebody.
+    /// Creates a forwarder without upstream servers. [`follow`] sets them.
     pub(crate) fn new(counters: Arc<Counters>, own: &[SocketAddr]) -> Self {
         Self {
             resolver: RwLock::new(None),
             overrides: RwLock::new(Arc::new(Overrides::new(&Custom::default(), &[]))),
             own: own.iter().map(SocketAddr::ip).collect(),
-            questions: Semaphore::new(QUESTIONS_MAX),
+            in_flight: Semaphore::new(IN_FLIGHT_MAX),
             counters,
         }
     }
@@ -106,8 +106,8 @@ impl Upstream {
         count(&self.counters.forwarded);
         let route = overrides.routes.iter().find(|(domain, _)| domain.zone_of(name));
         let resolver = route.map_or_else(|| self.resolver.read().clone(), |(_, resolver)| resolver.clone());
-        let answer = match (resolver, self.questions.try_acquire()) {
-            (Some(resolver), Ok(_place)) => {
+        let answer = match (resolver, self.in_flight.try_acquire()) {
+            (Some(resolver), Ok(_permit)) => {
                 let lookup = tokio::time::timeout(ANSWER_TIMEOUT, resolver.lookup(name.clone(), kind));
                 lookup
                     .await
@@ -122,12 +122,12 @@ impl Upstream {
             && !matches!(error, NetError::Dns(DnsError::NoRecordsFound(_)))
         {
             count(&self.counters.forward_failures);
-            tracing::debug!(%name, %kind, %error, "no resolver answers");
+            tracing::debug!(%name, %kind, %error, "failed to forward a DNS query");
         }
         forwarded(answer)
     }
 
-    /// Asks others from now on. What is remembered stays.
+    /// Replaces the upstream servers. The cache is kept.
     fn set(&self, servers: &[SocketAddr]) {
         *self.resolver.write() = resolver(servers);
     }
@@ -148,7 +148,7 @@ fn resolver(servers: &[SocketAddr]) -> Option<TokioResolver> {
     let builder = Resolver::builder_with_config(config, TokioRuntimeProvider::default());
     let built = builder.with_options(options()).build();
     built
-        .inspect_err(|error| tracing::error!(%error, "cannot use these resolvers"))
+        .inspect_err(|error| tracing::error!(%error, "failed to create the upstream DNS resolver"))
         .ok()
 }
 
@@ -158,7 +158,7 @@ fn options() -> ResolverOpts {
     options.attempts = 1;
     options.try_tcp_on_error = true;
     options.use_hosts_file = ResolveHosts::Never;
-    // There is one that counts, outside of the resolver, and survives it.
+    // The response cache is outside the resolver, so that it survives a change of servers.
     options.cache_size = 0;
     options.positive_max_ttl = Some(TTL_MAX);
     options.negative_max_ttl = Some(TTL_MISSING_MAX);
@@ -188,7 +188,7 @@ fn forwarded(answer: Result<Message, NetError>) -> Forwarded {
     }
 }
 
-/// Keeps to `fixed` resolvers, or to those of the machine as they change. Never ends.
+/// Uses the `fixed` servers, or else tracks those in `resolv_conf`. Never returns.
 pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_conf: &Path, own: &[SocketAddr]) {
     if !fixed.is_empty() {
         upstream.set(&fixed);
@@ -198,7 +198,7 @@ pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_c
     let mut ticks = tokio::time::interval(REREAD);
     loop {
         ticks.tick().await;
-        // While the file is written anew, the old list is as good as any.
+        // Keep the old servers while the file is being rewritten.
         let Some(text) = read(resolv_conf).await else { continue };
         let resolved = read(Path::new(RESOLVED_CONF)).await;
         let servers = resolvers(&text, resolved.as_deref(), own);
@@ -208,9 +208,9 @@ pub(crate) async fn follow(upstream: &Upstream, fixed: Vec<SocketAddr>, resolv_c
         match servers.is_empty() {
             true => tracing::warn!(
                 file = %resolv_conf.display(),
-                "there is no resolver but this one: only names of the cluster are answered"
+                "no upstream DNS server is configured; only cluster names will resolve"
             ),
-            false => tracing::info!(?servers, "names outside of the cluster are asked for there"),
+            false => tracing::info!(?servers, "forwarding external DNS queries to upstream servers"),
         }
         upstream.set(&servers);
         current = Some(servers);

@@ -1,4 +1,4 @@
-//! Follows the objects of the cluster that names come from.
+//! Watches that feed the DNS zone: Namespaces, Services, EndpointSlices and the `kube-dns` ConfigMap.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
@@ -15,12 +15,12 @@ use serde::de::DeserializeOwned;
 
 use crate::Shared;
 use crate::custom::Custom;
-use crate::zone::{Table, Zone, key};
+use crate::zone::{ResourceKind, Zone, key};
 
 pub(crate) async fn namespaces(client: Client, shared: &Shared) {
     follow(
         Api::<Namespace>::all(client),
-        Table::Namespaces,
+        ResourceKind::Namespaces,
         shared,
         Zone::apply_namespace,
     )
@@ -30,7 +30,7 @@ pub(crate) async fn namespaces(client: Client, shared: &Shared) {
 pub(crate) async fn services(client: Client, shared: &Shared) {
     follow(
         Api::<Service>::all(client),
-        Table::Services,
+        ResourceKind::Services,
         shared,
         Zone::apply_service,
     )
@@ -40,14 +40,14 @@ pub(crate) async fn services(client: Client, shared: &Shared) {
 pub(crate) async fn slices(client: Client, shared: &Shared) {
     follow(
         Api::<EndpointSlice>::all(client),
-        Table::EndpointSlices,
+        ResourceKind::EndpointSlices,
         shared,
         Zone::apply_slice,
     )
     .await;
 }
 
-/// Follows the ConfigMap `kube-system/kube-dns`. Never ends.
+/// Watches the ConfigMap `kube-system/kube-dns`. Never returns.
 pub(crate) async fn custom(client: Client, shared: &Shared, memory: Option<&std::path::Path>) {
     let api = Api::<ConfigMap>::namespaced(client, "kube-system");
     let mut events = pin!(watcher(api, watcher::Config::default().fields("metadata.name=kube-dns")).default_backoff());
@@ -82,13 +82,14 @@ pub(crate) async fn custom(client: Client, shared: &Shared, memory: Option<&std:
         }
         shared.upstream.customise(&custom);
         if let Some(path) = memory {
-            crate::memory::keep_custom(path, data).await;
+            crate::snapshot::save_custom(path, data).await;
         }
     }
 }
 
-/// Never ends: while the API is away, the zone stays as it is.
-async fn follow<K>(api: Api<K>, table: Table, shared: &Shared, apply: fn(&mut Zone, &K))
+/// Applies a resource's watch events to the zone. Never returns. The zone is unchanged while the API server is
+/// unavailable.
+async fn follow<K>(api: Api<K>, table: ResourceKind, shared: &Shared, apply: fn(&mut Zone, &K))
 where
     K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
 {
@@ -99,9 +100,9 @@ where
         let event = match event {
             Ok(event) => event,
             Err(error) => {
-                // The first of a row says enough.
+                // Log only the first of consecutive errors.
                 if !std::mem::replace(&mut trouble, true) {
-                    tracing::warn!(?table, %error, "the API does not answer: names stay as they are");
+                    tracing::warn!(?table, %error, "failed to watch resource; serving the last known DNS records");
                 }
                 continue;
             }

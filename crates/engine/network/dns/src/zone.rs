@@ -1,4 +1,4 @@
-//! What the cluster has names for, kept up to date object by object. No input or output.
+//! The cluster's DNS zone: indexes of Services and EndpointSlices, updated incrementally. Pure.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
@@ -9,57 +9,60 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// Names of a cluster. Each is found without a search, however many there are.
+#[allow(deprecated)]
+pub use crate::compat::Table;
+
+/// The DNS zone of a cluster. Lookups use hash indexes, so their cost does not depend on the zone's size.
 #[derive(Debug, Clone)]
 pub struct Zone {
-    /// The domain, fully qualified and in lower case.
+    /// The cluster domain, fully qualified and in lower case.
     pub(crate) domain: Name,
-    /// Of the name server itself.
+    /// Addresses of the DNS server itself.
     pub(crate) own: Vec<IpAddr>,
-    /// Grows with each change.
+    /// SOA serial, incremented at each change.
     pub(crate) serial: u32,
     pub(crate) namespaces: HashSet<String>,
-    pub(crate) services: HashMap<Key, Known>,
+    pub(crate) services: HashMap<Key, ServiceInfo>,
     /// Endpoints by the key of their EndpointSlice.
     pub(crate) slices: HashMap<Key, Slice>,
     /// The EndpointSlices of each Service.
     pub(crate) slices_of: HashMap<Key, BTreeSet<Key>>,
-    /// Services by their cluster addresses.
+    /// Services by cluster IP.
     pub(crate) services_at: HashMap<IpAddr, BTreeSet<Key>>,
-    /// Endpoints by their addresses: EndpointSlice and name, which is that of the service with a label in front.
+    /// Endpoints by IP, for PTR records: the EndpointSlice's key and the name `HOST.SERVICE.NAMESPACE`.
     pub(crate) endpoints_at: HashMap<IpAddr, BTreeSet<(Key, String)>>,
-    /// Which tables were read to the end.
-    read: HashSet<Table>,
+    /// Resources whose initial list has completed.
+    read: HashSet<ResourceKind>,
 }
 
-/// `NAME.NAMESPACE`, which is also how the names of services begin.
+/// `NAME.NAMESPACE`, which is also the prefix of a Service's DNS name.
 pub type Key = String;
 
-/// The objects that names come from.
+/// A kind of API object from which records are derived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum Table {
-    /// Their names exist, even without records.
+pub enum ResourceKind {
+    /// A namespace's DNS name exists even without records.
     Namespaces,
-    /// Names and ports.
+    /// Source of Service names and ports.
     Services,
-    /// Addresses of headless services and single endpoints.
+    /// Source of the addresses of headless Services and individual endpoints.
     EndpointSlices,
 }
 
-/// A Service.
+/// The fields of a Service that DNS uses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct ServiceInfo {
     pub kind: Kind,
     pub ports: Vec<Port>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Kind {
-    /// With addresses of its own.
+    /// A Service with cluster IPs.
     Cluster(Vec<IpAddr>),
-    /// Its endpoints answer for it.
+    /// A headless Service, which resolves to its endpoints.
     Headless,
-    /// Stands for another name; `None` if that is none.
+    /// An ExternalName Service. `None` if the target is not a valid DNS name.
     External(#[serde(serialize_with = "write_name", deserialize_with = "read_name")] Option<Name>),
 }
 
@@ -68,30 +71,30 @@ pub(crate) enum Kind {
 pub(crate) struct Port {
     pub name: String,
     pub protocol: String,
-    /// `None` if the object has no ports, or the EndpointSlice leaves this one open.
+    /// `None` if the object has no ports, or the EndpointSlice leaves the number unset.
     pub number: Option<u16>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Slice {
     pub service: Key,
-    pub endpoints: Vec<Ready>,
+    pub endpoints: Vec<ReadyEndpoint>,
     pub ports: Vec<Port>,
 }
 
-/// An endpoint that takes requests.
+/// A ready endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Ready {
+pub(crate) struct ReadyEndpoint {
     pub address: IpAddr,
-    /// The first label of its name.
+    /// First label of the endpoint's DNS name.
     pub host: String,
 }
 
-/// All that a zone has learnt of the cluster.
+/// The serialisable content of a zone.
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Learnt {
+pub(crate) struct ZoneSnapshot {
     namespaces: HashSet<String>,
-    services: HashMap<Key, Known>,
+    services: HashMap<Key, ServiceInfo>,
     slices: HashMap<Key, Slice>,
 }
 
@@ -103,7 +106,7 @@ fn read_name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Name>, D::Erro
     Ok(Option::<String>::deserialize(from)?.as_deref().and_then(external))
 }
 
-/// How an object is called here.
+/// Returns an object's key in the zone.
 pub fn key(meta: &ObjectMeta) -> Key {
     let name = meta.name.as_deref().unwrap_or_default();
     match &meta.namespace {
@@ -113,7 +116,7 @@ pub fn key(meta: &ObjectMeta) -> Key {
 }
 
 impl Zone {
-    /// An empty cluster. `own` are the addresses of its name server, `serial` must be higher than that of the last zone.
+    /// Creates an empty zone. `own` holds the DNS server's addresses. `serial` must exceed that of the previous zone.
     pub fn new(domain: Name, own: Vec<IpAddr>, serial: u32) -> Self {
         let mut domain = domain.to_lowercase();
         domain.set_fqdn(true);
@@ -131,49 +134,52 @@ impl Zone {
         }
     }
 
-    /// Whether each table was read to the end once: only then a name that isn't found does not exist.
+    /// Returns whether every resource has been listed once. Only then does a failed lookup mean NXDOMAIN.
     pub fn complete(&self) -> bool {
         self.read.len() == 3
     }
 
-    /// What it knows, once that is all.
-    pub(crate) fn learnt(&self) -> Option<Learnt> {
-        self.complete().then(|| Learnt {
+    /// Returns a snapshot, or `None` before the zone has synced.
+    pub(crate) fn snapshot(&self) -> Option<ZoneSnapshot> {
+        self.complete().then(|| ZoneSnapshot {
             namespaces: self.namespaces.clone(),
             services: self.services.clone(),
             slices: self.slices.clone(),
         })
     }
 
-    /// Fills an empty zone with what an earlier one knew. It is as complete as one whose API is away.
-    pub(crate) fn recall(&mut self, learnt: Learnt) {
-        self.namespaces = learnt.namespaces;
-        for (key, known) in learnt.services {
+    /// Fills an empty zone from a snapshot. The zone then counts as synced, like one whose API server is unavailable.
+    pub(crate) fn restore(&mut self, snapshot: ZoneSnapshot) {
+        self.namespaces = snapshot.namespaces;
+        for (key, known) in snapshot.services {
             self.put_service(key, known);
         }
-        for (key, slice) in learnt.slices {
+        for (key, slice) in snapshot.slices {
             self.put_slice(key, slice);
         }
-        self.read
-            .extend([Table::Namespaces, Table::Services, Table::EndpointSlices]);
+        self.read.extend([
+            ResourceKind::Namespaces,
+            ResourceKind::Services,
+            ResourceKind::EndpointSlices,
+        ]);
     }
 
-    /// A Namespace that is there.
+    /// Adds a Namespace.
     pub fn apply_namespace(&mut self, namespace: &Namespace) {
         self.serial = self.serial.wrapping_add(1);
         self.namespaces.insert(key(&namespace.metadata));
     }
 
-    /// A Service that is new or has changed.
+    /// Adds or updates a Service.
     pub fn apply_service(&mut self, service: &Service) {
         self.put_service(key(&service.metadata), known(service));
     }
 
-    fn put_service(&mut self, key: Key, known: Known) {
+    fn put_service(&mut self, key: Key, known: ServiceInfo) {
         if self.services.get(&key) == Some(&known) {
             return;
         }
-        self.remove(Table::Services, &key);
+        self.remove(ResourceKind::Services, &key);
         if let Kind::Cluster(addresses) = &known.kind {
             for address in addresses {
                 self.services_at.entry(*address).or_default().insert(key.clone());
@@ -182,12 +188,12 @@ impl Zone {
         self.services.insert(key, known);
     }
 
-    /// An EndpointSlice that is new or has changed.
+    /// Adds or updates an EndpointSlice.
     pub fn apply_slice(&mut self, slice: &EndpointSlice) {
         let key = key(&slice.metadata);
         match reduced(slice) {
             Some(reduced) => self.put_slice(key, reduced),
-            None => self.remove(Table::EndpointSlices, &key),
+            None => self.remove(ResourceKind::EndpointSlices, &key),
         }
     }
 
@@ -195,8 +201,8 @@ impl Zone {
         if self.slices.get(&key) == Some(&reduced) {
             return;
         }
-        self.remove(Table::EndpointSlices, &key);
-        for Ready { address, host } in &reduced.endpoints {
+        self.remove(ResourceKind::EndpointSlices, &key);
+        for ReadyEndpoint { address, host } in &reduced.endpoints {
             let name = format!("{host}.{}", reduced.service);
             self.endpoints_at
                 .entry(*address)
@@ -210,15 +216,15 @@ impl Zone {
         self.slices.insert(key, reduced);
     }
 
-    /// An object that is gone. One that was never there is no error.
-    pub fn remove(&mut self, table: Table, key: &str) {
+    /// Removes an object. An unknown key is ignored.
+    pub fn remove(&mut self, table: ResourceKind, key: &str) {
         self.serial = self.serial.wrapping_add(1);
         match table {
-            Table::Namespaces => {
+            ResourceKind::Namespaces => {
                 self.namespaces.remove(key);
             }
-            Table::Services => {
-                if let Some(Known {
+            ResourceKind::Services => {
+                if let Some(ServiceInfo {
                     kind: Kind::Cluster(addresses),
                     ..
                 }) = self.services.remove(key)
@@ -228,10 +234,10 @@ impl Zone {
                     }
                 }
             }
-            Table::EndpointSlices => {
+            ResourceKind::EndpointSlices => {
                 let Some(slice) = self.slices.remove(key) else { return };
                 take(&mut self.slices_of, &slice.service, |slices| slices.remove(key));
-                for Ready { address, .. } in slice.endpoints {
+                for ReadyEndpoint { address, .. } in slice.endpoints {
                     take(&mut self.endpoints_at, &address, |names| {
                         names.retain(|(slice, _)| slice != key)
                     });
@@ -240,13 +246,13 @@ impl Zone {
         }
     }
 
-    /// Only `keys` are left of a table that was read to the end.
-    pub fn keep(&mut self, table: Table, keys: &HashSet<Key>) {
+    /// Completes a list: removes the objects that are not in `keys`, and marks the resource as synced.
+    pub fn keep(&mut self, table: ResourceKind, keys: &HashSet<Key>) {
         self.read.insert(table);
         let there: Vec<Key> = match table {
-            Table::Namespaces => self.namespaces.iter().cloned().collect(),
-            Table::Services => self.services.keys().cloned().collect(),
-            Table::EndpointSlices => self.slices.keys().cloned().collect(),
+            ResourceKind::Namespaces => self.namespaces.iter().cloned().collect(),
+            ResourceKind::Services => self.services.keys().cloned().collect(),
+            ResourceKind::EndpointSlices => self.slices.keys().cloned().collect(),
         };
         for gone in there.iter().filter(|key| !keys.contains(*key)) {
             self.remove(table, gone);
@@ -254,7 +260,7 @@ impl Zone {
     }
 }
 
-/// Changes a set, and forgets it when it is empty.
+/// Modifies a set in an index, and removes the entry if the set becomes empty.
 fn take<K: std::hash::Hash + Eq, T, R>(
     sets: &mut HashMap<K, BTreeSet<T>>,
     key: &K,
@@ -268,7 +274,7 @@ fn take<K: std::hash::Hash + Eq, T, R>(
     }
 }
 
-fn known(service: &Service) -> Known {
+fn known(service: &Service) -> ServiceInfo {
     let spec = service.spec.clone().unwrap_or_default();
     let addresses = match spec.cluster_ips {
         Some(addresses) if !addresses.is_empty() => addresses,
@@ -285,13 +291,13 @@ fn known(service: &Service) -> Known {
     let ports = ports
         .map(|port| self::port(port.name, port.protocol, Some(port.port)))
         .collect();
-    Known {
+    ServiceInfo {
         kind,
         ports: at_least_one(ports),
     }
 }
 
-/// An address is no name that an alias could lead to.
+/// Parses an `externalName`. An IP address is not a valid CNAME target.
 fn external(name: &str) -> Option<Name> {
     let mut name = Name::from_ascii(name)
         .ok()
@@ -308,7 +314,7 @@ fn port(name: Option<String>, protocol: Option<String>, number: Option<i32>) -> 
     }
 }
 
-/// What has no ports has addresses all the same.
+/// Adds a placeholder port, because an object without ports still has address records.
 fn at_least_one(mut ports: Vec<Port>) -> Vec<Port> {
     if ports.is_empty() {
         ports.push(port(None, None, None));
@@ -316,7 +322,7 @@ fn at_least_one(mut ports: Vec<Port>) -> Vec<Port> {
     ports
 }
 
-/// `None` if the slice belongs to no Service.
+/// Extracts the fields that DNS uses. Returns `None` if the slice belongs to no Service.
 fn reduced(slice: &EndpointSlice) -> Option<Slice> {
     let labels = slice.metadata.labels.as_ref()?;
     let service = labels
@@ -339,7 +345,7 @@ fn reduced(slice: &EndpointSlice) -> Option<Slice> {
     })
 }
 
-/// Those of a Service that publishes addresses before they are ready say that they are.
+/// Returns whether an endpoint is ready. With `publishNotReadyAddresses` the controller marks all endpoints ready.
 fn ready(endpoint: &Endpoint) -> bool {
     endpoint
         .conditions
@@ -348,7 +354,7 @@ fn ready(endpoint: &Endpoint) -> bool {
         .unwrap_or(true)
 }
 
-fn addresses(endpoint: &Endpoint) -> impl Iterator<Item = Ready> {
+fn addresses(endpoint: &Endpoint) -> impl Iterator<Item = ReadyEndpoint> {
     let host = endpoint
         .hostname
         .as_deref()
@@ -356,14 +362,14 @@ fn addresses(endpoint: &Endpoint) -> impl Iterator<Item = Ready> {
         .map(str::to_ascii_lowercase);
     endpoint.addresses.iter().filter_map(move |text| {
         let address: IpAddr = text.parse().ok()?;
-        Some(Ready {
+        Some(ReadyEndpoint {
             address,
             host: host.clone().unwrap_or_else(|| dashed(address)),
         })
     })
 }
 
-/// The name of an endpoint that has none: its address as a label.
+/// Formats an IP as a DNS label, for an endpoint without a hostname.
 pub(crate) fn dashed(address: IpAddr) -> String {
     let mut label = address.to_string().replace(['.', ':'], "-");
     if label.ends_with('-') {

@@ -1,4 +1,4 @@
-//! An API server for what names come from: watches that begin with all objects.
+//! Fake API server that serves streaming-list watches of Namespaces, Services and EndpointSlices.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -19,7 +19,7 @@ type Frames = Pin<Box<dyn Stream<Item = Result<Frame<Bytes>, Infallible>> + Send
 #[derive(Clone)]
 pub struct Api {
     state: Arc<Mutex<State>>,
-    /// How many events there are.
+    /// Number of events so far.
     news: watch::Sender<usize>,
 }
 
@@ -27,12 +27,12 @@ pub struct Api {
 struct State {
     objects: BTreeMap<(&'static str, String), Value>,
     events: Vec<(&'static str, Value)>,
-    /// Nobody gets an answer, and watches end.
+    /// Simulates an outage: requests fail and watches end.
     away: bool,
 }
 
 impl Api {
-    /// An API with the namespace `default`.
+    /// Creates a server with the namespace `default`.
     pub fn new() -> Self {
         let api = Self {
             state: Arc::default(),
@@ -42,7 +42,7 @@ impl Api {
         api
     }
 
-    /// Makes or changes an object.
+    /// Creates or updates an object.
     pub fn put(&self, resource: &'static str, mut object: Value) {
         let (version, kind) = match resource {
             "services" => ("v1", "Service"),
@@ -68,7 +68,7 @@ impl Api {
         self.news.send_replace(state.events.len());
     }
 
-    /// Goes away, or comes back.
+    /// Starts or ends an outage.
     pub fn away(&self, away: bool) {
         self.state.lock().unwrap().away = away;
         self.news.send_modify(|_| {});
@@ -85,7 +85,7 @@ impl Api {
 
     fn answer(&self, request: &Request<kube::client::Body>) -> Response<StreamBody<Frames>> {
         let resource = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
-        // In a statement of its own: the events lock the state, too.
+        // A separate statement, because `events` also locks the state.
         let away = self.state.lock().unwrap().away;
         let frames: Frames = match away {
             true => {
@@ -102,7 +102,7 @@ impl Api {
         response
     }
 
-    /// What there is, a bookmark, and what happens from then on.
+    /// Streams the existing objects, a bookmark, and then changes.
     fn events(self, resource: String) -> impl Stream<Item = Result<Frame<Bytes>, Infallible>> + Send {
         let changed = self.news.subscribe();
         let (first, seen) = {

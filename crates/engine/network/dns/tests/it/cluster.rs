@@ -1,10 +1,10 @@
-//! Names of the cluster.
+//! Resolution of names in the cluster domain.
 
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::api::Api;
-use crate::asking::{Server, ask_udp, asked, talk, text, with_room};
+use crate::client::{Server, ask_udp, asked, talk, text, with_room};
 
 fn service(name: &str, address: &str) -> Value {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": 80}]);
@@ -27,7 +27,7 @@ async fn start(api: &Api) -> Server {
 }
 
 #[tokio::test]
-async fn names_follow_the_objects() {
+async fn records_track_api_objects() {
     let api = Api::new();
     api.put("services", service("web", "10.96.0.7"));
     let server = start(&api).await;
@@ -46,14 +46,14 @@ async fn names_follow_the_objects() {
     assert_eq!(text(&answer), "0 100 80 web.default.svc.cluster.local.");
     assert!(answer.metadata.authoritative && answer.metadata.recursion_available);
     let refused = server.ask("late.default.svc.cluster.local. A").await;
-    assert_eq!(refused.authorities.len(), 1, "how long it may be remembered");
+    assert_eq!(refused.authorities.len(), 1, "the SOA record gives the negative TTL");
     assert_eq!(text(&server.ask("cluster.local. AXFR").await), "Refused");
     server.stop.cancel();
     server.dns.stopped().await;
 }
 
 #[tokio::test]
-async fn answers_that_are_too_long_for_udp_come_over_tcp() {
+async fn large_responses_are_truncated_over_udp_and_complete_over_tcp() {
     let api = Api::new();
     api.put("services", service("many", "None"));
     api.put(
@@ -65,7 +65,7 @@ async fn answers_that_are_too_long_for_udp_come_over_tcp() {
     let whole = |message: &hickory_server::proto::op::Message| message.answers.len() == 100;
     let begin = std::time::Instant::now();
     while !whole(&server.ask_tcp(question).await) {
-        assert!(begin.elapsed() < crate::asking::DEADLINE);
+        assert!(begin.elapsed() < crate::client::DEADLINE);
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
     for (room, least) in [(512, 20), (1200, 60), (9000, 60)] {
@@ -91,9 +91,9 @@ async fn connections_are_bounded_for_each_client() {
             break;
         }
         open.push(stream);
-        assert!(open.len() < 1000, "there is no bound");
+        assert!(open.len() < 1000, "connections are not limited");
     }
-    // Those that are there go on, several questions each, and make room when they end.
+    // Existing connections keep serving queries, and free their permits when they close.
     let mut first = open.swap_remove(0);
     assert!(talk(&mut first, &question).await.is_some());
     drop(open);
@@ -103,13 +103,13 @@ async fn connections_are_bounded_for_each_client() {
         if talk(&mut stream, &question).await.is_some() {
             break;
         }
-        assert!(begin.elapsed() < crate::asking::DEADLINE);
+        assert!(begin.elapsed() < crate::client::DEADLINE);
         tokio::time::sleep(std::time::Duration::from_millis(50)).await;
     }
 }
 
 #[tokio::test]
-async fn names_stay_while_the_api_is_away() {
+async fn records_survive_an_api_server_outage() {
     let api = Api::new();
     api.put("services", service("web", "10.96.0.7"));
     api.away(true);
@@ -118,7 +118,7 @@ async fn names_stay_while_the_api_is_away() {
     assert_eq!(
         text(&server.ask(question).await),
         "ServFail",
-        "nobody knows yet whether there is one"
+        "the zone has not synced yet"
     );
     assert!(!server.dns.ready());
     api.away(false);

@@ -1,6 +1,6 @@
-//! The name server at real sockets, with an API and a resolver of the tests' own.
+//! DNS server tests on real sockets, with a fake API server and a fake upstream resolver.
 
 mod api;
-mod asking;
+mod client;
 mod cluster;
-mod others;
+mod forwarding;

@@ -1,31 +1,31 @@
-//! How much is asked, and how it is answered.
+//! DNS query counters, for metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use hickory_server::proto::op::ResponseCode;
 
-/// Counts since the start.
+/// A snapshot of the counters since startup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
-    /// Answers with records, or that there are none of the type.
+pub struct DnsStats {
+    /// NOERROR responses, with or without records.
     pub no_error: u64,
-    /// Names that don't exist.
+    /// NXDOMAIN responses.
     pub no_name: u64,
-    /// Failures, mostly of the resolvers of the machine.
+    /// SERVFAIL responses, mostly caused by upstream resolvers.
     pub server_failure: u64,
-    /// Refused requests, such as for a transfer of the zone.
+    /// REFUSED responses, such as to zone transfers.
     pub refused: u64,
-    /// All else, such as requests that cannot be understood.
+    /// Responses with any other code, such as FORMERR.
     pub other: u64,
-    /// Questions that were passed on to resolvers.
+    /// Queries forwarded to upstream resolvers.
     pub forwarded: u64,
-    /// Those that none of them answered.
+    /// Forwarded queries that no upstream resolver answered.
     pub forward_failures: u64,
-    /// Questions about other names that were answered from memory.
+    /// Queries for external names that were answered from the cache.
     pub cache_hits: u64,
 }
 
-/// Where they are counted.
+/// The live counters of a DNS server.
 #[derive(Debug, Default)]
 pub struct Counters {
     no_error: AtomicU64,
@@ -38,7 +38,7 @@ pub struct Counters {
     pub(crate) cache_hits: AtomicU64,
 }
 
-/// One more.
+/// Increments a counter.
 pub(crate) fn count(counter: &AtomicU64) {
     counter.fetch_add(1, Ordering::Relaxed);
 }
@@ -54,10 +54,10 @@ impl Counters {
         });
     }
 
-    /// What they say now.
-    pub fn read(&self) -> Figures {
+    /// Returns the current values.
+    pub fn read(&self) -> DnsStats {
         let read = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Figures {
+        DnsStats {
             no_error: read(&self.no_error),
             no_name: read(&self.no_name),
             server_failure: read(&self.server_failure),

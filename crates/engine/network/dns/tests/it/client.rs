@@ -1,4 +1,4 @@
-//! A running name server, and clients that ask it.
+//! A running DNS server, and UDP and TCP clients for it.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -13,10 +13,10 @@ use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
 
-/// Time that anything may take.
+/// Timeout of every wait.
 pub const DEADLINE: Duration = Duration::from_secs(30);
 
-/// A name server at a free port of this machine.
+/// A DNS server on a free loopback port.
 pub struct Server {
     pub dns: Dns,
     pub address: SocketAddr,
@@ -41,18 +41,18 @@ impl Server {
         Self { dns, address, stop }
     }
 
-    /// The answer to `NAME TYPE` over UDP.
+    /// Queries `NAME TYPE` over UDP.
     pub async fn ask(&self, question: &str) -> Message {
         ask_udp(self.address, &asked(question)).await
     }
 
-    /// The same over TCP.
+    /// Queries `NAME TYPE` over TCP.
     pub async fn ask_tcp(&self, question: &str) -> Message {
         let mut stream = TcpStream::connect(self.address).await.unwrap();
         talk(&mut stream, &asked(question)).await.expect("an answer")
     }
 
-    /// Asks until the answer is this.
+    /// Repeats a query until it returns `expected`.
     pub async fn until(&self, question: &str, expected: &str) {
         let begin = Instant::now();
         loop {
@@ -66,7 +66,7 @@ impl Server {
     }
 }
 
-/// The request for `NAME TYPE`.
+/// Builds the query for `NAME TYPE`.
 pub fn asked(question: &str) -> Message {
     let (name, kind) = question.split_once(' ').unwrap();
     let mut message = Message::query();
@@ -75,7 +75,7 @@ pub fn asked(question: &str) -> Message {
     message
 }
 
-/// The same from a client that takes long answers.
+/// Adds an EDNS payload size to a query.
 pub fn with_room(mut message: Message, bytes: u16) -> Message {
     let mut edns = Edns::new();
     edns.set_max_payload(bytes);
@@ -94,7 +94,7 @@ pub async fn ask_udp(server: SocketAddr, request: &Message) -> Message {
     answer
 }
 
-/// One question on a connection. Nothing if it is closed.
+/// Sends one query on a connection. Returns `None` if the connection is closed.
 pub async fn talk(stream: &mut TcpStream, request: &Message) -> Option<Message> {
     let bytes = request.to_vec().unwrap();
     stream.write_u16(bytes.len() as u16).await.ok()?;
@@ -104,7 +104,7 @@ pub async fn talk(stream: &mut TcpStream, request: &Message) -> Option<Message> 
     Some(Message::from_vec(&answer).unwrap())
 }
 
-/// The data of all records that answer, or why there are none.
+/// Formats the answer records, or the reason why there are none.
 pub fn text(answer: &Message) -> String {
     let records = answer.answers.iter().map(|record| record.data.to_string());
     match (answer.metadata.response_code, answer.answers.is_empty()) {

@@ -1,4 +1,4 @@
-//! Names outside of the cluster, through a resolver that the tests play.
+//! Forwarding of external names to a fake upstream resolver.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -12,9 +12,9 @@ use serde_json::json;
 use tokio::net::UdpSocket;
 
 use crate::api::Api;
-use crate::asking::{DEADLINE, Server, text};
+use crate::client::{DEADLINE, Server, text};
 
-/// A resolver that knows `known.example.` with this address. Counts what it is asked.
+/// Starts a resolver that answers `known.example.` with this address, and counts its queries.
 async fn resolver(address: SocketAddr, knows: [u8; 4]) -> std::io::Result<(SocketAddr, Arc<AtomicUsize>)> {
     let socket = UdpSocket::bind(address).await?;
     let (address, asked) = (socket.local_addr()?, Arc::new(AtomicUsize::new(0)));
@@ -42,7 +42,7 @@ async fn resolver(address: SocketAddr, knows: [u8; 4]) -> std::io::Result<(Socke
 }
 
 #[tokio::test]
-async fn others_are_asked_once_and_remembered() {
+async fn external_names_are_forwarded_once_and_cached() {
     let api = Api::new();
     let spec = json!({"type": "ExternalName", "externalName": "known.example"});
     api.put(
@@ -61,16 +61,16 @@ async fn others_are_asked_once_and_remembered() {
     server
         .until("out.default.svc.cluster.local. A", "known.example. 192.0.2.7")
         .await;
-    let figures = server.dns.counters().read();
+    let stats = server.dns.counters().read();
     assert!(
-        figures.cache_hits >= 2 && figures.forwarded >= 3 && figures.no_name >= 1,
-        "{figures:?}"
+        stats.cache_hits >= 2 && stats.forwarded >= 3 && stats.no_name >= 1,
+        "{stats:?}"
     );
-    assert_eq!(figures.forward_failures, 0, "{figures:?}");
+    assert_eq!(stats.forward_failures, 0, "{stats:?}");
 }
 
 #[tokio::test]
-async fn without_a_resolver_that_answers_there_is_a_failure() {
+async fn unresponsive_or_missing_upstream_gives_servfail() {
     let silent = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     let server = Server::start(&Api::new(), vec![silent.local_addr().unwrap()], "/nowhere".into()).await;
     assert_eq!(text(&server.ask("known.example. A").await), "ServFail");
@@ -79,15 +79,15 @@ async fn without_a_resolver_that_answers_there_is_a_failure() {
     assert_eq!(text(&nobody.ask("known.example. A").await), "ServFail");
 }
 
-/// The resolvers of a machine change when it gets to another network.
+/// A host's resolvers change when it moves to another network.
 #[tokio::test]
-async fn the_resolvers_of_the_machine_are_followed() {
-    // Port 53 at addresses of this process alone.
+async fn resolv_conf_changes_are_picked_up() {
+    // Port 53 on loopback addresses unique to this process.
     let [.., high, low] = std::process::id().to_be_bytes();
     let at = |last: u8| SocketAddr::from(([127, high.max(1), low, last], 53));
     let first = resolver(at(1), [192, 0, 2, 1]).await;
     let (Ok(_), Ok((_, asked))) = (first, resolver(at(2), [192, 0, 2, 2]).await) else {
-        println!("skipped: port 53 is not for this user");
+        println!("skipped: this user cannot bind port 53");
         return;
     };
     let dir = tempfile::tempdir().unwrap();
@@ -99,13 +99,13 @@ async fn the_resolvers_of_the_machine_are_followed() {
     server.until("known.example. A", "192.0.2.1").await;
     write(2);
     let begin = Instant::now();
-    // What was asked before is remembered, so it has to be another name each time.
+    // Responses are cached, so each query needs a new name.
     for number in 0.. {
         server.ask(&format!("unknown{number}.example. A")).await;
         if asked.load(Ordering::SeqCst) > 0 {
             break;
         }
-        assert!(begin.elapsed() < DEADLINE, "the other resolver is not asked");
+        assert!(begin.elapsed() < DEADLINE, "the new resolver receives no queries");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert_eq!(text(&server.ask("known.example. A").await), "192.0.2.1");

@@ -1,0 +1,67 @@
+//! DNS zone snapshot on disk, loaded by the stand-in process and by the next daemon.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::Shared;
+use crate::zone::ZoneSnapshot;
+
+/// Minimum interval between writes. The snapshot may lag by this much.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Maximum size of a snapshot, in bytes.
+const BYTES_MAX: u64 = 256 << 20;
+
+/// Loads the last snapshot. An unreadable file only delays startup, because the zone is rebuilt from the API server.
+pub(crate) fn load(path: &Path) -> Option<ZoneSnapshot> {
+    let file = io::Read::take(std::fs::File::open(path).ok()?, BYTES_MAX);
+    serde_json::from_reader(io::BufReader::new(file))
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "failed to load the DNS zone snapshot"))
+        .ok()
+}
+
+/// Returns the data of the `kube-dns` ConfigMap that [`save_custom`] wrote last.
+pub(crate) fn load_custom(path: &Path) -> Option<BTreeMap<String, String>> {
+    serde_json::from_slice(&std::fs::read(path.with_extension("custom.json")).ok()?).ok()
+}
+
+/// Writes the data of the `kube-dns` ConfigMap next to the zone snapshot.
+pub(crate) async fn save_custom(path: &Path, data: BTreeMap<String, String>) {
+    let path = path.with_extension("custom.json");
+    let written = tokio::task::spawn_blocking(move || {
+        path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+        write(path, &data)
+    });
+    if let Ok(Err(error)) = written.await {
+        tracing::warn!(%error, "failed to save the DNS configuration");
+    }
+}
+
+/// Rewrites the snapshot when the zone changes. Never returns.
+pub(crate) async fn save_on_change(path: &Path, shared: &Shared) {
+    let mut written = None;
+    loop {
+        shared.changed.notified().await;
+        let (serial, snapshot) = {
+            let zone = shared.zone.read();
+            (
+                Some(zone.serial),
+                (written != Some(zone.serial)).then(|| zone.snapshot()),
+            )
+        };
+        let Some(snapshot) = snapshot.flatten() else { continue };
+        let to = path.to_owned();
+        match tokio::task::spawn_blocking(move || write(to, &snapshot)).await {
+            Ok(Err(error)) => tracing::warn!(path = %path.display(), %error, "failed to save the DNS zone snapshot"),
+            _ => written = serial,
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+}
+
+fn write(path: PathBuf, snapshot: &impl serde::Serialize) -> io::Result<()> {
+    let new = path.with_extension("new");
+    std::fs::write(&new, serde_json::to_vec(snapshot)?)?;
+    std::fs::rename(new, path)
+}
