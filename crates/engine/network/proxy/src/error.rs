@@ -1,13 +1,13 @@
-//! What can go wrong.
+//! Errors of the proxy.
 
-/// Why Services or network policies are not in force.
+/// A failure to enforce Services or NetworkPolicies.
 #[derive(Debug, thiserror::Error)]
 pub enum ProxyError {
-    /// The kernel's packet filter can't be used.
+    /// An nftables operation failed.
     #[error(transparent)]
     Filter(#[from] engenho_nft::Error),
-    /// The proxy ended while a pod waited for its policies.
-    #[error("the network policies of pod {pod} are not in force: the proxy on this node has stopped")]
+    /// The proxy stopped while a pod was waiting for its NetworkPolicies.
+    #[error("failed to enforce the NetworkPolicies of pod {pod}: the proxy on this node has stopped")]
     Stopped {
         /// `namespace/name`
         pod: String,

@@ -18,11 +18,11 @@ use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-/// Open connections that share one limit, at most. Others wait.
+/// Maximum number of open connections that share one semaphore. Further connections wait.
 pub const CONNECTIONS_MAX: usize = 128;
-/// Time that a connection may take, from its first byte to the last.
+/// Maximum lifetime of a connection.
 const CONNECTION_DEADLINE: Duration = Duration::from_secs(5);
-/// Connections that wait to be accepted, at most.
+/// Listen backlog.
 const BACKLOG: i32 = 64;
 /// Delay after a failure to accept a connection.
 const ACCEPT_RETRY: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 /// A response with its whole body.
 pub type Response = hyper::Response<Full<Bytes>>;
 
-/// Listens on one address. The unspecified IPv6 address takes IPv4 too.
+/// Listens on one address. The unspecified IPv6 address also accepts IPv4.
 pub fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let socket = Socket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
     if address.is_ipv6() {

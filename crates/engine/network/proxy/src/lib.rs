@@ -1,42 +1,46 @@
-//! Services and network policies as packet filter rules.
+//! kube-proxy replacement and NetworkPolicy enforcement with nftables.
 //!
-//! [`Proxy::start`] follows the cluster and keeps two tables of this machine's packet filter: `engenho-services` leads what is
-//! sent to a Service to one of its endpoints, `engenho-policies` holds back what the NetworkPolicies of this machine's pods
-//! don't allow. The kernel does the rest, so rules stay in force while the daemon is away: when it is back, it goes on from
-//! what it finds. [`reset`] takes everything away.
+//! [`Proxy::start`] watches the cluster and maintains two nftables tables. `engenho-services` DNATs Service traffic to
+//! an endpoint. `engenho-policies` drops traffic that the NetworkPolicies of this node's pods do not allow. The data
+//! path is in the kernel, so rules stay in force while the daemon is down, and a restarted daemon adopts them.
+//! [`reset`] removes everything.
 //!
-//! A change of one object is a small transaction, however much there is: its owner claims pieces of a table, and only pieces
-//! that nobody claimed before, or nobody claims any more, come and go.
+//! A change to one API object is a small transaction, whatever the cluster's size. Each Service or pod claims the
+//! nftables objects that it needs, and only newly claimed or no longer claimed objects are added or deleted.
 //!
-//! | what | where |
+//! | part | path |
 //! |---|---|
-//! | the way in | `proxy.rs` |
-//! | objects of the API, as small as they can be kept | `watch.rs`, `services/facts.rs`, `policies/facts.rs` |
-//! | which endpoints get the traffic of a Service | `services/endpoints.rs` (chooses), `services/plan.rs`, `services/layout.rs` (rules) |
-//! | health of Services for load balancers | `services/health.rs` |
+//! | entry point | `proxy.rs` |
+//! | watches, and compact forms of API objects | `watch.rs`, `services/info.rs`, `policies/info.rs` |
+//! | endpoint selection and Service rules | `services/endpoints.rs`, `services/plan.rs`, `services/layout.rs` |
+//! | cleanup of stale UDP conntrack entries | `services/conntrack.rs` |
+//! | `healthCheckNodePort` for load balancers | `services/health.rs` |
 //! | kube-proxy's `/healthz`, `/livez` and `/proxyMode` | `healthz.rs` |
-//! | what a pod's policies let through | `policies/rules.rs` (one pod), `policies/group.rs` (whom), `policies/state.rs` |
-//! | what a table should hold, and bringing it there | `ledger.rs` (decides), `keeper.rs` (does) |
+//! | NetworkPolicy rules | `policies/rules.rs` (one pod), `policies/group.rs` (peers), `policies/state.rs` |
+//! | desired state of a table, and syncing it to the kernel | `desired.rs`, `syncer.rs` |
 
+mod compat;
+mod counted_set;
+mod desired;
+#[cfg(test)]
+mod desired_tests;
 mod error;
-mod figures;
 mod healthz;
 mod http;
-mod keeper;
-mod ledger;
-#[cfg(test)]
-mod ledger_tests;
 #[cfg(test)]
 mod model;
 mod policies;
 mod pool;
 mod proxy;
 mod ranges;
-mod roster;
 mod services;
-mod turns;
+mod stats;
+mod syncer;
+mod ticker;
 mod watch;
 
+#[allow(deprecated)]
+pub use compat::{Figures, TableFigures};
 pub use error::ProxyError;
-pub use figures::{Figures, TableFigures};
 pub use proxy::{NodePorts, Proxy, ProxyOptions, probe, reset};
+pub use stats::{ProxyStats, TableStats};

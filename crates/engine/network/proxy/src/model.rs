@@ -1,18 +1,18 @@
-//! A table as the kernel would have it, for tests: takes changes, or panics where the kernel would refuse them, and leads
-//! packets through its rules.
+//! In-memory model of an nftables table, for tests. It applies changes, panics where the kernel would reject them, and
+//! evaluates packets against its rules.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_nft::{
-    Chain, Element, Expression, Header, Hook, Is, Meta, Name, Protocol, Reach, Register, Set, Side, Target, Tracked,
-    Value, Verdict, Version, steps,
+    Chain, CompareOp, ConntrackKey, Element, Expression, Extent, Header, Hook, Meta, Name, Protocol, Register, Set,
+    Side, Target, Value, Verdict, Version, steps,
 };
 
-use crate::ledger::{Changes, Ledger, Place};
+use crate::desired::{Changes, DesiredState, ObjectKey};
 
-/// A table.
+/// A simulated nftables table.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Model {
     sets: BTreeMap<Name, (Arc<Set>, BTreeMap<Box<[u8]>, Element>)>,
@@ -25,30 +25,30 @@ pub struct Packet {
     pub source: IpAddr,
     pub destination: SocketAddr,
     pub protocol: Protocol,
-    /// What is random for it.
+    /// The value that `numgen random` draws for this packet.
     pub roll: u32,
-    /// It leaves with the node's address.
+    /// True if the packet was masqueraded.
     pub masqueraded: bool,
     pub mark: u32,
 }
 
-/// Why a packet doesn't arrive.
+/// The reason why a packet was not delivered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lost {
     Dropped,
     Refused,
 }
 
-/// What a rule has decided.
+/// The outcome of a matching rule.
 enum Done {
     Verdict(Verdict),
     Translated,
     Refused,
 }
 
-/// How a chain ends.
+/// The outcome of a chain.
 enum End {
-    /// On with the next rule, or back to where the chain was jumped to from.
+    /// Continue with the next rule, or return to the calling chain.
     Next,
     Accepted,
     Lost(Lost),
@@ -77,7 +77,7 @@ impl Packet {
     }
 }
 
-/// What a rule has loaded.
+/// The registers of one rule evaluation.
 struct Registers([u8; 64]);
 
 impl Registers {
@@ -104,27 +104,30 @@ impl Registers {
 }
 
 impl Model {
-    /// Brings it to what the ledger says, and lets the ledger know.
-    pub fn sync(&mut self, ledger: &mut Ledger) -> Changes {
-        let changes = ledger.changes();
+    /// Applies the pending changes and marks them as committed.
+    pub fn sync(&mut self, desired: &mut DesiredState) -> Changes {
+        let changes = desired.changes();
         self.apply(&changes);
-        ledger.done();
-        assert!(ledger.changes().is_empty());
+        desired.done();
+        assert!(desired.changes().is_empty());
         changes
     }
 
     fn apply(&mut self, changes: &Changes) {
         for (set, elements) in &changes.gone {
-            let (_, held) = self.sets.get_mut(set).expect("a set whose elements go");
+            let (_, held) = self.sets.get_mut(set).expect("the set of a deleted element exists");
             for element in elements {
-                assert!(held.remove(&element.key).is_some(), "an element of {set} isn't there");
+                assert!(
+                    held.remove(&element.key).is_some(),
+                    "deleted element of {set} does not exist"
+                );
             }
         }
         for (set, constant) in &changes.sets {
             let constant = constant.iter().flat_map(|elements| elements.iter());
             let elements = constant.map(|element| (element.key.clone(), element.clone())).collect();
             let before = self.sets.insert(set.name.clone(), (set.clone(), elements));
-            assert!(before.is_none(), "set {} is there already", set.name);
+            assert!(before.is_none(), "set {} already exists", set.name);
         }
         for chain in &changes.chains {
             let before = self.chains.insert(chain.name.clone(), chain.clone());
@@ -139,27 +142,27 @@ impl Model {
             let (_, held) = self.sets.get_mut(set).unwrap_or_else(|| panic!("no set {set}"));
             for element in elements {
                 let before = held.insert(element.key.clone(), element.as_ref().clone());
-                assert!(before.is_none(), "an element of {set} is there already");
+                assert!(before.is_none(), "added element of {set} already exists");
             }
         }
         self.check();
     }
 
-    /// Removes what nobody claims any more.
-    pub fn sweep(&mut self, ledger: &mut Ledger) {
-        for place in ledger.idle() {
-            let gone = match place {
-                Place::Set(name) => self.sets.remove(name).is_some(),
-                Place::Chain(name) => self.chains.remove(name).is_some(),
-                Place::Element(..) => false,
+    /// Deletes the unclaimed chains and sets.
+    pub fn sweep(&mut self, desired: &mut DesiredState) {
+        for object_key in desired.idle() {
+            let gone = match object_key {
+                ObjectKey::Set(name) => self.sets.remove(name).is_some(),
+                ObjectKey::Chain(name) => self.chains.remove(name).is_some(),
+                ObjectKey::Element(..) => false,
             };
-            assert!(gone, "{place:?} can't be removed");
+            assert!(gone, "{object_key:?} can't be removed");
         }
-        ledger.swept();
+        desired.swept();
         self.check();
     }
 
-    /// Everything that is led to has to be there.
+    /// Asserts that every referenced chain and set exists.
     fn check(&self) {
         let verdicts = self.sets.values().flat_map(|(_, elements)| elements.values());
         let verdicts = verdicts.filter_map(|element| match &element.target {
@@ -173,8 +176,8 @@ impl Model {
         for step in steps.clone() {
             if let Expression::Lookup { set, .. }
             | Expression::Map { map: set, .. }
-            | Expression::Decide { map: set, .. }
-            | Expression::Write { set, .. } = step
+            | Expression::VerdictMap { map: set, .. }
+            | Expression::Dynset { set, .. } = step
             {
                 assert!(self.sets.contains_key(set), "no set {set}");
             }
@@ -190,12 +193,13 @@ impl Model {
         }
     }
 
-    /// How many elements a set has.
+    /// Returns the number of elements in a set.
     pub fn elements(&self, set: &str) -> usize {
         self.sets.get(set).map_or(0, |(_, elements)| elements.len())
     }
 
-    /// Leads a packet through a node with these addresses of its own. What it sends itself comes from one of them.
+    /// Passes a packet through the hooks of a node with the addresses `own`. A packet from one of them is locally
+    /// generated.
     pub fn send(&self, own: &[IpAddr], packet: &Packet) -> Result<Packet, Lost> {
         let mut packet = packet.clone();
         let hook = |hook, packet: &mut Packet| self.hook(hook, own, packet);
@@ -243,7 +247,7 @@ impl Model {
         End::Next
     }
 
-    /// Takes the steps of a rule as far as they match.
+    /// Evaluates a rule's expressions until one does not match.
     fn rule(&self, steps: &[Expression], own: &[IpAddr], packet: &mut Packet) -> Option<Done> {
         let mut registers = Registers([0; 64]);
         for step in steps {
@@ -264,9 +268,9 @@ impl Model {
                     other => panic!("{other:?}"),
                 },
                 Expression::SetMark { from } => packet.mark = registers.number(*from),
-                Expression::Tracked {
+                Expression::Conntrack {
                     to,
-                    key: Tracked::State,
+                    key: ConntrackKey::State,
                 } => registers.put(*to, &steps::NEW.to_ne_bytes()),
                 Expression::AddressKind { to, of } => {
                     let address = match of {
@@ -284,8 +288,8 @@ impl Model {
                 Expression::Compare { from, is, value } => {
                     let same = registers.get(*from, value.len()) == value.as_slice();
                     let wanted = match is {
-                        Is::Equal => true,
-                        Is::Unequal => false,
+                        CompareOp::Equal => true,
+                        CompareOp::Unequal => false,
                         other => panic!("{other:?}"),
                     };
                     if same != wanted {
@@ -301,12 +305,12 @@ impl Model {
                     Some(Target::Bytes(bytes)) => registers.put(*to, bytes),
                     other => panic!("{other:?}"),
                 },
-                Expression::Decide { map, from } => match &self.find(map, &registers, *from)?.target {
+                Expression::VerdictMap { map, from } => match &self.find(map, &registers, *from)?.target {
                     Some(Target::Verdict(verdict)) => return Some(Done::Verdict(verdict.clone())),
                     other => panic!("{other:?}"),
                 },
                 Expression::Random { to, modulus } => registers.put(*to, &(packet.roll % modulus).to_ne_bytes()),
-                Expression::Translate {
+                Expression::Nat {
                     side: Side::Destination,
                     version,
                     address,
@@ -325,8 +329,8 @@ impl Model {
                 }
                 Expression::Verdict(verdict) => return Some(Done::Verdict(verdict.clone())),
                 Expression::Reject(_) => return Some(Done::Refused),
-                // Nobody is remembered, so each packet is the first of its client.
-                Expression::Write { .. } => {}
+                // Dynamic sets are not modelled, so each packet is its client's first.
+                Expression::Dynset { .. } => {}
                 other => panic!("{other:?}"),
             }
         }
@@ -341,10 +345,10 @@ impl Model {
             _ => lengths.clone().map(|length| length.next_multiple_of(4)).sum(),
         };
         let key = registers.get(from, length);
-        elements.values().find(|element| match &element.reach {
-            Reach::Key => *element.key == *key,
-            Reach::To(last) => *element.key <= *key && *key <= **last,
-            Reach::EachTo(last) => {
+        elements.values().find(|element| match &element.extent {
+            Extent::Key => *element.key == *key,
+            Extent::To(last) => *element.key <= *key && *key <= **last,
+            Extent::EachTo(last) => {
                 let mut at = 0;
                 lengths.clone().all(|length| {
                     let field = at..at + length;

@@ -1,12 +1,12 @@
-//! One copy of what many objects have in common, such as the labels of the pods of a Deployment.
+//! Interner for values that many objects share, such as the labels of a Deployment's pods.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Below so many values nobody looks for those that aren't used any more.
+/// Minimum pool size at which unused values are collected.
 const SWEEP_MIN: usize = 256;
 
-/// Values that are shared.
+/// A pool of interned values.
 #[derive(Debug)]
 pub struct Pool<T> {
     values: BTreeSet<Arc<T>>,
@@ -23,7 +23,7 @@ impl<T: Ord> Default for Pool<T> {
 }
 
 impl<T: Ord> Pool<T> {
-    /// The copy that all share.
+    /// Returns the shared copy of `value`.
     pub fn share(&mut self, value: T) -> Arc<T> {
         if let Some(known) = self.values.get(&value) {
             return known.clone();
@@ -43,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn equal_values_are_one_and_unused_ones_go() {
+    fn equal_values_are_shared_and_unused_ones_collected() {
         let mut pool = Pool::default();
         let kept: Vec<_> = (0..10).map(|number| pool.share(number)).collect();
         assert!(Arc::ptr_eq(&kept[3], &pool.share(3)));

@@ -1,9 +1,10 @@
-//! The way in: starts what keeps the rules of this node.
+//! Entry point of the proxy: starts the watches and the sync loops for Services and NetworkPolicies.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_nft::{Protocol, Table, Version};
+use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 use kube::Client;
 use kube::runtime::watcher::Config;
@@ -12,97 +13,96 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::figures::Shared;
 use crate::healthz::ProxyHealth;
-use crate::keeper::Keeper;
-use crate::policies::{self, Follower, Message, Waiting};
+use crate::policies::{self, Message, PodWatches, Waiting};
 use crate::services::health::HealthPorts;
 use crate::services::layout::Layout;
-use crate::services::{self, Here, Services};
-use crate::turns::WAITING_MAX;
-use crate::watch::{Fact, Update, follow};
-use crate::{Figures, ProxyError};
+use crate::services::{self, LocalNode, Services};
+use crate::stats::SharedStats;
+use crate::syncer::TableSyncer;
+use crate::ticker::QUEUE_CAPACITY;
+use crate::watch::{CompactObject, Update, follow};
+use crate::{ProxyError, ProxyStats};
 
-/// Slices that lead to no address of a Service, or whose Service others take care of.
+/// Label selector that excludes the EndpointSlices of headless Services and of Services handled by another proxy.
 const SLICES: &str = "!service.kubernetes.io/headless,!service.kubernetes.io/service-proxy-name";
 
-/// What the proxy of a node has to know.
+/// Options of a node's proxy.
 pub struct ProxyOptions {
-    /// Reads Services, EndpointSlices, Nodes, NetworkPolicies, Pods and Namespaces of the whole cluster.
+    /// Client that watches Services, EndpointSlices, Nodes, NetworkPolicies, Pods and Namespaces in the whole cluster.
     pub client: Client,
-    /// The name of this machine's Node.
+    /// Name of this host's Node.
     pub node_name: String,
-    /// Addresses of this machine. Those in the status of its Node count as soon as there are some.
+    /// Addresses of this host. The addresses in the Node's status replace them once there are any.
     pub node_addresses: Vec<IpAddr>,
-    /// Where the pods of the whole cluster are. What comes from elsewhere to a Service gets this machine's address on its way
-    /// to an endpoint, so that answers find back.
+    /// The cluster's pod CIDRs. Service traffic from other sources is masqueraded, so that replies return through this
+    /// node.
     pub pod_cidrs: Vec<IpNet>,
-    /// Addresses of Services that this machine serves itself, such as that of the cluster's DNS. A Service with endpoints goes
-    /// before.
+    /// Service IPs that this node serves itself, such as the cluster DNS IP. A Service with endpoints takes precedence.
     pub local_addresses: Vec<IpAddr>,
-    /// Where the ports of Services are open that are the same on each node.
+    /// Addresses on which NodePorts are open, like kube-proxy's `--nodeport-addresses`.
     pub node_ports: NodePorts,
     /// Leaves Services to another proxy, and removes their rules.
     pub without_services: bool,
     /// Leaves NetworkPolicies to another plugin, and removes their rules.
     pub without_policies: bool,
-    /// Ends everything. Rules stay.
+    /// Stops all tasks. The rules stay in the kernel.
     pub stop: CancellationToken,
 }
 
-/// The addresses of a node at which `nodePort`s are open.
+/// The node addresses on which NodePorts are open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodePorts {
     /// All but loopback addresses.
     All,
-    /// Those in these networks.
+    /// Only addresses in these CIDRs.
     Only(Vec<IpNet>),
 }
 
-/// Services and network policies of this machine. Cheap to clone.
+/// Handle of this node's Service proxy and NetworkPolicy enforcement. Cheap to clone.
 #[derive(Clone)]
 pub struct Proxy {
     policies: Sender<Message>,
     without_policies: bool,
-    figures: Arc<Shared>,
+    stats: Arc<SharedStats>,
     tasks: TaskTracker,
 }
 
 impl Proxy {
-    /// Begins to follow the cluster. The rules are those of the network namespace in which this is called; what a former run
-    /// has left there stays in force until the cluster has said what there is.
+    /// Starts watching the cluster and syncing the rules of the current network namespace. Rules from an earlier run
+    /// stay in force until the initial lists complete.
     ///
     /// # Errors
-    /// The packet filter can't be used at all. What fails later is tried again.
+    /// nftables is unavailable. Later failures are retried.
     ///
     /// # Panics
     /// Outside of a tokio runtime.
     pub fn start(options: ProxyOptions) -> Result<Self, ProxyError> {
         let open = |table: &str, is_disabled: bool| match is_disabled {
             true => engenho_nft::remove(&Table::inet(table)).map(|()| None),
-            false => Keeper::open(table).map(Some),
+            false => TableSyncer::open(table).map(Some),
         };
         let services = open(services::TABLE, options.without_services)?;
         let policies = open(policies::TABLE, options.without_policies)?;
-        let (messages, receiver) = mpsc::channel(WAITING_MAX);
+        let (messages, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let proxy = Self {
             policies: messages,
             without_policies: options.without_policies,
-            figures: Arc::default(),
+            stats: Arc::default(),
             tasks: TaskTracker::new(),
         };
         if let Some(policies) = policies {
-            proxy.keep_policies(&options, policies, receiver);
+            proxy.spawn_policies(&options, policies, receiver);
         }
         if let Some(services) = services {
-            proxy.keep_services(options, services);
+            proxy.spawn_services(options, services);
         }
         proxy.tasks.close();
         Ok(proxy)
     }
 
-    fn keep_services(&self, options: ProxyOptions, keeper: Keeper) {
-        let (changes, receiver) = mpsc::channel(WAITING_MAX);
+    fn spawn_services(&self, options: ProxyOptions, syncer: TableSyncer) {
+        let (changes, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let node = Config::default().fields(&format!("metadata.name={}", options.node_name));
         self.follow(&options, Config::default(), services::Change::Service, &changes);
         self.follow(
@@ -117,15 +117,15 @@ impl Proxy {
             pods: options.pod_cidrs,
             node_ports: options.node_ports,
         };
-        let here = Here {
+        let local_node = LocalNode {
             addresses: options.node_addresses,
             served: options.local_addresses,
             zone: None,
         };
         let worker = services::Worker {
-            services: Services::new(layout, here),
-            keeper,
-            figures: self.figures.clone(),
+            services: Services::new(layout, local_node),
+            syncer,
+            stats: self.stats.clone(),
         };
         let health = ProxyHealth::new();
         let (serving, stop) = (health.clone().serve(), options.stop.clone());
@@ -134,13 +134,13 @@ impl Proxy {
             .spawn(services::run(worker, receiver, ports, health, options.stop));
     }
 
-    fn keep_policies(&self, options: &ProxyOptions, keeper: Keeper, messages: Receiver<Message>) {
+    fn spawn_policies(&self, options: &ProxyOptions, syncer: TableSyncer, messages: Receiver<Message>) {
         let wrap = |update| Message::Change(policies::Change::Policy(update));
         self.follow(options, Config::default(), wrap, &self.policies);
-        let follower = Follower::new(options.client.clone(), options.node_name.clone(), self.policies.clone());
-        let worker = policies::Worker::new(keeper, self.figures.clone());
+        let watches = PodWatches::new(options.client.clone(), options.node_name.clone(), self.policies.clone());
+        let worker = policies::Worker::new(syncer, self.stats.clone());
         self.tasks
-            .spawn(policies::run(worker, messages, follower, options.stop.clone()));
+            .spawn(policies::run(worker, messages, watches, options.stop.clone()));
     }
 
     fn follow<T, M>(
@@ -150,7 +150,7 @@ impl Proxy {
         wrap: impl Fn(Update<T>) -> M + Send + Sync + 'static,
         updates: &Sender<M>,
     ) where
-        T: Fact + Send + Sync + 'static,
+        T: CompactObject + Send + Sync + 'static,
         T::Object:
             kube::Resource<DynamicType = ()> + Clone + serde::de::DeserializeOwned + std::fmt::Debug + Send + 'static,
         M: Send + 'static,
@@ -162,60 +162,68 @@ impl Proxy {
         });
     }
 
-    /// To be called between the network of a pod of this node and its first container: returns when the pod's network policies
-    /// are in force. That may take until the API answers, so give it a deadline.
+    /// Waits until a local pod's NetworkPolicies are enforced. Call it after attaching the pod and before starting its
+    /// first container. It may wait for the API server, so apply a timeout.
     ///
     /// # Errors
-    /// The proxy ends.
-    pub async fn isolate(&self, namespace: &str, name: &str, addresses: &[IpAddr]) -> Result<(), ProxyError> {
-        if self.without_policies {
-            return Ok(());
-        }
-        let pod = format!("{namespace}/{name}");
-        let (done, settled) = oneshot::channel();
-        let waiting = Waiting {
-            pod: pod.as_str().into(),
-            addresses: addresses.to_vec(),
-            done,
-        };
-        if self.policies.send(Message::Waiting(waiting)).await.is_ok() && settled.await.is_ok() {
-            return Ok(());
-        }
-        Err(ProxyError::Stopped { pod })
+    /// The proxy has stopped.
+    pub fn isolate<'a>(
+        &'a self,
+        namespace: &'a str,
+        name: &'a str,
+        addresses: &'a [IpAddr],
+    ) -> BoxFuture<'a, Result<(), ProxyError>> {
+        Box::pin(async move {
+            if self.without_policies {
+                return Ok(());
+            }
+            let pod = format!("{namespace}/{name}");
+            let (done, settled) = oneshot::channel();
+            let waiting = Waiting {
+                pod: pod.as_str().into(),
+                addresses: addresses.to_vec(),
+                done,
+            };
+            if self.policies.send(Message::Waiting(waiting)).await.is_ok() && settled.await.is_ok() {
+                return Ok(());
+            }
+            Err(ProxyError::Stopped { pod })
+        })
     }
 
-    /// How much there is, and what keeping it takes.
-    pub fn figures(&self) -> Figures {
-        self.figures.read()
+    /// Returns the current statistics.
+    pub fn stats(&self) -> ProxyStats {
+        self.stats.read()
     }
 
-    /// Waits until everything has ended after the stop.
+    /// Waits until all tasks have ended after a stop.
     pub async fn stopped(self) {
         self.tasks.wait().await;
     }
 }
 
-/// Makes the rules that all Services share in the present network namespace, which should be one that is thrown away.
+/// Probes kernel support by installing the base Service rules in the current network namespace, which should be a
+/// scratch one.
 ///
 /// # Errors
-/// What the kernel lacks for them: nftables, address translation or connection tracking.
+/// The kernel lacks nftables, NAT or conntrack.
 pub fn probe() -> Result<(), ProxyError> {
-    let mut keeper = Keeper::open(services::TABLE)?;
+    let mut syncer = TableSyncer::open(services::TABLE)?;
     let layout = Layout {
         pods: Vec::new(),
         node_ports: NodePorts::All,
     };
-    keeper.ledger.claim(&Default::default(), 0, layout.pieces());
-    keeper.rebuild()?;
-    keeper.netlink.flows(Version::ALL[0], Protocol::Udp)?;
+    syncer.desired.claim(&Default::default(), 0, layout.nft_objects());
+    syncer.rebuild()?;
+    syncer.netlink.flows(Version::ALL[0], Protocol::Udp)?;
     Ok(())
 }
 
-/// Removes all rules of Services, network policies and host ports in the present network namespace. For a node that leaves
-/// for good; fine if there are none. Blocks for the kernel's work.
+/// Removes all rules of Services, NetworkPolicies and host ports from the current network namespace, for a node that is
+/// removed permanently. Succeeds if there are none. Blocking.
 ///
 /// # Errors
-/// The first thing that couldn't be removed. The others are gone nevertheless.
+/// Returns the first failure. The other tables are still removed.
 pub fn reset() -> Result<(), ProxyError> {
     let removed = [
         engenho_nft::remove(&Table::inet(services::TABLE)),

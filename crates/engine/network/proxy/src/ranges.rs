@@ -1,4 +1,7 @@
-//! Ranges of addresses: networks joined, others cut out of them, as sets of the packet filter want them.
+//! IP ranges for nftables interval sets: union and subtraction of CIDRs.
+//!
+//! Inputs are `ipnet` CIDRs. The results are arbitrary intervals, which `ipnet` cannot represent in one value, and set
+//! names are digests of them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -6,9 +9,9 @@ use std::sync::Arc;
 use engenho_nft::{Element, Set, Version};
 use ipnet::IpNet;
 
-use crate::ledger::Piece;
+use crate::desired::NftObject;
 
-/// Addresses of one version as numbers, from the first to the last, both included.
+/// An inclusive range of addresses of one IP family, as numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Range {
     pub first: u128,
@@ -16,7 +19,7 @@ pub struct Range {
 }
 
 impl Range {
-    /// The addresses of a network.
+    /// Returns the range of a CIDR.
     pub fn of(net: &IpNet) -> Self {
         Self {
             first: number(net.network()),
@@ -25,7 +28,7 @@ impl Range {
     }
 }
 
-/// An address as a number.
+/// Converts an address to a number.
 fn number(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()),
@@ -41,13 +44,13 @@ fn bytes(version: Version, number: u128) -> Vec<u8> {
     }
 }
 
-/// The addresses of one version that are in any of these networks: in order, none twice, as few ranges as possible.
+/// Returns the union of the CIDRs of one IP family, as a minimal sorted list of disjoint ranges.
 pub fn of_nets<'a>(nets: impl IntoIterator<Item = &'a IpNet>, version: Version) -> Vec<Range> {
     let nets = nets.into_iter().filter(|net| Version::of(net.addr()) == version);
     join(nets.map(Range::of).collect())
 }
 
-/// Joins ranges that overlap or touch.
+/// Merges overlapping and adjacent ranges.
 pub fn join(mut ranges: Vec<Range>) -> Vec<Range> {
     ranges.sort_unstable();
     let mut joined: Vec<Range> = Vec::with_capacity(ranges.len());
@@ -60,7 +63,7 @@ pub fn join(mut ranges: Vec<Range>) -> Vec<Range> {
     joined
 }
 
-/// What is left of a range without others, which have to be [joined](join).
+/// Subtracts `others`, which must be [merged](join), from a range.
 pub fn without(range: Range, others: &[Range]) -> Vec<Range> {
     let mut left = Vec::new();
     let mut first = Some(range.first);
@@ -84,16 +87,16 @@ pub fn without(range: Range, others: &[Range]) -> Vec<Range> {
     left
 }
 
-/// The set that holds exactly these.
-pub fn piece(name: String, version: Version, ranges: &[Range]) -> Piece {
+/// Returns a constant interval set of these ranges.
+pub fn nft_object(name: String, version: Version, ranges: &[Range]) -> NftObject {
     let elements: Arc<[Element]> = ranges
         .iter()
         .map(|range| Element::range(bytes(version, range.first), bytes(version, range.last)))
         .collect();
-    Piece::Constant(Arc::new(Set::new(name, &[version.field()]).of_ranges()), elements)
+    NftObject::Constant(Arc::new(Set::new(name, &[version.field()]).of_ranges()), elements)
 }
 
-/// A name for what is in a set, different for different ranges.
+/// Returns a digest of the ranges, for use in a set name.
 pub fn digest(ranges: &[Range]) -> String {
     let mut hasher = blake3::Hasher::new();
     for range in ranges {
@@ -103,7 +106,7 @@ pub fn digest(ranges: &[Range]) -> String {
     short(&hasher)
 }
 
-/// Enough of a digest that nobody finds two things with the same one.
+/// Returns the first 128 bits of a digest in hex, enough to resist collisions.
 pub fn short(hasher: &blake3::Hasher) -> String {
     hasher.finalize().to_hex()[..32].to_owned()
 }
@@ -126,23 +129,23 @@ mod tests {
     }
 
     proptest! {
-        /// As sets of the packet filter want them: in order, with something between each two.
+        /// nftables interval sets need sorted, non-adjacent ranges.
         #[test]
-        fn joined_ranges_hold_the_same(ranges in prop::collection::vec(range(), 0..8)) {
+        fn join_preserves_membership(ranges in prop::collection::vec(range(), 0..8)) {
             let joined = join(ranges.clone());
             prop_assert!((0..90).all(|number| has(&joined, number) == has(&ranges, number)));
             prop_assert!(joined.windows(2).all(|pair| pair[0].last + 1 < pair[1].first));
         }
 
         #[test]
-        fn what_is_cut_out_is_gone(range in range(), others in prop::collection::vec(range(), 0..8)) {
+        fn subtraction_removes_exactly_the_excluded_addresses(range in range(), others in prop::collection::vec(range(), 0..8)) {
             let left = without(range, &join(others.clone()));
             prop_assert!((0..90).all(|number| has(&left, number) == (has(&[range], number) && !has(&others, number))));
         }
     }
 
     #[test]
-    fn everything_is_a_range_too() {
+    fn whole_address_space_does_not_overflow() {
         let all: IpNet = "::/0".parse().unwrap();
         let range = Range::of(&all);
         assert_eq!((range.first, range.last), (0, u128::MAX));

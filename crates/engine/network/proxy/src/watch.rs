@@ -1,4 +1,4 @@
-//! Follows objects of the API and passes on what counts of them.
+//! Informers of the proxy: watch API objects and forward a compact form of each.
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -11,66 +11,66 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::Sender;
 
-use crate::ledger::Owner;
+use crate::desired::Owner;
 
-/// What counts of an object.
-pub trait Fact: Sized + PartialEq {
+/// The compact form of an API object, with only the fields that the proxy uses.
+pub trait CompactObject: Sized + PartialEq {
     type Object;
-    /// What facts of this kind have in common.
+    /// State shared between conversions, such as interners.
     type Shared: Default + Send;
 
-    /// Reads it on the node of this name. Nothing if the object doesn't matter.
+    /// Converts an object for the node named `node`. Returns `None` if the object is irrelevant.
     fn new(object: Self::Object, node: &str, shared: &mut Self::Shared) -> Option<Self>;
 
-    /// `namespace/name`, or the name of what is in no namespace.
+    /// Returns `namespace/name`, or the name of a cluster-scoped object.
     fn name(&self) -> &Owner;
 }
 
-/// A change of what is known of a kind.
+/// A change to the cached objects of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Update<T> {
-    /// These are all that there are.
+    /// A complete list, which replaces the cache.
     All(Vec<T>),
     One(T),
     Gone(Owner),
 }
 
-impl<T: Fact> Update<T> {
-    /// Brings what is known up to date. Tells of each object that differs what it was and what it is.
+impl<T: CompactObject> Update<T> {
+    /// Applies the update to `known`. Calls `changed` with the old and new value of each object that differs.
     pub fn apply(self, known: &mut BTreeMap<Owner, T>, mut changed: impl FnMut(&Owner, Option<&T>, Option<&T>)) {
-        let mut put = |known: &mut BTreeMap<Owner, T>, before: Option<T>, fact: T| {
-            let name = fact.name().clone();
-            if before.as_ref() != Some(&fact) {
-                changed(&name, before.as_ref(), Some(&fact));
+        let mut put = |known: &mut BTreeMap<Owner, T>, before: Option<T>, compact: T| {
+            let name = compact.name().clone();
+            if before.as_ref() != Some(&compact) {
+                changed(&name, before.as_ref(), Some(&compact));
             }
-            known.insert(name, fact);
+            known.insert(name, compact);
         };
         match self {
-            Self::All(facts) => {
+            Self::All(objects) => {
                 let mut before = std::mem::take(known);
-                for fact in facts {
-                    let before = before.remove(fact.name());
-                    put(known, before, fact);
+                for compact in objects {
+                    let before = before.remove(compact.name());
+                    put(known, before, compact);
                 }
-                for (name, fact) in before {
-                    changed(&name, Some(&fact), None);
+                for (name, compact) in before {
+                    changed(&name, Some(&compact), None);
                 }
             }
-            Self::One(fact) => {
-                let before = known.remove(fact.name());
-                put(known, before, fact);
+            Self::One(compact) => {
+                let before = known.remove(compact.name());
+                put(known, before, compact);
             }
             Self::Gone(name) => {
-                if let Some(fact) = known.remove(&name) {
-                    changed(&name, Some(&fact), None);
+                if let Some(compact) = known.remove(&name) {
+                    changed(&name, Some(&compact), None);
                 }
             }
         }
     }
 }
 
-/// Sends on how objects change until the receiver is gone or the future is dropped. While the API is away nothing comes, so
-/// what is known stays; when it is back all objects come at once.
+/// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent, so
+/// caches keep their content. A relist arrives as one update.
 pub async fn follow<T, M>(
     client: Client,
     config: Config,
@@ -78,7 +78,7 @@ pub async fn follow<T, M>(
     wrap: impl Fn(Update<T>) -> M,
     updates: Sender<M>,
 ) where
-    T: Fact,
+    T: CompactObject,
     T::Object: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
     <T::Object as Resource>::DynamicType: Default,
 {
@@ -96,7 +96,7 @@ pub async fn follow<T, M>(
             Ok(Event::InitApply(object)) => {
                 let name = name_of(&object);
                 match T::new(object, &node, &mut shared) {
-                    Some(fact) => all.insert(name, fact),
+                    Some(compact) => all.insert(name, compact),
                     None => all.remove(&name),
                 };
                 continue;
@@ -113,9 +113,9 @@ pub async fn follow<T, M>(
             Err(error) => {
                 let kind = T::Object::kind(&Default::default()).into_owned();
                 if failing {
-                    tracing::debug!(kind, %error, "objects can't be followed yet");
+                    tracing::debug!(kind, %error, "failed to watch resource again; retrying");
                 } else {
-                    tracing::warn!(kind, %error, "objects can't be followed, rules stay as they are");
+                    tracing::warn!(kind, %error, "failed to watch resource; keeping the current nftables rules");
                 }
                 failing = true;
                 continue;

@@ -1,36 +1,38 @@
-//! Pods that a rule names by their labels, as a set of addresses that follows them.
+//! Peer groups: the pods that a NetworkPolicy rule selects, kept as an nftables set of their IPs.
 
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::selector::{Labels, Selector};
 use engenho_nft::{Field, Name, Protocol, Set, Value, Version};
 
-use super::facts::{PodFacts, namespace_of};
+use super::info::{PodInfo, namespace_of};
+use crate::counted_set::Key;
 use crate::ranges;
-use crate::roster::Key;
 
-/// Pods by namespace and labels.
+/// A peer's namespace and pod selectors.
+///
+/// Set names are hashes of the `Debug` form, so renaming this type or its fields renames sets in the kernel.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PodPeer {
     pub namespaces: Namespaces,
     pub pods: Selector,
 }
 
-/// Where the pods are.
+/// The namespaces of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Namespaces {
     One(Box<str>),
-    /// Those with such labels.
+    /// Namespaces that match a `namespaceSelector`.
     Selected(Selector),
 }
 
-/// Pods that are any of several peers. Policies that name the same pods share a group.
+/// The pods that match any of several peers. Policies with the same peers share a group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub peers: BTreeSet<PodPeer>,
-    /// Only what they have at a port of this name. The elements are then address, protocol and port.
+    /// Restricts the group to a named port. Elements are then address, protocol and port.
     pub port: Option<(Protocol, Box<str>)>,
-    /// The sets for each version of IP. Their names say what the group is.
+    /// Set names for IPv4 and IPv6, derived from the peers and the port.
     sets: [Name; 2],
 }
 
@@ -47,7 +49,7 @@ impl Group {
         }
     }
 
-    /// All pods of the cluster that have a port of this name.
+    /// Returns the group of all pods in the cluster that have this named port.
     pub fn with_port(protocol: Protocol, name: &str) -> Self {
         let everything = Selector::of_labels(&Labels::new());
         let all = PodPeer {
@@ -57,7 +59,7 @@ impl Group {
         Self::new(BTreeSet::from([all]), Some((protocol, name.into())))
     }
 
-    /// The name of the set for a version of IP.
+    /// Returns the set's name for an IP family.
     pub fn name(&self, version: Version) -> &Name {
         match version {
             Version::V4 => &self.sets[0],
@@ -65,7 +67,7 @@ impl Group {
         }
     }
 
-    /// The set for a version of IP.
+    /// Returns the set's definition for an IP family.
     pub fn set(&self, version: Version) -> Set {
         let address = version.field();
         match self.port {
@@ -74,16 +76,16 @@ impl Group {
         }
     }
 
-    /// Whether it is a matter of the labels of namespaces.
+    /// Returns whether membership depends on namespace labels.
     pub fn selects_namespaces(&self) -> bool {
         self.peers
             .iter()
             .any(|peer| matches!(peer.namespaces, Namespaces::Selected(_)))
     }
 
-    /// The elements that a pod is there by. `namespace` has the labels of its namespace; one that isn't known is in no
-    /// group that asks for them.
-    pub fn elements(&self, pod: &PodFacts, namespace: Option<&Labels>) -> Vec<(&Name, Key)> {
+    /// Returns the set elements that a pod contributes. `namespace` holds its namespace's labels; an unknown namespace
+    /// matches no `namespaceSelector`.
+    pub fn elements(&self, pod: &PodInfo, namespace: Option<&Labels>) -> Vec<(&Name, Key)> {
         if !self.peers.iter().any(|peer| peer.selects(pod, namespace)) {
             return Vec::new();
         }
@@ -113,7 +115,7 @@ impl Group {
 }
 
 impl PodPeer {
-    fn selects(&self, pod: &PodFacts, namespace: Option<&Labels>) -> bool {
+    fn selects(&self, pod: &PodInfo, namespace: Option<&Labels>) -> bool {
         let here = match &self.namespaces {
             Namespaces::One(name) => **name == *namespace_of(&pod.name),
             Namespaces::Selected(selector) => namespace.is_some_and(|labels| selector.matches(labels)),

@@ -1,32 +1,32 @@
-//! The table of network policies.
+//! Layout of the nftables table `engenho-policies`.
 //!
-//! Maps lead from the address of an isolated pod to a chain that lets through what its policies allow and drops the rest. Pods
-//! with the same policies share one. There is nothing in the table for pods that no policy isolates.
+//! Verdict maps send an isolated pod's traffic to a chain that returns for allowed traffic and drops the rest. Pods
+//! with the same policies share a chain. Pods that no policy isolates have no entries.
 //!
-//! | map or set | its keys | what they lead to |
+//! | map or set | key | value |
 //! |---|---|---|
-//! | `ingress`, `egress` | address of an isolated pod of this node | its chain |
-//! | `itself` | the same address twice | |
+//! | `ingress`, `egress` | IP of an isolated local pod | jump to its chain |
+//! | `itself` | that IP twice, for hairpin traffic | |
 //! | `pods-...`, `ports-of-...` | see [`Group`](super::group::Group) | |
-//! | `blocks-...`, `ports-...` | ranges that rules name | |
+//! | `blocks-...`, `ports-...` | `ipBlock` and port ranges | |
 //!
-//! All but the last exist twice, ending in `4` and `6` for the version of IP.
+//! All but `ports-...` exist once per IP family, with the suffix `4` or `6`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_nft::{
-    Base, Chain, Element, Expression, Hook, Kind, Name, Register, Rule, Set, Side, Tracked, Value, Verdict, Version,
-    join, priority, steps,
+    Base, Chain, ChainType, ConntrackKey, Element, Expression, Hook, Name, Register, Rule, Set, Side, Value, Verdict,
+    Version, join, priority, steps,
 };
 
-use super::facts::Direction;
-use crate::ledger::Piece;
+use super::info::Direction;
+use crate::desired::NftObject;
 
 pub const FIRST: Register = Register::new(0);
 
 impl Direction {
-    /// `ingress` or `egress`, as names begin.
+    /// Returns `ingress` or `egress`, the prefix of map and chain names.
     pub fn name(self) -> &'static str {
         match self {
             Self::Ingress => "ingress",
@@ -34,7 +34,7 @@ impl Direction {
         }
     }
 
-    /// Which end of a packet the isolated pod is.
+    /// Returns the side of a packet that is the isolated pod.
     fn side(self) -> Side {
         match self {
             Self::Ingress => Side::Destination,
@@ -42,7 +42,7 @@ impl Direction {
         }
     }
 
-    /// Which end its peer is.
+    /// Returns the side of a packet that is the peer.
     pub fn peer(self) -> Side {
         match self {
             Self::Ingress => Side::Source,
@@ -59,8 +59,8 @@ fn itself(version: Version) -> Name {
     format!("itself-{version}").into()
 }
 
-/// What is in the table as long as any pod is isolated.
-pub fn pieces() -> Vec<Piece> {
+/// Returns the base chain and sets, which exist while any pod is isolated.
+pub fn nft_objects() -> Vec<NftObject> {
     let sets = Version::ALL.into_iter().flat_map(|version| {
         let address = version.field();
         [
@@ -70,19 +70,19 @@ pub fn pieces() -> Vec<Piece> {
         ]
     });
     let forward = Base {
-        kind: Kind::Filter,
+        kind: ChainType::Filter,
         hook: Hook::Forward,
         priority: priority::FILTER,
     };
     let chain = Chain::base("pods", forward, rules()).stamped();
-    sets.map(|set| Piece::Set(Arc::new(set)))
-        .chain([Piece::Chain(Arc::new(chain))])
+    sets.map(|set| NftObject::Set(Arc::new(set)))
+        .chain([NftObject::Chain(Arc::new(chain))])
         .collect()
 }
 
 fn rules() -> Vec<Rule> {
     let accept = || Expression::Verdict(Verdict::Accept);
-    let answers = steps::tracked(Tracked::State, steps::ESTABLISHED | steps::RELATED, FIRST);
+    let answers = steps::tracked(ConntrackKey::State, steps::ESTABLISHED | steps::RELATED, FIRST);
     let mut rules = vec![Rule::new(answers.into_iter().chain([accept()]))];
     for version in Version::ALL {
         let to_itself = [
@@ -96,9 +96,9 @@ fn rules() -> Vec<Rule> {
             accept(),
         ];
         rules.push(Rule::new(version.matches(FIRST).into_iter().chain(to_itself)));
-        // What goes from one pod of this node to another has to pass both.
+        // Traffic between two local pods must pass both the egress and the ingress chain.
         for direction in [Direction::Egress, Direction::Ingress] {
-            let decide = Expression::Decide {
+            let decide = Expression::VerdictMap {
                 map: direction.map(version),
                 from: FIRST,
             };
@@ -109,16 +109,16 @@ fn rules() -> Vec<Rule> {
     rules
 }
 
-/// Leads the traffic of an isolated pod to its chain.
-pub fn isolated(direction: Direction, address: IpAddr, chain: &Name, pod: &str) -> Piece {
+/// Returns the verdict map element that sends an isolated pod's traffic to its chain.
+pub fn isolated(direction: Direction, address: IpAddr, chain: &Name, pod: &str) -> NftObject {
     let element = Element::new(Value::Address(address).bytes())
         .with_verdict(Verdict::Jump(chain.clone()))
         .comment(pod);
-    Piece::Element(direction.map(Version::of(address)), Arc::new(element))
+    NftObject::Element(direction.map(Version::of(address)), Arc::new(element))
 }
 
-/// Lets a pod talk to itself, whatever its policies say.
-pub fn talks_to_itself(address: IpAddr) -> Piece {
+/// Returns the element that allows a pod's traffic to itself, regardless of its policies.
+pub fn talks_to_itself(address: IpAddr) -> NftObject {
     let twice = [Value::Address(address), Value::Address(address)];
-    Piece::Element(itself(Version::of(address)), Arc::new(Element::new(join(&twice))))
+    NftObject::Element(itself(Version::of(address)), Arc::new(Element::new(join(&twice))))
 }

@@ -1,11 +1,10 @@
-//! Network policies: who may talk to the pods of this node, and to whom they may talk.
+//! NetworkPolicy enforcement with nftables, for the ingress and egress of this node's pods.
 //!
-//! They are enforced where packets of pods pass this node, in both directions, after Services have been replaced by their
-//! endpoints. What the node itself sends to its pods, such as probes, and what they send to the node, isn't looked at.
-//! Answers pass. An address that several pods had one after the other belongs to the latest.
+//! Policies are enforced in the forward hook, after Service DNAT. Traffic between the node and its pods, such as
+//! probes, is not filtered. Replies are allowed. A reused IP belongs to the latest pod that has it.
 
-pub mod facts;
 mod group;
+pub mod info;
 mod layout;
 mod rules;
 mod run;
@@ -13,8 +12,8 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use run::{Follower, Message, Waiting, Worker, run};
+pub use run::{Message, PodWatches, Waiting, Worker, run};
 pub use state::Change;
 
-/// The table of the packet filter.
+/// Name of the nftables table.
 pub const TABLE: &str = "engenho-policies";

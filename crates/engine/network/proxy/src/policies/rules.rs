@@ -1,31 +1,31 @@
-//! From the policies that isolate a pod to the chain that its traffic has to pass.
+//! Compilation of a pod's NetworkPolicies into an nftables chain.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_nft::{Chain, Element, Expression, Field, Name, Protocol, Rule, Set, Value, Verdict, Version, join, steps};
 
-use super::facts::{Allowed, Direction, PodFacts, PolicyFacts, Port};
 use super::group::Group;
+use super::info::{Direction, PodInfo, PolicyInfo, PolicyRule, Port};
 use super::layout::FIRST;
-use crate::ledger::Piece;
+use crate::desired::NftObject;
 use crate::ranges;
 
-/// What isolates a pod in one direction.
+/// The nftables objects that isolate a pod in one direction.
 #[derive(Debug)]
 pub struct Isolation {
     pub chain: Name,
-    /// The chain and the sets that it looks into.
-    pub pieces: Vec<Piece>,
-    /// Those of the sets that follow pods.
+    /// The chain and the sets that it references.
+    pub nft_objects: Vec<NftObject>,
+    /// The peer groups whose sets the chain references.
     pub groups: Vec<Arc<Group>>,
 }
 
-/// Numbers of ports by protocol, from the first to the last.
+/// Inclusive port ranges, each with its protocol.
 type Numbers = BTreeSet<(Protocol, u16, u16)>;
 
-/// What the policies that select a pod make of its traffic in a direction. Nothing if none of them is about it.
-pub fn isolate(direction: Direction, pod: &PodFacts, policies: &[&PolicyFacts]) -> Option<Isolation> {
+/// Compiles the policies that select a pod, for one direction. Returns `None` if none applies to that direction.
+pub fn isolate(direction: Direction, pod: &PodInfo, policies: &[&PolicyInfo]) -> Option<Isolation> {
     let mut about = policies
         .iter()
         .filter_map(|policy| Some((policy, policy.allowed(direction)?)))
@@ -49,15 +49,15 @@ pub fn isolate(direction: Direction, pod: &PodFacts, policies: &[&PolicyFacts]) 
 
 struct Writer<'a> {
     direction: Direction,
-    pod: &'a PodFacts,
+    pod: &'a PodInfo,
     versions: BTreeSet<Version>,
     rules: Vec<Rule>,
-    sets: BTreeMap<Name, Piece>,
+    sets: BTreeMap<Name, NftObject>,
     groups: BTreeMap<Name, Arc<Group>>,
 }
 
 impl Writer<'_> {
-    fn allow(&mut self, policy: &str, rule: &Allowed) {
+    fn allow(&mut self, policy: &str, rule: &PolicyRule) {
         let Some(ports) = &rule.ports else {
             return self.allow_peers(policy, rule, &[]);
         };
@@ -67,7 +67,7 @@ impl Writer<'_> {
             self.allow_peers(policy, rule, &look);
         }
         for (protocol, name) in names {
-            // What a name means at an address that is no pod's nobody knows.
+            // A named port has no meaning for an IP that is not a pod's.
             let group = match &rule.peers {
                 None => Group::with_port(protocol, name),
                 Some(peers) if peers.pods.is_empty() => continue,
@@ -77,7 +77,7 @@ impl Writer<'_> {
         }
     }
 
-    /// Numbers of ports, and names that are different ports for different peers.
+    /// Splits ports into numeric ranges and named ports that must be resolved per peer.
     fn resolve<'p>(&self, ports: &'p [Port]) -> (Numbers, BTreeSet<(Protocol, &'p str)>) {
         let (mut numbers, mut names) = (Numbers::new(), BTreeSet::new());
         for port in ports {
@@ -88,7 +88,7 @@ impl Writer<'_> {
                 Port::Named(protocol, name) if self.direction == Direction::Egress => {
                     names.insert((*protocol, &**name));
                 }
-                // The pod itself is talked to.
+                // For ingress, the name refers to a port of the isolated pod.
                 Port::Named(protocol, name) => {
                     let own = self
                         .pod
@@ -102,7 +102,7 @@ impl Writer<'_> {
         (numbers, names)
     }
 
-    fn allow_peers(&mut self, policy: &str, rule: &Allowed, then: &[Expression]) {
+    fn allow_peers(&mut self, policy: &str, rule: &PolicyRule, then: &[Expression]) {
         let Some(peers) = &rule.peers else {
             return self.let_through(policy, then.iter().cloned());
         };
@@ -115,7 +115,7 @@ impl Writer<'_> {
                 let set = format!("blocks-{}-{version}", ranges::digest(ranges));
                 let steps = self.look_for_peer(version, &set.as_str().into(), false, then);
                 self.sets
-                    .insert(set.as_str().into(), ranges::piece(set, version, ranges));
+                    .insert(set.as_str().into(), ranges::nft_object(set, version, ranges));
                 self.let_through(policy, steps);
             }
         }
@@ -126,18 +126,19 @@ impl Writer<'_> {
         for version in self.versions.clone() {
             let name = group.name(version).clone();
             let steps = self.look_for_peer(version, &name, group.port.is_some(), then);
-            self.sets.insert(name, Piece::Roster(Arc::new(group.set(version))));
+            self.sets
+                .insert(name, NftObject::CountedSet(Arc::new(group.set(version))));
             self.let_through(policy, steps);
         }
         self.groups.insert(group.name(Version::V4).clone(), group);
     }
 
-    /// Matches if the other end is in a set, by its address or with `port` by address, protocol and port.
+    /// Matches if the peer is in a set: by address, or with `port` by address, protocol and port.
     fn look_for_peer(&self, version: Version, set: &Name, port: bool, then: &[Expression]) -> Vec<Expression> {
         let mut steps: Vec<Expression> = version.matches(FIRST).into();
         steps.push(version.load(self.direction.peer(), FIRST));
         if port {
-            // Packets without ports end here.
+            // Packets without ports stop matching here.
             steps.extend(steps::load_port(FIRST.after(version.registers())));
         }
         steps.push(Expression::Lookup {
@@ -149,7 +150,7 @@ impl Writer<'_> {
         steps
     }
 
-    /// Matches if the packet goes to one of these ports.
+    /// Matches if the destination port is in one of these ranges.
     fn look_for_ports(&mut self, numbers: &Numbers) -> Vec<Expression> {
         let numbers = join_numbers(numbers);
         let mut hasher = blake3::Hasher::new();
@@ -163,7 +164,8 @@ impl Writer<'_> {
         let elements: Arc<[Element]> = numbers.iter().map(element).collect();
         let name: Name = format!("ports-{}", ranges::short(&hasher)).into();
         let set = Set::new(name.clone(), &[Field::Protocol, Field::Port]).of_ranges();
-        self.sets.insert(name.clone(), Piece::Constant(Arc::new(set), elements));
+        self.sets
+            .insert(name.clone(), NftObject::Constant(Arc::new(set), elements));
         let lookup = Expression::Lookup {
             set: name,
             from: FIRST,
@@ -188,16 +190,16 @@ impl Writer<'_> {
         let mut hasher = blake3::Hasher::new();
         hasher.update(&bytes);
         let name: Name = format!("{}-{}", self.direction.name(), ranges::short(&hasher)).into();
-        let chain = Piece::Chain(Arc::new(Chain::new(name.clone(), self.rules).stamped()));
+        let chain = NftObject::Chain(Arc::new(Chain::new(name.clone(), self.rules).stamped()));
         Isolation {
             chain: name,
-            pieces: self.sets.into_values().chain([chain]).collect(),
+            nft_objects: self.sets.into_values().chain([chain]).collect(),
             groups: self.groups.into_values().collect(),
         }
     }
 }
 
-/// The same ports as ranges that don't touch.
+/// Merges overlapping and adjacent port ranges.
 fn join_numbers(numbers: &Numbers) -> Vec<(Protocol, u16, u16)> {
     let mut joined: Vec<(Protocol, u16, u16)> = Vec::new();
     for &(protocol, first, last) in numbers {

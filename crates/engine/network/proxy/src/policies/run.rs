@@ -1,4 +1,4 @@
-//! Keeps the rules of network policies as the cluster says, and tells pods when theirs are in force.
+//! NetworkPolicy sync loop. It also notifies starting pods once their policies are enforced.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -11,66 +11,71 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::state::{Change, Policies};
-use crate::figures::Shared;
-use crate::keeper::Keeper;
-use crate::ledger::Owner;
-use crate::turns::{Turn, Turns};
+use crate::desired::Owner;
+use crate::stats::SharedStats;
+use crate::syncer::TableSyncer;
+use crate::ticker::{ResyncTicker, Wakeup};
 use crate::watch::follow;
 
-/// Only these pods have an address that policies are about.
+/// Field selector for the pods whose IPs are subject to NetworkPolicies.
 const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed";
 
-/// What there is to look at.
+/// An input of the sync loop.
 #[derive(Debug)]
 pub enum Message {
     Change(Change),
     Waiting(Waiting),
 }
 
-/// A pod of this node whose containers wait until its policies are in force.
+/// A local pod whose containers wait until its policies are enforced.
 #[derive(Debug)]
 pub struct Waiting {
     /// `namespace/name`
     pub pod: Owner,
-    /// Those that it has just got.
+    /// The IPs that the pod was just assigned.
     pub addresses: Vec<IpAddr>,
     pub done: oneshot::Sender<()>,
 }
 
-/// What is known of policies, and the table with their rules.
+/// The NetworkPolicy cache and the syncer of its table.
 pub struct Worker {
     policies: Policies,
-    keeper: Keeper,
+    syncer: TableSyncer,
     waiting: Vec<Waiting>,
-    figures: Arc<Shared>,
+    stats: Arc<SharedStats>,
 }
 
-/// Follows pods and namespaces as long as there are policies.
-pub struct Follower {
+/// The Pod and Namespace watches, which run only while there are NetworkPolicies.
+pub struct PodWatches {
     pub client: kube::Client,
     pub node: String,
     pub messages: Sender<Message>,
     running: Option<(u32, [AbortOnDropHandle<()>; 2])>,
 }
 
-/// Runs until `stop`. Rules stay.
-pub async fn run(mut worker: Worker, mut messages: Receiver<Message>, mut follower: Follower, stop: CancellationToken) {
-    let mut turns = Turns::new(worker.keeper.check_in());
-    while let Some(turn) = turns.next(&mut messages, &stop).await {
-        let checked = matches!(turn, Turn::Check);
+/// Runs until `stop`. The rules stay in the kernel.
+pub async fn run(
+    mut worker: Worker,
+    mut messages: Receiver<Message>,
+    mut watches: PodWatches,
+    stop: CancellationToken,
+) {
+    let mut ticker = ResyncTicker::new(worker.syncer.check_in());
+    while let Some(wakeup) = ticker.next(&mut messages, &stop).await {
+        let checked = matches!(wakeup, Wakeup::Resync);
         let work = move || {
-            worker.work(turn);
+            worker.work(wakeup);
             worker
         };
         let Some(back) = run_blocking(work).await else { return };
         worker = back;
-        follower.follow(worker.policies.follows());
-        turns.check_in(worker.keeper.check_in(), checked);
+        watches.follow(worker.policies.watch_generation());
+        ticker.check_in(worker.syncer.check_in(), checked);
     }
 }
 
-impl Follower {
-    /// Follows nothing yet.
+impl PodWatches {
+    /// Starts no watch yet.
     pub fn new(client: kube::Client, node: String, messages: Sender<Message>) -> Self {
         Self {
             client,
@@ -80,62 +85,62 @@ impl Follower {
         }
     }
 
-    fn follow(&mut self, time: Option<u32>) {
-        if self.running.as_ref().map(|(time, _)| *time) == time {
+    fn follow(&mut self, generation: Option<u32>) {
+        if self.running.as_ref().map(|(generation, _)| *generation) == generation {
             return;
         }
-        self.running = time.map(|time| {
+        self.running = generation.map(|generation| {
             let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
-            let wrap = move |update| Message::Change(Change::Pod(time, update));
+            let wrap = move |update| Message::Change(Change::Pod(generation, update));
             let pods = follow(client, Config::default().fields(PODS), node, wrap, messages);
             let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
-            let wrap = move |update| Message::Change(Change::Namespace(time, update));
+            let wrap = move |update| Message::Change(Change::Namespace(generation, update));
             let namespaces = follow(client, Config::default(), node, wrap, messages);
             let handles = [tokio::spawn(Box::pin(pods)), tokio::spawn(Box::pin(namespaces))];
-            (time, handles.map(AbortOnDropHandle::new))
+            (generation, handles.map(AbortOnDropHandle::new))
         });
     }
 }
 
 impl Worker {
-    /// Nothing is known yet.
-    pub fn new(keeper: Keeper, figures: Arc<Shared>) -> Self {
+    /// Starts with an empty cache.
+    pub fn new(syncer: TableSyncer, stats: Arc<SharedStats>) -> Self {
         Self {
             policies: Policies::default(),
-            keeper,
+            syncer,
             waiting: Vec::new(),
-            figures,
+            stats,
         }
     }
 
-    /// Blocks for the kernel's work.
-    fn work(&mut self, turn: Turn<Message>) {
-        let check = matches!(turn, Turn::Check);
+    /// Handles one wakeup. Blocking.
+    fn work(&mut self, wakeup: Wakeup<Message>) {
+        let check = matches!(wakeup, Wakeup::Resync);
         if check {
             self.policies.check();
         }
-        if let Turn::Changes(messages) = turn {
+        if let Wakeup::Changes(messages) = wakeup {
             for message in messages {
                 let change = match message {
                     Message::Change(change) => change,
                     Message::Waiting(waiting) => {
-                        let told = Change::Told(waiting.pod.clone(), waiting.addresses.clone());
+                        let assigned = Change::AssignedIps(waiting.pod.clone(), waiting.addresses.clone());
                         self.waiting.push(waiting);
-                        told
+                        assigned
                     }
                 };
-                self.policies.apply(change, &mut self.keeper.ledger);
+                self.policies.apply(change, &mut self.syncer.desired);
             }
         }
-        // Who has given up needs no answer.
+        // Drop waiters that have given up.
         self.waiting.retain(|waiting| !waiting.done.is_closed());
         if self.policies.is_complete() {
-            self.policies.claim(&mut self.keeper.ledger);
-            let done = self.keeper.keep(check);
-            let table = self.keeper.figures;
-            self.figures.change(|figures| {
-                figures.policy_table = table;
-                (figures.policies, figures.isolated_pods) = self.policies.len();
+            self.policies.claim(&mut self.syncer.desired);
+            let done = self.syncer.reconcile(check);
+            let table = self.syncer.stats;
+            self.stats.change(|stats| {
+                stats.policy_table = table;
+                (stats.policies, stats.isolated_pods) = self.policies.len();
             });
             if !done {
                 return;
@@ -144,7 +149,7 @@ impl Worker {
         let policies = &self.policies;
         let settled = |waiting: &mut Waiting| policies.is_settled(&waiting.pod);
         for waiting in self.waiting.extract_if(.., settled) {
-            // It may have given up just now.
+            // The waiter may have just given up.
             let _ = waiting.done.send(());
         }
     }

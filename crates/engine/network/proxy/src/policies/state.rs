@@ -1,7 +1,7 @@
-//! What is known of policies and pods, and which pods have to be looked at again.
+//! Cache of NetworkPolicies, Pods and Namespaces, with tracking of the pods whose rules are out of date.
 //!
-//! Without policies pods and namespaces aren't followed. With them there is little of most pods: their addresses, and labels
-//! that they share with others. Rules are made for pods of this node only, and sets only of pods that these rules name.
+//! Pods and Namespaces are watched only while there are policies. For most pods only the IPs and interned labels are
+//! kept. Chains are generated only for local pods, and sets only for the peers that those chains reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
@@ -12,60 +12,60 @@ use std::sync::Arc;
 use engenho_apimachinery::selector::Labels;
 use engenho_nft::{Name, Version};
 
-use super::facts::{Direction, NamespaceFacts, PodFacts, PolicyFacts, namespace_of};
 use super::group::Group;
+use super::info::{Direction, NamespaceInfo, PodInfo, PolicyInfo, namespace_of};
 use super::{layout, rules};
-use crate::ledger::{Ledger, Owner, Piece};
+use crate::desired::{DesiredState, NftObject, Owner};
 use crate::watch::Update;
 
-/// What has changed. Pods and namespaces come with the number of the time that they are followed for.
+/// A change to the cache. Pod and Namespace updates carry the generation of the watch that produced them.
 #[derive(Debug)]
 pub enum Change {
-    Policy(Update<PolicyFacts>),
-    Pod(u32, Update<PodFacts>),
-    Namespace(u32, Update<NamespaceFacts>),
-    /// A pod of this node has just got these addresses. The API doesn't know them yet.
-    Told(Owner, Vec<IpAddr>),
+    Policy(Update<PolicyInfo>),
+    Pod(u32, Update<PodInfo>),
+    Namespace(u32, Update<NamespaceInfo>),
+    /// A local pod was just assigned these IPs, which are not in its status yet.
+    AssignedIps(Owner, Vec<IpAddr>),
 }
 
-/// Addresses that the API may not know yet.
+/// IPs assigned to a local pod that may not be in its status yet.
 #[derive(Debug)]
-struct Told {
+struct AssignedIps {
     addresses: Box<[IpAddr]>,
-    /// They are for the next pod of that name, as the present one is being deleted.
+    /// True if the IPs belong to the next pod of this name, because the current one is terminating.
     next: bool,
-    /// There was no such pod at the last check.
+    /// True if the pod did not exist at the last resync.
     lost: bool,
 }
 
-/// A group that some pod's rules name.
+/// A peer group, with the number of local pods whose rules reference it.
 #[derive(Debug)]
-struct Used {
+struct GroupUse {
     group: Arc<Group>,
     pods: usize,
 }
 
-/// All policies, and the pods that they are about.
+/// All NetworkPolicies, and the pods and namespaces that they may select.
 #[derive(Debug, Default)]
 pub struct Policies {
-    policies: BTreeMap<Owner, PolicyFacts>,
-    pods: BTreeMap<Owner, PodFacts>,
-    namespaces: BTreeMap<Owner, NamespaceFacts>,
-    /// Policies, pods and namespaces were all seen.
+    policies: BTreeMap<Owner, PolicyInfo>,
+    pods: BTreeMap<Owner, PodInfo>,
+    namespaces: BTreeMap<Owner, NamespaceInfo>,
+    /// Completion of the initial lists of policies, pods and namespaces.
     seen: [bool; 3],
-    /// How often pods and namespaces began to be followed.
-    time: u32,
-    told: BTreeMap<Owner, Told>,
-    /// Pods of this node to look at.
+    /// Generation of the Pod and Namespace watches, incremented each time they are stopped.
+    generation: u32,
+    assigned: BTreeMap<Owner, AssignedIps>,
+    /// Local pods whose rules must be regenerated.
     changed: BTreeSet<Owner>,
-    /// Isolated pods with their groups.
+    /// Isolated pods with their peer groups.
     isolated: BTreeMap<Owner, Vec<Arc<Group>>>,
-    used: BTreeMap<Name, Used>,
-    /// What is in the table for any isolated pod is claimed.
+    used: BTreeMap<Name, GroupUse>,
+    /// True if the base chain and sets are claimed.
     laid_out: bool,
 }
 
-/// The objects of a namespace.
+/// Iterates over the objects in a namespace.
 fn in_namespace<'a, T>(all: &'a BTreeMap<Owner, T>, namespace: &str) -> impl Iterator<Item = (&'a Owner, &'a T)> {
     let from = format!("{namespace}/");
     let range = (Bound::Included(from.as_str()), Bound::Unbounded);
@@ -76,35 +76,35 @@ fn in_namespace<'a, T>(all: &'a BTreeMap<Owner, T>, namespace: &str) -> impl Ite
 }
 
 impl Policies {
-    /// The time that pods and namespaces are followed for, or nothing if there is no policy that needs them.
-    pub fn follows(&self) -> Option<u32> {
-        (!self.policies.is_empty()).then_some(self.time)
+    /// Returns the generation of the Pod and Namespace watches, or `None` if no policy needs them.
+    pub fn watch_generation(&self) -> Option<u32> {
+        (!self.policies.is_empty()).then_some(self.generation)
     }
 
-    /// Whether all that there is was seen. Before, rules would come out wrong.
+    /// Returns whether all initial lists have completed. Rules generated earlier would be wrong.
     pub fn is_complete(&self) -> bool {
         self.seen[0] && (self.policies.is_empty() || self.seen == [true; 3])
     }
 
-    /// Takes in what has changed. Groups of the ledger follow at once, the rest with [`claim`](Self::claim).
-    pub fn apply(&mut self, change: Change, ledger: &mut Ledger) {
+    /// Applies a change. Peer sets are updated at once, everything else by [`claim`](Self::claim).
+    pub fn apply(&mut self, change: Change, desired: &mut DesiredState) {
         match change {
-            Change::Policy(update) => self.apply_policies(update, ledger),
-            Change::Pod(time, update) if self.follows() == Some(time) => {
+            Change::Policy(update) => self.apply_policies(update, desired),
+            Change::Pod(generation, update) if self.watch_generation() == Some(generation) => {
                 self.seen[1] |= matches!(update, Update::All(_));
-                self.apply_pods(update, ledger);
+                self.apply_pods(update, desired);
             }
-            Change::Namespace(time, update) if self.follows() == Some(time) => {
+            Change::Namespace(generation, update) if self.watch_generation() == Some(generation) => {
                 self.seen[2] |= matches!(update, Update::All(_));
-                self.apply_namespaces(update, ledger);
+                self.apply_namespaces(update, desired);
             }
-            // They were followed for policies that are gone.
+            // A late update from a watch that was stopped.
             Change::Pod(..) | Change::Namespace(..) => {}
-            Change::Told(pod, addresses) => self.tell(pod, addresses, ledger),
+            Change::AssignedIps(pod, addresses) => self.assign_ips(pod, addresses, desired),
         }
     }
 
-    fn apply_policies(&mut self, update: Update<PolicyFacts>, ledger: &mut Ledger) {
+    fn apply_policies(&mut self, update: Update<PolicyInfo>, desired: &mut DesiredState) {
         self.seen[0] |= matches!(update, Update::All(_));
         let before = self.policies.len();
         let mut namespaces = BTreeSet::new();
@@ -116,34 +116,34 @@ impl Policies {
             self.changed.extend(local.map(|(name, _)| name.clone()));
         }
         if self.policies.is_empty() && before > 0 {
-            self.let_all_go(ledger);
+            self.release_all(desired);
         }
     }
 
-    /// Forgets all pods, as there is no policy any more.
-    fn let_all_go(&mut self, ledger: &mut Ledger) {
+    /// Releases all claims and clears the caches, after the last policy is deleted.
+    fn release_all(&mut self, desired: &mut DesiredState) {
         for name in take(&mut self.isolated).into_keys() {
-            ledger.claim(&name, 0, []);
+            desired.claim(&name, 0, []);
         }
         for used in take(&mut self.used).into_values() {
             Version::ALL
                 .iter()
-                .for_each(|version| ledger.clear(used.group.name(*version)));
+                .for_each(|version| desired.clear(used.group.name(*version)));
         }
-        ledger.claim(&Owner::default(), i64::MIN, []);
+        desired.claim(&Owner::default(), i64::MIN, []);
         self.laid_out = false;
         self.pods.clear();
         self.namespaces.clear();
-        self.told.clear();
+        self.assigned.clear();
         self.changed.clear();
         (self.seen[1], self.seen[2]) = (false, false);
-        self.time += 1;
+        self.generation += 1;
     }
 
-    fn apply_pods(&mut self, update: Update<PodFacts>, ledger: &mut Ledger) {
+    fn apply_pods(&mut self, update: Update<PodInfo>, desired: &mut DesiredState) {
         let update = match update {
-            Update::All(pods) => Update::All(pods.into_iter().map(|pod| self.with_told(pod)).collect()),
-            Update::One(pod) => Update::One(self.with_told(pod)),
+            Update::All(pods) => Update::All(pods.into_iter().map(|pod| self.with_assigned_ips(pod)).collect()),
+            Update::One(pod) => Update::One(self.with_assigned_ips(pod)),
             Update::Gone(name) => Update::Gone(name),
         };
         let Self {
@@ -151,62 +151,66 @@ impl Policies {
             namespaces,
             used,
             changed,
-            told,
+            assigned,
             ..
         } = self;
         update.apply(pods, |name, before, now| {
             let labels = namespaces.get(namespace_of(name)).map(|namespace| &namespace.labels);
             for used in used.values() {
-                before.iter().for_each(|pod| leave(&used.group, pod, labels, ledger));
-                now.iter().for_each(|pod| join(&used.group, pod, labels, ledger));
+                before.iter().for_each(|pod| leave(&used.group, pod, labels, desired));
+                now.iter().for_each(|pod| join(&used.group, pod, labels, desired));
             }
             if before.into_iter().chain(now).any(|pod| pod.local) {
                 changed.insert(name.clone());
             }
             if now.is_none()
-                && let Some(of_next) = told.get_mut(name)
+                && let Some(of_next) = assigned.get_mut(name)
             {
                 if of_next.next {
                     of_next.next = false;
                 } else {
-                    told.remove(name);
+                    assigned.remove(name);
                 }
             }
         });
     }
 
-    /// The pod with the addresses that were told. The API may know older ones, or none.
-    fn with_told(&mut self, mut pod: PodFacts) -> PodFacts {
-        if let Some(told) = self.told.get(&pod.name).filter(|told| !told.next && pod.local) {
-            if told.addresses == pod.addresses {
-                self.told.remove(&pod.name);
+    /// Overrides a pod's IPs with the locally assigned ones. Its status may have older IPs, or none.
+    fn with_assigned_ips(&mut self, mut pod: PodInfo) -> PodInfo {
+        if let Some(assigned) = self
+            .assigned
+            .get(&pod.name)
+            .filter(|assigned| !assigned.next && pod.local)
+        {
+            if assigned.addresses == pod.addresses {
+                self.assigned.remove(&pod.name);
             } else {
-                pod.addresses.clone_from(&told.addresses);
+                pod.addresses.clone_from(&assigned.addresses);
             }
         }
         pod
     }
 
-    fn tell(&mut self, name: Owner, mut addresses: Vec<IpAddr>, ledger: &mut Ledger) {
-        if self.follows().is_none() && self.seen[0] {
+    fn assign_ips(&mut self, name: Owner, mut addresses: Vec<IpAddr>, desired: &mut DesiredState) {
+        if self.watch_generation().is_none() && self.seen[0] {
             return;
         }
         addresses.sort_unstable();
         addresses.dedup();
         let present = self.pods.get(&name).cloned();
-        let told = Told {
+        let assigned = AssignedIps {
             addresses: addresses.into(),
-            next: present.as_ref().is_some_and(|pod| pod.ending),
+            next: present.as_ref().is_some_and(|pod| pod.terminating),
             lost: false,
         };
-        let next = told.next;
-        self.told.insert(name, told);
+        let next = assigned.next;
+        self.assigned.insert(name, assigned);
         if let Some(pod) = present.filter(|_| !next) {
-            self.apply_pods(Update::One(pod), ledger);
+            self.apply_pods(Update::One(pod), desired);
         }
     }
 
-    fn apply_namespaces(&mut self, update: Update<NamespaceFacts>, ledger: &mut Ledger) {
+    fn apply_namespaces(&mut self, update: Update<NamespaceInfo>, desired: &mut DesiredState) {
         let Self {
             pods, namespaces, used, ..
         } = self;
@@ -221,31 +225,31 @@ impl Policies {
             }
             for (_, pod) in in_namespace(pods, name) {
                 for group in &groups {
-                    leave(group, pod, before.map(|namespace| &namespace.labels), ledger);
-                    join(group, pod, now.map(|namespace| &namespace.labels), ledger);
+                    leave(group, pod, before.map(|namespace| &namespace.labels), desired);
+                    join(group, pod, now.map(|namespace| &namespace.labels), desired);
                 }
             }
         });
     }
 
-    /// Lets the pods that have changed claim what they need.
-    pub fn claim(&mut self, ledger: &mut Ledger) {
+    /// Regenerates the claims of the pods that have changed.
+    pub fn claim(&mut self, desired: &mut DesiredState) {
         if !self.is_complete() {
             return;
         }
         for name in take(&mut self.changed) {
-            let (mut pieces, mut groups) = (Vec::new(), BTreeMap::new());
+            let (mut nft_objects, mut groups) = (Vec::new(), BTreeMap::new());
             let pod = self.pods.get(&name).filter(|pod| pod.local);
             if let Some(pod) = pod {
-                self.isolate(pod, &mut pieces, &mut groups);
+                self.isolate(pod, &mut nft_objects, &mut groups);
             }
-            // Who is being deleted may have given its address back already.
-            let precedence = i64::from(pod.is_some_and(|pod| pod.ending));
-            let isolated = !pieces.is_empty();
-            ledger.claim(&name, precedence, pieces);
-            groups.values().for_each(|group| self.take_group(group, ledger));
+            // A terminating pod loses conflicts, because its IP may already be reassigned.
+            let precedence = i64::from(pod.is_some_and(|pod| pod.terminating));
+            let isolated = !nft_objects.is_empty();
+            desired.claim(&name, precedence, nft_objects);
+            groups.values().for_each(|group| self.take_group(group, desired));
             for group in self.isolated.remove(&name).unwrap_or_default() {
-                self.drop_group(&group, ledger);
+                self.drop_group(&group, desired);
             }
             if isolated {
                 self.isolated.insert(name, groups.into_values().collect());
@@ -253,24 +257,28 @@ impl Policies {
         }
         if self.laid_out == self.isolated.is_empty() {
             self.laid_out = !self.laid_out;
-            let common = if self.laid_out { layout::pieces() } else { Vec::new() };
-            ledger.claim(&Owner::default(), i64::MIN, common);
+            let common = if self.laid_out {
+                layout::nft_objects()
+            } else {
+                Vec::new()
+            };
+            desired.claim(&Owner::default(), i64::MIN, common);
         }
     }
 
-    fn isolate(&self, pod: &PodFacts, pieces: &mut Vec<Piece>, groups: &mut BTreeMap<Name, Arc<Group>>) {
+    fn isolate(&self, pod: &PodInfo, nft_objects: &mut Vec<NftObject>, groups: &mut BTreeMap<Name, Arc<Group>>) {
         let policies = in_namespace(&self.policies, namespace_of(&pod.name)).map(|(_, policy)| policy);
-        let policies: Vec<&PolicyFacts> = policies.filter(|policy| policy.pods.matches(&pod.labels)).collect();
+        let policies: Vec<&PolicyInfo> = policies.filter(|policy| policy.pods.matches(&pod.labels)).collect();
         for direction in [Direction::Ingress, Direction::Egress] {
             let Some(isolation) = rules::isolate(direction, pod, &policies).filter(|_| !pod.addresses.is_empty())
             else {
                 continue;
             };
             for address in &pod.addresses {
-                pieces.push(layout::isolated(direction, *address, &isolation.chain, &pod.name));
-                pieces.push(layout::talks_to_itself(*address));
+                nft_objects.push(layout::isolated(direction, *address, &isolation.chain, &pod.name));
+                nft_objects.push(layout::talks_to_itself(*address));
             }
-            pieces.extend(isolation.pieces);
+            nft_objects.extend(isolation.nft_objects);
             groups.extend(
                 isolation
                     .groups
@@ -280,7 +288,7 @@ impl Policies {
         }
     }
 
-    fn take_group(&mut self, group: &Arc<Group>, ledger: &mut Ledger) {
+    fn take_group(&mut self, group: &Arc<Group>, desired: &mut DesiredState) {
         let name = group.name(Version::V4);
         if let Some(used) = self.used.get_mut(name) {
             used.pods += 1;
@@ -288,16 +296,16 @@ impl Policies {
         }
         for (name, pod) in &self.pods {
             let namespace = self.namespaces.get(namespace_of(name));
-            join(group, pod, namespace.map(|namespace| &namespace.labels), ledger);
+            join(group, pod, namespace.map(|namespace| &namespace.labels), desired);
         }
-        let used = Used {
+        let used = GroupUse {
             group: group.clone(),
             pods: 1,
         };
         self.used.insert(name.clone(), used);
     }
 
-    fn drop_group(&mut self, group: &Group, ledger: &mut Ledger) {
+    fn drop_group(&mut self, group: &Group, desired: &mut DesiredState) {
         let name = group.name(Version::V4);
         let Some(used) = self.used.get_mut(name) else { return };
         used.pods -= 1;
@@ -305,40 +313,40 @@ impl Policies {
             self.used.remove(name);
             Version::ALL
                 .iter()
-                .for_each(|version| ledger.clear(group.name(*version)));
+                .for_each(|version| desired.clear(group.name(*version)));
         }
     }
 
-    /// Whether a pod that waits has all that its policies say, once the table holds what is claimed.
+    /// Returns whether a waiting pod's policies are fully enforced once the current claims are committed.
     pub fn is_settled(&self, pod: &str) -> bool {
         let untouched = || in_namespace(&self.policies, namespace_of(pod)).next().is_none();
-        let known = || self.pods.get(pod).is_some_and(|pod| !pod.ending);
+        let known = || self.pods.get(pod).is_some_and(|pod| !pod.terminating);
         self.seen[0] && (untouched() || (self.is_complete() && known()))
     }
 
-    /// Forgets addresses of pods that never came. To be called now and then.
+    /// Drops assigned IPs of pods that never appeared. Call it at each resync.
     pub fn check(&mut self) {
         let pods = &self.pods;
-        self.told.retain(|name, told| {
+        self.assigned.retain(|name, assigned| {
             let lost = !pods.contains_key(name);
-            !(std::mem::replace(&mut told.lost, lost) && lost)
+            !(std::mem::replace(&mut assigned.lost, lost) && lost)
         });
     }
 
-    /// How many policies there are, and how many pods they isolate here.
+    /// Returns the number of policies and the number of isolated local pods.
     pub fn len(&self) -> (usize, usize) {
         (self.policies.len(), self.isolated.len())
     }
 }
 
-fn join(group: &Group, pod: &PodFacts, namespace: Option<&Labels>, ledger: &mut Ledger) {
+fn join(group: &Group, pod: &PodInfo, namespace: Option<&Labels>, desired: &mut DesiredState) {
     for (set, key) in group.elements(pod, namespace) {
-        ledger.add(set, key);
+        desired.add(set, key);
     }
 }
 
-fn leave(group: &Group, pod: &PodFacts, namespace: Option<&Labels>, ledger: &mut Ledger) {
+fn leave(group: &Group, pod: &PodInfo, namespace: Option<&Labels>, desired: &mut DesiredState) {
     for (set, key) in group.elements(pod, namespace) {
-        ledger.remove(set, key);
+        desired.remove(set, key);
     }
 }

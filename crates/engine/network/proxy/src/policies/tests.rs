@@ -1,4 +1,5 @@
-//! What policies let through, by the rules as the kernel would follow them, held against a plain reading of the policies.
+//! NetworkPolicy tests: the generated rules, evaluated by the nftables model, are compared with a reference
+//! implementation.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,23 +14,23 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::state::{Change, Policies};
-use crate::ledger::Ledger;
+use crate::desired::DesiredState;
 use crate::model::{Lost, Model, Packet};
-use crate::watch::{Fact, Update};
+use crate::watch::{CompactObject, Update};
 
-/// The node that the rules are for. It has no address in these tests.
+/// Name of the local node. It has no address in these tests.
 const NODE: &str = "here";
 
 fn read<T: serde::de::DeserializeOwned>(object: &Value) -> T {
     serde_json::from_value(object.clone()).unwrap()
 }
 
-fn update<T: Fact>(object: &Value) -> Update<T>
+fn update<T: CompactObject>(object: &Value) -> Update<T>
 where
     T::Object: serde::de::DeserializeOwned,
 {
     match T::new(read(object), NODE, &mut T::Shared::default()) {
-        Some(fact) => Update::One(fact),
+        Some(compact) => Update::One(compact),
         None => Update::Gone(name_of(object).into()),
     }
 }
@@ -43,32 +44,32 @@ fn name_of(object: &Value) -> String {
 }
 
 #[derive(Default)]
-struct Ground {
+struct Fixture {
     policies: Policies,
-    ledger: Ledger,
+    desired: DesiredState,
     model: Model,
     /// Objects by kind and name.
     objects: BTreeMap<(String, String), Value>,
 }
 
-impl Ground {
+impl Fixture {
     fn new(objects: &[Value]) -> Self {
-        let mut ground = Self::default();
-        ground
+        let mut fixture = Self::default();
+        fixture
             .policies
-            .apply(Change::Policy(Update::All(Vec::new())), &mut ground.ledger);
-        objects.iter().for_each(|object| ground.put(object));
-        ground
+            .apply(Change::Policy(Update::All(Vec::new())), &mut fixture.desired);
+        objects.iter().for_each(|object| fixture.put(object));
+        fixture
     }
 
-    /// Takes in an object as its watch would tell it, if anybody watched.
+    /// Applies an object as a watch event, if its kind is being watched.
     fn put(&mut self, object: &Value) {
         let kind = object["kind"].as_str().unwrap();
         self.objects.insert((kind.to_owned(), name_of(object)), object.clone());
-        let change = match (kind, self.policies.follows()) {
+        let change = match (kind, self.policies.watch_generation()) {
             ("NetworkPolicy", _) => Change::Policy(update(object)),
-            ("Pod", Some(time)) => Change::Pod(time, update(object)),
-            ("Namespace", Some(time)) => Change::Namespace(time, update(object)),
+            ("Pod", Some(generation)) => Change::Pod(generation, update(object)),
+            ("Namespace", Some(generation)) => Change::Namespace(generation, update(object)),
             _ => return,
         };
         self.apply(change);
@@ -76,20 +77,24 @@ impl Ground {
 
     fn remove(&mut self, kind: &str, name: &str) {
         self.objects.remove(&(kind.to_owned(), name.to_owned()));
-        let change = match (kind, self.policies.follows()) {
+        let change = match (kind, self.policies.watch_generation()) {
             ("NetworkPolicy", _) => Change::Policy(Update::Gone(name.into())),
-            ("Pod", Some(time)) => Change::Pod(time, Update::Gone(name.into())),
-            ("Namespace", Some(time)) => Change::Namespace(time, Update::Gone(name.into())),
+            ("Pod", Some(generation)) => Change::Pod(generation, Update::Gone(name.into())),
+            ("Namespace", Some(generation)) => Change::Namespace(generation, Update::Gone(name.into())),
             _ => return,
         };
         self.apply(change);
     }
 
     fn apply(&mut self, change: Change) {
-        let before = self.policies.follows();
-        self.policies.apply(change, &mut self.ledger);
-        if let Some(time) = self.policies.follows().filter(|_| self.policies.follows() != before) {
-            // The first policy: now everything is watched from the beginning.
+        let before = self.policies.watch_generation();
+        self.policies.apply(change, &mut self.desired);
+        if let Some(generation) = self
+            .policies
+            .watch_generation()
+            .filter(|_| self.policies.watch_generation() != before)
+        {
+            // The first policy starts the Pod and Namespace watches with a full list.
             let pods = self.all("Pod").filter_map(|pod| match update(pod) {
                 Update::One(pod) => Some(pod),
                 _ => None,
@@ -100,16 +105,16 @@ impl Ground {
                 other => panic!("{other:?}"),
             });
             let namespaces = Update::All(namespaces.collect());
-            self.policies.apply(Change::Pod(time, pods), &mut self.ledger);
+            self.policies.apply(Change::Pod(generation, pods), &mut self.desired);
             self.policies
-                .apply(Change::Namespace(time, namespaces), &mut self.ledger);
+                .apply(Change::Namespace(generation, namespaces), &mut self.desired);
         }
         self.sync();
     }
 
     fn sync(&mut self) {
-        self.policies.claim(&mut self.ledger);
-        self.model.sync(&mut self.ledger);
+        self.policies.claim(&mut self.desired);
+        self.model.sync(&mut self.desired);
     }
 
     fn all(&self, kind: &str) -> impl Iterator<Item = &Value> {
@@ -119,16 +124,16 @@ impl Ground {
             .map(|(_, object)| object)
     }
 
-    /// Whether a packet gets through the rules.
+    /// Returns whether the generated rules allow a packet.
     fn passes(&self, from: &str, to: &str, protocol: Protocol) -> bool {
         match self.model.send(&[], &Packet::new(from, to, protocol)) {
             Ok(_) => true,
             Err(Lost::Dropped) => false,
-            Err(Lost::Refused) => panic!("policies refuse nothing"),
+            Err(Lost::Refused) => panic!("policies drop packets and never reject them"),
         }
     }
 
-    /// Whether it should.
+    /// Returns whether the reference implementation allows a packet.
     fn should_pass(&self, from: &str, to: &str, protocol: Protocol) -> bool {
         let packet = Packet::new(from, to, protocol);
         let (source, destination) = (packet.source, packet.destination.ip());
@@ -186,7 +191,7 @@ impl Ground {
             if rules.into_iter().any(|(peers, ports)| {
                 let (peers, ports) = (peers.unwrap_or_default(), ports.unwrap_or_default());
                 let is_peer = |of: &NetworkPolicyPeer| self.is_peer(of, &namespace, peer, address);
-                // A name means something at pods only, whatever else is allowed.
+                // A named port matches only pod peers, whatever else the rule allows.
                 let named = |of: &NetworkPolicyPort| !ingress && matches!(of.port, Some(IntOrString::String(_)));
                 let is_named_peer = || {
                     let of_pods = |of: &&NetworkPolicyPeer| of.ip_block.is_none();
@@ -263,7 +268,7 @@ fn namespace(name: &str, labels: Value) -> Value {
     json!({"kind": "Namespace", "metadata": {"name": name, "labels": labels}})
 }
 
-/// A pod on this node if its address ends in an odd number.
+/// Builds a pod, which is local if its IP ends in an odd number.
 fn pod(namespace: &str, last: u8, labels: Value, web: u16) -> Value {
     let node = if last % 2 == 1 { NODE } else { "there" };
     json!({
@@ -291,94 +296,94 @@ fn two_namespaces() -> Vec<Value> {
 }
 
 #[test]
-fn nothing_is_in_the_table_without_policies() {
-    let mut ground = Ground::new(&two_namespaces());
-    assert_eq!(ground.model, Model::default());
-    assert!(ground.policies.follows().is_none() && ground.policies.is_settled("a/p1"));
-    ground.put(&policy("a", "deny", json!({}), json!({"policyTypes": ["Ingress"]})));
-    assert!(!ground.passes("10.1.0.2", "10.1.0.1:80", Protocol::Tcp));
-    ground.remove("NetworkPolicy", "a/deny");
-    assert!(ground.passes("10.1.0.2", "10.1.0.1:80", Protocol::Tcp));
-    ground.model.sweep(&mut ground.ledger);
-    assert_eq!(ground.model, Model::default());
-    assert!(ground.ledger.is_unclaimed());
+fn table_is_empty_without_policies() {
+    let mut fixture = Fixture::new(&two_namespaces());
+    assert_eq!(fixture.model, Model::default());
+    assert!(fixture.policies.watch_generation().is_none() && fixture.policies.is_settled("a/p1"));
+    fixture.put(&policy("a", "deny", json!({}), json!({"policyTypes": ["Ingress"]})));
+    assert!(!fixture.passes("10.1.0.2", "10.1.0.1:80", Protocol::Tcp));
+    fixture.remove("NetworkPolicy", "a/deny");
+    assert!(fixture.passes("10.1.0.2", "10.1.0.1:80", Protocol::Tcp));
+    fixture.model.sweep(&mut fixture.desired);
+    assert_eq!(fixture.model, Model::default());
+    assert!(fixture.desired.is_unclaimed());
 }
 
 #[test]
 fn rules_follow_pods_and_their_labels() {
-    let mut ground = Ground::new(&two_namespaces());
+    let mut fixture = Fixture::new(&two_namespaces());
     let from = json!([{"podSelector": {"matchLabels": {"app": "web"}}}]);
     let ingress = json!({"policyTypes": ["Ingress"], "ingress": [{"from": from, "ports": [{"port": "web"}]}]});
-    ground.put(&policy("a", "db", json!({"matchLabels": {"app": "db"}}), ingress));
-    let passes = |ground: &Ground, from| ground.passes(from, "10.1.0.1:80", Protocol::Tcp);
-    assert!(passes(&ground, "10.1.0.2") && passes(&ground, "10.1.0.3") && !passes(&ground, "10.1.0.4"));
-    assert!(!ground.passes("10.1.0.2", "10.1.0.1:81", Protocol::Tcp));
-    assert!(!ground.passes("10.1.0.2", "10.1.0.1:80", Protocol::Udp));
-    ground.put(&pod("a", 2, json!({"app": "other"}), 80));
-    assert!(!passes(&ground, "10.1.0.2"));
-    ground.put(&pod("a", 6, json!({"app": "web"}), 80));
-    assert!(passes(&ground, "10.1.0.6"));
-    ground.put(&pod("a", 1, json!({"app": "other"}), 80));
-    assert!(passes(&ground, "10.1.0.4"));
+    fixture.put(&policy("a", "db", json!({"matchLabels": {"app": "db"}}), ingress));
+    let passes = |fixture: &Fixture, from| fixture.passes(from, "10.1.0.1:80", Protocol::Tcp);
+    assert!(passes(&fixture, "10.1.0.2") && passes(&fixture, "10.1.0.3") && !passes(&fixture, "10.1.0.4"));
+    assert!(!fixture.passes("10.1.0.2", "10.1.0.1:81", Protocol::Tcp));
+    assert!(!fixture.passes("10.1.0.2", "10.1.0.1:80", Protocol::Udp));
+    fixture.put(&pod("a", 2, json!({"app": "other"}), 80));
+    assert!(!passes(&fixture, "10.1.0.2"));
+    fixture.put(&pod("a", 6, json!({"app": "web"}), 80));
+    assert!(passes(&fixture, "10.1.0.6"));
+    fixture.put(&pod("a", 1, json!({"app": "other"}), 80));
+    assert!(passes(&fixture, "10.1.0.4"));
 }
 
-/// The agent knows a pod's address before the API does.
+/// The kubelet has a pod's IP before the API server does.
 #[test]
 fn pods_are_isolated_before_they_start() {
-    let mut ground = Ground::new(&two_namespaces());
-    ground.put(&policy("a", "deny", json!({}), json!({"policyTypes": ["Ingress"]})));
+    let mut fixture = Fixture::new(&two_namespaces());
+    fixture.put(&policy("a", "deny", json!({}), json!({"policyTypes": ["Ingress"]})));
     let mut new = pod("a", 7, json!({}), 80);
     new["status"] = json!({});
-    assert!(!ground.policies.is_settled("a/p7") && ground.policies.is_settled("b/p7"));
-    ground.put(&new);
-    assert!(ground.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
-    let told = |address: &str| Change::Told("a/p7".into(), vec![address.parse().unwrap()]);
-    ground.apply(told("10.1.0.7"));
-    assert!(ground.policies.is_settled("a/p7"));
-    assert!(!ground.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
-    // It is replaced by one of the same name: that one has to be seen first.
-    let mut ending = pod("a", 7, json!({}), 80);
-    ending["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
-    ground.put(&ending);
-    ground.apply(told("10.1.0.17"));
-    assert!(!ground.policies.is_settled("a/p7"));
-    assert!(!ground.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
-    ground.remove("Pod", "a/p7");
-    ground.put(&new);
-    assert!(ground.policies.is_settled("a/p7"));
-    assert!(!ground.passes("10.1.0.4", "10.1.0.17:80", Protocol::Tcp));
-    assert!(ground.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
+    assert!(!fixture.policies.is_settled("a/p7") && fixture.policies.is_settled("b/p7"));
+    fixture.put(&new);
+    assert!(fixture.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
+    let assigned = |address: &str| Change::AssignedIps("a/p7".into(), vec![address.parse().unwrap()]);
+    fixture.apply(assigned("10.1.0.7"));
+    assert!(fixture.policies.is_settled("a/p7"));
+    assert!(!fixture.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
+    // A pod of the same name replaces it, and must be observed before it counts as enforced.
+    let mut terminating = pod("a", 7, json!({}), 80);
+    terminating["metadata"]["deletionTimestamp"] = json!("2026-01-01T00:00:00Z");
+    fixture.put(&terminating);
+    fixture.apply(assigned("10.1.0.17"));
+    assert!(!fixture.policies.is_settled("a/p7"));
+    assert!(!fixture.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
+    fixture.remove("Pod", "a/p7");
+    fixture.put(&new);
+    assert!(fixture.policies.is_settled("a/p7"));
+    assert!(!fixture.passes("10.1.0.4", "10.1.0.17:80", Protocol::Tcp));
+    assert!(fixture.passes("10.1.0.4", "10.1.0.7:80", Protocol::Tcp));
 }
 
 #[test]
-fn addresses_of_pods_that_never_come_are_forgotten() {
-    let mut ground = Ground::new(&[policy("a", "deny", json!({}), json!({}))]);
-    ground.apply(Change::Told("a/p9".into(), vec!["10.1.0.9".parse().unwrap()]));
-    ground.policies.check();
-    ground.policies.check();
+fn assigned_ips_of_pods_that_never_appear_expire() {
+    let mut fixture = Fixture::new(&[policy("a", "deny", json!({}), json!({}))]);
+    fixture.apply(Change::AssignedIps("a/p9".into(), vec!["10.1.0.9".parse().unwrap()]));
+    fixture.policies.check();
+    fixture.policies.check();
     let mut late = pod("a", 9, json!({}), 80);
     late["status"] = json!({});
-    ground.put(&late);
-    assert!(ground.passes("10.1.0.4", "10.1.0.9:80", Protocol::Tcp));
+    fixture.put(&late);
+    assert!(fixture.passes("10.1.0.4", "10.1.0.9:80", Protocol::Tcp));
 }
 
 #[test]
 fn a_change_of_one_pod_is_a_small_transaction() {
-    let mut ground = Ground::new(&[namespace("a", json!({}))]);
+    let mut fixture = Fixture::new(&[namespace("a", json!({}))]);
     for last in 1..200 {
-        ground.put(&pod("a", last, json!({"app": "web"}), 80));
+        fixture.put(&pod("a", last, json!({"app": "web"}), 80));
     }
     let from = json!([{"podSelector": {}}]);
-    ground.put(&policy(
+    fixture.put(&policy(
         "a",
         "own",
         json!({}),
         json!({"policyTypes": ["Ingress"], "ingress": [{"from": from}]}),
     ));
     let new = update(&pod("a", 200, json!({"app": "web"}), 80));
-    ground.policies.apply(Change::Pod(0, new), &mut ground.ledger);
-    ground.policies.claim(&mut ground.ledger);
-    let changes = ground.model.sync(&mut ground.ledger);
+    fixture.policies.apply(Change::Pod(0, new), &mut fixture.desired);
+    fixture.policies.claim(&mut fixture.desired);
+    let changes = fixture.model.sync(&mut fixture.desired);
     let count: usize = changes
         .gone
         .values()
@@ -453,7 +458,7 @@ fn some_policy() -> impl Strategy<Value = Value> {
 }
 
 fn some_pod() -> impl Strategy<Value = Value> {
-    // The address says in which namespace it is, so that no two have the same.
+    // The IP determines the namespace, so that no two pods share an IP.
     (0_u8..8, labels(), 80_u16..82)
         .prop_map(|(last, labels, web)| pod(if last < 4 { "a" } else { "b" }, last, labels, web))
 }
@@ -470,34 +475,34 @@ fn some_object() -> impl Strategy<Value = Value> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
-    /// Whatever there is and however it came: the same packets pass as a plain reading of the policies allows.
+    /// After any sequence of changes, the rules allow exactly the packets that the reference implementation allows.
     #[test]
-    fn what_is_allowed_passes(
+    fn rules_match_the_reference_implementation(
         first in prop::collection::vec(some_object(), 0..12),
         steps in prop::collection::vec((some_object(), prop::bool::weighted(0.3)), 1..12),
     ) {
-        // There is no pod without a namespace.
-        let mut ground = Ground::new(&[namespace("a", json!({})), namespace("b", json!({"app": "x"}))]);
-        first.iter().for_each(|object| ground.put(object));
+        // Every pod's namespace exists.
+        let mut fixture = Fixture::new(&[namespace("a", json!({})), namespace("b", json!({"app": "x"}))]);
+        first.iter().for_each(|object| fixture.put(object));
         for (object, gone) in steps {
             if gone && object["kind"] != "Namespace" {
-                ground.remove(object["kind"].as_str().unwrap(), &name_of(&object));
+                fixture.remove(object["kind"].as_str().unwrap(), &name_of(&object));
             } else {
-                ground.put(&object);
+                fixture.put(&object);
             }
         }
         for from in 0..9 {
             for to in 0..9 {
                 for (port, protocol) in [(80, Protocol::Tcp), (81, Protocol::Tcp), (80, Protocol::Udp)] {
                     let (from, to) = (format!("10.1.0.{from}"), format!("10.1.0.{to}:{port}"));
-                    let should = ground.should_pass(&from, &to, protocol);
-                    prop_assert_eq!(ground.passes(&from, &to, protocol), should, "{} to {} {}", from, to, protocol);
+                    let should = fixture.should_pass(&from, &to, protocol);
+                    prop_assert_eq!(fixture.passes(&from, &to, protocol), should, "{} to {} {}", from, to, protocol);
                 }
             }
         }
-        ground.model.sweep(&mut ground.ledger);
-        let objects: Vec<Value> = ground.objects.values().cloned().collect();
-        let fresh = Ground::new(&objects);
-        prop_assert_eq!(ground.model, fresh.model);
+        fixture.model.sweep(&mut fixture.desired);
+        let objects: Vec<Value> = fixture.objects.values().cloned().collect();
+        let fresh = Fixture::new(&objects);
+        prop_assert_eq!(fixture.model, fresh.model);
     }
 }

@@ -1,30 +1,31 @@
-//! Which endpoints of a Service get its traffic on this node.
+//! Endpoint selection for a Service port on this node: readiness, topology hints and traffic policies.
 //!
-//! As the reference proxy decides: ready ones; of these, those hinted for this node or else its zone, if every ready one has
-//! such a hint and one of them is for here; and when none is ready, those that end but still serve (KEP-1669).
+//! As in kube-proxy, ready endpoints are used. They are narrowed to those hinted for this node, or else its zone, if
+//! every ready endpoint has such a hint and at least one matches. If none is ready, serving terminating endpoints are
+//! used (KEP-1669).
 
 use std::net::IpAddr;
 
-use super::facts::EndpointFacts;
+use super::info::EndpointInfo;
 
-/// Where traffic goes: address and port.
+/// An endpoint's IP and port.
 pub type Target = (IpAddr, u16);
 
-/// The endpoints of a port of a Service, for each traffic policy, in order and without repetitions.
+/// The endpoints of a Service port for each traffic policy, sorted and deduplicated.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Chosen {
-    /// For traffic that may go anywhere.
+pub struct SelectedEndpoints {
+    /// Endpoints for the `Cluster` traffic policy.
     pub cluster: Vec<Target>,
-    /// For traffic that stays on this node.
+    /// Endpoints for the `Local` traffic policy.
     pub local: Vec<Target>,
-    /// Whether there is any in the cluster, be it out of reach from here.
+    /// True if the cluster has any usable endpoint, even if the traffic policy excludes it here.
     pub any: bool,
 }
 
 /// An endpoint with its port.
-pub type Candidate<'a> = (&'a EndpointFacts, u16);
+pub type Candidate<'a> = (&'a EndpointInfo, u16);
 
-/// How far traffic that may go anywhere is kept together.
+/// The topology hints that apply to `Cluster` traffic.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Topology {
     None,
@@ -32,8 +33,8 @@ enum Topology {
     Node,
 }
 
-/// Decides for a node in this zone.
-pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>) -> Chosen {
+/// Selects the endpoints for a node in `zone`.
+pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>) -> SelectedEndpoints {
     let ready = || candidates.iter().filter(|(endpoint, _)| endpoint.ready);
     let ending = || {
         candidates
@@ -48,7 +49,7 @@ pub fn choose(candidates: &[Candidate<'_>], zone: Option<&str>) -> Chosen {
     };
     let local = |(endpoint, _): &&Candidate<'_>| endpoint.local;
     let cluster = or(targets(ready().filter(near)), || targets(ending()));
-    Chosen {
+    SelectedEndpoints {
         any: !cluster.is_empty(),
         cluster,
         local: or(targets(ready().filter(local)), || targets(ending().filter(local))),
@@ -66,7 +67,7 @@ fn targets<'a>(candidates: impl Iterator<Item = &'a Candidate<'a>>) -> Vec<Targe
     targets
 }
 
-fn in_zone(endpoint: &EndpointFacts, zone: Option<&str>) -> bool {
+fn in_zone(endpoint: &EndpointInfo, zone: Option<&str>) -> bool {
     zone.is_some_and(|zone| endpoint.zones.iter().any(|hint| **hint == *zone))
 }
 

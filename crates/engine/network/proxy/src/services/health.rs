@@ -1,7 +1,7 @@
-//! Tells load balancers whether to send a Service's traffic to this node: `healthCheckNodePort`.
+//! `healthCheckNodePort` servers, which load balancers poll for Services with `externalTrafficPolicy: Local`.
 //!
-//! The answer is the reference proxy's: status 200 if the Service has a ready endpoint here, else 503, with the number of
-//! endpoints in the body and in the header `X-Load-Balancing-Endpoint-Weight`.
+//! The response is kube-proxy's: status 200 if the Service has a ready local endpoint, else 503, with the number of
+//! endpoints in the body and in the `X-Load-Balancing-Endpoint-Weight` header.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,10 +15,10 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::state::Health;
 use crate::NodePorts;
+use crate::desired::Owner;
 use crate::http::{self, CONNECTIONS_MAX, Response};
-use crate::ledger::Owner;
 
-/// The ports that are open.
+/// The open health check ports.
 pub struct HealthPorts {
     node_ports: NodePorts,
     addresses: Vec<IpAddr>,
@@ -28,22 +28,22 @@ pub struct HealthPorts {
 
 struct OpenPort {
     port: u16,
-    answer: Arc<Mutex<Answer>>,
-    /// Ends with the port.
+    answer: Arc<Mutex<HealthStatus>>,
+    /// Aborted when the port is closed.
     _servers: Vec<AbortOnDropHandle<()>>,
 }
 
-/// What is told.
+/// The data of a health check response.
 #[derive(Debug, Clone)]
-struct Answer {
+struct HealthStatus {
     service: Owner,
     endpoints: usize,
-    /// Whether the rules are in force.
+    /// True if the Service rules are in sync.
     healthy: bool,
 }
 
 impl HealthPorts {
-    /// None yet. They will be open where node ports are; `addresses` are those of this node.
+    /// Opens no port yet. Ports will listen on the NodePort addresses; `addresses` holds this node's.
     pub fn new(node_ports: NodePorts, addresses: Vec<IpAddr>) -> Self {
         Self {
             node_ports,
@@ -53,13 +53,13 @@ impl HealthPorts {
         }
     }
 
-    /// Opens the ports of these Services, closes all others, and tells what is so now. `healthy` says whether the rules of
-    /// Services are in force. Call it in a tokio runtime.
+    /// Opens the ports of these Services, closes all others, and updates the responses. `healthy` is true if the
+    /// Service rules are in sync. Must be called in a tokio runtime.
     pub fn open(&mut self, wanted: &BTreeMap<Owner, Health>, healthy: bool) {
         self.open
             .retain(|name, open| wanted.get(name).is_some_and(|health| health.port == open.port));
         for (name, health) in wanted {
-            let answer = Answer {
+            let answer = HealthStatus {
                 service: name.clone(),
                 endpoints: health.endpoints,
                 healthy,
@@ -74,13 +74,13 @@ impl HealthPorts {
                 }
                 Err(error) => tracing::warn!(
                     service = %name, port = health.port, %error,
-                    "load balancers can't ask for the health of a Service: is its port in use?"
+                    "failed to listen on a Service's healthCheckNodePort; check whether the port is in use"
                 ),
             }
         }
     }
 
-    fn listen(&self, port: u16, answer: Answer) -> io::Result<OpenPort> {
+    fn listen(&self, port: u16, answer: HealthStatus) -> io::Result<OpenPort> {
         let answer = Arc::new(Mutex::new(answer));
         let listeners = match &self.node_ports {
             NodePorts::All => vec![http::listen_everywhere(port)?],
@@ -106,11 +106,11 @@ impl HealthPorts {
     }
 }
 
-impl Answer {
+impl HealthStatus {
     fn response(&self) -> Response {
         let (namespace, name) = self.service.split_once('/').unwrap_or_default();
         let (endpoints, healthy) = (self.endpoints, self.healthy);
-        // Names are of letters, digits and dashes.
+        // Names hold only letters, digits and dashes, so they need no escaping.
         let body = format!(
             "{{\n\t\"service\": {{\n\t\t\"namespace\": \"{namespace}\",\n\t\t\"name\": \"{name}\"\n\t}},\n\t\
              \"localEndpoints\": {endpoints},\n\t\"serviceProxyHealthy\": {healthy}\n}}"

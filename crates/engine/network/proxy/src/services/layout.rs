@@ -1,57 +1,57 @@
-//! The table of Services: its maps, and the chains that they lead to.
+//! Layout of the nftables table `engenho-services`: verdict maps, DNAT chains, masquerading and session affinity.
 //!
-//! The first packet of a connection goes through few chains, however many Services there are, because each step is a look into
-//! a map. All exist twice, ending in `4` and `6` for the version of IP:
+//! The first packet of a connection traverses a few chains, regardless of the number of Services, because each step is
+//! a map lookup. Every map and set exists once per IP family, with the suffix `4` or `6`:
 //!
-//! | map or set | its keys | what they lead to |
+//! | map or set | key | value |
 //! |---|---|---|
-//! | `services` | address, protocol, port of a Service | the chain that goes on |
-//! | `node-ports` | protocol, port of this node | the chain that goes on |
-//! | `outer` | external address, protocol, port | the same by the cluster address |
-//! | `outer-ports` | protocol, port of this node | the same by the cluster address |
-//! | `endpoints`, `local-endpoints` | cluster address, protocol, port, number | address and port of an endpoint |
-//! | `members`, `local-members` | the same with the endpoint instead of a number | |
-//! | `sessions` | client, cluster address, protocol, port | the endpoint that a client keeps |
-//! | `closed`, `closed-ports` | like `services`, `node-ports` | what happens without endpoints |
-//! | `addresses` | a cluster address | |
-//! | `guarded` | address, protocol, port | the chain that knows who may come in |
-//! | `loops` | an address twice | |
-//! | `pods-...`, `port-addresses-...` | where pods are, where node ports are open | |
+//! | `services` | Service IP, protocol, port | the next chain |
+//! | `node-ports` | protocol, NodePort | the next chain |
+//! | `outer` | external IP, protocol, port | cluster IP, protocol, port |
+//! | `outer-ports` | protocol, NodePort | cluster IP, protocol, port |
+//! | `endpoints`, `local-endpoints` | cluster IP, protocol, port, index | endpoint IP and port |
+//! | `members`, `local-members` | cluster IP, protocol, port, endpoint IP and port | |
+//! | `sessions` | client IP, cluster IP, protocol, port | the client's endpoint (session affinity) |
+//! | `closed`, `closed-ports` | as `services` and `node-ports` | the verdict without endpoints |
+//! | `addresses` | cluster IP | |
+//! | `guarded` | load balancer IP, protocol, port | the chain for `loadBalancerSourceRanges` |
+//! | `loops` | an endpoint IP twice, to detect hairpin traffic | |
+//! | `pods-...`, `port-addresses-...` | pod CIDRs; NodePort CIDRs | |
 //!
-//! Chains like `cluster-3-of-service-4` pick one of three endpoints. There is one for each number that occurs.
+//! A chain such as `cluster-3-of-service-4` picks one of three endpoints. There is one for each endpoint count in use.
 
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_nft::{
-    Base, Chain, Element, Expression, Field, Hook, Kind, Meta, Refusal, Register, Rule, Set, Side, Tracked, Value,
-    Verdict, Version, Write, Written, priority, steps,
+    Base, Chain, ChainType, ConntrackKey, DynamicSet, DynsetOp, Element, Expression, Field, Hook, Meta, Register,
+    RejectWith, Rule, Set, Side, Value, Verdict, Version, priority, steps,
 };
 use ipnet::IpNet;
 
 use crate::NodePorts;
-use crate::ledger::Piece;
+use crate::desired::NftObject;
 use crate::ranges::{self, Range};
 
-/// The bit of a packet's mark that says "masquerade": the one that the reference proxy uses.
+/// Packet mark bit that requests masquerading. Same as kube-proxy's.
 const MASQUERADE: u32 = 0x4000;
 
-/// Clients whose endpoint is remembered, at most. Each takes some 150 bytes of the kernel's memory.
+/// Maximum number of session affinity entries. Each takes about 150 bytes of kernel memory.
 const SESSIONS_MAX: u32 = 1 << 18;
 
-/// What traffic came for.
+/// The kind of Service frontend that traffic is addressed to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Door {
-    /// The cluster address of a Service.
+pub enum FrontendKind {
+    /// A cluster IP.
     Service,
-    /// An external address.
+    /// An external IP or load balancer IP.
     Address,
-    /// A port of this node.
+    /// A NodePort.
     Port,
 }
 
-/// Which endpoints may get it.
+/// A traffic policy: all endpoints, or only local ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
     Cluster,
@@ -74,33 +74,33 @@ impl Scope {
     }
 }
 
-/// One of so many endpoints, for a client always the same if there is a time.
+/// Parameters of a chain that picks one of `count` endpoints, with session affinity if `affinity` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Choice {
+pub struct EndpointPicker {
     pub version: Version,
-    pub door: Door,
+    pub frontend: FrontendKind,
     pub scope: Scope,
     pub count: u32,
     pub affinity: Option<Duration>,
 }
 
-/// What the options say of the table.
+/// The options that shape the table.
 #[derive(Debug, Clone)]
 pub struct Layout {
     pub pods: Vec<IpNet>,
     pub node_ports: NodePorts,
 }
 
-/// Registers. The client's address comes first, then cluster address, protocol and port, then number or endpoint: so that
-/// each key is in one piece.
-struct Places {
+/// Register allocation: client IP, then cluster IP, protocol and port, then endpoint index or endpoint. This order
+/// keeps each map key contiguous.
+struct RegisterLayout {
     client: Register,
     service: Register,
     number: Register,
     endpoint_port: Register,
 }
 
-impl Places {
+impl RegisterLayout {
     fn new(version: Version) -> Self {
         let client = Register::new(0);
         let service = client.after(version.registers());
@@ -120,7 +120,7 @@ fn verdict(verdict: Verdict) -> Expression {
     Expression::Verdict(verdict)
 }
 
-/// Marks a packet so that it leaves with this machine's address.
+/// Marks a packet for masquerading.
 fn mark() -> [Expression; 3] {
     [
         Expression::Meta {
@@ -153,29 +153,29 @@ fn map(map: String, from: Register, to: Register) -> Expression {
     }
 }
 
-/// Steps for packets of one version.
+/// Builds a rule that matches only one IP family.
 fn rule(version: Version, steps: impl IntoIterator<Item = Expression>) -> Rule {
     Rule::new(version.matches(FIRST).into_iter().chain(steps))
 }
 
 impl Layout {
-    /// What is in the table whatever Services there are.
-    pub fn pieces(&self) -> Vec<Piece> {
+    /// Returns the base chains and sets, which exist even without Services.
+    pub fn nft_objects(&self) -> Vec<NftObject> {
         let sets = Version::ALL.into_iter().flat_map(|version| self.sets(version));
         let chains = self
             .chains()
             .into_iter()
-            .map(|chain| Piece::Chain(Arc::new(chain.stamped())));
+            .map(|chain| NftObject::Chain(Arc::new(chain.stamped())));
         sets.chain(chains).collect()
     }
 
-    /// The set of addresses of pods, if there are any of this version.
+    /// Returns the name of the pod CIDR set, if there are pod CIDRs of this family.
     fn pods(&self, version: Version) -> Option<String> {
         let ranges = ranges::of_nets(&self.pods, version);
         (!ranges.is_empty()).then(|| net_set("pods", version, &ranges))
     }
 
-    /// The set of addresses with node ports, if not all have them.
+    /// Returns the name of the set of NodePort addresses, if they are restricted.
     fn port_addresses(&self, version: Version) -> Option<String> {
         match &self.node_ports {
             NodePorts::All => None,
@@ -183,18 +183,18 @@ impl Layout {
         }
     }
 
-    fn net_sets(&self, version: Version) -> Vec<Piece> {
+    fn net_sets(&self, version: Version) -> Vec<NftObject> {
         let mut sets = Vec::new();
         if let Some(name) = self.pods(version) {
-            sets.push(ranges::piece(name, version, &ranges::of_nets(&self.pods, version)));
+            sets.push(ranges::nft_object(name, version, &ranges::of_nets(&self.pods, version)));
         }
         if let (Some(name), NodePorts::Only(nets)) = (self.port_addresses(version), &self.node_ports) {
-            sets.push(ranges::piece(name, version, &ranges::of_nets(nets, version)));
+            sets.push(ranges::nft_object(name, version, &ranges::of_nets(nets, version)));
         }
         sets
     }
 
-    fn sets(&self, version: Version) -> Vec<Piece> {
+    fn sets(&self, version: Version) -> Vec<NftObject> {
         let address = version.field();
         let service = [address, Field::Protocol, Field::Port];
         let port = [Field::Protocol, Field::Port];
@@ -219,13 +219,13 @@ impl Layout {
             Set::new(name("loops"), &[address, address]),
         ];
         sets.push(Set {
-            written: Some(Written {
+            written: Some(DynamicSet {
                 size: SESSIONS_MAX,
                 timeout: None,
             }),
             ..Set::map(name("sessions"), &session, &endpoint)
         });
-        let sets = sets.into_iter().map(|set| Piece::Set(Arc::new(set)));
+        let sets = sets.into_iter().map(|set| NftObject::Set(Arc::new(set)));
         sets.chain(self.net_sets(version)).collect()
     }
 
@@ -233,15 +233,15 @@ impl Layout {
         let at = |kind, hook, priority| Base { kind, hook, priority };
         let base = |name: &str, at: Base, rules: Vec<Rule>| Chain::base(name, at, rules);
         let new_to = |chain: &str| {
-            let new = steps::tracked(Tracked::State, steps::NEW, FIRST);
+            let new = steps::tracked(ConntrackKey::State, steps::NEW, FIRST);
             vec![Rule::new(new.into_iter().chain([verdict(Verdict::Jump(chain.into()))]))]
         };
         let to_services = || vec![Rule::new([verdict(Verdict::Jump("services".into()))])];
         let closed = Version::ALL
             .into_iter()
             .flat_map(|version| self.dispatch(version, "closed", "closed-ports"));
-        // Who may come in is asked for the address that the packet was sent to; whether somebody is there to answer, of
-        // packets that no chain before has led to an endpoint.
+        // Source ranges are checked before DNAT, against the original destination. The check for missing endpoints runs
+        // later, on packets that were not translated.
         let before = priority::DESTINATION_NAT - 10;
         vec![
             Chain::new(
@@ -252,47 +252,55 @@ impl Layout {
             ),
             Chain::new("closed", closed.chain(Version::ALL.map(no_such_port))),
             Chain::new("guarded", Version::ALL.map(|version| by_address(version, "guarded"))),
-            Chain::new("refused", [Rule::new([Expression::Reject(Refusal::Port)])]),
+            Chain::new("refused", [Rule::new([Expression::Reject(RejectWith::Port)])]),
             base(
                 "guard-arriving",
-                at(Kind::Filter, Hook::Prerouting, before),
+                at(ChainType::Filter, Hook::Prerouting, before),
                 new_to("guarded"),
             ),
-            base("guard-own", at(Kind::Filter, Hook::Output, before), new_to("guarded")),
+            base(
+                "guard-own",
+                at(ChainType::Filter, Hook::Output, before),
+                new_to("guarded"),
+            ),
             base(
                 "lead-arriving",
-                at(Kind::Nat, Hook::Prerouting, priority::DESTINATION_NAT),
+                at(ChainType::Nat, Hook::Prerouting, priority::DESTINATION_NAT),
                 to_services(),
             ),
             base(
                 "lead-own",
-                at(Kind::Nat, Hook::Output, priority::DESTINATION_NAT),
+                at(ChainType::Nat, Hook::Output, priority::DESTINATION_NAT),
                 to_services(),
             ),
             base(
                 "closed-here",
-                at(Kind::Filter, Hook::Input, priority::FILTER),
+                at(ChainType::Filter, Hook::Input, priority::FILTER),
                 new_to("closed"),
             ),
             base(
                 "closed-elsewhere",
-                at(Kind::Filter, Hook::Forward, priority::FILTER),
+                at(ChainType::Filter, Hook::Forward, priority::FILTER),
                 new_to("closed"),
             ),
             base(
                 "closed-own",
-                at(Kind::Filter, Hook::Output, priority::FILTER),
+                at(ChainType::Filter, Hook::Output, priority::FILTER),
                 new_to("closed"),
             ),
-            base("leave", at(Kind::Nat, Hook::Postrouting, priority::SOURCE_NAT), leave()),
+            base(
+                "leave",
+                at(ChainType::Nat, Hook::Postrouting, priority::SOURCE_NAT),
+                leave(),
+            ),
         ]
     }
 
-    /// Looks for a packet by address and port, then by port alone if it is for this node.
+    /// Looks up a packet by IP and port, then by NodePort if its destination is local.
     fn dispatch(&self, version: Version, services: &str, ports: &str) -> [Rule; 2] {
         let destination = version.load(Side::Destination, FIRST);
         let own: Vec<Expression> = match self.port_addresses(version) {
-            // From a loopback address nothing gets to another machine.
+            // Traffic from a loopback address cannot be forwarded to another host.
             None => {
                 let not_loopback = match version {
                     Version::V4 => vec![
@@ -312,17 +320,17 @@ impl Layout {
             .into_iter()
             .chain(steps::is_own(Side::Destination, FIRST))
             .chain(steps::load_port(FIRST))
-            .chain([Expression::Decide {
+            .chain([Expression::VerdictMap {
                 map: format!("{ports}-{version}").into(),
                 from: FIRST,
             }]);
         [by_address(version, services), rule(version, by_port)]
     }
 
-    /// The chain that leads traffic for a cluster address to an endpoint.
-    pub fn inner(&self, choice: Choice) -> Chain {
+    /// Returns the chain that DNATs cluster IP traffic to an endpoint.
+    pub fn inner(&self, choice: EndpointPicker) -> Chain {
         let version = choice.version;
-        // Others than pods may be behind this machine only, and an endpoint elsewhere wouldn't answer through it.
+        // Masquerade clients outside the pod CIDRs: a remote endpoint would not route its replies through this node.
         let outsiders = self.pods(version).map(|pods| {
             let outsiders = [version.load(Side::Source, FIRST), lookup(pods, FIRST, true)];
             rule(version, outsiders.into_iter().chain(mark()))
@@ -330,13 +338,14 @@ impl Layout {
         Chain::new(choice.name(), outsiders.into_iter().chain(choice.rules())).stamped()
     }
 
-    /// The chains that lead traffic from outside to an endpoint; the first is where it begins.
+    /// Returns the chains that DNAT external traffic to an endpoint, the entry chain first.
     ///
-    /// With `local` only what comes from outside stays on this node, and keeps its source: pods and the node itself reach
-    /// all endpoints, as if the traffic went out and came back through another node.
-    pub fn outer(&self, cluster: Choice, local: Option<Option<Choice>>) -> Vec<Chain> {
+    /// With `local` (`externalTrafficPolicy: Local`), traffic from outside stays on this node and keeps its source IP.
+    /// Pods and the node itself still reach all endpoints, as if their traffic had left and returned through another
+    /// node.
+    pub fn outer(&self, cluster: EndpointPicker, local: Option<Option<EndpointPicker>>) -> Vec<Chain> {
         let version = cluster.version;
-        let go = |choice: &Choice| verdict(Verdict::Goto(choice.name().into()));
+        let go = |choice: &EndpointPicker| verdict(Verdict::Goto(choice.name().into()));
         let mut chains = vec![Chain::new(cluster.name(), cluster.rules())];
         let (name, rules) = match local {
             None => {
@@ -365,12 +374,12 @@ impl Layout {
     }
 }
 
-/// A name that differs where the ranges do: what the options say may have changed since a former run.
+/// Returns a set name that includes a digest of the ranges, because the options may differ from an earlier run's.
 fn net_set(kind: &str, version: Version, ranges: &[Range]) -> String {
     format!("{kind}-{}-{version}", ranges::digest(ranges))
 }
 
-/// Gives packets this machine's address as their source where answers have to come back through it.
+/// Returns the postrouting rules, which masquerade marked and hairpin traffic so that replies return through this node.
 fn leave() -> Vec<Rule> {
     let load = || Expression::Meta {
         to: FIRST,
@@ -398,7 +407,7 @@ fn leave() -> Vec<Rule> {
     [marked].into_iter().chain(Version::ALL.map(to_itself)).collect()
 }
 
-/// Refuses what is for the address of a Service at a port that it doesn't have.
+/// Rejects traffic to a cluster IP on a port that the Service does not have.
 fn no_such_port(version: Version) -> Rule {
     let steps = [
         version.load(Side::Destination, FIRST),
@@ -412,89 +421,92 @@ fn by_address(version: Version, map: &str) -> Rule {
     let steps = [version.load(Side::Destination, FIRST)]
         .into_iter()
         .chain(steps::load_port(FIRST.after(version.registers())))
-        .chain([Expression::Decide {
+        .chain([Expression::VerdictMap {
             map: format!("{map}-{version}").into(),
             from: FIRST,
         }]);
     rule(version, steps)
 }
 
-impl Choice {
-    /// The name of its chain, such as `cluster-3-of-service-4` or `local-1-of-port-6-for-10800`.
+impl EndpointPicker {
+    /// Returns the chain's name, such as `cluster-3-of-service-4` or `local-1-of-port-6-for-10800`.
     pub fn name(&self) -> String {
         let scope = match self.scope {
             Scope::Cluster => "cluster",
             Scope::Local => "local",
         };
-        let door = match self.door {
-            Door::Service => "service",
-            Door::Address => "address",
-            Door::Port => "port",
+        let frontend = match self.frontend {
+            FrontendKind::Service => "service",
+            FrontendKind::Address => "address",
+            FrontendKind::Port => "port",
         };
         let (count, version) = (self.count, self.version);
         match self.affinity {
-            None => format!("{scope}-{count}-of-{door}-{version}"),
-            Some(time) => format!("{scope}-{count}-of-{door}-{version}-for-{}", time.as_secs()),
+            None => format!("{scope}-{count}-of-{frontend}-{version}"),
+            Some(time) => format!("{scope}-{count}-of-{frontend}-{version}-for-{}", time.as_secs()),
         }
     }
 
-    /// Finds the Service that a packet is for: its cluster address, protocol and port.
-    fn find(&self, places: &Places) -> Vec<Expression> {
-        let (version, at) = (self.version, places.service);
+    /// Loads the cluster IP, protocol and port of the Service that a packet is addressed to.
+    fn find(&self, registers: &RegisterLayout) -> Vec<Expression> {
+        let (version, at) = (self.version, registers.service);
         let mut steps = Vec::new();
-        if self.door == Door::Port {
+        if self.frontend == FrontendKind::Port {
             steps.extend(steps::load_port(at));
             steps.push(map(format!("outer-ports-{version}"), at, at));
             return steps;
         }
         steps.push(version.load(Side::Destination, at));
         steps.extend(steps::load_port(at.after(version.registers())));
-        if self.door == Door::Address {
+        if self.frontend == FrontendKind::Address {
             steps.push(map(format!("outer-{version}"), at, at));
         }
         steps
     }
 
     fn rules(&self) -> Vec<Rule> {
-        let (version, places) = (self.version, Places::new(self.version));
+        let (version, registers) = (self.version, RegisterLayout::new(self.version));
         let pick = || {
-            let mut steps = self.find(&places);
+            let mut steps = self.find(&registers);
             steps.push(Expression::Random {
-                to: places.number,
+                to: registers.number,
                 modulus: self.count,
             });
-            steps.push(map(self.scope.endpoints(version), places.service, places.number));
+            steps.push(map(self.scope.endpoints(version), registers.service, registers.number));
             steps
         };
-        let go = || Expression::Translate {
+        let go = || Expression::Nat {
             side: Side::Destination,
             version,
-            address: places.number,
-            port: Some(places.endpoint_port),
+            address: registers.number,
+            port: Some(registers.endpoint_port),
         };
         let any = rule(version, pick().into_iter().chain([go()]));
         let Some(time) = self.affinity else {
             return vec![any];
         };
         let sessions = format!("sessions-{version}");
-        let write = |how| Expression::Write {
+        let write = |how| Expression::Dynset {
             set: sessions.as_str().into(),
             how,
-            key: places.client,
-            value: Some(places.number),
-            timeout: (how == Write::Update).then_some(time),
+            key: registers.client,
+            value: Some(registers.number),
+            timeout: (how == DynsetOp::Update).then_some(time),
         };
-        let client = || version.load(Side::Source, places.client);
+        let client = || version.load(Side::Source, registers.client);
         let known = || {
             let mut steps = vec![client()];
-            steps.extend(self.find(&places));
-            steps.push(map(sessions.clone(), places.client, places.number));
+            steps.extend(self.find(&registers));
+            steps.push(map(sessions.clone(), registers.client, registers.number));
             steps
         };
-        let still_there = lookup(self.scope.members(version), places.service, false);
-        let again = known().into_iter().chain([still_there, write(Write::Update), go()]);
-        let forget = known().into_iter().chain([write(Write::Delete)]);
-        let first = [client()].into_iter().chain(pick()).chain([write(Write::Update), go()]);
+        let still_there = lookup(self.scope.members(version), registers.service, false);
+        let again = known().into_iter().chain([still_there, write(DynsetOp::Update), go()]);
+        let forget = known().into_iter().chain([write(DynsetOp::Delete)]);
+        let first = [client()]
+            .into_iter()
+            .chain(pick())
+            .chain([write(DynsetOp::Update), go()]);
         vec![
             rule(version, again).comment("the endpoint that the client has"),
             rule(version, forget).comment("it is gone"),
@@ -504,8 +516,8 @@ impl Choice {
     }
 }
 
-/// The chain that lets in whom a Service allows, its set of addresses, and the chain's name.
-pub fn guard(version: Version, allowed: &[Range]) -> (String, [Piece; 2]) {
+/// Returns the name of the chain that enforces `loadBalancerSourceRanges`, with its set and the chain itself.
+pub fn guard(version: Version, allowed: &[Range]) -> (String, [NftObject; 2]) {
     let set = format!("allowed-{}-{version}", ranges::digest(allowed));
     let name = format!("only-{set}");
     let source = version.load(Side::Source, FIRST);
@@ -514,15 +526,15 @@ pub fn guard(version: Version, allowed: &[Range]) -> (String, [Piece; 2]) {
         [source, lookup(set.clone(), FIRST, false), verdict(Verdict::Return)],
     );
     let chain = Chain::new(name.as_str(), [allow, Rule::new([verdict(Verdict::Drop)])]);
-    let pieces = [
-        ranges::piece(set, version, allowed),
-        Piece::Chain(Arc::new(chain.stamped())),
+    let nft_objects = [
+        ranges::nft_object(set, version, allowed),
+        NftObject::Chain(Arc::new(chain.stamped())),
     ];
-    (name, pieces)
+    (name, nft_objects)
 }
 
-/// An element of a map that leads to a chain.
-pub fn lead(key: &[Value], verdict: Verdict, comment: &str) -> Element {
+/// Builds a verdict map element.
+pub fn verdict_element(key: &[Value], verdict: Verdict, comment: &str) -> Element {
     Element::new(engenho_nft::join(key))
         .with_verdict(verdict)
         .comment(comment)

@@ -1,9 +1,9 @@
-//! Services: from their objects to rules that lead packets to endpoints.
+//! Service proxy (kube-proxy): translates Services and EndpointSlices into nftables DNAT rules.
 
+mod conntrack;
 mod endpoints;
-pub mod facts;
-mod flows;
 pub mod health;
+pub mod info;
 pub mod layout;
 mod plan;
 mod run;
@@ -11,9 +11,9 @@ mod state;
 #[cfg(test)]
 mod tests;
 
-pub use plan::Here;
+pub use plan::LocalNode;
 pub use run::{Worker, run};
 pub use state::{Change, Services};
 
-/// The table of the packet filter.
+/// Name of the nftables table.
 pub const TABLE: &str = "engenho-services";

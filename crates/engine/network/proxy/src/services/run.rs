@@ -1,4 +1,4 @@
-//! Keeps the rules of Services as the cluster says.
+//! Service sync loop: applies changes to nftables, deletes stale conntrack entries, and updates health checks.
 
 use std::sync::Arc;
 
@@ -9,19 +9,19 @@ use tokio_util::sync::CancellationToken;
 
 use super::health::HealthPorts;
 use super::state::{Change, Services};
-use crate::figures::Shared;
 use crate::healthz::ProxyHealth;
-use crate::keeper::Keeper;
-use crate::turns::{Turn, Turns};
+use crate::stats::SharedStats;
+use crate::syncer::TableSyncer;
+use crate::ticker::{ResyncTicker, Wakeup};
 
-/// What is known of Services, and the table with their rules.
+/// The Service cache and the syncer of its table.
 pub struct Worker {
     pub services: Services,
-    pub keeper: Keeper,
-    pub figures: Arc<Shared>,
+    pub syncer: TableSyncer,
+    pub stats: Arc<SharedStats>,
 }
 
-/// Runs until `stop`. Rules stay.
+/// Runs until `stop`. The rules stay in the kernel.
 pub async fn run(
     mut worker: Worker,
     mut changes: Receiver<Change>,
@@ -29,12 +29,12 @@ pub async fn run(
     health: ProxyHealth,
     stop: CancellationToken,
 ) {
-    let mut turns = Turns::new(worker.keeper.check_in());
-    while let Some(turn) = turns.next(&mut changes, &stop).await {
-        let checked = matches!(turn, Turn::Check);
+    let mut ticker = ResyncTicker::new(worker.syncer.check_in());
+    while let Some(wakeup) = ticker.next(&mut changes, &stop).await {
+        let checked = matches!(wakeup, Wakeup::Resync);
         health.sync_started();
         let work = move || {
-            let done = worker.work(turn);
+            let done = worker.work(wakeup);
             (worker, done)
         };
         let Some((back, done)) = run_blocking(work).await else {
@@ -45,49 +45,51 @@ pub async fn run(
         if worker.services.is_complete() {
             ports.open(worker.services.health(), done);
         }
-        turns.check_in(worker.keeper.check_in(), checked);
+        ticker.check_in(worker.syncer.check_in(), checked);
     }
 }
 
 impl Worker {
-    /// Says whether all rules are in force. Blocks for the kernel's work.
-    fn work(&mut self, turn: Turn<Change>) -> bool {
-        let check = matches!(turn, Turn::Check);
-        if let Turn::Changes(changes) = turn {
+    /// Handles one wakeup. Returns whether all rules are in force. Blocking.
+    fn work(&mut self, wakeup: Wakeup<Change>) -> bool {
+        let check = matches!(wakeup, Wakeup::Resync);
+        if let Wakeup::Changes(changes) = wakeup {
             changes.into_iter().for_each(|change| self.services.apply(change));
         }
         if !self.services.is_complete() {
             return false;
         }
-        self.services.claim(&mut self.keeper.ledger);
-        let done = self.keeper.keep(check);
+        self.services.claim(&mut self.syncer.desired);
+        let done = self.syncer.reconcile(check);
         if done {
-            match self.forget_flows() {
+            match self.delete_stale_flows() {
                 Ok(0) => {}
-                Ok(count) => self.figures.change(|figures| figures.forgotten_flows += count),
-                // They end by themselves, within minutes.
-                Err(error) => tracing::warn!(%error, "UDP flows may go on to endpoints that are gone"),
+                Ok(count) => self.stats.change(|stats| stats.forgotten_flows += count),
+                // The entries expire within minutes.
+                Err(error) => {
+                    tracing::warn!(%error, "failed to delete UDP conntrack entries of removed endpoints")
+                }
             }
         }
-        let (table, services) = (self.keeper.figures, self.services.len());
-        self.figures.change(|figures| {
-            figures.service_table = table;
-            figures.services = services;
+        let (table, services) = (self.syncer.stats, self.services.len());
+        self.stats.change(|stats| {
+            stats.service_table = table;
+            stats.services = services;
         });
         done
     }
 
-    /// Lets clients that go on sending UDP find endpoints that there are. Says how many flows had to be forgotten.
-    fn forget_flows(&mut self) -> Result<u64, Error> {
+    /// Deletes stale UDP conntrack entries, so that active clients reach current endpoints. Returns the number deleted.
+    fn delete_stale_flows(&mut self) -> Result<u64, Error> {
         let moved = self.services.take_moved();
         let mut count = 0;
         for version in Version::ALL {
-            if !moved.keys().any(|front| front.version() == version) {
+            if !moved.keys().any(|frontend| frontend.version() == version) {
                 continue;
             }
-            let mut flows = self.keeper.netlink.flows(version, Protocol::Udp)?;
+            let mut flows = self.syncer.netlink.flows(version, Protocol::Udp)?;
             flows.retain(|flow| self.services.is_stale(&moved, flow));
-            self.keeper.netlink.forget(&flows)?;
+            self.syncer.netlink.delete_flows(&flows)?;
             count += flows.len() as u64;
         }
         Ok(count)

@@ -1,74 +1,74 @@
-//! What is known of Services, and which of them have to be looked at again.
+//! Cache of Services and EndpointSlices, with tracking of the Services whose rules are out of date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::mem::take;
 
 use engenho_nft::Flow;
 
-use super::facts::{NodeFacts, ServiceFacts, SliceFacts};
-use super::flows::{self, Front, Fronts};
+use super::conntrack::{self, Frontend, Frontends};
+use super::info::{NodeInfo, ServiceInfo, SliceInfo};
 use super::layout::Layout;
-use super::plan::{Here, Plan};
-use crate::ledger::{Ledger, Owner};
+use super::plan::{LocalNode, Plan};
+use crate::desired::{DesiredState, Owner};
 use crate::watch::Update;
 
-/// What has changed.
+/// A change to the cache.
 #[derive(Debug)]
 pub enum Change {
-    Service(Update<ServiceFacts>),
-    Slice(Update<SliceFacts>),
-    Node(Update<NodeFacts>),
+    Service(Update<ServiceInfo>),
+    Slice(Update<SliceInfo>),
+    Node(Update<NodeInfo>),
 }
 
-/// What a load balancer hears that asks whether to send traffic of a Service here.
+/// The state of a Service's `healthCheckNodePort`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Health {
     pub port: u16,
-    /// Ready endpoints on this node.
+    /// Number of ready endpoints on this node.
     pub endpoints: usize,
 }
 
-/// All Services of the cluster, as this node needs them.
+/// All Services of the cluster, in the form that this node's proxy needs.
 #[derive(Debug)]
 pub struct Services {
     layout: Layout,
-    /// What is there without any Service is claimed.
+    /// True if the base chains and sets are claimed.
     laid_out: bool,
-    here: Here,
-    services: BTreeMap<Owner, ServiceFacts>,
-    slices: BTreeMap<Owner, SliceFacts>,
-    /// Pairs of a Service and a slice of it.
+    local_node: LocalNode,
+    services: BTreeMap<Owner, ServiceInfo>,
+    slices: BTreeMap<Owner, SliceInfo>,
+    /// Pairs of a Service and one of its EndpointSlices.
     slices_of: BTreeSet<(Owner, Owner)>,
-    nodes: BTreeMap<Owner, NodeFacts>,
-    /// Kinds whose objects were all seen: rules of a former run stay until then.
+    nodes: BTreeMap<Owner, NodeInfo>,
+    /// Completion of the initial lists of Services, EndpointSlices and Nodes. Until then, an earlier run's rules stay.
     seen: [bool; 3],
     changed: BTreeSet<Owner>,
-    fronts: BTreeMap<Owner, Fronts>,
-    /// Fronts behind which something has changed.
-    moved: BTreeSet<Front>,
+    frontends: BTreeMap<Owner, Frontends>,
+    /// UDP frontends whose endpoints have changed.
+    moved: BTreeSet<Frontend>,
     health: BTreeMap<Owner, Health>,
 }
 
 impl Services {
-    /// Nothing is known but what the options say.
-    pub fn new(layout: Layout, here: Here) -> Self {
+    /// Creates an empty cache.
+    pub fn new(layout: Layout, local_node: LocalNode) -> Self {
         Self {
             layout,
             laid_out: false,
-            here,
+            local_node,
             services: BTreeMap::new(),
             slices: BTreeMap::new(),
             slices_of: BTreeSet::new(),
             nodes: BTreeMap::new(),
             seen: [false; 3],
             changed: BTreeSet::new(),
-            fronts: BTreeMap::new(),
+            frontends: BTreeMap::new(),
             moved: BTreeSet::new(),
             health: BTreeMap::new(),
         }
     }
 
-    /// Takes in what has changed.
+    /// Applies a change.
     pub fn apply(&mut self, change: Change) {
         let changed = &mut self.changed;
         match change {
@@ -95,59 +95,59 @@ impl Services {
             Change::Node(update) => {
                 self.seen[2] |= matches!(update, Update::All(_));
                 update.apply(&mut self.nodes, |_, _, _| {});
-                self.look_around();
+                self.update_local_node();
             }
         }
     }
 
-    /// Takes in what the node says of itself. One that isn't registered yet leaves it at what the options say.
-    fn look_around(&mut self) {
+    /// Updates the local node's zone and addresses from its Node. Until the Node is registered, the options apply.
+    fn update_local_node(&mut self) {
         let Some(node) = self.nodes.values().next() else { return };
-        let mut here = self.here.clone();
-        here.zone.clone_from(&node.zone);
+        let mut local_node = self.local_node.clone();
+        local_node.zone.clone_from(&node.zone);
         if !node.addresses.is_empty() {
-            here.addresses.clone_from(&node.addresses);
+            local_node.addresses.clone_from(&node.addresses);
         }
-        if here != self.here {
-            self.here = here;
+        if local_node != self.local_node {
+            self.local_node = local_node;
             self.changed.extend(self.services.keys().cloned());
         }
     }
 
-    /// Whether all that there is was seen. Before, rules would come out wrong.
+    /// Returns whether all initial lists have completed. Rules generated earlier would be wrong.
     pub fn is_complete(&self) -> bool {
         self.seen == [true; 3]
     }
 
-    /// Lets the Services that have changed claim what they need.
-    pub fn claim(&mut self, ledger: &mut Ledger) {
+    /// Regenerates the claims of the Services that have changed.
+    pub fn claim(&mut self, desired: &mut DesiredState) {
         if !self.laid_out {
-            ledger.claim(&Owner::default(), i64::MIN, self.layout.pieces());
+            desired.claim(&Owner::default(), i64::MIN, self.layout.nft_objects());
             self.laid_out = true;
         }
         for name in take(&mut self.changed) {
             let slices = self.slices_of(&name);
-            let (fronts, health) = match self.services.get(&name) {
+            let (frontends, health) = match self.services.get(&name) {
                 Some(service) => {
                     let plan = Plan {
                         layout: &self.layout,
-                        here: &self.here,
+                        local_node: &self.local_node,
                         service,
                         slices: &slices,
                     };
-                    ledger.claim(&name, service.since, plan.pieces());
+                    desired.claim(&name, service.since, plan.nft_objects());
                     let health = service.health_port.map(|port| Health {
                         port,
                         endpoints: plan.local_ready(),
                     });
-                    (flows::fronts(service, &slices), health)
+                    (conntrack::frontends(service, &slices), health)
                 }
                 None => {
-                    ledger.claim(&name, 0, []);
-                    (Fronts::new(), None)
+                    desired.claim(&name, 0, []);
+                    (Frontends::new(), None)
                 }
             };
-            self.move_fronts(&name, fronts);
+            self.update_frontends(&name, frontends);
             match health {
                 Some(health) => self.health.insert(name, health),
                 None => self.health.remove(&name),
@@ -155,31 +155,31 @@ impl Services {
         }
     }
 
-    fn slices_of(&self, service: &Owner) -> Vec<&SliceFacts> {
+    fn slices_of(&self, service: &Owner) -> Vec<&SliceInfo> {
         let from = (service.clone(), Owner::default());
         let pairs = self.slices_of.range(from..).take_while(|(of, _)| of == service);
         pairs.filter_map(|(_, slice)| self.slices.get(slice)).collect()
     }
 
-    fn move_fronts(&mut self, service: &Owner, fronts: Fronts) {
-        let before = self.fronts.remove(service).unwrap_or_default();
-        if before != fronts {
-            self.moved.extend(before.keys().chain(fronts.keys()));
+    fn update_frontends(&mut self, service: &Owner, frontends: Frontends) {
+        let before = self.frontends.remove(service).unwrap_or_default();
+        if before != frontends {
+            self.moved.extend(before.keys().chain(frontends.keys()));
         }
-        if !fronts.is_empty() {
-            self.fronts.insert(service.clone(), fronts);
+        if !frontends.is_empty() {
+            self.frontends.insert(service.clone(), frontends);
         }
     }
 
-    /// The fronts behind which something has changed since the last call, with the endpoints that are there now.
-    pub fn take_moved(&mut self) -> Fronts {
-        let mut moved: Fronts = take(&mut self.moved)
+    /// Returns the UDP frontends that changed since the last call, with their current endpoints.
+    pub fn take_moved(&mut self) -> Frontends {
+        let mut moved: Frontends = take(&mut self.moved)
             .into_iter()
-            .map(|front| (front, BTreeSet::new()))
+            .map(|frontend| (frontend, BTreeSet::new()))
             .collect();
         if !moved.is_empty() {
-            for (front, serving) in self.fronts.values().flatten() {
-                if let Some(moved) = moved.get_mut(front) {
+            for (frontend, serving) in self.frontends.values().flatten() {
+                if let Some(moved) = moved.get_mut(frontend) {
                     moved.extend(serving);
                 }
             }
@@ -187,12 +187,12 @@ impl Services {
         moved
     }
 
-    /// Whether a flow goes to an endpoint that doesn't serve any more.
-    pub fn is_stale(&self, moved: &Fronts, flow: &Flow) -> bool {
-        flows::is_stale(moved, &self.here.addresses, flow.original, flow.reply)
+    /// Returns whether a conntrack entry points to an endpoint that no longer serves.
+    pub fn is_stale(&self, moved: &Frontends, flow: &Flow) -> bool {
+        conntrack::is_stale(moved, &self.local_node.addresses, flow.original, flow.reply)
     }
 
-    /// Services whose load balancers ask this node for their health.
+    /// Returns the Services that have a `healthCheckNodePort`.
     pub fn health(&self) -> &BTreeMap<Owner, Health> {
         &self.health
     }
@@ -202,7 +202,7 @@ impl Services {
         self.nodes.values().any(|node| node.is_eligible)
     }
 
-    /// How many Services have an address.
+    /// Returns the number of Services with a cluster IP.
     pub fn len(&self) -> usize {
         self.services.len()
     }

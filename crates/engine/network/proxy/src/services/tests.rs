@@ -1,33 +1,33 @@
-//! Where packets for Services go, by the rules as the kernel would follow them.
+//! Service proxy tests: packets are evaluated against the generated rules by the nftables model.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use engenho_nft::{Protocol, Way};
+use engenho_nft::{FlowTuple, Protocol};
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::facts::{NodeFacts, ServiceFacts, SliceFacts};
-use super::flows::{Front, is_stale};
+use super::conntrack::{Frontend, is_stale};
+use super::info::{NodeInfo, ServiceInfo, SliceInfo};
 use super::layout::Layout;
-use super::plan::Here;
+use super::plan::LocalNode;
 use super::state::{Change, Services};
 use crate::NodePorts;
-use crate::ledger::Ledger;
+use crate::desired::DesiredState;
 use crate::model::{Lost, Model, Packet};
-use crate::watch::{Fact, Update};
+use crate::watch::{CompactObject, Update};
 
 const NODE: &str = "192.0.2.1";
 const POD: &str = "10.1.0.9";
 const OUTSIDE: &str = "198.51.100.7";
 
-struct Ground {
+struct Fixture {
     services: Services,
-    ledger: Ledger,
+    desired: DesiredState,
     model: Model,
 }
 
-fn fact<T: Fact>(object: Value) -> T
+fn compact<T: CompactObject>(object: Value) -> T
 where
     T::Object: serde::de::DeserializeOwned,
 {
@@ -36,14 +36,14 @@ where
         "here",
         &mut T::Shared::default(),
     )
-    .expect("an object that matters")
+    .expect("the object is relevant to the proxy")
 }
 
 fn service(name: &str, spec: Value) -> Value {
     json!({"metadata": {"namespace": "default", "name": name}, "spec": spec})
 }
 
-/// Endpoints as `10.1.0.1`, on this node if they end in an odd number, each with conditions and hints.
+/// Builds an EndpointSlice from IPs with conditions and hints. An endpoint is local if its IP ends in an odd number.
 fn slice(name: &str, endpoints: &[(&str, Value)]) -> Value {
     let endpoint = |(address, more): &(&str, Value)| {
         let last: u8 = address.rsplit(['.', ':']).next().unwrap().parse().unwrap();
@@ -71,50 +71,50 @@ fn ready(addresses: &[&'static str]) -> Vec<(&'static str, Value)> {
     addresses.iter().map(|address| (*address, json!({}))).collect()
 }
 
-impl Ground {
+impl Fixture {
     fn with(node_ports: NodePorts) -> Self {
         let layout = Layout {
             pods: vec!["10.1.0.0/16".parse().unwrap(), "fd01::/48".parse().unwrap()],
             node_ports,
         };
-        let here = Here {
+        let local_node = LocalNode {
             served: vec!["10.96.0.10".parse().unwrap()],
-            ..Here::default()
+            ..LocalNode::default()
         };
         let node = json!({"metadata": {"name": "here", "labels": {"topology.kubernetes.io/zone": "a"}},
             "status": {"addresses": [{"type": "InternalIP", "address": NODE}, {"type": "Hostname", "address": "here"}]}});
-        let mut services = Services::new(layout, here);
+        let mut services = Services::new(layout, local_node);
         services.apply(Change::Service(Update::All(Vec::new())));
         services.apply(Change::Slice(Update::All(Vec::new())));
         assert!(!services.is_complete());
-        services.apply(Change::Node(Update::All(vec![fact::<NodeFacts>(node)])));
+        services.apply(Change::Node(Update::All(vec![compact::<NodeInfo>(node)])));
         assert!(services.is_complete());
         Self {
             services,
-            ledger: Ledger::default(),
+            desired: DesiredState::default(),
             model: Model::default(),
         }
     }
 
     fn new(objects: &[Value]) -> Self {
-        let mut ground = Self::with(NodePorts::All);
-        ground.put(objects);
-        ground
+        let mut fixture = Self::with(NodePorts::All);
+        fixture.put(objects);
+        fixture
     }
 
     fn put(&mut self, objects: &[Value]) {
         for object in objects {
             self.services.apply(match object.get("addressType") {
-                Some(_) => Change::Slice(Update::One(fact::<SliceFacts>(object.clone()))),
-                None => Change::Service(Update::One(fact::<ServiceFacts>(object.clone()))),
+                Some(_) => Change::Slice(Update::One(compact::<SliceInfo>(object.clone()))),
+                None => Change::Service(Update::One(compact::<ServiceInfo>(object.clone()))),
             });
         }
         self.sync();
     }
 
     fn sync(&mut self) {
-        self.services.claim(&mut self.ledger);
-        self.model.sync(&mut self.ledger);
+        self.services.claim(&mut self.desired);
+        self.model.sync(&mut self.desired);
     }
 
     fn own(&self) -> Vec<IpAddr> {
@@ -123,7 +123,7 @@ impl Ground {
             .into()
     }
 
-    /// All places where packets arrive, with `*` if they come from the node then. Or how they are lost.
+    /// Returns all destinations that packets reach, with `*` if masqueraded, or how they are lost.
     fn ask(&self, from: &str, to: &str) -> String {
         self.ask_by(Protocol::Tcp, from, to)
     }
@@ -154,64 +154,64 @@ fn web(more: Value) -> Value {
 }
 
 #[test]
-fn a_cluster_address_leads_to_all_endpoints() {
-    let ground = Ground::new(&[web(json!({})), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    // Pods keep their addresses, the node and others behind it don't.
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
-    assert_eq!(ground.ask(NODE, "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    assert_eq!(ground.ask(OUTSIDE, "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    // An endpoint that gets itself.
-    assert_eq!(ground.ask("10.1.0.1", "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080");
-    // Other ports of the address, other protocols, other addresses.
-    assert_eq!(ground.ask(POD, "10.96.0.1:81"), "refused");
-    assert_eq!(ground.ask_by(Protocol::Udp, POD, "10.96.0.1:80"), "refused");
-    assert_eq!(ground.ask(POD, "10.96.0.2:80"), "10.96.0.2:80");
-    assert_eq!(ground.ask(POD, "10.1.0.1:80"), "10.1.0.1:80");
+fn cluster_ip_balances_over_all_endpoints() {
+    let fixture = Fixture::new(&[web(json!({})), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    // Pods keep their source IP. The node and external clients are masqueraded.
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
+    assert_eq!(fixture.ask(NODE, "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    assert_eq!(fixture.ask(OUTSIDE, "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    // Hairpin traffic is masqueraded.
+    assert_eq!(fixture.ask("10.1.0.1", "10.96.0.1:80"), "10.1.0.1:8080* 10.1.0.2:8080");
+    // Other ports of the cluster IP, other protocols and other IPs.
+    assert_eq!(fixture.ask(POD, "10.96.0.1:81"), "refused");
+    assert_eq!(fixture.ask_by(Protocol::Udp, POD, "10.96.0.1:80"), "refused");
+    assert_eq!(fixture.ask(POD, "10.96.0.2:80"), "10.96.0.2:80");
+    assert_eq!(fixture.ask(POD, "10.1.0.1:80"), "10.1.0.1:80");
 }
 
 #[test]
-fn ports_of_the_node_lead_there_too() {
-    let ground = Ground::new(&[
+fn node_port_balances_over_all_endpoints() {
+    let fixture = Fixture::new(&[
         web(json!({"type": "NodePort"})),
         slice("web", &ready(&["10.1.0.1", "10.1.0.2"])),
     ]);
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    assert_eq!(ground.ask(NODE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    assert_eq!(ground.ask("127.0.0.1", "127.0.0.1:30080"), "127.0.0.1:30080");
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.9:30080"), "192.0.2.9:30080");
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    assert_eq!(fixture.ask(NODE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    assert_eq!(fixture.ask("127.0.0.1", "127.0.0.1:30080"), "127.0.0.1:30080");
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.9:30080"), "192.0.2.9:30080");
 
-    let mut ground = Ground::with(NodePorts::Only(vec!["10.1.0.0/16".parse().unwrap()]));
-    ground.put(&[web(json!({"type": "NodePort"})), slice("web", &ready(&["10.1.0.1"]))]);
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "192.0.2.1:30080");
-    assert_eq!(ground.ask(OUTSIDE, "10.1.0.254:30080"), "10.1.0.1:8080*");
+    let mut fixture = Fixture::with(NodePorts::Only(vec!["10.1.0.0/16".parse().unwrap()]));
+    fixture.put(&[web(json!({"type": "NodePort"})), slice("web", &ready(&["10.1.0.1"]))]);
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "192.0.2.1:30080");
+    assert_eq!(fixture.ask(OUTSIDE, "10.1.0.254:30080"), "10.1.0.1:8080*");
 }
 
 #[test]
-fn traffic_policies_keep_it_on_the_node() {
+fn local_traffic_policies_use_only_local_endpoints() {
     let external = json!({"type": "NodePort", "externalTrafficPolicy": "Local"});
-    let mut ground = Ground::new(&[web(external.clone()), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    // The client's address stays.
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080");
-    // Who is in the cluster already gets to all.
-    assert_eq!(ground.ask(POD, "192.0.2.1:30080"), "10.1.0.1:8080 10.1.0.2:8080");
-    assert_eq!(ground.ask(NODE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
-    ground.put(&[slice("web", &ready(&["10.1.0.2"]))]);
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "dropped");
-    assert_eq!(ground.ask(POD, "192.0.2.1:30080"), "10.1.0.2:8080");
-    ground.put(&[slice("web", &[])]);
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "refused");
+    let mut fixture = Fixture::new(&[web(external.clone()), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    // The client's source IP is preserved.
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080");
+    // Clients inside the cluster reach all endpoints.
+    assert_eq!(fixture.ask(POD, "192.0.2.1:30080"), "10.1.0.1:8080 10.1.0.2:8080");
+    assert_eq!(fixture.ask(NODE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
+    fixture.put(&[slice("web", &ready(&["10.1.0.2"]))]);
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "dropped");
+    assert_eq!(fixture.ask(POD, "192.0.2.1:30080"), "10.1.0.2:8080");
+    fixture.put(&[slice("web", &[])]);
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "refused");
 
     let internal = json!({"type": "NodePort", "internalTrafficPolicy": "Local"});
-    let mut ground = Ground::new(&[web(internal), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
-    assert_eq!(ground.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
-    ground.put(&[slice("web", &ready(&["10.1.0.2"]))]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "dropped");
+    let mut fixture = Fixture::new(&[web(internal), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
+    assert_eq!(fixture.ask(OUTSIDE, "192.0.2.1:30080"), "10.1.0.1:8080* 10.1.0.2:8080*");
+    fixture.put(&[slice("web", &ready(&["10.1.0.2"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "dropped");
 }
 
 #[test]
-fn external_addresses_and_who_may_use_them() {
+fn source_ranges_restrict_only_load_balancer_ips() {
     let ingress = |more: Value| {
         let mut object = web(json!({"type": "LoadBalancer", "externalIPs": ["203.0.113.1"],
             "loadBalancerSourceRanges": ["198.51.100.0/25"]}));
@@ -223,20 +223,20 @@ fn external_addresses_and_who_may_use_them() {
         object["status"] = json!({"loadBalancer": {"ingress": [ingress]}});
         object
     };
-    let mut ground = Ground::new(&[ingress(json!({"ipMode": "VIP"})), slice("web", &ready(&["10.1.0.1"]))]);
-    assert_eq!(ground.ask(OUTSIDE, "203.0.113.1:80"), "10.1.0.1:8080*");
-    assert_eq!(ground.ask(OUTSIDE, "203.0.113.2:80"), "10.1.0.1:8080*");
-    assert_eq!(ground.ask("198.51.100.200", "203.0.113.2:80"), "dropped");
-    assert_eq!(ground.ask(POD, "203.0.113.2:80"), "dropped");
-    assert_eq!(ground.ask("198.51.100.200", "203.0.113.1:80"), "10.1.0.1:8080*");
-    // The packets are the load balancer's.
-    ground.put(&[ingress(json!({"ipMode": "Proxy"}))]);
-    assert_eq!(ground.ask("198.51.100.200", "203.0.113.2:80"), "203.0.113.2:80");
-    assert_eq!(ground.ask(OUTSIDE, "203.0.113.1:80"), "10.1.0.1:8080*");
+    let mut fixture = Fixture::new(&[ingress(json!({"ipMode": "VIP"})), slice("web", &ready(&["10.1.0.1"]))]);
+    assert_eq!(fixture.ask(OUTSIDE, "203.0.113.1:80"), "10.1.0.1:8080*");
+    assert_eq!(fixture.ask(OUTSIDE, "203.0.113.2:80"), "10.1.0.1:8080*");
+    assert_eq!(fixture.ask("198.51.100.200", "203.0.113.2:80"), "dropped");
+    assert_eq!(fixture.ask(POD, "203.0.113.2:80"), "dropped");
+    assert_eq!(fixture.ask("198.51.100.200", "203.0.113.1:80"), "10.1.0.1:8080*");
+    // With `ipMode: Proxy`, packets go to the load balancer untranslated.
+    fixture.put(&[ingress(json!({"ipMode": "Proxy"}))]);
+    assert_eq!(fixture.ask("198.51.100.200", "203.0.113.2:80"), "203.0.113.2:80");
+    assert_eq!(fixture.ask(OUTSIDE, "203.0.113.1:80"), "10.1.0.1:8080*");
 }
 
 #[test]
-fn endpoints_that_end_are_the_last_resort() {
+fn terminating_endpoints_are_used_only_without_ready_ones() {
     let ending = json!({"conditions": {"ready": false, "serving": true, "terminating": true}});
     let waiting = json!({"conditions": {"ready": false, "serving": false}});
     let all = [
@@ -244,20 +244,20 @@ fn endpoints_that_end_are_the_last_resort() {
         ("10.1.0.2", ending.clone()),
         ("10.1.0.3", waiting.clone()),
     ];
-    let mut ground = Ground::new(&[web(json!({})), slice("web", &all)]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
-    ground.put(&[slice("web", &all[1..])]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.2:8080");
-    ground.put(&[slice("web", &all[2..])]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "refused");
+    let mut fixture = Fixture::new(&[web(json!({})), slice("web", &all)]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
+    fixture.put(&[slice("web", &all[1..])]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.2:8080");
+    fixture.put(&[slice("web", &all[2..])]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "refused");
 }
 
 #[test]
-fn hints_keep_traffic_near() {
+fn topology_hints_prefer_the_node_then_the_zone() {
     let zone = |zone: &str| json!({"hints": {"forZones": [{"name": zone}]}});
     let node = |node: &str, zone: &str| json!({"hints": {"forZones": [{"name": zone}], "forNodes": [{"name": node}]}});
     let asked =
-        |endpoints: &[(&str, Value)]| Ground::new(&[web(json!({})), slice("web", endpoints)]).ask(POD, "10.96.0.1:80");
+        |endpoints: &[(&str, Value)]| Fixture::new(&[web(json!({})), slice("web", endpoints)]).ask(POD, "10.96.0.1:80");
     assert_eq!(
         asked(&[("10.1.0.1", zone("a")), ("10.1.0.2", zone("b"))]),
         "10.1.0.1:8080"
@@ -280,32 +280,32 @@ fn hints_keep_traffic_near() {
 }
 
 #[test]
-fn both_versions_of_ip_and_udp() {
+fn dual_stack_and_udp_ports_are_translated() {
     let both = json!({"clusterIPs": ["10.96.0.1", "fd96::1"], "ports": [
         {"name": "http", "port": 80}, {"name": "dns", "port": 53, "protocol": "UDP"}]});
-    let ground = Ground::new(&[
+    let fixture = Fixture::new(&[
         service("web", both),
         slice("web", &ready(&["10.1.0.1"])),
         slice("web", &ready(&["fd01::2"])),
     ]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
-    assert_eq!(ground.ask("fd01::9", "[fd96::1]:80"), "[fd01::2]:8080");
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080");
+    assert_eq!(fixture.ask("fd01::9", "[fd96::1]:80"), "[fd01::2]:8080");
     assert_eq!(
-        ground.ask_by(Protocol::Udp, "fd01::9", "[fd96::1]:53"),
+        fixture.ask_by(Protocol::Udp, "fd01::9", "[fd96::1]:53"),
         "[fd01::2]:5353"
     );
-    assert_eq!(ground.ask("fd01::9", "[fd96::1]:53"), "refused");
+    assert_eq!(fixture.ask("fd01::9", "[fd96::1]:53"), "refused");
 }
 
 #[test]
-fn what_needs_no_rules_gets_none() {
+fn headless_external_name_and_delegated_services_are_ignored() {
     let objects = [
         json!({"clusterIPs": ["None"], "clusterIP": "None"}),
         json!({"type": "ExternalName", "externalName": "example.org"}),
     ];
     for spec in objects {
         let object = serde_json::from_value(service("web", spec)).unwrap();
-        assert_eq!(ServiceFacts::new(object, "here", &mut ()), None);
+        assert_eq!(ServiceInfo::new(object, "here", &mut ()), None);
     }
     for label in [
         "service.kubernetes.io/service-proxy-name",
@@ -314,27 +314,27 @@ fn what_needs_no_rules_gets_none() {
         let mut labelled = web(json!({}));
         labelled["metadata"]["labels"] = json!({label: ""});
         let labelled = serde_json::from_value(labelled).unwrap();
-        assert_eq!(ServiceFacts::new(labelled, "here", &mut ()), None, "{label}");
+        assert_eq!(ServiceInfo::new(labelled, "here", &mut ()), None, "{label}");
     }
 }
 
-/// The node answers for the cluster's DNS unless there is a Service with endpoints.
+/// The node serves the cluster DNS IP unless a Service with endpoints has it.
 #[test]
-fn addresses_that_the_node_serves_stay_open() {
+fn node_local_service_ip_is_not_rejected_without_endpoints() {
     let spec = json!({"clusterIPs": ["10.96.0.10"], "ports": [{"name": "dns", "port": 53, "protocol": "UDP"}]});
-    let mut ground = Ground::new(&[service("dns", spec)]);
-    assert_eq!(ground.ask_by(Protocol::Udp, POD, "10.96.0.10:53"), "10.96.0.10:53");
-    ground.put(&[slice("dns", &ready(&["10.1.0.2"]))]);
-    assert_eq!(ground.ask_by(Protocol::Udp, POD, "10.96.0.10:53"), "10.1.0.2:5353");
+    let mut fixture = Fixture::new(&[service("dns", spec)]);
+    assert_eq!(fixture.ask_by(Protocol::Udp, POD, "10.96.0.10:53"), "10.96.0.10:53");
+    fixture.put(&[slice("dns", &ready(&["10.1.0.2"]))]);
+    assert_eq!(fixture.ask_by(Protocol::Udp, POD, "10.96.0.10:53"), "10.1.0.2:5353");
 }
 
 #[test]
-fn clients_that_keep_their_endpoint_have_chains_of_their_own() {
+fn session_affinity_adds_endpoint_membership_elements() {
     let affinity =
         json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 60}}});
-    let ground = Ground::new(&[web(affinity), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    assert_eq!(ground.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
-    assert_eq!(ground.model.elements("members-4"), 2);
+    let fixture = Fixture::new(&[web(affinity), slice("web", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    assert_eq!(fixture.ask(POD, "10.96.0.1:80"), "10.1.0.1:8080 10.1.0.2:8080");
+    assert_eq!(fixture.model.elements("members-4"), 2);
 }
 
 #[test]
@@ -347,14 +347,14 @@ fn one_change_is_a_small_transaction() {
             slice(&name, &ready(&["10.1.0.1", "10.1.0.2", "10.1.0.3"])),
         ]
     };
-    let mut ground = Ground::new(&(0..200).flat_map(many).collect::<Vec<_>>());
+    let mut fixture = Fixture::new(&(0..200).flat_map(many).collect::<Vec<_>>());
     let [_, mut changed] = many(7);
     changed["endpoints"][2]["addresses"] = json!(["10.1.0.5"]);
-    ground
+    fixture
         .services
-        .apply(Change::Slice(Update::One(fact::<SliceFacts>(changed))));
-    ground.services.claim(&mut ground.ledger);
-    let changes = ground.model.sync(&mut ground.ledger);
+        .apply(Change::Slice(Update::One(compact::<SliceInfo>(changed))));
+    fixture.services.claim(&mut fixture.desired);
+    let changes = fixture.model.sync(&mut fixture.desired);
     let count: usize = changes
         .gone
         .values()
@@ -368,25 +368,25 @@ fn one_change_is_a_small_transaction() {
 }
 
 #[test]
-fn load_balancers_hear_of_ready_endpoints_here() {
+fn health_check_counts_ready_local_endpoints() {
     let spec = json!({"type": "LoadBalancer", "externalTrafficPolicy": "Local", "healthCheckNodePort": 31000});
-    let mut ground = Ground::new(&[web(spec), slice("web", &ready(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]))]);
-    let health = ground.services.health()["default/web"];
+    let mut fixture = Fixture::new(&[web(spec), slice("web", &ready(&["10.1.0.1", "10.1.0.2", "10.1.0.3"]))]);
+    let health = fixture.services.health()["default/web"];
     assert_eq!((health.port, health.endpoints), (31000, 2));
-    ground.put(&[web(json!({"healthCheckNodePort": 31000}))]);
-    assert!(ground.services.health().is_empty());
+    fixture.put(&[web(json!({"healthCheckNodePort": 31000}))]);
+    assert!(fixture.services.health().is_empty());
 }
 
 #[test]
-fn flows_to_endpoints_that_are_gone_are_forgotten() {
+fn conntrack_entries_of_removed_endpoints_are_stale() {
     let spec = json!({"type": "NodePort", "clusterIPs": ["10.96.0.1"],
         "ports": [{"name": "dns", "port": 53, "protocol": "UDP", "nodePort": 30053}]});
-    let mut ground = Ground::new(&[service("dns", spec), slice("dns", &ready(&["10.1.0.1", "10.1.0.2"]))]);
-    assert_eq!(ground.services.take_moved().len(), 2);
-    assert!(ground.services.take_moved().is_empty());
+    let mut fixture = Fixture::new(&[service("dns", spec), slice("dns", &ready(&["10.1.0.1", "10.1.0.2"]))]);
+    assert_eq!(fixture.services.take_moved().len(), 2);
+    assert!(fixture.services.take_moved().is_empty());
     let waiting = json!({"conditions": {"ready": false, "serving": true, "terminating": true}});
-    ground.put(&[slice("dns", &[("10.1.0.1", waiting), ("10.1.0.4", json!({}))])]);
-    let moved = ground.services.take_moved();
+    fixture.put(&[slice("dns", &[("10.1.0.1", waiting), ("10.1.0.4", json!({}))])]);
+    let moved = fixture.services.take_moved();
     let own: [IpAddr; 1] = [NODE.parse().unwrap()];
     let is_stale = |to: &str, endpoint: &str| {
         let (client, to, endpoint) = (
@@ -394,11 +394,11 @@ fn flows_to_endpoints_that_are_gone_are_forgotten() {
             to.parse().unwrap(),
             endpoint.parse().unwrap(),
         );
-        let original = Way {
+        let original = FlowTuple {
             source: client,
             destination: to,
         };
-        let reply = Way {
+        let reply = FlowTuple {
             source: endpoint,
             destination: client,
         };
@@ -406,17 +406,17 @@ fn flows_to_endpoints_that_are_gone_are_forgotten() {
     };
     assert!(is_stale("10.96.0.1:53", "10.1.0.2:5353"));
     assert!(!is_stale("10.96.0.1:53", "10.1.0.1:5353") && !is_stale("10.96.0.1:53", "10.1.0.4:5353"));
-    // It was sent before there was a Service.
+    // The flow started before the Service existed.
     assert!(is_stale("10.96.0.1:53", "10.96.0.1:53") && is_stale("192.0.2.1:30053", "192.0.2.1:30053"));
     assert!(is_stale("192.0.2.1:30053", "10.1.0.2:5353") && !is_stale("192.0.2.1:30053", "10.1.0.1:5353"));
-    // These have nothing to do with it.
+    // Unrelated flows.
     assert!(!is_stale("10.1.0.2:30053", "10.1.0.2:30053") && !is_stale("10.96.0.7:53", "10.1.0.2:5353"));
-    ground
+    fixture
         .services
         .apply(Change::Service(Update::Gone("default/dns".into())));
-    ground.sync();
-    let moved = ground.services.take_moved();
-    assert!(moved[&Front::Address("10.96.0.1:53".parse().unwrap())].is_empty());
+    fixture.sync();
+    let moved = fixture.services.take_moved();
+    assert!(moved[&Frontend::Address("10.96.0.1:53".parse().unwrap())].is_empty());
 }
 
 fn some_object() -> impl Strategy<Value = Value> {
@@ -436,27 +436,27 @@ fn some_object() -> impl Strategy<Value = Value> {
 }
 
 proptest! {
-    /// However the cluster came to be what it is: the rules are the same.
+    /// After any sequence of changes, the rules equal those built from only the final objects.
     #[test]
-    fn the_way_there_leaves_no_trace(steps in prop::collection::vec((some_object(), any::<bool>()), 1..20)) {
-        let (mut ground, mut last) = (Ground::new(&[]), std::collections::BTreeMap::new());
+    fn incremental_rules_equal_a_fresh_sync(steps in prop::collection::vec((some_object(), any::<bool>()), 1..20)) {
+        let (mut fixture, mut last) = (Fixture::new(&[]), std::collections::BTreeMap::new());
         for (object, gone) in steps {
             let name = object["metadata"]["name"].as_str().unwrap().to_owned();
             if gone {
                 last.remove(&name);
                 let name = format!("default/{name}").into();
-                ground.services.apply(match object.get("addressType") {
+                fixture.services.apply(match object.get("addressType") {
                     Some(_) => Change::Slice(Update::Gone(name)),
                     None => Change::Service(Update::Gone(name)),
                 });
-                ground.sync();
+                fixture.sync();
             } else {
-                ground.put(std::slice::from_ref(&object));
+                fixture.put(std::slice::from_ref(&object));
                 last.insert(name, object);
             }
         }
-        ground.model.sweep(&mut ground.ledger);
-        let fresh = Ground::new(&last.into_values().collect::<Vec<_>>());
-        prop_assert_eq!(ground.model, fresh.model);
+        fixture.model.sweep(&mut fixture.desired);
+        let fresh = Fixture::new(&last.into_values().collect::<Vec<_>>());
+        prop_assert_eq!(fixture.model, fresh.model);
     }
 }

@@ -1,4 +1,4 @@
-//! An API server for what the proxy follows: watches with all objects first, and changes after them.
+//! Fake API server that serves streaming-list watches of the resources that the proxy uses.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -25,9 +25,9 @@ pub struct Api {
 #[derive(Default)]
 struct State {
     objects: BTreeMap<(&'static str, String), Value>,
-    /// What has happened, by resource.
+    /// Watch events so far, each with its resource.
     events: Vec<(&'static str, Value)>,
-    /// Nobody gets an answer.
+    /// Simulates an outage: requests fail.
     away: bool,
 }
 
@@ -39,7 +39,7 @@ impl Api {
         }
     }
 
-    /// Makes these objects be there. Their kinds say what they are.
+    /// Creates or updates objects. Their `kind` selects the resource.
     pub fn put(&self, objects: impl IntoIterator<Item = Value>) {
         let mut state = self.state.lock().unwrap();
         for mut object in objects {
@@ -54,21 +54,21 @@ impl Api {
         self.changed.send_replace(state.events.len());
     }
 
-    /// Removes an object by its kind and its name, which begins with that of its namespace.
+    /// Deletes an object by kind and `namespace/name`.
     pub fn remove(&self, kind: &str, name: &str) {
         let mut state = self.state.lock().unwrap();
         let (resource, _) = resource(kind);
         let object = state
             .objects
             .remove(&(resource, name.to_owned()))
-            .expect("an object that is there");
+            .expect("the object exists");
         state
             .events
             .push((resource, json!({"type": "DELETED", "object": object})));
         self.changed.send_replace(state.events.len());
     }
 
-    /// Answers new requests with an error, or no longer.
+    /// Starts or ends an outage for new requests.
     pub fn away(&self, away: bool) {
         self.state.lock().unwrap().away = away;
     }

@@ -1,13 +1,13 @@
-//! Services and network policies in the real kernel: clients, nodes and pods are network namespaces of the tests' own.
+//! Service and NetworkPolicy tests against the real kernel. Clients, nodes and pods are private network namespaces.
 
 mod api;
-mod ground;
 mod health;
 mod policies;
 mod restart;
 mod services;
 mod size;
-// The same ground as that of the packet filter's own tests.
+mod testbed;
+// Shared with the tests of `engenho-nft`.
 #[allow(dead_code)]
-#[path = "../../../nft/tests/it/space.rs"]
-mod space;
+#[path = "../../../nft/tests/it/netns.rs"]
+mod netns;

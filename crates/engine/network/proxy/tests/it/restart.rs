@@ -1,4 +1,4 @@
-//! Rules outlive the proxy, and come back when others remove them.
+//! Persistence of nftables rules across proxy restarts, and their repair after a flush.
 
 use std::net::TcpStream;
 use std::time::Duration;
@@ -6,8 +6,8 @@ use std::time::Duration;
 use engenho_nft::{Batch, Netlink, Table};
 use serde_json::json;
 
-use crate::ground::{Ground, expect, service, slice};
-use crate::space::talk;
+use crate::netns::talk;
+use crate::testbed::{Testbed, expect, service, slice};
 
 fn deny_a() -> serde_json::Value {
     json!({"kind": "NetworkPolicy", "metadata": {"namespace": "default", "name": "deny"},
@@ -15,33 +15,33 @@ fn deny_a() -> serde_json::Value {
 }
 
 #[test]
-fn rules_stay_while_nobody_looks_after_them() {
-    let Some(ground) = Ground::new() else { return };
-    let one = ground.start("one");
-    ground.api.put([
+fn rules_survive_a_restart_and_an_api_outage() {
+    let Some(testbed) = Testbed::new() else { return };
+    let one = testbed.start("one");
+    testbed.api.put([
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("two", "10.1.2.1")]),
         deny_a(),
     ]);
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "none");
-    let mut stream = ground
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "none");
+    let mut stream = testbed
         .b
         .run(|| TcpStream::connect_timeout(&"10.96.0.1:80".parse().unwrap(), Duration::from_secs(2)).unwrap());
-    let transactions = one.proxy.figures().service_table.transactions;
+    let transactions = one.proxy.stats().service_table.transactions;
     assert!(transactions > 0);
     one.stop();
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "none");
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "none");
 
-    // The daemon is back before the API is.
-    ground.api.away(true);
-    let one = ground.start("one");
+    // The daemon restarts while the API server is still down.
+    testbed.api.away(true);
+    let one = testbed.start("one");
     std::thread::sleep(Duration::from_millis(500));
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "none");
-    // Meanwhile things have changed.
-    ground.api.put([
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "none");
+    // Objects change during the outage.
+    testbed.api.put([
         service(
             "new",
             &["10.96.0.2"],
@@ -49,33 +49,33 @@ fn rules_stay_while_nobody_looks_after_them() {
         ),
         slice("new", &[("one", "10.1.1.1")]),
     ]);
-    ground.api.remove("NetworkPolicy", "default/deny");
-    ground.api.away(false);
-    expect(&ground.b, "10.96.0.2:80", "a 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "a 10.1.1.2");
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
+    testbed.api.remove("NetworkPolicy", "default/deny");
+    testbed.api.away(false);
+    expect(&testbed.b, "10.96.0.2:80", "a 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "a 10.1.1.2");
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
     assert_eq!(talk(&mut stream).unwrap(), "c 10.1.1.2");
 
-    // Nothing is to be done when nothing has changed.
+    // A restart without changes needs no transaction.
     one.stop();
-    let one = ground.start("one");
-    crate::space::eventually(&2, || one.proxy.figures().services);
-    assert_eq!(one.proxy.figures().service_table.transactions, 0);
+    let one = testbed.start("one");
+    crate::netns::eventually(&2, || one.proxy.stats().services);
+    assert_eq!(one.proxy.stats().service_table.transactions, 0);
 }
 
 #[test]
-fn what_others_remove_comes_back() {
-    let Some(ground) = Ground::new() else { return };
-    let one = ground.start("one");
-    ground.api.put([
+fn flushed_tables_are_restored() {
+    let Some(testbed) = Testbed::new() else { return };
+    let one = testbed.start("one");
+    testbed.api.put([
         service("web", &["10.96.0.1"], json!({})),
         slice("web", &[("two", "10.1.2.1")]),
         deny_a(),
     ]);
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "none");
-    // As a firewall does that flushes everything when it starts.
-    ground.one.run(|| {
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "none");
+    // Simulate a firewall that flushes the ruleset when it starts.
+    testbed.one.run(|| {
         let mut netlink = Netlink::open().unwrap();
         for table in ["engenho-services", "engenho-policies"] {
             let mut batch = Batch::new(&Table::inet(table));
@@ -83,12 +83,12 @@ fn what_others_remove_comes_back() {
             netlink.commit(batch).unwrap();
         }
     });
-    assert!(ground.b.ask("10.1.1.1:80").is_ok());
-    expect(&ground.b, "10.96.0.1:80", "c 10.1.1.2");
-    expect(&ground.b, "10.1.1.1:80", "none");
+    assert!(testbed.b.ask("10.1.1.1:80").is_ok());
+    expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
+    expect(&testbed.b, "10.1.1.1:80", "none");
     one.stop();
 
-    ground.one.run(|| {
+    testbed.one.run(|| {
         engenho_proxy::reset().unwrap();
         engenho_proxy::reset().unwrap();
         let mut netlink = Netlink::open().unwrap();
@@ -96,5 +96,5 @@ fn what_others_remove_comes_back() {
             assert!(netlink.chains(&Table::inet(table)).unwrap().is_empty());
         }
     });
-    assert!(ground.b.ask("10.1.1.1:80").is_ok());
+    assert!(testbed.b.ask("10.1.1.1:80").is_ok());
 }

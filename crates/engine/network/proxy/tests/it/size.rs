@@ -1,10 +1,10 @@
-//! What large clusters take. Run with `--ignored --nocapture`.
+//! Scale measurements for large clusters. Run with `--ignored --nocapture`.
 
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
-use crate::ground::{Ground, Running, pod, slice};
+use crate::testbed::{Running, Testbed, pod, slice};
 
 const SERVICES: usize = 2000;
 const PODS: usize = 10_000;
@@ -21,17 +21,17 @@ fn many(number: usize, last: u8) -> [Value; 2] {
     [service, slice(&name, &endpoints)]
 }
 
-fn wait(what: &str, one: &Running, mut done: impl FnMut(&engenho_proxy::Figures) -> bool) {
+fn wait(what: &str, one: &Running, mut done: impl FnMut(&engenho_proxy::ProxyStats) -> bool) {
     let start = Instant::now();
-    while !done(&one.proxy.figures()) {
+    while !done(&one.proxy.stats()) {
         assert!(
             start.elapsed() < Duration::from_secs(60),
             "{what}: {:?}",
-            one.proxy.figures()
+            one.proxy.stats()
         );
         std::thread::sleep(Duration::from_millis(1));
     }
-    println!("{what}: {:?}, {:?}", start.elapsed(), one.proxy.figures());
+    println!("{what}: {:?}, {:?}", start.elapsed(), one.proxy.stats());
 }
 
 fn resident_kib() -> u64 {
@@ -40,28 +40,28 @@ fn resident_kib() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
-/// Prints what 2,000 Services with 3 endpoints each take at first, and what one change takes.
+/// Prints the cost of the initial sync of 2,000 Services with 3 endpoints each, and of one change.
 #[test]
 #[ignore = "a measurement"]
 fn two_thousand_services() {
-    let Some(ground) = Ground::new() else { return };
-    ground.api.put((0..SERVICES).flat_map(|number| many(number, 1)));
+    let Some(testbed) = Testbed::new() else { return };
+    testbed.api.put((0..SERVICES).flat_map(|number| many(number, 1)));
     let before = resident_kib();
-    let one = ground.start("one");
-    wait("all Services", &one, |figures| figures.service_table.transactions == 1);
-    println!("memory, with that of the API's double: {} KiB", resident_kib() - before);
-    let first = one.proxy.figures().service_table.last;
+    let one = testbed.start("one");
+    wait("all Services", &one, |stats| stats.service_table.transactions == 1);
+    println!("memory, including the fake API server: {} KiB", resident_kib() - before);
+    let first = one.proxy.stats().service_table.last;
     for round in 2..7 {
-        ground.api.put([many(7, round).into_iter().next_back().unwrap()]);
-        wait("one change", &one, |figures| {
-            figures.service_table.transactions >= u64::from(round)
+        testbed.api.put([many(7, round).into_iter().next_back().unwrap()]);
+        wait("one change", &one, |stats| {
+            stats.service_table.transactions >= u64::from(round)
         });
     }
-    let one_change = one.proxy.figures().service_table.last;
+    let one_change = one.proxy.stats().service_table.last;
     one.stop();
     let start = Instant::now();
-    let one = ground.start("one");
-    wait("taken over", &one, |figures| figures.services == SERVICES);
+    let one = testbed.start("one");
+    wait("taken over", &one, |stats| stats.services == SERVICES);
     println!(
         "first {first:?}, one change {one_change:?}, taken over in {:?}",
         start.elapsed()
@@ -69,11 +69,11 @@ fn two_thousand_services() {
     assert!(first < Duration::from_secs(1) && one_change < Duration::from_millis(50));
 }
 
-/// Prints what policies take in a cluster of 10,000 pods that one of them selects.
+/// Prints the cost of NetworkPolicies in a cluster of 10,000 pods that one policy selects.
 #[test]
 #[ignore = "a measurement"]
 fn ten_thousand_pods() {
-    let Some(ground) = Ground::new() else { return };
+    let Some(testbed) = Testbed::new() else { return };
     let many = |number: usize| {
         let mut pod = pod(
             &format!("pod-{number}"),
@@ -83,23 +83,23 @@ fn ten_thousand_pods() {
         pod["metadata"]["labels"] = json!({"app": format!("app-{}", number / 10), "pod-template-hash": "5d4f8c7b9"});
         pod
     };
-    ground.api.put((0..PODS).map(many));
-    let one = ground.start("one");
+    testbed.api.put((0..PODS).map(many));
+    let one = testbed.start("one");
     one.isolate("a", "10.1.1.1");
     let before = resident_kib();
     let from = json!([{"podSelector": {}}]);
-    ground.api.put([
+    testbed.api.put([
         json!({"kind": "NetworkPolicy", "metadata": {"namespace": "default", "name": "own"},
         "spec": {"podSelector": {}, "policyTypes": ["Ingress"], "ingress": [{"from": from}]}}),
     ]);
-    wait("a policy", &one, |figures| {
-        figures.isolated_pods == 2 && figures.policy_table.elements > PODS
+    wait("a policy", &one, |stats| {
+        stats.isolated_pods == 2 && stats.policy_table.elements > PODS
     });
-    println!("memory, with that of the API's double: {} KiB", resident_kib() - before);
-    let transactions = one.proxy.figures().policy_table.transactions;
-    ground.api.put([many(PODS)]);
-    wait("one pod more", &one, |figures| {
-        figures.policy_table.transactions > transactions
+    println!("memory, including the fake API server: {} KiB", resident_kib() - before);
+    let transactions = one.proxy.stats().policy_table.transactions;
+    testbed.api.put([many(PODS)]);
+    wait("one pod more", &one, |stats| {
+        stats.policy_table.transactions > transactions
     });
-    assert!(one.proxy.figures().policy_table.last < Duration::from_millis(50));
+    assert!(one.proxy.stats().policy_table.last < Duration::from_millis(50));
 }

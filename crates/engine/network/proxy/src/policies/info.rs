@@ -1,6 +1,6 @@
-//! What counts of NetworkPolicies, pods and namespaces, as small as it can be kept.
+//! Compact forms of NetworkPolicies, Pods and Namespaces.
 //!
-//! What can't be read allows nothing.
+//! A peer or port that cannot be parsed allows nothing.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,42 +15,42 @@ use k8s_openapi::api::networking::v1::{IPBlock, NetworkPolicy, NetworkPolicyPeer
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use super::group::{Namespaces, PodPeer};
-use crate::ledger::Owner;
+use crate::desired::Owner;
 use crate::pool::Pool;
 use crate::ranges::{self, Range};
-use crate::services::facts::{read_port, read_protocol};
-use crate::watch::Fact;
+use crate::services::info::{read_port, read_protocol};
+use crate::watch::CompactObject;
 
-/// Which way traffic goes, seen from a pod.
+/// Direction of traffic, relative to the isolated pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Direction {
     Ingress,
     Egress,
 }
 
-/// A network policy.
+/// A NetworkPolicy.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PolicyFacts {
+pub struct PolicyInfo {
     /// `namespace/name`
     pub name: Owner,
-    /// The pods that it isolates.
+    /// `podSelector`: the pods that the policy isolates.
     pub pods: Selector,
-    /// What may come in, if it says anything about that.
-    pub ingress: Option<Vec<Allowed>>,
-    /// What may go out, if it says anything about that.
-    pub egress: Option<Vec<Allowed>>,
+    /// Ingress rules. `None` if the policy does not apply to ingress.
+    pub ingress: Option<Vec<PolicyRule>>,
+    /// Egress rules. `None` if the policy does not apply to egress.
+    pub egress: Option<Vec<PolicyRule>>,
 }
 
-/// A rule: traffic with one of these peers at one of these ports is allowed.
+/// An ingress or egress rule: allows traffic with any of these peers on any of these ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Allowed {
-    /// `None` is everybody.
+pub struct PolicyRule {
+    /// `None` matches all peers.
     pub peers: Option<Peers>,
-    /// `None` is every port, and traffic without ports.
+    /// `None` matches all ports, and protocols without ports.
     pub ports: Option<Vec<Port>>,
 }
 
-/// The other end of allowed traffic.
+/// The peers of a rule: pod selectors and `ipBlock` ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Peers {
     pub pods: BTreeSet<PodPeer>,
@@ -58,16 +58,16 @@ pub struct Peers {
     v6: Vec<Range>,
 }
 
-/// Ports of the pod that is talked to.
+/// Destination ports of a rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Port {
-    /// From the first to the last, both included.
+    /// An inclusive port range.
     Numbers(Protocol, u16, u16),
-    /// The one that has this name there.
+    /// A named port of the destination pod.
     Named(Protocol, Box<str>),
 }
 
-/// A port of a pod that has a name.
+/// A named container port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct NamedPort {
     pub name: Box<str>,
@@ -75,43 +75,43 @@ pub struct NamedPort {
     pub number: u16,
 }
 
-/// A pod with addresses of its own, or one of this node that is to get some.
+/// A pod that has its own IPs, or a local pod that will get some.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PodFacts {
+pub struct PodInfo {
     /// `namespace/name`
     pub name: Owner,
     pub labels: Arc<Labels>,
-    /// In order.
+    /// Sorted pod IPs.
     pub addresses: Box<[IpAddr]>,
     pub ports: Arc<Vec<NamedPort>>,
-    /// It is on this node.
+    /// True if the pod is on this node.
     pub local: bool,
-    /// It is being deleted.
-    pub ending: bool,
+    /// True if the pod is terminating.
+    pub terminating: bool,
 }
 
-/// A namespace.
+/// A Namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct NamespaceFacts {
+pub struct NamespaceInfo {
     pub name: Owner,
     pub labels: Labels,
 }
 
-/// What many pods have in common.
+/// Interners for the labels and ports that many pods share.
 #[derive(Debug, Default)]
 pub struct PodPools {
     labels: Pool<Labels>,
     ports: Pool<Vec<NamedPort>>,
 }
 
-/// The namespace in `namespace/name`.
+/// Returns the namespace in `namespace/name`.
 pub fn namespace_of(name: &str) -> &str {
     name.split_once('/').map_or("", |(namespace, _)| namespace)
 }
 
-impl PolicyFacts {
-    /// What it allows in a direction, if it says anything about that.
-    pub fn allowed(&self, direction: Direction) -> Option<&[Allowed]> {
+impl PolicyInfo {
+    /// Returns the rules for a direction, or `None` if the policy does not apply to it.
+    pub fn allowed(&self, direction: Direction) -> Option<&[PolicyRule]> {
         match direction {
             Direction::Ingress => self.ingress.as_deref(),
             Direction::Egress => self.egress.as_deref(),
@@ -120,7 +120,7 @@ impl PolicyFacts {
 }
 
 impl Peers {
-    /// Addresses in its `ipBlock`s.
+    /// Returns the `ipBlock` ranges of an IP family.
     pub fn blocks(&self, version: Version) -> &[Range] {
         match version {
             Version::V4 => &self.v4,
@@ -157,7 +157,7 @@ impl Peers {
     }
 }
 
-/// The addresses of a block without its exceptions.
+/// Returns the ranges of an `ipBlock`'s `cidr` minus its `except` list.
 fn read_block(block: &IPBlock) -> Option<(Version, Vec<Range>)> {
     let net: IpNet = block.cidr.parse().ok()?;
     let version = Version::of(net.addr());
@@ -183,8 +183,8 @@ fn read_allowed(
     peers: Option<Vec<NetworkPolicyPeer>>,
     ports: Option<Vec<NetworkPolicyPort>>,
     namespace: &str,
-) -> Allowed {
-    Allowed {
+) -> PolicyRule {
+    PolicyRule {
         peers: peers
             .filter(|peers| !peers.is_empty())
             .map(|peers| Peers::new(peers, namespace)),
@@ -194,7 +194,7 @@ fn read_allowed(
     }
 }
 
-impl Fact for PolicyFacts {
+impl CompactObject for PolicyInfo {
     type Object = NetworkPolicy;
     type Shared = ();
 
@@ -202,7 +202,7 @@ impl Fact for PolicyFacts {
         let (namespace, name) = (policy.metadata.namespace?, policy.metadata.name?);
         let spec = policy.spec.unwrap_or_default();
         let has = |kind: &str| spec.policy_types.iter().flatten().any(|found| found == kind);
-        // Without types each policy is about what comes in, and about what goes out if it has rules for that.
+        // Without `policyTypes`, a policy applies to ingress, and also to egress if it has egress rules.
         let untold = spec.policy_types.as_ref().is_none_or(Vec::is_empty);
         let (is_ingress, is_egress) = (
             untold || has("Ingress"),
@@ -231,13 +231,13 @@ impl Fact for PolicyFacts {
     }
 }
 
-impl Fact for PodFacts {
+impl CompactObject for PodInfo {
     type Object = Pod;
     type Shared = PodPools;
 
     fn new(pod: Pod, node: &str, pools: &mut PodPools) -> Option<Self> {
         let (spec, status) = (pod.spec?, pod.status.unwrap_or_default());
-        // Pods on the network of their node are no pods for policies. Others give their address back when they end.
+        // Policies ignore host-network pods. Terminated pods have released their IPs.
         if spec.host_network == Some(true) || matches!(status.phase.as_deref(), Some("Succeeded" | "Failed")) {
             return None;
         }
@@ -252,7 +252,7 @@ impl Fact for PodFacts {
         if addresses.is_empty() && !local {
             return None;
         }
-        // Of those that run before others only sidecars stay.
+        // Among init containers, only sidecars keep running.
         let sidecars = spec.init_containers.unwrap_or_default().into_iter();
         let sidecars = sidecars.filter(|container| container.restart_policy.as_deref() == Some("Always"));
         let mut ports: Vec<NamedPort> = sidecars.chain(spec.containers).flat_map(named_ports).collect();
@@ -265,7 +265,7 @@ impl Fact for PodFacts {
             addresses: addresses.into(),
             ports: pools.ports.share(ports),
             local,
-            ending: metadata.deletion_timestamp.is_some(),
+            terminating: metadata.deletion_timestamp.is_some(),
         })
     }
 
@@ -284,7 +284,7 @@ fn named_ports(container: Container) -> impl Iterator<Item = NamedPort> {
     })
 }
 
-impl Fact for NamespaceFacts {
+impl CompactObject for NamespaceInfo {
     type Object = Namespace;
     type Shared = ();
 

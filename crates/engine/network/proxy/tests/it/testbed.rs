@@ -1,4 +1,4 @@
-//! A node with two pods, another node with one, and a client outside of the cluster. Both nodes run a proxy of their own.
+//! Test topology: a node with two pods, a node with one pod, and an external client. Each node runs its own proxy.
 
 use std::net::IpAddr;
 
@@ -8,21 +8,21 @@ use tokio::runtime::Runtime;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::Api;
-use crate::space::{Space, eventually};
+use crate::netns::{Netns, eventually};
 
-/// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The nodes are
-/// `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.
-pub struct Ground {
+/// `10.1.1.1` and `10.1.1.2` are pods of node `one`, `10.1.2.1` is a pod of node `two`, each also as `fd01:...`. The
+/// nodes are `192.0.2.1` and `192.0.2.2`, the client `192.0.2.9`.
+pub struct Testbed {
     pub api: Api,
-    pub client: Space,
-    pub one: Space,
-    pub two: Space,
-    pub a: Space,
-    pub b: Space,
-    pub c: Space,
+    pub client: Netns,
+    pub one: Netns,
+    pub two: Netns,
+    pub a: Netns,
+    pub b: Netns,
+    pub c: Netns,
 }
 
-/// A proxy with a runtime of its own.
+/// A proxy with its own runtime.
 pub struct Running {
     pub proxy: Proxy,
     runtime: Runtime,
@@ -30,13 +30,13 @@ pub struct Running {
 }
 
 impl Running {
-    /// Ends it as the daemon does. Rules stay.
+    /// Stops the proxy as the daemon does. The rules stay in the kernel.
     pub fn stop(self) {
         self.stop.cancel();
         self.runtime.block_on(self.proxy.stopped());
     }
 
-    /// What the agent does before the containers of a pod start.
+    /// Waits for a pod's NetworkPolicies, as the runtime does before it starts containers.
     pub fn isolate(&self, name: &str, address: &str) {
         let addresses = [address.parse::<IpAddr>().unwrap()];
         let isolated = self.proxy.isolate("default", name, &addresses);
@@ -45,24 +45,24 @@ impl Running {
     }
 }
 
-impl Ground {
-    /// Nothing where there can't be network namespaces, which is said.
+impl Testbed {
+    /// Creates the topology. Prints the reason and returns `None` if network namespaces are unavailable.
     pub fn new() -> Option<Self> {
-        let space = || Space::new().map_err(|reason| println!("skipped: {reason}")).ok();
-        let ground = Self {
+        let netns = || Netns::new().map_err(|reason| println!("skipped: {reason}")).ok();
+        let testbed = Self {
             api: Api::new(),
-            client: space()?,
-            one: space()?,
-            two: space()?,
-            a: space()?,
-            b: space()?,
-            c: space()?,
+            client: netns()?,
+            one: netns()?,
+            two: netns()?,
+            a: netns()?,
+            b: netns()?,
+            c: netns()?,
         };
-        ground.connect();
+        testbed.connect();
         for (pod, name, address) in [
-            (&ground.a, "a", "1.1"),
-            (&ground.b, "b", "1.2"),
-            (&ground.c, "c", "2.1"),
+            (&testbed.a, "a", "1.1"),
+            (&testbed.b, "b", "1.2"),
+            (&testbed.c, "c", "2.1"),
         ] {
             let (v4, v6) = (
                 format!("10.1.{address}"),
@@ -72,19 +72,19 @@ impl Ground {
             pod.serve(&format!("[{v6}]:80"), name);
         }
         let node = |name: &str, address: &str| json!({"kind": "Node", "metadata": {"name": name}, "status": {"addresses": [{"type": "InternalIP", "address": address}]}});
-        ground.api.put([node("one", "192.0.2.1"), node("two", "192.0.2.2")]);
+        testbed.api.put([node("one", "192.0.2.1"), node("two", "192.0.2.2")]);
         let namespace = json!({"kind": "Namespace", "metadata": {"name": "default", "labels": {"name": "default"}}});
-        ground.api.put([
+        testbed.api.put([
             namespace,
             pod("a", "one", "1.1"),
             pod("b", "one", "1.2"),
             pod("c", "two", "2.1"),
         ]);
-        Some(ground)
+        Some(testbed)
     }
 
     fn connect(&self) {
-        let join = |pod: &Space, node: &Space, port: &str, net: u8, last: u8| {
+        let join = |pod: &Netns, node: &Netns, port: &str, net: u8, last: u8| {
             let (v4, v6) = (format!("10.1.{net}.{last}/32"), format!("fd01::{net}:{last}/128"));
             pod.join("eth0", &[&v4, &v6], node, port, &["169.254.1.1/32", "fe80::1/64"]);
             pod.ip("route add 169.254.1.1 dev eth0\nroute add default via 169.254.1.1\n-6 route add default via fe80::1 dev eth0");
@@ -93,7 +93,7 @@ impl Ground {
         join(&self.a, &self.one, "pod-a", 1, 1);
         join(&self.b, &self.one, "pod-b", 1, 2);
         join(&self.c, &self.two, "pod-c", 2, 1);
-        // The nodes and the client are on one Ethernet, which the client's namespace switches.
+        // The nodes and the client share an Ethernet segment, bridged in the client's namespace.
         self.client
             .ip("link add switch type bridge\nlink set switch up\naddr add 192.0.2.9/24 dev switch");
         self.client.ip("addr add 2001:db8::9/64 dev switch nodad");
@@ -105,7 +105,7 @@ impl Ground {
             node.ip(&format!(
                 "route add 10.1.{other}.0/24 via 192.0.2.{other}\n-6 route add fd01::{other}:0/112 via 2001:db8::{other}"
             ));
-            // The range of Services leads anywhere, as a default route does on real machines.
+            // The Service CIDR needs some route, as the default route provides on real hosts.
             node.ip("route add default via 192.0.2.9\n-6 route add default via 2001:db8::9");
             node.sysctl(&["net/ipv4/ip_forward=1", "net/ipv6/conf/all/forwarding=1"]);
         }
@@ -114,12 +114,12 @@ impl Ground {
 
     /// Starts the proxy of a node.
     pub fn start(&self, node: &str) -> Running {
-        let (space, address) = match node {
+        let (netns, address) = match node {
             "one" => (&self.one, "192.0.2.1"),
             _ => (&self.two, "192.0.2.2"),
         };
         let (api, node_name) = (self.api.clone(), node.to_owned());
-        space.run(move || {
+        netns.run(move || {
             let runtime = tokio::runtime::Builder::new_multi_thread()
                 .worker_threads(1)
                 .enable_all()
@@ -145,7 +145,7 @@ impl Ground {
     }
 }
 
-/// A pod that is ready at `10.1.{address}`.
+/// Builds a running pod with the IP `10.1.{address}`.
 pub fn pod(name: &str, node: &str, address: &str) -> Value {
     let ip = format!("10.1.{address}");
     let ips = json!([{"ip": ip}, {"ip": format!("fd01::{}", address.replace('.', ":"))}]);
@@ -156,7 +156,7 @@ pub fn pod(name: &str, node: &str, address: &str) -> Value {
     })
 }
 
-/// A Service with the port 80 for TCP and UDP.
+/// Builds a Service with TCP and UDP port 80.
 pub fn service(name: &str, addresses: &[&str], more: Value) -> Value {
     let mut spec = json!({"clusterIPs": addresses, "ports": [
         {"name": "tcp", "port": 80, "nodePort": 30080}, {"name": "udp", "port": 80, "protocol": "UDP", "nodePort": 30080}]});
@@ -164,7 +164,7 @@ pub fn service(name: &str, addresses: &[&str], more: Value) -> Value {
     json!({"kind": "Service", "metadata": {"namespace": "default", "name": name}, "spec": spec})
 }
 
-/// Endpoints of a Service: nodes and addresses of pods, of one version of IP.
+/// Builds an EndpointSlice from pairs of node and pod IP, all of one IP family.
 pub fn slice(service: &str, endpoints: &[(&str, &str)]) -> Value {
     let version = if endpoints.iter().any(|(_, address)| address.contains(':')) {
         "IPv6"
@@ -180,18 +180,18 @@ pub fn slice(service: &str, endpoints: &[(&str, &str)]) -> Value {
     })
 }
 
-/// Asks over TCP until the answer is this one; an error is `none`.
-pub fn expect(from: &Space, to: &str, answer: &str) {
-    eventually(&answer.to_owned(), || told(from.ask(to)));
+/// Connects over TCP until the reply is `answer`. A timeout counts as `none`.
+pub fn expect(from: &Netns, to: &str, answer: &str) {
+    eventually(&answer.to_owned(), || outcome(from.ask(to)));
 }
 
-/// The same over UDP.
-pub fn expect_udp(from: &Space, to: &str, answer: &str) {
-    eventually(&answer.to_owned(), || told(from.ask_udp(to)));
+/// Like [`expect`], over UDP.
+pub fn expect_udp(from: &Netns, to: &str, answer: &str) {
+    eventually(&answer.to_owned(), || outcome(from.ask_udp(to)));
 }
 
-/// An answer, or how there was none: `refused` if somebody said so, `none` after some time.
-pub fn told(answer: std::io::Result<String>) -> String {
+/// Returns the reply, `refused` for a rejected connection, or `none` for any other error.
+pub fn outcome(answer: std::io::Result<String>) -> String {
     answer.unwrap_or_else(|error| match error.kind() {
         std::io::ErrorKind::ConnectionRefused => "refused".to_owned(),
         _ => "none".to_owned(),

@@ -1,4 +1,4 @@
-//! What counts of Services and EndpointSlices, as small as it can be kept.
+//! Compact forms of Services, EndpointSlices and the local Node.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -9,24 +9,24 @@ use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{Node, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
 
-use crate::ledger::Owner;
-use crate::watch::Fact;
+use crate::desired::Owner;
+use crate::watch::CompactObject;
 
-/// Sessions with `ClientIP` affinity stay together so long unless the Service says otherwise.
+/// Default timeout of `ClientIP` session affinity.
 const AFFINITY: Duration = Duration::from_secs(3 * 60 * 60);
 
-/// A Service that is reached through an address of its own.
+/// A Service with a cluster IP.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceFacts {
+pub struct ServiceInfo {
     /// `namespace/name`
     pub name: Owner,
-    /// Seconds since 1970 when it was created.
+    /// Creation time, in seconds since the Unix epoch.
     pub since: i64,
-    /// At least one.
+    /// Never empty.
     pub cluster_ips: Vec<IpAddr>,
-    /// `externalIPs` and those that a load balancer has given.
+    /// `externalIPs` and load balancer ingress IPs.
     pub external_ips: Vec<IpAddr>,
-    /// Those of the external addresses that only `allowed` may reach.
+    /// The load balancer IPs that only sources in `allowed` may reach.
     pub guarded_ips: Vec<IpAddr>,
     /// `loadBalancerSourceRanges`
     pub allowed: Vec<IpNet>,
@@ -52,33 +52,33 @@ pub struct ServicePort {
 
 /// An EndpointSlice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct SliceFacts {
+pub struct SliceInfo {
     /// `namespace/name`
     pub name: Owner,
-    /// The Service that it belongs to.
+    /// The owning Service, as `namespace/name`.
     pub service: Owner,
     pub ports: Vec<(String, Protocol, u16)>,
-    pub endpoints: Vec<EndpointFacts>,
+    pub endpoints: Vec<EndpointInfo>,
 }
 
-/// An endpoint of a slice: an address with all ports of the slice.
+/// An endpoint of a slice. It serves all ports of the slice.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct EndpointFacts {
+pub struct EndpointInfo {
     pub address: IpAddr,
-    /// It is on this node.
+    /// True if the endpoint is on this node.
     pub local: bool,
     pub ready: bool,
     pub serving: bool,
     pub terminating: bool,
-    /// Zones that are to use it.
+    /// `hints.forZones`
     pub zones: Vec<Arc<str>>,
-    /// Whether this node is among those that are to use it. `None` if there are no such hints.
+    /// True if `hints.forNodes` lists this node. `None` if there are no node hints.
     pub hinted: Option<bool>,
 }
 
-/// What a node says of itself.
+/// The local Node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct NodeFacts {
+pub struct NodeInfo {
     pub name: Owner,
     pub addresses: Vec<IpAddr>,
     /// `topology.kubernetes.io/zone`
@@ -87,7 +87,7 @@ pub struct NodeFacts {
     pub is_eligible: bool,
 }
 
-impl Fact for ServiceFacts {
+impl CompactObject for ServiceInfo {
     type Object = Service;
     type Shared = ();
 
@@ -104,14 +104,14 @@ impl Fact for ServiceFacts {
         let cluster_ips = spec
             .cluster_ips
             .or_else(|| spec.cluster_ip.map(|address| vec![address]));
-        // `None` is how headless Services say that they have no address.
+        // A headless Service's `None` does not parse as an IP.
         let cluster_ips = addresses(cluster_ips);
         if cluster_ips.is_empty() {
             return None;
         }
         let status = service.status.and_then(|status| status.load_balancer);
         let balancer = status.and_then(|status| status.ingress).unwrap_or_default();
-        // With `Proxy` packets are to go through the load balancer, also from within the cluster.
+        // With `ipMode: Proxy`, traffic must pass through the load balancer, even from inside the cluster.
         let balancer = balancer
             .into_iter()
             .filter(|ingress| ingress.ip_mode.as_deref() != Some("Proxy"));
@@ -169,11 +169,11 @@ impl Fact for ServiceFacts {
     }
 }
 
-impl Fact for NodeFacts {
+impl CompactObject for NodeInfo {
     type Object = Node;
     type Shared = ();
 
-    /// Other nodes don't matter.
+    /// Ignores all other Nodes.
     fn new(node: Node, name: &str, (): &mut ()) -> Option<Self> {
         let found = node.metadata.name.filter(|found| found == name)?;
         let listed = node.status.and_then(|status| status.addresses).unwrap_or_default();
@@ -182,7 +182,7 @@ impl Fact for NodeFacts {
         Some(Self {
             name: found.into(),
             is_eligible: node.metadata.deletion_timestamp.is_none() && !is_scaled_down,
-            // Host names are listed as well.
+            // Skip the host names in the list.
             addresses: listed.iter().filter_map(|listed| listed.address.parse().ok()).collect(),
             zone: node
                 .metadata
@@ -196,7 +196,7 @@ impl Fact for NodeFacts {
     }
 }
 
-impl Fact for SliceFacts {
+impl CompactObject for SliceInfo {
     type Object = EndpointSlice;
     type Shared = ();
 
@@ -228,14 +228,14 @@ impl Fact for SliceFacts {
     }
 }
 
-fn read_endpoint(endpoint: Endpoint, version: Version, node: &str) -> Option<EndpointFacts> {
-    // All addresses of an endpoint are the same one's, and only the first counts.
+fn read_endpoint(endpoint: Endpoint, version: Version, node: &str) -> Option<EndpointInfo> {
+    // An endpoint's addresses are interchangeable, and only the first is used.
     let address: IpAddr = endpoint.addresses.first()?.parse().ok()?;
     let conditions = endpoint.conditions.unwrap_or_default();
     let hints = endpoint.hints.unwrap_or_default();
     let nodes = hints.for_nodes.unwrap_or_default();
     let zones = hints.for_zones.unwrap_or_default();
-    (Version::of(address) == version).then(|| EndpointFacts {
+    (Version::of(address) == version).then(|| EndpointInfo {
         address,
         local: endpoint.node_name.as_deref() == Some(node),
         ready: conditions.ready != Some(false),
@@ -250,7 +250,7 @@ fn addresses(texts: Option<Vec<String>>) -> Vec<IpAddr> {
     texts.iter().flatten().filter_map(|text| text.parse().ok()).collect()
 }
 
-/// A network, or an address as the network of itself.
+/// Parses a CIDR, or a bare IP as a single-address CIDR.
 pub fn read_net(text: &str) -> Option<IpNet> {
     let text = text.trim();
     text.parse()

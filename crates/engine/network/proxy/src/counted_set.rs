@@ -1,14 +1,15 @@
-//! Sets of keys that may be many, such as the addresses of all pods that a selector selects. Each takes some forty bytes.
+//! Reference-counted keys of large nftables sets, such as the IPs of all pods that match a selector. A key takes about
+//! 40 bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_nft::Element;
 
-/// An IPv6 address, a protocol and a port.
+/// Maximum key size: an IPv6 address, a protocol and a port.
 const KEY_BYTES_MAX: usize = 24;
 
-/// A key of a set, as [`engenho_nft::join`] writes it.
+/// A set key, encoded by [`engenho_nft::join`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key {
     bytes: [u8; KEY_BYTES_MAX],
@@ -16,7 +17,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key of up to 24 bytes. The rest of a longer one is cut off.
+    /// Creates a key, truncated to 24 bytes.
     pub fn new(bytes: &[u8]) -> Self {
         let length = bytes.len().min(KEY_BYTES_MAX);
         let mut key = [0; KEY_BYTES_MAX];
@@ -34,28 +35,28 @@ impl Key {
 
 #[derive(Debug, Clone, Copy, Default)]
 struct Member {
-    /// How many want it there.
+    /// Reference count.
     claims: u32,
-    /// It is there.
+    /// True if the key is in the kernel's set.
     held: bool,
 }
 
-/// The keys of a set: each is there as long as anybody wants it.
+/// The keys of a set. A key is in the set while its reference count is positive.
 #[derive(Debug, Default)]
-pub struct Roster {
+pub struct CountedKeys {
     members: BTreeMap<Key, Member>,
-    /// Those where what is wanted may not be what is there.
+    /// Keys whose desired state may differ from the kernel's.
     touched: BTreeSet<Key>,
 }
 
-impl Roster {
-    /// One more wants this key.
+impl CountedKeys {
+    /// Increments a key's reference count.
     pub fn add(&mut self, key: Key) {
         self.members.entry(key).or_default().claims += 1;
         self.touched.insert(key);
     }
 
-    /// One less wants this key.
+    /// Decrements a key's reference count.
     pub fn remove(&mut self, key: Key) {
         if let Some(member) = self.members.get_mut(&key) {
             member.claims = member.claims.saturating_sub(1);
@@ -63,14 +64,14 @@ impl Roster {
         }
     }
 
-    /// Nobody wants any key.
+    /// Resets all reference counts to zero.
     pub fn clear(&mut self) {
         self.members.retain(|_, member| member.held);
         self.members.values_mut().for_each(|member| member.claims = 0);
         self.touched = self.members.keys().copied().collect();
     }
 
-    /// Elements that have to go and to come.
+    /// Returns the elements to delete and the elements to add.
     pub fn changes(&self) -> [Vec<Arc<Element>>; 2] {
         let member = |key: &&Key| self.members.get(*key).copied().unwrap_or_default();
         let gone = self
@@ -84,7 +85,7 @@ impl Roster {
         [gone.map(Key::element).collect(), new.map(Key::element).collect()]
     }
 
-    /// The set holds what [`changes`](Self::changes) said.
+    /// Records that the [`changes`](Self::changes) were committed.
     pub fn done(&mut self) {
         for key in std::mem::take(&mut self.touched) {
             if let Some(member) = self.members.get_mut(&key) {
@@ -96,7 +97,7 @@ impl Roster {
         }
     }
 
-    /// The set holds these elements and no other.
+    /// Records that the kernel's set holds exactly these elements.
     pub fn hold<'a>(&mut self, elements: impl IntoIterator<Item = &'a Element>) {
         self.members.retain(|_, member| member.claims > 0);
         self.members.values_mut().for_each(|member| member.held = false);
@@ -106,12 +107,12 @@ impl Roster {
         self.touched = self.members.keys().copied().collect();
     }
 
-    /// How many keys are there.
+    /// Returns the number of keys in the kernel's set.
     pub fn len(&self) -> usize {
         self.members.values().filter(|member| member.held).count()
     }
 
-    /// Whether nothing is there and nobody wants anything.
+    /// Returns whether no key is desired or in the kernel.
     pub fn is_empty(&self) -> bool {
         self.members.is_empty()
     }
