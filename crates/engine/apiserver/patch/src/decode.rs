@@ -1,4 +1,4 @@
-//! A strict JSON decoder: bytes to [`Value`], with the paths of duplicate fields (RFC 8259, section 4).
+//! Strict JSON decoder that reports duplicate fields (RFC 8259, section 4) and unknown fields for `fieldValidation`.
 
 use crate::meta::FieldPath;
 use crate::prune::{Field, field};
@@ -9,32 +9,32 @@ use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 
-/// Largest document decoded; the API server's limit on request bodies.
+/// Maximum size of a document, equal to the API server's limit on request bodies.
 pub const SIZE_MAX_BYTES: usize = 3 * 1024 * 1024;
-/// Nesting a document may have. Lower than serde_json's own limit, so that the managed fields of an object and a list
-/// of objects, which nest a few levels deeper, can be read back.
+/// Maximum nesting of a document. Lower than serde_json's own limit, so that an object's managedFields and a list of
+/// objects, which nest a few levels deeper, can still be read back.
 pub const DEPTH_MAX: usize = 100;
-/// Estimated memory that a decoded document may take beside its text: 7 bytes of JSON can be a map of 640.
+/// Maximum estimated memory of a decoded document, excluding its strings. 7 bytes of JSON can decode to a 640-byte map.
 const MEMORY_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Estimated memory of a map with its first members.
 const OBJECT_BYTES: usize = 640;
 /// Estimated memory of a list item or map member.
 const VALUE_BYTES: usize = 64;
-/// Most mistakes reported of one document, as many as Kubernetes reports.
+/// Maximum number of strict decoding errors reported for one document, as in Kubernetes.
 pub(crate) const REPORTED_MAX: usize = 100;
-/// No further mistake is reported once the texts of those before have so many bytes.
+/// Total size of reported errors beyond which no more are added.
 pub(crate) const REPORTED_BYTES_MAX: usize = 64 * 1024;
 
 /// A decoded document.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
     pub value: Value,
-    /// One text for each field given twice, and unknown to the schema if there was one, in document order:
+    /// One message for each duplicate field and, if a schema was given, each unknown field, in document order:
     /// `duplicate field "metadata.labels.a"`, `unknown field "spec.foo"`.
     pub strict_errors: Vec<String>,
 }
 
-/// A document that is no JSON, or beyond the limits. `Display` follows the texts that kubectl users know.
+/// Error for a document that is not valid JSON or exceeds a limit. Syntax errors use the wording of Go's decoder.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     #[error("unexpected end of JSON input")]
@@ -49,41 +49,41 @@ pub enum DecodeError {
     Other { message: String },
 }
 
-/// What a second occurrence of a field does.
+/// Handling of a field that occurs twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Repeated {
+enum OnDuplicate {
     Merge,
     Replace,
 }
 
-/// Decodes an object of a built-in kind: when an object field is given twice the two are merged, as a typed decoder does.
+/// Decodes an object of a built-in kind. Duplicate fields that are both objects are merged, as Go's typed decoder does.
 pub fn json(bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    decode::<TreeSchema>(bytes, Repeated::Merge, None)
+    decode::<TreeSchema>(bytes, OnDuplicate::Merge, None)
 }
 
-/// Decodes an object of a built-in kind and leaves out fields that its schema doesn't know; they are reported in the
-/// same list as duplicates, in document order.
+/// Decodes an object of a built-in kind and drops the fields unknown to its schema. They are reported together with
+/// duplicates, in document order.
 pub fn json_typed<S: SchemaNode>(bytes: &[u8], schema: &S) -> Result<Decoded, DecodeError> {
-    decode(bytes, Repeated::Merge, Some(schema.clone()))
+    decode(bytes, OnDuplicate::Merge, Some(schema.clone()))
 }
 
-/// Decodes a patch or a custom resource: when a field is given twice the last one wins.
+/// Decodes a patch or a custom resource. For duplicate fields, the last one wins.
 pub fn json_untyped(bytes: &[u8]) -> Result<Decoded, DecodeError> {
-    decode::<TreeSchema>(bytes, Repeated::Replace, None)
+    decode::<TreeSchema>(bytes, OnDuplicate::Replace, None)
 }
 
-fn decode<S: SchemaNode>(bytes: &[u8], repeated: Repeated, schema: Option<S>) -> Result<Decoded, DecodeError> {
+fn decode<S: SchemaNode>(bytes: &[u8], on_duplicate: OnDuplicate, schema: Option<S>) -> Result<Decoded, DecodeError> {
     if bytes.len() > SIZE_MAX_BYTES {
         return Err(DecodeError::TooLarge {
             size_bytes: bytes.len(),
             limit_bytes: SIZE_MAX_BYTES,
         });
     }
-    // Bytes that are no UTF-8 become U+FFFD, as they do in clients written in Go.
+    // Invalid UTF-8 becomes U+FFFD, as in Go.
     let text = String::from_utf8_lossy(bytes);
     let text = without_lone_surrogates(&text);
     let state = State {
-        repeated,
+        on_duplicate,
         path: RefCell::default(),
         strict_errors: RefCell::default(),
         memory_bytes: Cell::default(),
@@ -103,7 +103,7 @@ fn decode<S: SchemaNode>(bytes: &[u8], repeated: Repeated, schema: Option<S>) ->
     })
 }
 
-/// Replaces escapes of unpaired UTF-16 surrogates by that of U+FFFD: Go reads them so, and serde_json refuses them.
+/// Replaces escapes of unpaired UTF-16 surrogates with U+FFFD. Go decodes them that way, while serde_json rejects them.
 fn without_lone_surrogates(text: &str) -> Cow<'_, str> {
     const ESCAPE_BYTES: usize = 6;
     let unit = |at: usize| u16::from_str_radix(text.get(at..at + ESCAPE_BYTES)?.strip_prefix("\\u")?, 16).ok();
@@ -125,13 +125,13 @@ fn without_lone_surrogates(text: &str) -> Cow<'_, str> {
     replaced
 }
 
-/// Whether another mistake is reported beside these.
+/// Returns whether another error may be added to `reported`.
 pub(crate) fn has_room(reported: &[String]) -> bool {
     reported.len() < REPORTED_MAX && reported.iter().map(String::len).sum::<usize>() < REPORTED_BYTES_MAX
 }
 
 struct State {
-    repeated: Repeated,
+    on_duplicate: OnDuplicate,
     path: RefCell<FieldPath>,
     strict_errors: RefCell<Vec<String>>,
     memory_bytes: Cell<usize>,
@@ -156,13 +156,13 @@ impl State {
         }
     }
 
-    /// Notes a mistake at the current path, once.
-    fn note(&self, mistake: &str) {
+    /// Records a strict decoding error at the current path, unless already recorded.
+    fn note(&self, problem: &str) {
         let mut errors = self.strict_errors.borrow_mut();
         if !has_room(&errors) {
             return;
         }
-        let text = format!("{mistake} field {:?}", self.path.borrow().as_str());
+        let text = format!("{problem} field {:?}", self.path.borrow().as_str());
         if !errors.contains(&text) {
             errors.push(text);
         }
@@ -171,9 +171,9 @@ impl State {
 
 struct Seed<'a, S> {
     state: &'a State,
-    /// Schema of the value; without one every field is known.
+    /// Schema of the value. Without one, all fields are accepted.
     schema: Option<S>,
-    /// The value is a whole resource inside another one.
+    /// True if the value is an embedded resource.
     embedded: bool,
 }
 
@@ -246,7 +246,8 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
             let Some(item) = item else {
                 return Ok(Value::Array(items));
             };
-            // An empty map takes nothing yet, but in a list it is usually a struct that gets its required fields.
+            // An empty map allocates nothing yet, but in a list it is usually a struct whose required fields are added
+            // later.
             let is_empty_map = item.as_object().is_some_and(Map::is_empty);
             self.state
                 .charge(VALUE_BYTES + if is_empty_map { OBJECT_BYTES } else { 0 })?;
@@ -287,26 +288,26 @@ impl<'de, S: SchemaNode> Visitor<'de> for Seed<'_, S> {
             self.state.path.borrow_mut().pop();
             self.state
                 .charge(if object.is_empty() { OBJECT_BYTES } else { VALUE_BYTES })?;
-            insert(&mut object, name, value, self.state.repeated);
+            insert(&mut object, name, value, self.state.on_duplicate);
         }
         Ok(Value::Object(object))
     }
 }
 
-fn insert(object: &mut Map<String, Value>, name: String, value: Value, repeated: Repeated) {
-    if repeated == Repeated::Merge
+fn insert(object: &mut Map<String, Value>, name: String, value: Value, on_duplicate: OnDuplicate) {
+    if on_duplicate == OnDuplicate::Merge
         && let Some(Value::Object(before)) = object.get_mut(&name)
         && let Value::Object(after) = value
     {
         for (key, value) in after {
-            insert(before, key, value, repeated);
+            insert(before, key, value, on_duplicate);
         }
         return;
     }
     object.insert(name, value);
 }
 
-/// Turns serde_json's error into the text that clients of Kubernetes know.
+/// Translates a serde_json error to the message of Go's decoder.
 fn describe(error: &serde_json::Error, text: &str) -> DecodeError {
     if error.is_eof() {
         return DecodeError::UnexpectedEnd;
@@ -365,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_left_out_and_reported_in_document_order() {
+    fn unknown_fields_are_dropped_and_reported_in_document_order() {
         let schema = TreeSchema::from_structural(&json!({"type": "object", "properties": {
             "metadata": {"type": "object", "properties": {"name": {"type": "string"}}},
             "data": {"type": "object", "additionalProperties": {"type": "string"}}}}))
@@ -383,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_read_like_those_of_kubernetes() {
+    fn error_messages_match_kubernetes() {
         let message = |text: &str| json(text.as_bytes()).unwrap_err().to_string();
         assert_eq!(message(""), "unexpected end of JSON input");
         assert_eq!(message("{"), "unexpected end of JSON input");
@@ -405,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_read_as_exactly_as_they_are_written() {
+    fn floats_are_decoded_without_precision_loss() {
         for text in ["1.7777777777777782e166", "0.1", "5e-324", "123456789012345680.0"] {
             let value: f64 = text.parse().unwrap();
             assert_eq!(json(text.as_bytes()).unwrap().value, json!(value), "{text}");
@@ -422,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_below_a_long_name_are_few() {
+    fn strict_errors_are_bounded_for_long_field_names() {
         let (long, twice) = ("n".repeat(1 << 20), "\"a\":0,".repeat(1 << 18));
         let text = format!(r#"{{"{long}":{{{twice}"a":0}}}}"#);
         assert_eq!(json(text.as_bytes()).unwrap().strict_errors.len(), 1);

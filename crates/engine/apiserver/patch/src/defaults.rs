@@ -1,15 +1,15 @@
-//! Filling in the defaults a schema declares.
+//! Defaulting from a schema's OpenAPI `default` values.
 //!
-//! The schema's defaults are those of OpenAPI. Richer defaults that depend on other fields (a Deployment's strategy, a
-//! Service's target ports) belong to a [`Defaulter`] for the kind, which runs after them.
+//! Defaults that depend on other fields (a Deployment's strategy, a Service's target ports) belong to the kind's
+//! [`Defaulter`], which runs afterwards.
 
 use crate::schema::{Additional, SchemaNode, SchemaType};
 use engenho_catalog::schema::Zero;
 use serde_json::{Map, Value};
 
-/// Defaults of one kind that a schema can't express. Implementations are pure and idempotent.
+/// Kind-specific defaulting that a schema cannot express. Implementations are pure and idempotent.
 pub trait Defaulter: Send + Sync {
-    /// Fills in what is missing.
+    /// Sets the defaults of missing fields.
     fn default(&self, object: &mut Value);
 }
 
@@ -19,7 +19,7 @@ impl<F: Fn(&mut Value) + Send + Sync> Defaulter for F {
     }
 }
 
-/// Fills in each missing field that has a default in the schema, at any depth, and in defaults themselves.
+/// Applies schema defaults to missing fields at any depth, including within the defaults themselves.
 pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) => {
@@ -35,7 +35,7 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
                 }
             }
             schema.each_property(&mut |name, property| {
-                // A zero default is not written where zero values are left out.
+                // A zero default is skipped for an `omitempty` field.
                 let is_omitted = |default: &Value| property.zero() == Zero::Omitted && (default == "" || default == 0);
                 let default = property.default_value().filter(|default| !is_omitted(default));
                 if let Some(default) = default.filter(|_| !object.contains_key(name)) {
@@ -56,12 +56,12 @@ pub fn apply<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
-/// Whether a walk has to go into a value. For the others no schema is looked up.
+/// Returns whether a value is an object or array. Traversals skip the schema lookup for other values.
 pub(crate) fn has_parts(value: &Value) -> bool {
     value.is_object() || value.is_array()
 }
 
-/// A null field or item takes its default, unless null is allowed there.
+/// Defaults a field or item, replacing a null unless it is nullable.
 fn apply_to_item<S: SchemaNode>(value: &mut Value, schema: &S) {
     if value.is_null()
         && !schema.nullable()
@@ -72,8 +72,8 @@ fn apply_to_item<S: SchemaNode>(value: &mut Value, schema: &S) {
     apply(value, schema);
 }
 
-/// Adds what a typed encoder of a built-in kind always writes: empty structures, and zero values of fields that are not
-/// left out.
+/// Adds the fields that Go's encoder always writes for a built-in kind: empty structs, and zero values of fields
+/// without `omitempty`.
 pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) => {
@@ -86,7 +86,7 @@ pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
                 }
             }
             schema.each_property(&mut |name, property| {
-                // Most fields have none, and are not looked for.
+                // Most fields have no zero value to write, so skip the lookup for them.
                 let has_zero = match property.zero() {
                     Zero::Omitted => false,
                     Zero::Unset => property.default_value().is_some(),
@@ -109,7 +109,7 @@ pub fn fill_structure<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
-/// The value a field has before anything is written to it; `None` if it is left out then.
+/// Returns the encoded zero value of a field, or `None` if the encoder omits it.
 fn zero_field<S: SchemaNode>(property: &S) -> Option<Value> {
     match property.zero() {
         Zero::Omitted => None,
@@ -118,7 +118,7 @@ fn zero_field<S: SchemaNode>(property: &S) -> Option<Value> {
             SchemaType::String => Some("".into()),
             SchemaType::Integer | SchemaType::Number | SchemaType::IntOrString => Some(0.into()),
             SchemaType::Boolean => Some(false.into()),
-            // An amount.
+            // A quantity.
             SchemaType::Any => Some("0".into()),
             SchemaType::Object | SchemaType::Array => None,
         },
@@ -131,11 +131,11 @@ fn zero_field<S: SchemaNode>(property: &S) -> Option<Value> {
     }
 }
 
-/// The object a built-in kind starts from when it is created: nested structures are there and empty, fields that are
-/// always written have their type's zero value, and nothing else is set.
+/// Returns the encoded zero value of a built-in kind: nested structs are present and empty, fields without `omitempty`
+/// have their zero value, and nothing else is set.
 ///
-/// Managed fields of a new object are computed against this rather than against nothing, so that a manager isn't said
-/// to own, say, the whole of `spec` because it was the first to write into it.
+/// A new object's managedFields are computed against this value, so that a field manager does not own, say, all of
+/// `spec` merely because it was the first to write into it.
 #[must_use]
 pub fn zero_object<S: SchemaNode>(schema: &S) -> Value {
     let mut object = Map::new();
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_name_of_a_reference_is_left_out() {
+    fn empty_reference_name_is_not_defaulted() {
         let schema = engenho_catalog::Catalog::builtin()
             .schema("", "v1", "ServiceAccount")
             .unwrap();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_object_has_its_structure_only() {
+    fn zero_object_has_only_always_encoded_fields() {
         let slice = engenho_catalog::Catalog::builtin().schema("discovery.k8s.io", "v1", "EndpointSlice");
         let zero = json!({"metadata": {}, "addressType": "", "endpoints": null, "ports": null});
         assert_eq!(slice.map(|schema| zero_object(&schema)), Some(zero));
@@ -205,7 +205,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn defaulting_twice_changes_nothing_more(spec in json_value()) {
+        fn defaulting_is_idempotent(spec in json_value()) {
             let mut once = json!({"spec": spec});
             apply(&mut once, &schema());
             let mut twice = once.clone();

@@ -1,19 +1,19 @@
-//! Why a JSON, merge or strategic merge patch was refused, with the HTTP status each refusal maps to.
+//! Errors of JSON patch, merge patch and strategic merge patch, and their HTTP status codes.
 
 use crate::decode::DecodeError;
 
-/// A patch that can't be read or doesn't fit the object.
+/// Error for a patch that is malformed or does not apply to the object.
 ///
-/// [`PatchError::http_status`] gives the status Kubernetes answers with; `Display` gives its message.
+/// [`PatchError::http_status`] returns the status code that Kubernetes responds with, and `Display` its message.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum PatchError {
-    /// The patch document is no valid JSON.
+    /// The patch is not valid JSON.
     #[error("error decoding patch: {source}")]
     Decode {
         #[source]
         source: DecodeError,
     },
-    /// The patch is JSON, but of the wrong kind.
+    /// The patch is JSON of the wrong type.
     #[error("error decoding patch: json: cannot unmarshal {found} into Go value of type {wanted}")]
     WrongType { found: &'static str, wanted: &'static str },
     /// The `op`, `path` or `from` of an operation is not a string.
@@ -24,7 +24,7 @@ pub enum PatchError {
     /// A merge patch that is `null`.
     #[error("Invalid JSON Patch")]
     NullPatch,
-    /// More operations than a JSON patch may have.
+    /// A JSON patch has too many operations.
     #[error("The allowed maximum operations in a JSON patch is {limit}, got {count}")]
     TooManyOperations { count: usize, limit: usize },
     /// An operation of a JSON patch doesn't apply to the object.
@@ -35,16 +35,16 @@ pub enum PatchError {
         path: String,
         reason: String,
     },
-    /// `copy` operations would let the object grow beyond all bounds.
+    /// `copy` operations exceed the limit on added size.
     #[error("Unable to copy, the accumulated size increase of copy is {size_bytes}, exceeding the limit {limit_bytes}")]
     CopyTooLarge { size_bytes: usize, limit_bytes: usize },
-    /// The operations would move parts of the object about for too long.
-    #[error("The patch looks at or moves more than {limit} values")]
+    /// The operations exceed the limit on values visited or moved.
+    #[error("The patch visits or moves more than {limit} values")]
     TooMuchWork { limit: usize },
     /// A `$deleteFromPrimitiveList/...` directive isn't well formed.
     #[error("invalid patch format of primitive list")]
     PrimitiveListFormat,
-    /// A `$retainKeys` directive isn't a list, or leaves out a field that the patch sets.
+    /// A `$retainKeys` directive is not a list, or omits a field that the patch sets.
     #[error("invalid patch format of retainKeys")]
     RetainKeysFormat,
     /// A `$setElementOrder/...` directive isn't well formed.
@@ -53,16 +53,16 @@ pub enum PatchError {
     /// A list whose items are lists can't be merged.
     #[error("lists of lists are not supported")]
     ListOfLists,
-    /// The resource has no strategic merge patch (custom resources).
+    /// The resource does not support strategic merge patch (custom resources).
     #[error("strategic merge patch format is not supported")]
     StrategicUnsupported,
     /// The order of the patch's items contradicts its `$setElementOrder`.
     #[error("The order in patch list:\n{patch}\n doesn't match $setElementOrder list:\n{order}\n")]
     OrderMismatch { patch: String, order: String },
-    /// An item of a list to merge lacks the field that identifies it.
+    /// An item of a merged list lacks its merge key.
     #[error("map: {item} does not contain declared merge key: {key}")]
     NoMergeKey { item: String, key: String },
-    /// A directive or list has a value of another JSON type.
+    /// A directive or list has the wrong JSON type.
     #[error("expected a {wanted}, but received a {found}")]
     BadArgument { wanted: &'static str, found: &'static str },
     /// A `$patch` directive other than replace, delete (or merge in lists).
@@ -71,22 +71,22 @@ pub enum PatchError {
     /// `$patch: merge` inside a list.
     #[error("merging lists cannot yet be specified in the patch")]
     MergeDirectiveInList,
-    /// Items of different JSON types in lists that are to be merged.
+    /// The lists to merge have items of different JSON types.
     #[error("list element types are not identical: {lists}")]
     MixedTypes { lists: String },
     /// A list of objects with the merge strategy but no merge key.
     #[error("cannot merge lists without merge key for {name}")]
     NoKeyForList { name: String },
-    /// A field is merged that the schema doesn't know.
+    /// A field to merge is not in the schema.
     #[error("unable to find api field for the json field {field:?}")]
     UnknownField { field: String },
-    /// Values nested deeper than the merge follows.
+    /// The patch exceeds the nesting limit.
     #[error("the patch is nested deeper than {limit} levels")]
     TooDeep { limit: usize },
 }
 
 impl PatchError {
-    /// The HTTP status code Kubernetes answers this refusal with.
+    /// Returns the HTTP status code that Kubernetes responds with.
     #[must_use]
     pub fn http_status(&self) -> u16 {
         match self {

@@ -1,13 +1,19 @@
-//! Texts that Go reads into something else, with the words in which its standard library refuses them.
+//! Time parsing and base64 validation with the exact rules and error messages of Go's standard library.
+//!
+//! Clients see these messages, including the offending element or byte offset, which `jiff` and the base64 libraries do
+//! not reproduce.
 
-use time::{Date, Month};
+use jiff::civil::{Date, DateTime};
 
-/// How a time is written.
+/// Origin of Unix time. Civil times reach the end of the year 9999, which `jiff::Timestamp` does not.
+pub(crate) const UNIX_EPOCH: DateTime = DateTime::constant(1970, 1, 1, 0, 0, 0, 0);
+
+/// Go layout of a timestamp.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TimeLayout {
     /// RFC 3339, with or without a fraction of a second.
     Seconds,
-    /// RFC 3339 with six digits of a fraction.
+    /// RFC 3339 with exactly six fractional digits.
     Micro,
 }
 
@@ -20,17 +26,17 @@ impl TimeLayout {
     }
 }
 
-/// Why a part of a time is not taken.
-enum Fault {
-    /// This part cannot be read.
+/// Cause of a time parsing error.
+enum TimeError {
+    /// The input does not match this layout element.
     Element(&'static str),
-    /// A part is larger than it can be.
+    /// The named component is out of range.
     Range(&'static str),
-    /// Something follows.
+    /// There is trailing text.
     Extra,
 }
 
-/// Whether Go's `time.Parse` reads the text; its error if not.
+/// Validates a time as Go's `time.Parse` does, with the same error message.
 pub(crate) fn check_time(text: &str, layout: TimeLayout) -> Result<(), String> {
     parse_time(text, layout).map(drop)
 }
@@ -40,37 +46,37 @@ pub(crate) fn parse_time(text: &str, layout: TimeLayout) -> Result<(i64, u32), S
     let mut rest = text;
     read_time(&mut rest, layout).map_err(|fault| {
         let message = match fault {
-            Fault::Element(element) => {
+            TimeError::Element(element) => {
                 let layout = layout.text();
                 return format!("parsing time {text:?} as {layout:?}: cannot parse {rest:?} as {element:?}");
             }
-            Fault::Range(what) => format!("{what} out of range"),
-            Fault::Extra => format!("extra text: {rest:?}"),
+            TimeError::Range(what) => format!("{what} out of range"),
+            TimeError::Extra => format!("extra text: {rest:?}"),
         };
         format!("parsing time {text:?}: {message}")
     })
 }
 
-fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(i64, u32), Fault> {
-    let year = number(rest, 4).ok_or(Fault::Element("2006"))?;
+fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(i64, u32), TimeError> {
+    let year = number(rest, 4).ok_or(TimeError::Element("2006"))?;
     let part = |rest: &mut &str, literal: &'static str, element: &'static str, range: &'static str, below: u32| {
-        *rest = rest.strip_prefix(literal).ok_or(Fault::Element(literal))?;
+        *rest = rest.strip_prefix(literal).ok_or(TimeError::Element(literal))?;
         // An hour may have one digit.
         let digits = if element == "15" && number(&mut &**rest, 2).is_none() {
             1
         } else {
             2
         };
-        let value = number(rest, digits).ok_or(Fault::Element(element))?;
+        let value = number(rest, digits).ok_or(TimeError::Element(element))?;
         if value < below {
             Ok(value)
         } else {
-            Err(Fault::Range(range))
+            Err(TimeError::Range(range))
         }
     };
     let month = part(rest, "-", "01", "month", 13)?;
     if month == 0 {
-        return Err(Fault::Range("month"));
+        return Err(TimeError::Range("month"));
     }
     let day = part(rest, "-", "02", "day", u32::MAX)?;
     let hour = part(rest, "T", "15", "hour", 24)?;
@@ -79,21 +85,21 @@ fn read_time(rest: &mut &str, layout: TimeLayout) -> Result<(i64, u32), Fault> {
     let nanos = fraction(rest, layout)?;
     let offset_s = offset(rest)?;
     if !rest.is_empty() {
-        return Err(Fault::Extra);
+        return Err(TimeError::Extra);
     }
-    // The parts have at most four and two digits.
-    let date = Month::try_from(month as u8).and_then(|month| Date::from_calendar_date(year as i32, month, day as u8));
-    let midnight = date.map_err(|_| Fault::Range("day"))?.midnight().assume_utc();
+    // The casts are lossless: the year has four digits, the month and the day two.
+    let date = Date::new(year as i16, month as i8, day as i8).map_err(|_| TimeError::Range("day"))?;
+    let midnight_s = date.duration_since(UNIX_EPOCH.date()).as_secs();
     let since_midnight_s = i64::from(hour * 3600 + minute * 60 + second);
-    Ok((midnight.unix_timestamp() + since_midnight_s - offset_s, nanos))
+    Ok((midnight_s + since_midnight_s - offset_s, nanos))
 }
 
-/// Takes the fraction of a second and returns it in nanoseconds.
-fn fraction(rest: &mut &str, layout: TimeLayout) -> Result<u32, Fault> {
+/// Consumes the fraction of a second and returns it in nanoseconds.
+fn fraction(rest: &mut &str, layout: TimeLayout) -> Result<u32, TimeError> {
     let after = rest.strip_prefix(['.', ',']).unwrap_or_default();
     let taken = match (layout, after.bytes().take_while(u8::is_ascii_digit).count()) {
         (TimeLayout::Micro, 6..) => 6,
-        (TimeLayout::Micro, _) => return Err(Fault::Element(".000000")),
+        (TimeLayout::Micro, _) => return Err(TimeError::Element(".000000")),
         (TimeLayout::Seconds, 0) => return Ok(0),
         (TimeLayout::Seconds, digits) => digits,
     };
@@ -102,8 +108,8 @@ fn fraction(rest: &mut &str, layout: TimeLayout) -> Result<u32, Fault> {
     Ok(digits.fold(0, |nanos, digit| nanos * 10 + u32::from(digit - b'0')))
 }
 
-/// Takes the time zone and returns its offset in seconds east of UTC.
-fn offset(rest: &mut &str) -> Result<i64, Fault> {
+/// Consumes the time zone and returns its offset in seconds east of UTC.
+fn offset(rest: &mut &str) -> Result<i64, TimeError> {
     if let Some(after) = rest.strip_prefix('Z') {
         *rest = after;
         return Ok(0);
@@ -117,9 +123,9 @@ fn offset(rest: &mut &str) -> Result<i64, Fault> {
         Some((hours, number(&mut ahead, 2)?))
     };
     match read() {
-        None => Err(Fault::Element("Z07:00")),
-        Some((25.., _)) => Err(Fault::Range("time zone offset hour")),
-        Some((_, 61..)) => Err(Fault::Range("time zone offset minute")),
+        None => Err(TimeError::Element("Z07:00")),
+        Some((25.., _)) => Err(TimeError::Range("time zone offset hour")),
+        Some((_, 61..)) => Err(TimeError::Range("time zone offset minute")),
         Some((hours, minutes)) => {
             *rest = ahead;
             Ok(sign * i64::from(hours * 3600 + minutes * 60))
@@ -127,7 +133,7 @@ fn offset(rest: &mut &str) -> Result<i64, Fault> {
     }
 }
 
-/// Takes a number of exactly so many digits.
+/// Consumes a number of exactly `digits` digits.
 fn number(rest: &mut &str, digits: usize) -> Option<u32> {
     let text = rest
         .get(..digits)
@@ -136,7 +142,8 @@ fn number(rest: &mut &str, digits: usize) -> Option<u32> {
     text.parse().ok()
 }
 
-/// Whether Go's `base64.StdEncoding` reads the text; the byte it stumbles over if not. Line breaks are passed over.
+/// Validates base64 as Go's `base64.StdEncoding` does, ignoring line breaks. The error is the byte offset that Go
+/// reports.
 pub(crate) fn check_base64(text: &str) -> Result<(), usize> {
     let bytes = text.as_bytes();
     let mut places = (0..bytes.len()).filter(|at| !matches!(bytes[*at], b'\r' | b'\n'));
@@ -144,7 +151,7 @@ pub(crate) fn check_base64(text: &str) -> Result<(), usize> {
         let mut in_group = 0;
         while in_group < 4 {
             let Some(at) = places.next() else {
-                // Nothing, or a group that is not whole.
+                // The input ends either between groups or within an incomplete one.
                 return if in_group == 0 {
                     Ok(())
                 } else {
@@ -172,7 +179,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn times_that_go_reads() {
+    fn valid_times_are_accepted() {
         for text in [
             "2024-02-29T23:59:59Z",
             "2024-01-02T03:04:05.123456789Z",
@@ -185,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_go_refuses() {
+    fn invalid_times_fail_with_go_messages() {
         let table = [
             (
                 "soon",
@@ -214,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn base64_as_go_reads_it() {
+    fn base64_errors_report_go_offsets() {
         for text in ["", "YQ==", "YWI=", "YWJj", "YW\nJj\n", "YR=="] {
             assert_eq!(check_base64(text), Ok(()), "{text}");
         }
@@ -234,7 +241,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_text_is_read_or_not(text in "\\PC*", like in "[0-9T:.Z+-]{0,30}", base in "[A-Za-z=\n]{0,9}") {
+        fn arbitrary_text_never_panics(text in "\\PC*", like in "[0-9T:.Z+-]{0,30}", base in "[A-Za-z=\n]{0,9}") {
             for text in [text, like, base] {
                 let _ = (check_base64(&text), check_time(&text, TimeLayout::Seconds), check_time(&text, TimeLayout::Micro));
             }

@@ -1,7 +1,8 @@
-//! JSON patch (RFC 6902) as the Kubernetes API server applies it, with evanphx/json-patch v4, and within its limits.
+//! JSON patch (RFC 6902) with the semantics of evanphx/json-patch v4 and the limits of the Kubernetes API server.
 //!
-//! That library is more lenient than the RFC, and manifests and webhooks rely on it: a missing member of an object reads
-//! as null, so `replace` adds it and `copy` copies null; negative indices count from the end; a missing `value` is null.
+//! That library is more lenient than the RFC, and manifests and webhooks rely on it: a missing member of an object
+//! reads as null, so `replace` adds it and `copy` copies null; negative indices count from the end; a missing `value`
+//! is null.
 
 mod pointer;
 
@@ -11,22 +12,22 @@ use crate::meta::json_type;
 use pointer::Slot;
 use serde_json::{Map, Value};
 
-/// Operations one patch may have.
+/// Maximum number of operations in a patch.
 pub const OPERATIONS_MAX: usize = 10_000;
-/// Bytes that `copy` operations of one patch may add in all.
+/// Maximum total bytes that the `copy` operations of a patch may add.
 pub const COPY_SIZE_MAX_BYTES: usize = 3 * 1024 * 1024;
-/// Values that the operations of one patch may look at and push aside in all: a second's work at most.
+/// Maximum total values that a patch may visit or shift: at most a second of work.
 const VALUES_MAX: usize = 50_000_000;
 
-/// A JSON patch that was read; whether its operations fit shows only when it is applied.
+/// A parsed JSON patch. Its operations are validated only when it is applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonPatch {
     operations: Vec<Map<String, Value>>,
-    /// Fields given twice in an operation and unknown members, worded for field validation.
+    /// `fieldValidation` messages for duplicate and unknown fields in the operations.
     pub strict_errors: Vec<String>,
 }
 
-/// Reads a patch: a list of objects. What each operation means is looked at by [`JsonPatch::apply`].
+/// Parses a patch as a list of objects. [`JsonPatch::apply`] interprets the operations.
 pub fn parse(bytes: &[u8]) -> Result<JsonPatch, PatchError> {
     const WANTED: &str = "[]handlers.jsonPatchOp";
     let decoded = decode::json_untyped(bytes)?;
@@ -87,13 +88,13 @@ pub fn parse(bytes: &[u8]) -> Result<JsonPatch, PatchError> {
 }
 
 impl JsonPatch {
-    /// Applies the operations one after the other; the first that doesn't fit refuses the whole patch.
+    /// Applies the operations in order. The first failure rejects the whole patch.
     pub fn apply(&self, mut target: Value) -> Result<Value, PatchError> {
-        let mut spent = Spent::default();
+        let mut cost = Cost::default();
         for (index, operation) in self.operations.iter().enumerate() {
-            apply_one(&mut target, operation, &mut spent).map_err(|failure| match failure {
+            apply_one(&mut target, operation, &mut cost).map_err(|failure| match failure {
                 Failure::Limit(error) => error,
-                Failure::Unfit(reason) => PatchError::OperationFailed {
+                Failure::NotApplicable(reason) => PatchError::OperationFailed {
                     index,
                     op: text(operation, "op").unwrap_or_default().to_owned(),
                     path: text(operation, "path").unwrap_or_default().to_owned(),
@@ -104,28 +105,28 @@ impl JsonPatch {
         Ok(target)
     }
 
-    /// How many operations the patch has.
+    /// Returns the number of operations.
     #[must_use]
     pub fn len(&self) -> usize {
         self.operations.len()
     }
 
-    /// Whether the patch has no operation.
+    /// Returns whether the patch has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 }
 
-/// What the operations of a patch have cost so far.
+/// Work done so far by a patch's operations.
 #[derive(Default)]
-struct Spent {
+struct Cost {
     copied_bytes: usize,
     values: usize,
 }
 
-impl Spent {
-    /// Adds to the bytes copied.
+impl Cost {
+    /// Accounts for a copied value.
     fn copy(&mut self, source: &Value) -> Result<(), PatchError> {
         self.copied_bytes = self.copied_bytes.saturating_add(size_bytes(source));
         if self.copied_bytes > COPY_SIZE_MAX_BYTES {
@@ -138,7 +139,7 @@ impl Spent {
         Ok(())
     }
 
-    /// Adds to the values looked at or moved.
+    /// Accounts for visited or moved values.
     fn visit(&mut self, values: usize) -> Result<(), PatchError> {
         self.values = self.values.saturating_add(values);
         if self.values > VALUES_MAX {
@@ -150,15 +151,15 @@ impl Spent {
 
 /// Cause of a failed operation.
 enum Failure {
-    /// It does not fit the object.
-    Unfit(&'static str),
-    /// The patch as a whole costs too much.
+    /// The operation does not apply to the object.
+    NotApplicable(&'static str),
+    /// The patch as a whole exceeds a limit.
     Limit(PatchError),
 }
 
 impl From<&'static str> for Failure {
     fn from(reason: &'static str) -> Self {
-        Self::Unfit(reason)
+        Self::NotApplicable(reason)
     }
 }
 
@@ -172,13 +173,13 @@ fn text<'a>(operation: &'a Map<String, Value>, member: &str) -> Option<&'a str> 
     operation.get(member)?.as_str()
 }
 
-fn apply_one(target: &mut Value, operation: &Map<String, Value>, spent: &mut Spent) -> Result<(), Failure> {
+fn apply_one(target: &mut Value, operation: &Map<String, Value>, cost: &mut Cost) -> Result<(), Failure> {
     let path = text(operation, "path").ok_or("missing path")?;
     let from = || text(operation, "from").ok_or("missing from");
     let value = operation.get("value");
     match text(operation, "op").unwrap_or_default() {
-        "add" => add(target, path, value.cloned().unwrap_or_default(), spent),
-        "remove" => remove(target, path, spent).map(drop),
+        "add" => add(target, path, value.cloned().unwrap_or_default(), cost),
+        "remove" => remove(target, path, cost).map(drop),
         "replace" if path.is_empty() => {
             // A scalar cannot replace the document, and the library ignores the attempt.
             if let value @ (Value::Object(_) | Value::Array(_)) = value.ok_or("missing value")? {
@@ -188,17 +189,17 @@ fn apply_one(target: &mut Value, operation: &Map<String, Value>, spent: &mut Spe
         }
         "replace" => {
             let value = value.cloned().unwrap_or_default();
-            check_depth(path, &value, spent)?;
+            check_depth(path, &value, cost)?;
             Ok(Slot::find(target, path)?.set(value)?)
         }
         "move" => {
-            let moved = remove(target, from()?, spent)?;
-            add(target, path, moved, spent)
+            let moved = remove(target, from()?, cost)?;
+            add(target, path, moved, cost)
         }
         "copy" => {
             let copied = Slot::find(target, from()?)?.get()?.clone();
-            spent.copy(&copied)?;
-            add(target, path, copied, spent)
+            cost.copy(&copied)?;
+            add(target, path, copied, cost)
         }
         "test" => {
             let expected = value.ok_or("missing value")?;
@@ -212,46 +213,46 @@ fn apply_one(target: &mut Value, operation: &Map<String, Value>, spent: &mut Spe
     }
 }
 
-fn add(target: &mut Value, path: &str, value: Value, spent: &mut Spent) -> Result<(), Failure> {
-    check_depth(path, &value, spent)?;
+fn add(target: &mut Value, path: &str, value: Value, cost: &mut Cost) -> Result<(), Failure> {
+    check_depth(path, &value, cost)?;
     let slot = Slot::find(target, path)?;
-    spent.visit(slot.list_len())?;
+    cost.visit(slot.list_len())?;
     Ok(slot.add(value)?)
 }
 
-fn remove(target: &mut Value, path: &str, spent: &mut Spent) -> Result<Value, Failure> {
+fn remove(target: &mut Value, path: &str, cost: &mut Cost) -> Result<Value, Failure> {
     let slot = Slot::find(target, path)?;
-    spent.visit(slot.list_len())?;
+    cost.visit(slot.list_len())?;
     Ok(slot.remove()?)
 }
 
-/// Refuses a value that would nest the object deeper than a body may be.
-fn check_depth(path: &str, value: &Value, spent: &mut Spent) -> Result<(), Failure> {
-    if path.matches('/').count() + depth(value, spent)? > decode::DEPTH_MAX {
+/// Rejects a value that would nest the object deeper than a request body may be.
+fn check_depth(path: &str, value: &Value, cost: &mut Cost) -> Result<(), Failure> {
+    if path.matches('/').count() + depth(value, cost)? > decode::DEPTH_MAX {
         return Err("the object would be nested deeper than the limit".into());
     }
     Ok(())
 }
 
-/// Levels of nesting: 0 for a scalar.
-fn depth(value: &Value, spent: &mut Spent) -> Result<usize, PatchError> {
+/// Returns the nesting depth: 0 for a scalar.
+fn depth(value: &Value, cost: &mut Cost) -> Result<usize, PatchError> {
     match value {
-        Value::Array(items) => depth_of_all(items.iter(), spent),
-        Value::Object(object) => depth_of_all(object.values(), spent),
+        Value::Array(items) => depth_of_all(items.iter(), cost),
+        Value::Object(object) => depth_of_all(object.values(), cost),
         _ => Ok(0),
     }
 }
 
-fn depth_of_all<'a>(values: impl ExactSizeIterator<Item = &'a Value>, spent: &mut Spent) -> Result<usize, PatchError> {
-    spent.visit(values.len())?;
+fn depth_of_all<'a>(values: impl ExactSizeIterator<Item = &'a Value>, cost: &mut Cost) -> Result<usize, PatchError> {
+    cost.visit(values.len())?;
     let mut deepest = 1;
     for value in values {
-        deepest = deepest.max(1 + depth(value, spent)?);
+        deepest = deepest.max(1 + depth(value, cost)?);
     }
     Ok(deepest)
 }
 
-/// Length of the value as JSON text.
+/// Returns the length of the value's JSON encoding.
 fn size_bytes(value: &Value) -> usize {
     struct Count(usize);
     impl std::io::Write for Count {
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn refusals_have_the_status_of_kubernetes() {
+    fn errors_have_kubernetes_status_codes() {
         let status = |patch: &str| {
             parse(patch.as_bytes())
                 .and_then(|p| p.apply(json!({})))
@@ -366,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn the_library_is_more_lenient_than_the_rfc() {
+    fn lenient_cases_match_evanphx_json_patch() {
         let target = json!({"l": [1, 2], "n": null});
         let with = |name: &str, value: Value| {
             let mut expected = target.clone();
@@ -445,7 +446,7 @@ mod tests {
         }
 
         #[test]
-        fn replacing_the_whole_document(target in json_value(), value in json_value()) {
+        fn only_objects_and_arrays_replace_the_document(target in json_value(), value in json_value()) {
             let patch = json!([{"op": "replace", "path": "", "value": value.clone()}]);
             let expected = if value.is_object() || value.is_array() { value } else { target.clone() };
             prop_assert_eq!(run(target, patch), Ok(expected));

@@ -1,7 +1,8 @@
-//! JSON, merge, strategic-merge and apply patches; managed fields; defaulting and pruning by schema.
+//! JSON patch, merge patch, strategic merge patch and server-side apply; managedFields; defaulting and pruning by
+//! schema.
 //!
-//! Everything here is a pure function on [`serde_json::Value`]: no clock, no I/O, no randomness. Times are handed in by
-//! the caller as RFC 3339 text.
+//! All functions are pure and work on [`serde_json::Value`]: no clock, no I/O, no randomness. The caller passes times
+//! as RFC 3339 strings.
 //!
 //! | module | main entry | follows |
 //! |---|---|---|
@@ -10,15 +11,17 @@
 //! | [`strategic`] | `parse(&[u8])`, `apply(Value, Value, &S) -> Result<Value, PatchError>` | Kubernetes strategic merge patch |
 //! | [`managed`] | `FieldManager::{apply, update}`, `FieldSet`, `ignore_timestamps` | server-side apply |
 //! | [`defaults`] | `apply(&mut Value, &S)`, `zero_object(&S) -> Value` | OpenAPI `default` |
-//! | [`round_trip`] | `decoded(&mut Value, &S)`, `encoded(&mut Value, &S)`, `stored(&mut Value, &S)`, `normalized(&mut Value, &S)` | typed structures of the API |
+//! | [`round_trip`] | `decoded(&mut Value, &S)`, `encoded(&mut Value, &S)`, `stored(&mut Value, &S)`, `normalized(&mut Value, &S)` | the API's Go structs |
 //! | [`scalar`] | `Codec::of(&S)`, `Codec::normalize(&mut Value)` | Go's `[]byte`, `Quantity`, `Time`, `IntOrString` |
 //! | [`prune`] | `unknown_fields(&Value, &S) -> Vec<String>`, `prune(&mut Value, &S) -> Vec<String>` | fieldValidation |
 //! | [`typecheck`] | `check(&Value, &S) -> Result<(), Mismatch>` | decode errors |
 //! | [`decode`] | `json`, `json_typed(&[u8], &S)`, `json_untyped` `-> Result<Decoded, DecodeError>` | RFC 8259, strict |
 //! | [`meta`] | `name`, `set_resource_version`, ... | ObjectMeta |
 //!
-//! The schema comes in through [`schema::SchemaNode`]: built-in kinds and CustomResourceDefinitions both fit behind it.
+//! Schemas of both built-in kinds and CRDs are accessed through [`schema::SchemaNode`].
 
+mod compat;
+pub mod converter;
 pub mod decode;
 pub mod defaults;
 pub mod error;
@@ -28,7 +31,6 @@ pub mod managed;
 pub mod merge_patch;
 pub mod meta;
 pub mod prune;
-pub mod restore;
 pub mod round_trip;
 pub mod scalar;
 pub mod schema;
@@ -37,6 +39,8 @@ pub mod strategic;
 mod testing;
 pub mod typecheck;
 
+#[allow(deprecated)]
+pub use compat::restore;
 pub use decode::{DecodeError, Decoded};
 pub use error::PatchError;
 pub use managed::{Applied, ApplyError, FieldManager, FieldSet};

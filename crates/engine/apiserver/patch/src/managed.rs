@@ -1,15 +1,16 @@
-//! Server-side apply and managed fields, as structured-merge-diff v6 and the API server's field manager have them.
+//! Server-side apply and managedFields, following structured-merge-diff v6 and the API server's field manager.
 //!
-//! A [`FieldManager`] stands for one endpoint. Its [`FieldManager::apply`] merges a configuration into an object by
-//! schema, removes what its manager no longer applies and refuses conflicts; its [`FieldManager::update`] books every
-//! other write. Who owns what is kept as [`FieldSet`]s in `metadata.managedFields`.
+//! A [`FieldManager`] serves one kind, version and subresource. [`FieldManager::apply`] merges an applied configuration
+//! into an object by schema, removes the fields that the manager no longer applies and rejects conflicts;
+//! [`FieldManager::update`] records the ownership changes of every other write. Ownership is stored as [`FieldSet`]s in
+//! `metadata.managedFields`.
 
+mod builder;
 mod codec;
 mod compare;
 mod element;
 mod entries;
 mod error;
-mod growing;
 mod last_applied;
 mod manager;
 mod merge;

@@ -5,7 +5,7 @@ use crate::error::PatchError;
 use crate::meta::json_type;
 use serde_json::Value;
 
-/// Reads a merge patch; anything but a JSON object is refused. `strict_errors` of the result feed field validation.
+/// Parses a merge patch, which must be a JSON object. The result's `strict_errors` are for `fieldValidation`.
 pub fn parse(bytes: &[u8]) -> Result<Decoded, PatchError> {
     let decoded = decode::json_untyped(bytes)?;
     match &decoded.value {
@@ -62,7 +62,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_examples_of_the_rfc() {
+    fn rfc_7386_examples_pass() {
         let cases = [
             (json!({"a":"b"}), json!({"a":"c"}), json!({"a":"c"})),
             (json!({"a":"b"}), json!({"b":"c"}), json!({"a":"b","b":"c"})),
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn only_objects_are_patches() {
+    fn non_object_patches_are_rejected() {
         assert_eq!(parse(b"null"), Err(PatchError::NullPatch));
         let message = parse(b"[]").unwrap_err().to_string();
         assert_eq!(
@@ -109,9 +109,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn applying_twice_changes_nothing_more(target in json_value(), patch in json_object()) {
+        fn applying_is_idempotent(target in json_value(), patch in json_object()) {
             let once = apply(target, &patch);
-            // A list that replaced an object loses its null members only the second time.
+            // A list that replaced an object loses its null members only on the second application.
             prop_assert_eq!(without_nulls(apply(once.clone(), &patch)), without_nulls(once));
         }
 

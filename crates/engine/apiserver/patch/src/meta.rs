@@ -1,13 +1,13 @@
-//! Reading and writing ObjectMeta fields of a [`Value`] in place, and wording values and paths the way Kubernetes does.
+//! ObjectMeta accessors for a JSON [`Value`], and Go-style formatting of values and field paths for messages.
 
 use engenho_apimachinery::quote::push_html_safe;
 use serde_json::{Map, Value};
 use std::fmt::{self, Write as _};
 
-/// The annotation in which `kubectl apply` keeps the last configuration it sent.
+/// Annotation in which client-side `kubectl apply` stores the last applied configuration.
 pub const LAST_APPLIED_ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// The type that Go's decoder gives a value, as its `%T` prints it.
+/// Returns the Go type of a decoded JSON value, as `%T` prints it.
 #[must_use]
 pub fn go_type(value: &Value) -> &'static str {
     match value {
@@ -21,7 +21,7 @@ pub fn go_type(value: &Value) -> &'static str {
     }
 }
 
-/// The JSON type's name in messages: `object`, `array`, `string`, `number`, `bool` or `null`.
+/// Returns the JSON type's name for messages: `object`, `array`, `string`, `number`, `bool` or `null`.
 #[must_use]
 pub fn json_type(value: &Value) -> &'static str {
     match value {
@@ -34,7 +34,7 @@ pub fn json_type(value: &Value) -> &'static str {
     }
 }
 
-/// Words a value like Go's `%v`: `map[a:1 b:[x y]]`, with the keys sorted.
+/// Formats a value like Go's `%v`, with sorted keys: `map[a:1 b:[x y]]`.
 #[must_use]
 pub fn go_format(value: &Value) -> String {
     let mut text = String::new();
@@ -76,7 +76,7 @@ fn write_go(value: &Value, text: &mut String) {
     }
 }
 
-/// Compact JSON with sorted keys and with `<`, `>` and `&` escaped, byte for byte as Kubernetes writes it.
+/// Serialises compact JSON with sorted keys and with `<`, `>` and `&` escaped, byte for byte as Kubernetes does.
 #[must_use]
 pub fn go_json(value: &Value) -> String {
     let mut text = String::new();
@@ -116,7 +116,7 @@ fn write_json(value: &Value, text: &mut String) {
     }
 }
 
-/// The fields of an object ordered by name, whatever order the map type keeps.
+/// Returns an object's fields sorted by name, regardless of the map type's own order.
 #[must_use]
 pub fn sorted(object: &Map<String, Value>) -> Vec<(&String, &Value)> {
     let mut fields: Vec<_> = object.iter().collect();
@@ -124,7 +124,7 @@ pub fn sorted(object: &Map<String, Value>) -> Vec<(&String, &Value)> {
     fields
 }
 
-/// Path of a field as messages show it: `spec.containers[0].name`.
+/// A field path for messages: `spec.containers[0].name`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldPath {
     text: String,
@@ -132,7 +132,7 @@ pub struct FieldPath {
 }
 
 impl FieldPath {
-    /// The path of the object itself.
+    /// Returns the empty path.
     #[must_use]
     pub fn root() -> Self {
         Self::default()
@@ -153,18 +153,18 @@ impl FieldPath {
         let _ = write!(self.text, "[{index}]");
     }
 
-    /// Goes back up one step.
+    /// Removes the last segment.
     pub fn pop(&mut self) {
         self.text.truncate(self.marks.pop().unwrap_or_default());
     }
 
-    /// How many steps lie above.
+    /// Returns the number of segments.
     #[must_use]
     pub fn depth(&self) -> usize {
         self.marks.len()
     }
 
-    /// The path as text.
+    /// Returns the path as a string.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
@@ -177,13 +177,13 @@ impl fmt::Display for FieldPath {
     }
 }
 
-/// `metadata`, if it is an object.
+/// Returns `metadata`, if it is an object.
 #[must_use]
 pub fn metadata(object: &Value) -> Option<&Map<String, Value>> {
     object.get("metadata")?.as_object()
 }
 
-/// `metadata` for writing, made if it is missing; `None` if the value is no object.
+/// Returns `metadata` for writing, creating it if missing. Returns `None` if the value is not an object.
 pub fn metadata_mut(object: &mut Value) -> Option<&mut Map<String, Value>> {
     let metadata = object.as_object_mut()?.entry("metadata").or_insert(Value::Null);
     if !metadata.is_object() {
@@ -205,66 +205,66 @@ fn set(object: &mut Value, field: &str, value: Value) {
     }
 }
 
-/// Removes a field of `metadata` and hands it back.
+/// Removes a field of `metadata` and returns it.
 pub fn remove(object: &mut Value, field: &str) -> Option<Value> {
     object.get_mut("metadata")?.as_object_mut()?.remove(field)
 }
 
-/// `apiVersion`, empty if absent.
+/// Returns `apiVersion`, empty if absent.
 #[must_use]
 pub fn api_version(object: &Value) -> &str {
     object.get("apiVersion").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `kind`, empty if absent.
+/// Returns `kind`, empty if absent.
 #[must_use]
 pub fn kind(object: &Value) -> &str {
     object.get("kind").and_then(Value::as_str).unwrap_or_default()
 }
 
-/// `metadata.name`, empty if absent.
+/// Returns `metadata.name`, empty if absent.
 #[must_use]
 pub fn name(object: &Value) -> &str {
     text(object, "name")
 }
 
-/// `metadata.generateName`, empty if absent.
+/// Returns `metadata.generateName`, empty if absent.
 #[must_use]
 pub fn generate_name(object: &Value) -> &str {
     text(object, "generateName")
 }
 
-/// `metadata.namespace`, empty if absent.
+/// Returns `metadata.namespace`, empty if absent.
 #[must_use]
 pub fn namespace(object: &Value) -> &str {
     text(object, "namespace")
 }
 
-/// `metadata.uid`, empty if absent.
+/// Returns `metadata.uid`, empty if absent.
 #[must_use]
 pub fn uid(object: &Value) -> &str {
     text(object, "uid")
 }
 
-/// `metadata.resourceVersion`, empty if absent.
+/// Returns `metadata.resourceVersion`, empty if absent.
 #[must_use]
 pub fn resource_version(object: &Value) -> &str {
     text(object, "resourceVersion")
 }
 
-/// `metadata.creationTimestamp`, empty if absent.
+/// Returns `metadata.creationTimestamp`, empty if absent.
 #[must_use]
 pub fn creation_timestamp(object: &Value) -> &str {
     text(object, "creationTimestamp")
 }
 
-/// `metadata.deletionTimestamp`, if the object is being deleted.
+/// Returns `metadata.deletionTimestamp`, if the object is being deleted.
 #[must_use]
 pub fn deletion_timestamp(object: &Value) -> Option<&str> {
     Some(text(object, "deletionTimestamp")).filter(|text| !text.is_empty())
 }
 
-/// `metadata.generation`, 0 if absent.
+/// Returns `metadata.generation`, 0 if absent.
 #[must_use]
 pub fn generation(object: &Value) -> i64 {
     metadata(object)
@@ -273,31 +273,31 @@ pub fn generation(object: &Value) -> i64 {
         .unwrap_or_default()
 }
 
-/// `metadata.labels`.
+/// Returns `metadata.labels`.
 #[must_use]
 pub fn labels(object: &Value) -> Option<&Map<String, Value>> {
     metadata(object)?.get("labels")?.as_object()
 }
 
-/// `metadata.annotations`.
+/// Returns `metadata.annotations`.
 #[must_use]
 pub fn annotations(object: &Value) -> Option<&Map<String, Value>> {
     metadata(object)?.get("annotations")?.as_object()
 }
 
-/// One label's value.
+/// Returns the value of a label.
 #[must_use]
 pub fn label<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     labels(object)?.get(key)?.as_str()
 }
 
-/// One annotation's value.
+/// Returns the value of an annotation.
 #[must_use]
 pub fn annotation<'a>(object: &'a Value, key: &str) -> Option<&'a str> {
     annotations(object)?.get(key)?.as_str()
 }
 
-/// `metadata.finalizers`, those that are text.
+/// Returns the strings in `metadata.finalizers`.
 pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
     let list = metadata(object)
         .and_then(|metadata| metadata.get("finalizers"))
@@ -305,7 +305,7 @@ pub fn finalizers(object: &Value) -> impl Iterator<Item = &str> {
     list.into_iter().flatten().filter_map(Value::as_str)
 }
 
-/// `metadata.ownerReferences`.
+/// Returns `metadata.ownerReferences`.
 #[must_use]
 pub fn owner_references(object: &Value) -> &[Value] {
     let list = metadata(object)
@@ -314,7 +314,7 @@ pub fn owner_references(object: &Value) -> &[Value] {
     list.map(Vec::as_slice).unwrap_or_default()
 }
 
-/// `metadata.managedFields`; `None` if the field is absent or null.
+/// Returns `metadata.managedFields`, or `None` if it is absent or null.
 #[must_use]
 pub fn managed_fields(object: &Value) -> Option<&Vec<Value>> {
     metadata(object)?.get("managedFields")?.as_array()
@@ -386,7 +386,7 @@ pub fn set_managed_fields(object: &mut Value, entries: Vec<Value>) {
     }
 }
 
-/// A copy without `metadata.managedFields`, which are often half of an object.
+/// Returns a copy without `metadata.managedFields`, which often make up half of an object.
 pub fn unmanaged(object: &Value) -> Value {
     let Value::Object(map) = object else {
         return object.clone();
@@ -411,13 +411,13 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn values_are_printed_as_go_does() {
+    fn go_format_sorts_keys() {
         let value = json!({"b": [1, "x", null], "a": {"c": true}});
         assert_eq!(go_format(&value), "map[a:map[c:true] b:[1 x <nil>]]");
     }
 
     #[test]
-    fn go_formatting() {
+    fn go_format_and_go_json_match_go() {
         let value = json!({"b": [1, "x", null, true], "a": {"z": 1.5}});
         assert_eq!(go_format(&value), "map[a:map[z:1.5] b:[1 x <nil> true]]");
         let value = json!({"b": ["<&>", null], "a": 1, "\"": true});
@@ -443,7 +443,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_read_like_field_paths() {
+    fn field_path_formats_fields_and_indices() {
         let mut path = FieldPath::root();
         path.push_field("spec");
         path.push_field("list");

@@ -1,14 +1,14 @@
-//! Finding and removing fields that a schema doesn't know, worded for `fieldValidation`.
+//! Detection and pruning of unknown fields, with messages for `fieldValidation`.
 
 use crate::decode::has_room;
 use crate::meta::FieldPath;
 use crate::schema::{Additional, SchemaNode, SchemaType};
 use serde_json::Value;
 
-/// The unknown fields of `value`, one text each, in the value's order: `unknown field "spec.foo"`.
+/// Returns one message for each unknown field of `value`, in order: `unknown field "spec.foo"`.
 #[must_use]
 pub fn unknown_fields<S: SchemaNode>(value: &Value, schema: &S) -> Vec<String> {
-    let mut walk = Walk {
+    let mut walk = UnknownFieldFinder {
         path: FieldPath::root(),
         found: Vec::new(),
     };
@@ -25,15 +25,15 @@ pub fn prune<S: SchemaNode>(value: &mut Value, schema: &S) -> Vec<String> {
     found
 }
 
-/// What becomes of one field of an object.
+/// Classification of an object's field by its schema.
 pub(crate) enum Field<S> {
     Known(S),
-    /// Kept as it is; nothing below is checked.
+    /// Preserved without checking its content.
     Free,
     Unknown,
 }
 
-/// What the schema says of the field `name`; `embedded` resources have a type and metadata without declaring them.
+/// Classifies the field `name`. An `embedded` resource has `apiVersion`, `kind` and `metadata` without declaring them.
 pub(crate) fn field<S: SchemaNode>(schema: &S, name: &str, preserved: bool, embedded: bool) -> Field<S> {
     if let Some(property) = schema.property(name) {
         return Field::Known(property);
@@ -51,12 +51,12 @@ pub(crate) fn field<S: SchemaNode>(schema: &S, name: &str, preserved: bool, embe
     }
 }
 
-struct Walk {
+struct UnknownFieldFinder {
     path: FieldPath,
     found: Vec<String>,
 }
 
-impl Walk {
+impl UnknownFieldFinder {
     fn find<S: SchemaNode>(&mut self, value: &Value, schema: &S, embedded: bool) {
         match value {
             Value::Object(object) => {
@@ -157,7 +157,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_pruned_has_no_unknown_field(value in json_object()) {
+        fn pruned_value_has_no_unknown_fields(value in json_object()) {
             let mut value = value;
             prune(&mut value, &schema());
             prop_assert!(unknown_fields(&value, &schema()).is_empty());

@@ -1,8 +1,8 @@
-//! What becomes of objects of built-in kinds that are decoded into typed structures and encoded again: some fields with
-//! their type's zero value are left out, others are always there.
+//! Emulation of a round trip through the Go structs of built-in kinds: zero values of `omitempty` fields are dropped,
+//! and other fields are always present.
 //!
-//! [`decoded`] is for what clients send, [`encoded`] for what they are shown, [`stored`] for what the storage form
-//! cannot tell apart. Each changes nothing the second time.
+//! [`decoded`] applies to request bodies, [`encoded`] to responses, and [`stored`] erases the differences that
+//! upstream's storage encoding cannot represent. All three are idempotent.
 
 use engenho_catalog::schema::Zero;
 use serde_json::Value;
@@ -12,12 +12,12 @@ use crate::prune::prune;
 use crate::scalar::Codec;
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
-/// Lists for which empty is not the same as absent until they are validated: definition and field.
+/// Lists, as (definition, field), for which validation distinguishes empty from absent.
 const EMPTY_MATTERS: [(&str, &str); 1] = [("io.k8s.api.autoscaling.v2.HPAScalingRules", "policies")];
 
-/// Removes what a typed structure cannot hold apart from nothing: nulls, and zero values of fields that are left out
-/// when they have one. Nulls in maps and lists become zero values, and [scalars](crate::scalar) get their canonical form.
-/// Values of types that hold any JSON stay as they are.
+/// Removes the values that a Go struct cannot distinguish from absent: nulls, and zero values of `omitempty` fields.
+/// Nulls in maps and lists become zero values, and [scalars](crate::scalar) get their canonical form. Free-form JSON is
+/// unchanged.
 pub fn decoded<S: SchemaNode>(value: &mut Value, schema: &S) {
     if let Some(codec) = Codec::of(schema) {
         return codec.normalize(value);
@@ -80,8 +80,8 @@ fn decode_nested_schema<S: SchemaNode>(value: &mut Value, schema: &S, is_items: 
     }
 }
 
-/// Gives the scalars and null list items of a stored object the form that [`decoded`] gives them, and changes nothing else.
-/// Earlier releases stored them as they were sent: without this, an update would seem to change immutable fields.
+/// Canonicalises the scalars and null list items of a stored object as [`decoded`] does, and changes nothing else.
+/// Earlier releases stored them as sent; without this, an update would appear to change immutable fields.
 pub fn normalized<S: SchemaNode>(value: &mut Value, schema: &S) {
     if let Some(codec) = Codec::of(schema) {
         return codec.normalize(value);
@@ -115,12 +115,13 @@ pub fn normalized<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
-/// Adds what is always written: structures, zero values that are not left out, and nulls.
+/// Adds the fields that Go always encodes: structs, and zero values and nulls of fields without `omitempty`.
 pub fn encoded<S: SchemaNode>(value: &mut Value, schema: &S) {
     fill_structure(value, schema);
 }
 
-/// Makes empty lists and maps null where absent ones are: the storage form knows no difference.
+/// Replaces empty lists and maps with null in fields that encode as null when absent, because storage does not
+/// distinguish the two.
 pub fn stored<S: SchemaNode>(value: &mut Value, schema: &S) {
     match value {
         Value::Object(object) if schema.has_properties() => {
@@ -147,7 +148,7 @@ pub fn stored<S: SchemaNode>(value: &mut Value, schema: &S) {
     }
 }
 
-/// Whether a value is its type's zero value, or an empty list or map.
+/// Returns whether a value is its type's zero value, or an empty list or map.
 fn is_zero(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -159,7 +160,7 @@ fn is_zero(value: &Value) -> bool {
     }
 }
 
-/// An empty list, or an empty map with free keys.
+/// Returns whether a value is an empty list or an empty map. An empty struct does not count.
 fn is_empty_collection<S: SchemaNode>(value: &Value, schema: &S) -> bool {
     match value {
         Value::Array(list) => list.is_empty(),
@@ -168,8 +169,8 @@ fn is_empty_collection<S: SchemaNode>(value: &Value, schema: &S) -> bool {
     }
 }
 
-/// Whether a field of the schema of a custom resource is such a schema again, or something else in its place: OpenAPI
-/// does not tell of what.
+/// Returns whether a field of a CRD's schema is a `JSONSchemaPropsOrArray` or `JSONSchemaPropsOrBool`. OpenAPI does not
+/// describe the content of these unions.
 pub(crate) fn is_schema_or_other<S: SchemaNode>(schema: &S) -> bool {
     let suffixes = [".JSONSchemaPropsOrArray", ".JSONSchemaPropsOrBool"];
     let name = schema.definition_name();
@@ -182,7 +183,7 @@ fn empty_matters<S: SchemaNode>(schema: &S, field: &str) -> bool {
         .any(|(definition, name)| *name == field && schema.definition_name().is_some_and(|have| have == *definition))
 }
 
-/// Returns what a null becomes as a value of a map or an item of a list.
+/// Returns the value that a null decodes to as a map value or a list item.
 pub fn zero_value<S: SchemaNode>(schema: &S) -> Value {
     match Codec::of(schema) {
         Some(Codec::Quantity) => return "0".into(),
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn zero_values_of_optional_fields_mean_nothing() {
+    fn zero_values_of_omitempty_fields_are_dropped() {
         let container = json!({
             "name": "", "image": "", "tty": false, "args": [], "env": [{"name": "E", "value": ""}],
             "ports": [{"containerPort": 0, "hostPort": 0, "name": "", "protocol": ""}],
@@ -322,14 +323,14 @@ mod tests {
     }
 
     #[test]
-    fn an_autoscaler_may_have_no_policies_until_it_is_refused() {
+    fn empty_hpa_policies_are_kept_for_validation() {
         let spec = |policies: Value| json!({"spec": {"behavior": {"scaleUp": {"policies": policies}}}});
         let kind = ("autoscaling", "v2", "HorizontalPodAutoscaler");
         assert_eq!(read(kind.0, kind.1, kind.2, spec(json!([]))), spec(json!([])));
     }
 
     #[test]
-    fn what_is_always_written_is_added() {
+    fn encoding_adds_fields_without_omitempty() {
         let mut event = json!({"reportingInstance": "i"});
         encoded(&mut event, &schema("", "v1", "Event"));
         let expected = json!({
@@ -377,7 +378,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_second_time_changes_nothing(value in pod_like()) {
+        fn every_step_is_idempotent(value in pod_like()) {
             for (group, kind) in [("", "Pod"), ("apps", "Deployment")] {
                 let schema = schema(group, "v1", kind);
                 for step in [decoded, encoded, stored, normalized] {

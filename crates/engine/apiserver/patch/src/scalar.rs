@@ -1,16 +1,16 @@
-//! Canonical forms of the scalars that Go decodes into something else than their text: bytes, quantities, times, floats.
+//! Canonical JSON forms of the scalars that Go decodes into dedicated types: bytes, quantities, times and floats.
 
 use data_encoding::{BASE64, BASE64_MIME_PERMISSIVE};
+use jiff::SignedDuration;
 use serde_json::{Number, Value};
-use time::OffsetDateTime;
 
-use crate::go_text::{self, TimeLayout};
+use crate::go_text::{self, TimeLayout, UNIX_EPOCH};
 use crate::schema::SchemaNode;
 
 /// Unix seconds of Go's zero time, `0001-01-01T00:00:00Z`, which is encoded as null.
 pub const ZERO_TIME_S: i64 = -62_135_596_800;
 
-/// A Go type whose JSON form has more than one spelling.
+/// A Go type for which a value has more than one JSON representation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Codec {
     /// `[]byte`: padded base64 on one line.
@@ -19,11 +19,11 @@ pub enum Codec {
     Quantity,
     /// `metav1.Time`: UTC, whole seconds.
     Time,
-    /// `metav1.MicroTime`: UTC, six digits of a fraction.
+    /// `metav1.MicroTime`: UTC, six fractional digits.
     MicroTime,
-    /// `intstr.IntOrString`: a string, or an integer of 32 bits.
+    /// `intstr.IntOrString`: a string or a 32-bit integer.
     IntOrString,
-    /// `float64`: no fraction where it is zero.
+    /// `float64`: whole numbers have no fraction.
     Double,
 }
 
@@ -67,7 +67,7 @@ impl Codec {
                 format_time(seconds, micros).map(Value::from)
             }
             (Self::IntOrString, Value::String(_)) => Some(value.clone()),
-            // The API refuses larger numbers, but earlier releases stored them.
+            // The API rejects larger numbers, but earlier releases stored them.
             (Self::IntOrString, Value::Number(number)) => {
                 Some(number.as_i64()?.clamp(i32::MIN.into(), i32::MAX.into()).into())
             }
@@ -84,7 +84,7 @@ pub fn decode_base64(text: &str) -> Option<Vec<u8>> {
     decoded.or_else(|_| BASE64_MIME_PERMISSIVE.decode(text.as_bytes())).ok()
 }
 
-/// Returns the byte that an item of a JSON list stands for: Go also decodes such lists into `[]byte`.
+/// Converts an item of a JSON list to a byte. Go also decodes lists of numbers into `[]byte`.
 pub(crate) fn byte(item: &Value) -> Option<u8> {
     match item {
         Value::Null => Some(0),
@@ -98,12 +98,12 @@ pub fn parse_time(text: &str) -> Option<(i64, u32)> {
     go_text::parse_time(text, TimeLayout::Seconds).ok()
 }
 
-/// Formats a time in UTC, with a fraction if `micros` is given; `None` if the year has no four digits.
+/// Formats a time in UTC, with a fraction if `micros` is given. Returns `None` outside the years 0 to 9999.
 #[must_use]
 pub fn format_time(seconds: i64, micros: Option<u32>) -> Option<String> {
-    let at = OffsetDateTime::from_unix_timestamp(seconds).ok()?;
-    let ((year, month, day), (hour, minute, second)) = (at.to_calendar_date(), at.to_hms());
-    let month = u8::from(month);
+    let at = UNIX_EPOCH.checked_add(SignedDuration::from_secs(seconds)).ok()?;
+    let (year, month, day) = (at.year(), at.month(), at.day());
+    let (hour, minute, second) = (at.hour(), at.minute(), at.second());
     let fraction = micros.map(|micros| format!(".{micros:06}")).unwrap_or_default();
     (0..=9999)
         .contains(&year)
@@ -122,7 +122,7 @@ pub fn normalize_floats(value: &mut Value) {
 
 /// Go and Rust both print the shortest digits that identify a float, and no fraction if it is whole.
 fn float(number: &Number) -> Option<Number> {
-    // Adding zero turns a negative zero into a plain one.
+    // Adding zero turns negative zero into positive zero.
     (number.as_f64()? + 0.0).to_string().parse().ok()
 }
 
@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn base64_that_go_reads_is_decoded(text in "([A-Za-z0-9+/]\n?){0,9}(=\r?\n?){0,2}") {
+        fn base64_accepted_by_go_is_decoded(text in "([A-Za-z0-9+/]\n?){0,9}(=\r?\n?){0,2}") {
             if go_text::check_base64(&text).is_ok() {
                 prop_assert!(decode_base64(&text).is_some());
             }

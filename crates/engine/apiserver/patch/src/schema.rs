@@ -1,4 +1,4 @@
-//! The seam through which schemas come in: built-in kinds from the catalog, CustomResourceDefinitions at run time.
+//! Schema abstraction over built-in kinds from the catalog and CRDs loaded at run time.
 
 mod catalog;
 mod tree;
@@ -24,28 +24,28 @@ pub enum SchemaType {
     Any,
 }
 
-/// How the items of a list are told apart when two writers change it (`x-kubernetes-list-type`).
+/// List type (`x-kubernetes-list-type`), which determines how server-side apply identifies and merges items.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListKind {
     /// The list has one owner and is replaced whole.
     Atomic,
-    /// Scalars, each its own key.
+    /// A set of scalars.
     Set,
     /// Objects, identified by the values of these fields.
     Map(Vec<String>),
 }
 
-/// Whether the fields of an object are owned one by one (`x-kubernetes-map-type`).
+/// Map type (`x-kubernetes-map-type`): fields are owned individually, or the map is owned as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapKind {
     Granular,
     Atomic,
 }
 
-/// What `additionalProperties` says of an object.
+/// Value of `additionalProperties`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Additional<S> {
-    /// The schema doesn't mention them.
+    /// Not set.
     Unspecified,
     /// `additionalProperties: true`.
     Any,
@@ -67,7 +67,7 @@ pub struct PatchStrategy {
 }
 
 impl PatchStrategy {
-    /// Reads the comma-separated text of the extension; unknown words are ignored.
+    /// Parses the extension's comma-separated value, ignoring unknown strategies.
     pub fn parse(text: &str) -> Self {
         let mut strategy = Self::default();
         for word in text.split(',') {
@@ -82,38 +82,38 @@ impl PatchStrategy {
     }
 }
 
-/// One node of an OpenAPI schema with references already followed.
+/// One node of an OpenAPI schema, with references resolved.
 ///
-/// A node is a cheap handle (an index, an `Arc`): children are returned by value so that tables compiled into the
-/// binary and schemas that arrive at run time look alike.
+/// A node is a cheap handle (an index or an `Arc`). Children are returned by value, so that tables compiled into the
+/// binary and schemas loaded at run time share one interface.
 pub trait SchemaNode: Clone {
-    /// The JSON type this node accepts.
+    /// Returns the JSON type that this node accepts.
     fn schema_type(&self) -> SchemaType;
 
-    /// OpenAPI `format`, if any (`int32`, `date-time`, `byte`...).
+    /// Returns the OpenAPI `format`, such as `int32`, `date-time` or `byte`.
     fn format(&self) -> Option<Cow<'_, str>>;
 
-    /// Full name of the definition this place refers to, if it refers to one: `io.k8s.api.core.v1.Container`.
+    /// Returns the full name of the referenced definition, if any: `io.k8s.api.core.v1.Container`.
     fn definition_name(&self) -> Option<Cow<'_, str>> {
         None
     }
 
-    /// The schema of a declared property.
+    /// Returns the schema of a declared property.
     fn property(&self, name: &str) -> Option<Self>;
 
     /// Calls `visit` with each declared property, in the order of their names.
     fn each_property(&self, visit: &mut dyn FnMut(&str, Self));
 
-    /// Whether the object declares any property.
+    /// Returns whether the object declares any property.
     fn has_properties(&self) -> bool;
 
-    /// Whether the property is in the object's `required` list.
+    /// Returns whether the property is in the object's `required` list.
     fn is_required(&self, name: &str) -> bool;
 
-    /// The schema of list items.
+    /// Returns the schema of list items.
     fn items(&self) -> Option<Self>;
 
-    /// What keys beyond the declared properties are allowed.
+    /// Returns `additionalProperties`.
     fn additional_properties(&self) -> Additional<Self>;
 
     /// `x-kubernetes-list-type` with its map keys, if the schema gives one.
@@ -122,7 +122,7 @@ pub trait SchemaNode: Clone {
     /// `x-kubernetes-map-type`.
     fn map_kind(&self) -> MapKind;
 
-    /// The value a missing field takes.
+    /// Returns the default of a missing field.
     fn default_value(&self) -> Option<Cow<'_, Value>>;
 
     /// `x-kubernetes-patch-strategy`.
@@ -144,12 +144,12 @@ pub trait SchemaNode: Clone {
         false
     }
 
-    /// What is written of a field of this schema that has its type's zero value.
+    /// Returns how Go encodes the field when it has its zero value.
     fn zero(&self) -> Zero {
         Zero::Unset
     }
 
-    /// How list items are identified for server-side apply: the list type, else what the patch strategy implies.
+    /// Returns the list type for server-side apply: the declared one, or else the one implied by the patch strategy.
     fn merge_list_kind(&self) -> ListKind {
         if let Some(kind) = self.list_kind() {
             return kind;

@@ -1,7 +1,7 @@
-//! Strategic merge patch: a merge patch whose lists merge by key, as the schema says, and that carries directives.
+//! Strategic merge patch: a merge patch that merges lists by the schema's merge key and supports directives.
 //!
 //! Directives: `$patch: replace|delete`, `$retainKeys`, `$deleteFromPrimitiveList/<field>`, `$setElementOrder/<field>`.
-//! Follows k8s.io/apimachinery's `StrategicMergePatch`, including which mistakes are refused and how.
+//! Follows k8s.io/apimachinery's `StrategicMergePatch`, including its errors.
 
 mod list;
 mod order;
@@ -18,13 +18,13 @@ const DIRECTIVE: &str = "$patch";
 const RETAIN_KEYS: &str = "$retainKeys";
 const DELETE_FROM_LIST: &str = "$deleteFromPrimitiveList";
 const SET_ELEMENT_ORDER: &str = "$setElementOrder";
-/// Nesting followed; decoded documents stay below it.
+/// Maximum recursion depth. Decoded documents never reach it.
 const DEPTH_MAX: usize = 256;
 
-/// Reads a strategic merge patch; anything but a JSON object is refused.
+/// Parses a strategic merge patch, which must be a JSON object or null.
 pub fn parse(bytes: &[u8]) -> Result<Decoded, PatchError> {
     let mut decoded = decode::json_untyped(bytes)?;
-    // Upstream converts the merged maps without writing them out, and then `2.0` fits an integer field.
+    // Upstream converts the merged maps without serialising them, so `2.0` is accepted for an integer field.
     crate::scalar::normalize_floats(&mut decoded.value);
     match &decoded.value {
         Value::Object(_) => Ok(decoded),
@@ -54,7 +54,7 @@ pub fn apply<S: SchemaNode>(original: Value, patch: Value, schema: &S) -> Result
     merge_map(original, patch, Some(schema), 0).map(Value::Object)
 }
 
-/// What the schema says of one field, for merging.
+/// Patch metadata of one field.
 struct Field<S> {
     /// Schema of the field, or of the items when it is looked up as a list.
     schema: Option<S>,
@@ -62,7 +62,7 @@ struct Field<S> {
     merge_key: Option<String>,
 }
 
-/// Looks a field up; below fields without a declared structure nothing is known and nothing is refused.
+/// Looks up a field's patch metadata. Within free-form values, any field is accepted and has none.
 fn lookup<S: SchemaNode>(schema: Option<&S>, name: &str, as_list: bool) -> Result<Field<S>, PatchError> {
     let free = Field {
         schema: None,
@@ -137,7 +137,7 @@ fn merge_map<S: SchemaNode>(
             (Some(Value::Object(before)), Value::Object(_)) => Value::Object(before),
             (Some(Value::Array(before)), Value::Array(_)) => Value::Array(before),
             (before, _) => {
-                // Nothing to merge with: take the patch's value, or leave what a deletion doesn't fit.
+                // Nothing to merge with: take the patch's value, or keep the original if this is a deletion directive.
                 let after = if deletes {
                     before
                 } else {
@@ -169,14 +169,14 @@ fn merge_map<S: SchemaNode>(
     Ok(original)
 }
 
-/// The fields by name, so that the result never depends on how the map keeps them (deletions come before additions).
+/// Sorts the fields by name, so that the result does not depend on map order and deletions precede additions.
 fn in_name_order(object: Map<String, Value>) -> Vec<(String, Value)> {
     let mut fields: Vec<_> = object.into_iter().collect();
     fields.sort_by(|left, right| left.0.cmp(&right.0));
     fields
 }
 
-/// Applies `$retainKeys`: every field of the original that isn't listed goes.
+/// Applies `$retainKeys`: removes every field of the original that is not listed.
 fn retain_keys(original: &mut Map<String, Value>, patch: &mut Map<String, Value>) -> Result<(), PatchError> {
     let Some(directive) = patch.remove(RETAIN_KEYS) else {
         return Ok(());
@@ -195,7 +195,7 @@ fn retain_keys(original: &mut Map<String, Value>, patch: &mut Map<String, Value>
     Ok(())
 }
 
-/// The value without objects that carry a `$patch` directive; `None` if it is one itself.
+/// Removes the objects that carry a `$patch` directive. Returns `None` if the value itself is one.
 fn without_directives(value: Value) -> Option<Value> {
     match value {
         Value::Object(object) if object.contains_key(DIRECTIVE) => None,

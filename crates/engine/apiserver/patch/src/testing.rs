@@ -1,9 +1,9 @@
-//! Strategies that make JSON values for property tests.
+//! Proptest strategies for JSON values.
 
 use proptest::prelude::*;
 use serde_json::{Map, Value};
 
-/// Any JSON value of small size; field names repeat so that merges meet.
+/// Generates a small JSON value. Field names come from a small set, so that merged values overlap.
 pub fn json_value() -> impl Strategy<Value = Value> {
     let leaf = prop_oneof![
         Just(Value::Null),
@@ -19,7 +19,7 @@ pub fn json_value() -> impl Strategy<Value = Value> {
     })
 }
 
-/// Any JSON object of small size.
+/// Generates a small JSON object.
 pub fn json_object() -> impl Strategy<Value = Value> {
     prop::collection::btree_map("[a-d]", json_value(), 0..4).prop_map(|map| Value::Object(Map::from_iter(map)))
 }

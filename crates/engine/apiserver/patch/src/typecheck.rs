@@ -1,5 +1,5 @@
-//! Checking that values are what a typed decoder takes: of the JSON types their schema asks for, and times, amounts and
-//! bytes that can be read.
+//! Type checks of Go's typed JSON decoder: values must have their schema's JSON type, and times, quantities and base64
+//! must parse.
 
 use engenho_apimachinery::quantity::{Quantity, QuantityError};
 use serde_json::Value;
@@ -10,55 +10,56 @@ use crate::round_trip::is_schema_or_other;
 use crate::scalar::{self, Codec};
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
-/// Why a typed decoder refuses a value. Kubernetes answers 400 with this text where an object is decoded.
+/// Error of Go's typed decoder. Kubernetes responds with 400 and this message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// A field of another JSON type than the schema's.
+    /// A field has the wrong JSON type.
     #[error("json: cannot unmarshal {found} into Go struct field {path} of type {wanted}")]
     Type {
-        /// Path of the field, without indices and keys, after the innermost struct: `Container.spec.containers.name`.
+        /// Name of the innermost struct, followed by the field path without indices and keys:
+        /// `Container.spec.containers.name`.
         path: String,
-        /// JSON type of what is there, or the number itself where it doesn't fit.
+        /// Actual JSON type, with the number itself if it does not fit an integer field.
         found: String,
-        /// Name of what should be there.
+        /// Expected Go type.
         wanted: String,
     },
-    /// A resource quantity that is none.
+    /// An invalid resource quantity.
     #[error(transparent)]
     Quantity(#[from] QuantityError),
-    /// A time that is none, in the words of Go's parser.
+    /// An invalid time, with the message of Go's parser.
     #[error("{0}")]
     Time(String),
-    /// Bytes that are not in base64.
+    /// Invalid base64, with the offset of the offending byte.
     #[error("illegal base64 data at input byte {0}")]
     Base64(usize),
-    /// An `additionalProperties` or `additionalItems` of another type.
+    /// `additionalProperties` or `additionalItems` is neither a boolean nor a schema.
     #[error("boolean or JSON schema expected")]
     SchemaOrBool,
 }
 
-/// Checks every field that the schema knows; unknown fields and nulls are passed over.
+/// Checks every field that the schema declares, skipping unknown fields and nulls.
 ///
 /// # Errors
-/// The first value that does not fit.
+/// Returns the first mismatch.
 pub fn check<S: SchemaNode>(value: &Value, schema: &S) -> Result<(), Mismatch> {
     let kind = value["kind"].as_str().unwrap_or_default().to_owned();
-    let mut place = Place {
+    let mut location = Location {
         owner: kind,
         path: Vec::new(),
     };
-    visit(value, schema, &mut place)
+    visit(value, schema, &mut location)
 }
 
-/// Where in an object a value is.
-struct Place {
+/// Position of a value in the object, for error messages.
+struct Location {
     /// Name of the innermost struct.
     owner: String,
-    /// Names of the fields that lead here.
+    /// Field names from the root to the value.
     path: Vec<String>,
 }
 
-impl Place {
+impl Location {
     fn mismatch(&self, found: String, wanted: String) -> Mismatch {
         let path = [self.owner.as_str()]
             .into_iter()
@@ -70,7 +71,7 @@ impl Place {
     }
 }
 
-fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<(), Mismatch> {
+fn visit<S: SchemaNode>(value: &Value, schema: &S, location: &mut Location) -> Result<(), Mismatch> {
     if value.is_null() {
         return Ok(());
     }
@@ -85,7 +86,7 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
     match (schema.schema_type(), value) {
         (SchemaType::String, Value::Array(bytes)) if Codec::of(schema) == Some(Codec::Bytes) => {
             match bytes.iter().find(|byte| scalar::byte(byte).is_none()) {
-                Some(wrong) => Err(place.mismatch(found(wrong), "uint8".to_owned())),
+                Some(wrong) => Err(location.mismatch(found(wrong), "uint8".to_owned())),
                 None => Ok(()),
             }
         }
@@ -102,58 +103,58 @@ fn visit<S: SchemaNode>(value: &Value, schema: &S, place: &mut Place) -> Result<
             if fits {
                 Ok(())
             } else {
-                Err(place.mismatch(found(value), wanted))
+                Err(location.mismatch(found(value), wanted))
             }
         }
         (SchemaType::Object | SchemaType::Any, Value::Object(object)) => {
             let additional = schema.additional_properties();
             let is_struct = schema.has_properties() && !definition.is_empty();
-            let outer = is_struct.then(|| std::mem::replace(&mut place.owner, short(definition).to_owned()));
+            let outer = is_struct.then(|| std::mem::replace(&mut location.owner, short(definition).to_owned()));
             for (name, value) in object {
                 match (schema.property(name), &additional) {
                     (Some(property), _) => {
-                        place.path.push(name.clone());
+                        location.path.push(name.clone());
                         if is_schema_or_other(&property) {
-                            visit_nested_schema(value, schema, name == "items", place)?;
+                            visit_nested_schema(value, schema, name == "items", location)?;
                         } else {
-                            visit(value, &property, place)?;
+                            visit(value, &property, location)?;
                         }
-                        place.path.pop();
+                        location.path.pop();
                     }
-                    (None, Additional::Schema(values)) => visit(value, values, place)?,
+                    (None, Additional::Schema(values)) => visit(value, values, location)?,
                     _ => {}
                 }
             }
             if let Some(outer) = outer {
-                place.owner = outer;
+                location.owner = outer;
             }
             Ok(())
         }
         (SchemaType::Array | SchemaType::Any, Value::Array(list)) => {
             let Some(items) = schema.items() else { return Ok(()) };
-            list.iter().try_for_each(|value| visit(value, &items, place))
+            list.iter().try_for_each(|value| visit(value, &items, location))
         }
-        _ => Err(place.mismatch(json_type(value).to_owned(), go_type(schema))),
+        _ => Err(location.mismatch(json_type(value).to_owned(), go_type(schema))),
     }
 }
 
-/// Checks `items`, `additionalItems` or `additionalProperties` of a CRD's schema, which hold schemas again.
+/// Checks `items`, `additionalItems` or `additionalProperties` of a CRD's schema, which contain nested schemas.
 fn visit_nested_schema<S: SchemaNode>(
     value: &Value,
     schema: &S,
     is_items: bool,
-    place: &mut Place,
+    location: &mut Location,
 ) -> Result<(), Mismatch> {
     match value {
-        Value::Object(_) => visit(value, schema, place),
-        Value::Array(list) if is_items => list.iter().try_for_each(|item| visit(item, schema, place)),
+        Value::Object(_) => visit(value, schema, location),
+        Value::Array(list) if is_items => list.iter().try_for_each(|item| visit(item, schema, location)),
         _ if is_items => Ok(()),
         Value::Null | Value::Bool(_) => Ok(()),
         _ => Err(Mismatch::SchemaOrBool),
     }
 }
 
-/// Names a value that does not fit an integer type.
+/// Describes a value that does not fit an integer type.
 fn found(value: &Value) -> String {
     match value {
         Value::Number(number) => format!("number {number}"),
@@ -161,7 +162,7 @@ fn found(value: &Value) -> String {
     }
 }
 
-/// Texts that stand for something else have to be readable.
+/// Checks that a string with the format `byte` or `date-time` parses.
 fn check_text<S: SchemaNode>(text: &str, schema: &S, definition: &str) -> Result<(), Mismatch> {
     let format = schema.format();
     match format.as_deref() {
@@ -176,12 +177,12 @@ fn check_text<S: SchemaNode>(text: &str, schema: &S, definition: &str) -> Result
     }
 }
 
-/// The last part of a definition's name: `Container`.
+/// Returns the last component of a definition's name: `Container`.
 fn short(definition: &str) -> &str {
     definition.rsplit('.').next().unwrap_or(definition)
 }
 
-/// What Go calls the type of a field.
+/// Returns the name of a field's Go type.
 fn go_type<S: SchemaNode>(schema: &S) -> String {
     let definition = schema.definition_name();
     match schema.schema_type() {
@@ -191,7 +192,7 @@ fn go_type<S: SchemaNode>(schema: &S) -> String {
         SchemaType::Integer if schema.format().as_deref() == Some("int32") => "int32".to_owned(),
         SchemaType::Integer => "int64".to_owned(),
         SchemaType::Number => "float64".to_owned(),
-        // Whatever is not a string is decoded into its integer.
+        // Any value that is not a string is decoded into the integer field.
         SchemaType::IntOrString => "int32".to_owned(),
         SchemaType::Array => format!("[]{}", schema.items().map(|items| go_type(&items)).unwrap_or_default()),
         SchemaType::Object | SchemaType::Any => match (definition.as_deref(), schema.additional_properties()) {

@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 const MISSING_PARENT: &str = "missing path";
 const INVALID_INDEX: &str = "invalid index";
 
-/// The object or list that a pointer ends in, with the last reference token.
+/// The parent object or list of a pointer's target, with the last reference token.
 pub(super) enum Slot<'a> {
     Member(&'a mut Map<String, Value>, String),
     Item(&'a mut Vec<Value>, String),

@@ -1,35 +1,36 @@
-//! FieldsV1: the JSON form of field sets in `metadata.managedFields[].fieldsV1`.
+//! FieldsV1: the JSON encoding of field sets in `metadata.managedFields[].fieldsV1`.
 //!
-//! An object whose keys are path elements; `.` marks the object itself as a member where it also has children.
+//! The keys of each object are path elements. The key `.` marks a path that is a member of the set and also has
+//! children.
 
 use super::element::{ElementError, PathElement};
 use super::set::FieldSet;
 use crate::meta::json_type;
 use serde_json::{Map, Value};
 
-/// A `fieldsV1` value can't be read.
+/// Error for a malformed `fieldsV1` value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
     #[error(transparent)]
     Element(#[from] ElementError),
-    #[error("managed fields hold a {found} where an object must be")]
+    #[error("invalid fieldsV1 in managedFields: expected an object, found {found}")]
     NotAnObject { found: &'static str },
 }
 
 impl FieldSet {
-    /// Reads a `fieldsV1` value. Path elements of forms unknown to this version are left out.
+    /// Decodes a `fieldsV1` value, skipping path elements of unknown types.
     pub fn from_fields_v1(fields: &Value) -> Result<Self, CodecError> {
         read(fields).map(|(set, _)| set)
     }
 
-    /// Writes the set as a `fieldsV1` value; equal sets give equal values.
+    /// Encodes the set as a `fieldsV1` value. Equal sets have equal encodings.
     #[must_use]
     pub fn to_fields_v1(&self) -> Value {
         write(self, false)
     }
 }
 
-/// Reads the members below a path element, and whether the element itself is one.
+/// Decodes the children of a path element, and returns whether the element itself is a member.
 fn read(fields: &Value) -> Result<(FieldSet, bool), CodecError> {
     let object = match fields {
         Value::Object(object) => object,
@@ -91,7 +92,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn the_form_of_kubernetes() {
+    fn fields_v1_round_trips() {
         let fields = json!({"f:spec": {"f:ports": {".": {}, "k:{\"port\":80,\"protocol\":\"TCP\"}": {".": {}, "f:port": {}}},
             "f:selector": {}}, "f:list": {"v:\"a\"": {}, "i:0": {}}});
         let set = FieldSet::from_fields_v1(&fields).unwrap();
@@ -103,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn later_forms_are_left_out_and_garbage_is_refused() {
+    fn unknown_element_types_are_skipped_and_malformed_input_rejected() {
         let set = FieldSet::from_fields_v1(&json!({"x:new": {}, "f:a": {}})).unwrap();
         assert_eq!(set, FieldSet::of_fields(&[&["a"]]));
         assert!(FieldSet::from_fields_v1(&json!({"f:a": 1})).is_err());

@@ -1,7 +1,7 @@
-//! Comparing two values of one type: which fields were added, changed and removed.
+//! Schema-aware comparison of two values, yielding the added, modified and removed fields.
 
+use super::builder::FieldSetBuilder;
 use super::element::{PathElement, equal_values};
-use super::growing::Growing;
 use super::node::{ListType, Node, Shape};
 use super::set::FieldSet;
 use super::typed::{TypedErrors, check_scalar};
@@ -19,7 +19,9 @@ pub struct Comparison {
 
 /// Compares `left` (before) with `right` (after).
 pub(crate) fn compare<S: SchemaNode>(node: &Node<S>, left: &Value, right: &Value) -> Result<Comparison, TypedErrors> {
-    let mut walk = Walk { sets: Growing::new() };
+    let mut walk = Comparer {
+        sets: FieldSetBuilder::new(),
+    };
     walk.visit(node, Some(left), Some(right))?;
     let [removed, modified, added] = walk.sets.finish();
     Ok(Comparison {
@@ -33,11 +35,11 @@ const REMOVED: usize = 0;
 const MODIFIED: usize = 1;
 const ADDED: usize = 2;
 
-struct Walk {
-    sets: Growing<3>,
+struct Comparer {
+    sets: FieldSetBuilder<3>,
 }
 
-impl Walk {
+impl Comparer {
     fn visit<S: SchemaNode>(
         &mut self,
         node: &Node<S>,
@@ -64,7 +66,7 @@ impl Walk {
         Ok(())
     }
 
-    /// Whether the value was compared as one.
+    /// Compares the values as `shape`. Returns whether they were compared as a leaf.
     fn visit_as<S: SchemaNode>(
         &mut self,
         node: &Node<S>,
@@ -145,7 +147,7 @@ impl Walk {
         }
         for (element, (lefts, rights)) in pairs {
             self.sets.enter(element);
-            // Items that share a key count as one value: there is a mark for having them, and none for what is inside.
+            // Items with duplicate keys count as one value: only the key is recorded, not the fields inside.
             match (lefts.as_slice(), rights.as_slice()) {
                 ([] | [_], [] | [_]) => {
                     self.visit(&list.element, lefts.first().copied(), rights.first().copied())?;

@@ -1,13 +1,14 @@
-//! One step of a field path, and the order and text that structured-merge-diff gives it.
+//! Field path elements, with the ordering and serialisation of structured-merge-diff.
 
 use crate::meta::go_json;
 use serde_json::{Number, Value};
 use std::cmp::Ordering;
 use std::fmt;
 
-/// A step from an object or list to what it holds.
+/// One step from an object or list to a child.
 ///
-/// The order (names, keys, values, indices; numbers by value) is the one managed fields are written in.
+/// Elements are ordered as in serialised managedFields: names, keys, values, then indices, with numbers compared by
+/// value.
 #[derive(Clone, Debug)]
 pub enum PathElement {
     /// A field of an object.
@@ -16,13 +17,13 @@ pub enum PathElement {
     Key(Vec<(String, Value)>),
     /// The item of a set that equals this scalar.
     Value(Value),
-    /// The item at this place of a list.
+    /// The list item at this index.
     Index(i64),
 }
 
-/// A path element's text is neither of the known forms nor one of a later version.
+/// Error for a malformed path element.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("managed fields hold {text:?}, which is no path element: {reason}")]
+#[error("invalid path element {text:?} in managedFields: {reason}")]
 pub struct ElementError {
     pub text: String,
     pub reason: String,
@@ -34,14 +35,15 @@ impl PathElement {
         Self::Field(name.into())
     }
 
-    /// A list item by its keys, in any order.
+    /// Creates a key element from key fields in any order.
     #[must_use]
     pub fn key(mut fields: Vec<(String, Value)>) -> Self {
         fields.sort_by(|left, right| left.0.cmp(&right.0));
         Self::Key(fields)
     }
 
-    /// Reads `f:name`, `k:{...}`, `v:...` or `i:n`. `None` for a form that only a later version knows.
+    /// Parses `f:name`, `k:{...}`, `v:...` or `i:n`. Returns `None` for any other prefix, which a later version may
+    /// define.
     pub fn parse(text: &str) -> Result<Option<Self>, ElementError> {
         let error = |reason: String| ElementError {
             text: text.to_owned(),
@@ -51,7 +53,7 @@ impl PathElement {
             .split_at_checked(1)
             .and_then(|(form, rest)| Some((form, rest.strip_prefix(':')?)))
         else {
-            return Err(error("it has no one-letter prefix".to_owned()));
+            return Err(error("expected a one-letter prefix and a colon".to_owned()));
         };
         let json = || serde_json::from_str::<Value>(rest).map_err(|source| error(source.to_string()));
         match form {
@@ -64,12 +66,12 @@ impl PathElement {
             "i" => rest
                 .parse()
                 .map(|index| Some(Self::Index(index)))
-                .map_err(|_| error("no index".to_owned())),
+                .map_err(|_| error("the index is not an integer".to_owned())),
             _ => Ok(None),
         }
     }
 
-    /// The text [`PathElement::parse`] reads.
+    /// Serialises the element in the format that [`PathElement::parse`] reads.
     #[must_use]
     pub fn to_text(&self) -> String {
         match self {
@@ -116,7 +118,7 @@ fn display_value(value: &Value) -> String {
                 .collect()
         }
         Value::Number(number) => match number.as_f64().filter(|_| number.is_f64()) {
-            // A whole number reads the same whether it was written 80 or 80.0.
+            // 80 and 80.0 are displayed alike.
             Some(float) => float.to_string(),
             None => number.to_string(),
         },
@@ -151,7 +153,7 @@ impl Ord for PathElement {
 }
 
 impl PathElement {
-    /// About how many bytes its text has.
+    /// Returns the approximate length of the serialised element.
     pub(super) fn size_bytes(&self) -> usize {
         let of = |value: &Value| value.as_str().map_or(8, str::len);
         2 + match self {
@@ -193,7 +195,7 @@ fn compare_fields<'a>(
     }
 }
 
-/// A total order of JSON values: numbers by value, then text, booleans, lists, objects, null.
+/// Totally orders JSON values: numbers by value, then strings, booleans, lists, objects and null.
 #[must_use]
 pub fn compare_values(left: &Value, right: &Value) -> Ordering {
     match (left, right) {
@@ -215,7 +217,7 @@ pub fn compare_values(left: &Value, right: &Value) -> Ordering {
     }
 }
 
-/// Whether two values are the same; 1 and 1.0 are.
+/// Returns whether two values are equal, treating 1 and 1.0 as equal.
 #[must_use]
 pub fn equal_values(left: &Value, right: &Value) -> bool {
     compare_values(left, right) == Ordering::Equal
@@ -251,7 +253,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn texts_are_read_back() {
+    fn serialised_elements_parse_back() {
         let elements = [
             PathElement::field("a.b/c"),
             PathElement::key(vec![("protocol".into(), json!("TCP")), ("port".into(), json!(80))]),
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_read_like_those_of_kubernetes() {
+    fn elements_display_as_in_kubernetes() {
         assert_eq!(
             PathElement::key(vec![("name".into(), json!("a\"b"))]).to_string(),
             r#"[name="a\"b"]"#

@@ -1,25 +1,25 @@
-//! `metadata.managedFields`: who owns which fields, by which operation, through which endpoint and version.
+//! Entries of `metadata.managedFields`: the fields that each field manager owns, by operation, API version and
+//! subresource.
 
 use super::codec::CodecError;
 use super::set::FieldSet;
 use crate::meta::json_type;
+use crate::scalar::{format_time, parse_time};
 use serde_json::{Map, Value};
 use std::collections::BTreeMap;
 use std::fmt;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
-/// Managers by `Update` operations kept apart; the oldest ones beyond are merged.
+/// Maximum number of `Update` entries. Beyond it, the oldest ones are merged.
 pub const UPDATERS_MAX: usize = 10;
-/// The manager that merged entries are kept under.
+/// Manager name of merged entries.
 const MERGED_MANAGER: &str = "ancient-changes";
 
-/// How fields came to be owned.
+/// Operation that created a managedFields entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// By server-side apply.
+    /// Server-side apply.
     Apply,
-    /// By any other write.
+    /// Any other write.
     Update,
 }
 
@@ -32,19 +32,19 @@ impl Operation {
     }
 }
 
-/// What tells entries apart. An applier has one entry whatever version it applies in.
+/// Identity of a managedFields entry. An applier has a single entry across all API versions.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ManagerId {
     pub manager: String,
     pub operation: Operation,
     /// Empty for [`Operation::Apply`].
     pub api_version: String,
-    /// Empty for the object's main endpoint.
+    /// Empty for the main resource.
     pub subresource: String,
 }
 
 impl ManagerId {
-    /// The entry of a manager; an empty name is `unknown`.
+    /// Creates an identity. An empty manager name becomes `unknown`.
     #[must_use]
     pub fn new(manager: &str, operation: Operation, api_version: &str, subresource: &str) -> Self {
         let manager = if manager.is_empty() { "unknown" } else { manager };
@@ -57,7 +57,7 @@ impl ManagerId {
         }
     }
 
-    /// The text Kubernetes orders managers by.
+    /// Returns the serialised identifier by which Kubernetes orders managers.
     pub(super) fn sort_key(&self) -> String {
         let mut fields = vec![format!("\"manager\":{:?}", self.manager)];
         fields.push(format!("\"operation\":{:?}", self.operation.as_str()));
@@ -71,7 +71,7 @@ impl ManagerId {
     }
 }
 
-/// `"name" with subresource "status" using apps/v1`, as conflicts show managers.
+/// Formats the manager as in conflict messages: `"name" with subresource "status" using apps/v1`.
 impl fmt::Display for ManagerId {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(formatter, "{:?}", self.manager)?;
@@ -85,23 +85,23 @@ impl fmt::Display for ManagerId {
     }
 }
 
-/// What one manager owns.
+/// The fields that one manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     pub set: FieldSet,
-    /// Version of the object that the set's paths are in: `apps/v1`.
+    /// API version that the paths refer to, such as `apps/v1`.
     pub api_version: String,
 }
 
-/// All entries of an object.
+/// All managedFields entries of an object.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Managers {
     pub entries: BTreeMap<ManagerId, Entry>,
-    /// RFC 3339 times in UTC of the last change of each entry.
+    /// Time of each entry's last change, in RFC 3339 and UTC.
     pub times: BTreeMap<ManagerId, String>,
 }
 
-/// Managed fields can't be read.
+/// Error for malformed managedFields.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
     #[error("operation must be `Apply` or `Update`")]
@@ -125,7 +125,7 @@ pub enum EntryError {
 }
 
 impl Managers {
-    /// Reads the value of `metadata.managedFields`.
+    /// Decodes the value of `metadata.managedFields`.
     pub fn decode(list: &[Value]) -> Result<Self, EntryError> {
         let mut managers = Self::default();
         for (index, value) in list.iter().enumerate() {
@@ -143,7 +143,8 @@ impl Managers {
         Ok(managers)
     }
 
-    /// Writes the value of `metadata.managedFields`: appliers first, then by time, manager, version and subresource.
+    /// Encodes the value of `metadata.managedFields`, sorted with appliers first, then by time, manager, version and
+    /// subresource.
     #[must_use]
     pub fn encode(&self) -> Vec<Value> {
         let mut entries: Vec<(&ManagerId, &Entry)> = self.entries.iter().collect();
@@ -181,11 +182,8 @@ impl Managers {
     }
 
     fn seconds(&self, id: &ManagerId) -> i64 {
-        let time = self
-            .times
-            .get(id)
-            .and_then(|time| OffsetDateTime::parse(time, &Rfc3339).ok());
-        time.map_or(0, OffsetDateTime::unix_timestamp)
+        let time = self.times.get(id).and_then(|time| parse_time(time));
+        time.map_or(0, |(seconds, _)| seconds)
     }
 
     /// Merges the oldest updaters of a version until no more than [`UPDATERS_MAX`] are left.
@@ -290,14 +288,13 @@ fn decode_entry(index: usize, object: &Map<String, Value>) -> Result<(ManagerId,
     ))
 }
 
-/// The time in whole seconds of UTC, as Kubernetes writes times.
+/// Normalises a time to whole seconds in UTC, as Kubernetes encodes it.
 fn in_utc(text: &str) -> Option<String> {
-    let parsed = OffsetDateTime::parse(text, &Rfc3339).ok()?;
-    let whole = OffsetDateTime::from_unix_timestamp(parsed.unix_timestamp()).ok()?;
-    whole.format(&Rfc3339).ok()
+    let (seconds, _) = parse_time(text)?;
+    format_time(seconds, None)
 }
 
-/// Whether a client asks to forget all managers: an empty list, or one with one empty entry.
+/// Returns whether a client requests a reset of managedFields: an empty list, or a list with one empty entry.
 pub(super) fn is_reset(list: &[Value]) -> bool {
     match list {
         [] => true,
@@ -384,7 +381,7 @@ mod tests {
     }
 
     #[test]
-    fn managers_read_like_in_conflicts() {
+    fn manager_ids_display_as_in_conflict_messages() {
         assert_eq!(ManagerId::new("a", Operation::Apply, "v1", "").to_string(), "\"a\"");
         let scaler = ManagerId::new("scaler", Operation::Update, "apps/v1", "scale");
         assert_eq!(

@@ -1,4 +1,4 @@
-//! Why an apply was refused.
+//! Server-side apply errors and conflicts.
 
 use super::entries::{EntryError, ManagerId};
 use super::set::Path;
@@ -13,30 +13,30 @@ pub struct Conflict {
 }
 
 impl Conflict {
-    /// `conflict with "alice" using v1`: the message of the status cause.
+    /// Returns the message of the Status cause: `conflict with "alice" using v1`.
     #[must_use]
     pub fn cause(&self) -> String {
         format!("conflict with {}", self.manager)
     }
 }
 
-/// An apply that isn't carried out. [`ApplyError::http_status`] gives the status Kubernetes answers with; `Display`
-/// gives its message.
+/// Error of a server-side apply. [`ApplyError::http_status`] returns the status code that Kubernetes responds with, and
+/// `Display` its message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// Other managers own what the apply changes; they are taken over with `force`.
+    /// The apply would change fields that other managers own. `force` takes ownership of them.
     #[error("{}", conflict_message(.0))]
     Conflicts(Vec<Conflict>),
-    /// The configuration is of another kind or version than the endpoint.
+    /// The applied configuration's kind or version differs from the request's.
     #[error("invalid object type: {found}")]
     WrongKind { found: String },
     /// The configuration has `metadata.managedFields`.
     #[error("metadata.managedFields must be nil")]
     ManagedFieldsGiven,
-    /// The configuration doesn't fit the schema.
+    /// The applied configuration does not match the schema.
     #[error("failed to create typed patch object ({object}): {errors}")]
     Config { object: String, errors: TypedErrors },
-    /// The stored object's managed fields can't be read.
+    /// The stored object's managedFields are malformed.
     #[error("failed to decode managed fields: {0}")]
     ManagedFields(#[from] EntryError),
     /// Configuration and stored object can't be merged.
@@ -48,7 +48,7 @@ pub enum ApplyError {
 }
 
 impl ApplyError {
-    /// The HTTP status code Kubernetes answers with.
+    /// Returns the HTTP status code that Kubernetes responds with.
     #[must_use]
     pub fn http_status(&self) -> u16 {
         match self {

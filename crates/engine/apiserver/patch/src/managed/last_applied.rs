@@ -1,4 +1,4 @@
-//! The annotation that client-side `kubectl apply` leaves, where server-side apply by kubectl follows on it.
+//! Migration from client-side to server-side `kubectl apply`, using the last-applied-configuration annotation.
 
 use super::compare::compare;
 use super::node::Node;
@@ -8,10 +8,11 @@ use crate::meta::{self, LAST_APPLIED_ANNOTATION};
 use crate::schema::SchemaNode;
 use serde_json::Value;
 
-/// Bytes all annotations of an object may have.
+/// Maximum total size of an object's annotations.
 const ANNOTATIONS_MAX_BYTES: usize = 256 * 1024;
 
-/// The fields that the last client-side apply set and that still are as it set them; `None` if there was none.
+/// Returns the fields that the last client-side apply set and that have not changed since, or `None` if there was no
+/// such apply.
 pub(super) fn still_applied<S: SchemaNode>(live: &Value, api_version: &str, schema: &S) -> Option<FieldSet> {
     let text = meta::annotation(live, LAST_APPLIED_ANNOTATION).filter(|text| !text.is_empty())?;
     let last = crate::decode::json_untyped(text.as_bytes()).ok()?.value;
@@ -28,7 +29,7 @@ pub(super) fn still_applied<S: SchemaNode>(live: &Value, api_version: &str, sche
     )
 }
 
-/// Writes `config` into the annotation if the object has it, so that client-side apply can go on later.
+/// Updates the annotation to `config` if the object has it, so that client-side apply keeps working.
 pub(super) fn refresh(object: &mut Value, config: &Value) {
     if meta::annotation(object, LAST_APPLIED_ANNOTATION).is_none_or(str::is_empty) {
         return;

@@ -1,4 +1,4 @@
-//! The field manager of an endpoint: apply and update with all the rules of the API server around them.
+//! Field manager: server-side apply and ownership tracking of updates, with the API server's rules around them.
 
 use super::entries::{Entry, EntryError, ManagerId, Managers, Operation, is_reset};
 use super::error::ApplyError;
@@ -14,12 +14,12 @@ use serde_json::{Map, Value};
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-/// Manager of fields that were there before an object was first applied to.
+/// Manager that owns an untracked object's fields when it is first applied.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
-/// The manager whose apply continues client-side apply.
+/// Manager whose server-side apply may take over fields from client-side apply.
 const KUBECTL: &str = "kubectl";
 
-/// Keeps the managed fields of one kind, version and subresource.
+/// Maintains managedFields for one kind, version and subresource.
 #[derive(Clone)]
 pub struct FieldManager<'a, S> {
     schema: S,
@@ -34,14 +34,14 @@ pub struct FieldManager<'a, S> {
 /// The outcome of an apply.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Applied {
-    /// The new object with its `metadata.managedFields`, not yet defaulted.
+    /// The new object with its `metadata.managedFields`, before defaulting.
     pub object: Value,
-    /// Whether anything but managed fields changed.
+    /// True if anything other than managedFields changed.
     pub changed: bool,
 }
 
 impl<'a, S: SchemaNode> FieldManager<'a, S> {
-    /// A manager for the main endpoint of `kind` in `api_version` (`v1`, `apps/v1`).
+    /// Creates a field manager for the main resource of `kind` in `api_version` (`v1`, `apps/v1`).
     #[must_use]
     pub fn new(schema: S, api_version: &'a str, kind: &'a str) -> Self {
         Self {
@@ -55,29 +55,30 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         }
     }
 
-    /// For a subresource: `status`, `scale`.
+    /// Sets the subresource, such as `status` or `scale`.
     #[must_use]
     pub fn subresource(mut self, subresource: &'a str) -> Self {
         self.subresource = subresource;
         self
     }
 
-    /// Fields that this endpoint never writes (`status` at the main endpoint, all but `status` at the status one): they
-    /// are nobody's through it.
+    /// Sets the fields that this endpoint never writes: `status` for the main resource, everything else for the status
+    /// subresource. Writes through the endpoint never own them.
     #[must_use]
     pub fn reset_fields(mut self, fields: &'a FieldSet) -> Self {
         self.reset_fields = Some(fields);
         self
     }
 
-    /// Conversion to the kind's other versions. Without it, entries in other versions are dropped.
+    /// Sets the conversion to the kind's other versions. Without it, entries of other versions are dropped.
     #[must_use]
     pub fn conversion(mut self, conversion: &'a dyn Conversion<S>) -> Self {
         self.conversion = Some(conversion);
         self
     }
 
-    /// For a custom resource: a new one starts from nothing, where built-in kinds start from their empty structures.
+    /// Marks the kind as a custom resource, whose zero value is empty. A built-in kind's zero value has its empty
+    /// structs.
     #[must_use]
     pub fn custom_resource(mut self) -> Self {
         self.custom_resource = true;
@@ -93,9 +94,10 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         }
     }
 
-    /// Applies `config` as `manager` to the stored object, or to nothing. `now` is RFC 3339 in UTC, whole seconds.
+    /// Applies `config` as `manager` to the stored object, or creates the object if `live` is `None`. `now` is RFC 3339
+    /// in UTC, in whole seconds.
     ///
-    /// The result has yet to be defaulted and validated.
+    /// The caller must still default and validate the result.
     pub fn apply(
         &self,
         live: Option<&Value>,
@@ -124,7 +126,7 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         let attempt = |force| self.apply_bare(&bare, config, managers.clone(), manager, force, now);
         let applied = match attempt(if force { Force::Yes } else { Force::No }) {
             Err(ApplyError::Conflicts(conflicts)) if manager == KUBECTL => {
-                // What client-side apply set last, and is still so, may be taken over from it.
+                // Fields that client-side apply set and that are unchanged since may be taken over without a conflict.
                 match last_applied::still_applied(&bare, self.api_version, &self.schema) {
                     None => Err(ApplyError::Conflicts(conflicts)),
                     Some(allowed) => attempt(Force::Over(&allowed)),
@@ -163,29 +165,30 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         Ok((object, managers))
     }
 
-    /// Books a create, update or patch by `manager` and writes the managed fields into `new`, the object about to be
-    /// stored. `live` is the stored object; `None` for a create.
+    /// Records a create, update or patch by `manager` in the managedFields of `new`, the object about to be stored.
+    /// `live` is the stored object, or `None` for a create.
     pub fn update(&self, live: Option<&Value>, mut new: Value, manager: &str, now: &str) -> Result<Value, ApplyError> {
-        self.book(live, &mut new, manager, now)?;
+        self.record_update(live, &mut new, manager, now)?;
         Ok(new)
     }
 
-    /// Like [`FieldManager::update`], but keeps the stored object's managed fields where they can't be worked out.
+    /// Like [`FieldManager::update`], but keeps the stored object's managedFields if the new ones cannot be computed.
     #[must_use]
     pub fn update_or_keep(&self, live: Option<&Value>, mut new: Value, manager: &str, now: &str) -> Value {
-        if self.book(live, &mut new, manager, now).is_err() {
+        if self.record_update(live, &mut new, manager, now).is_err() {
             let kept = live.and_then(meta::managed_fields).cloned().unwrap_or_default();
             meta::set_managed_fields(&mut new, kept);
         }
         new
     }
 
-    fn book(&self, live: Option<&Value>, new: &mut Value, manager: &str, now: &str) -> Result<(), ApplyError> {
+    fn record_update(&self, live: Option<&Value>, new: &mut Value, manager: &str, now: &str) -> Result<(), ApplyError> {
         let managers = self.managers_for_update(live, new);
         meta::remove(new, "managedFields");
-        // Its managed fields pass for removed, which takes nothing from anybody.
+        // The live object's managedFields show up as removed in the comparison, which is harmless: no manager owns
+        // them.
         let live = live.map_or_else(|| Cow::Owned(self.zero()), Cow::Borrowed);
-        // An object whose managers were never tracked, or were reset, stays untracked until it is applied to.
+        // An object without managedFields (never tracked, or reset) stays untracked until its next apply.
         if managers.entries.is_empty() && !meta::uid(&live).is_empty() {
             return Ok(());
         }
@@ -223,7 +226,8 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         Ok(managers)
     }
 
-    /// The entries a write starts from: those it sends itself, unless it can't or didn't, else the stored ones.
+    /// Returns the entries that an update starts from: the request's own if present and valid, otherwise the stored
+    /// ones. Subresource requests always use the stored ones.
     fn managers_for_update(&self, live: Option<&Value>, new: &Value) -> Managers {
         let stored = || {
             let list = live
@@ -245,7 +249,7 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
         }
     }
 
-    /// What a new object of the kind is before anything is written to it.
+    /// Returns the kind's zero value, against which a create is compared.
     fn zero(&self) -> Value {
         let mut zero = if self.custom_resource {
             Value::Object(Map::new())
@@ -278,18 +282,18 @@ impl<'a, S: SchemaNode> FieldManager<'a, S> {
     }
 }
 
-/// Checks that a list is what `metadata.managedFields` may hold, as is done after admission changed an object.
+/// Validates a `metadata.managedFields` list. Used after mutating admission has changed an object.
 pub fn validate_managed_fields(list: &[Value]) -> Result<(), EntryError> {
     Managers::decode(list).map(|_| ())
 }
 
-/// `apps/v1, Kind=Deployment`, or `/v1, Kind=Pod` for the core group.
+/// Formats a GroupVersionKind: `apps/v1, Kind=Deployment`, or `/v1, Kind=Pod` for the core group.
 fn group_version_kind(api_version: &str, kind: &str) -> String {
     let slash = if api_version.contains('/') { "" } else { "/" };
     format!("{slash}{api_version}, Kind={kind}")
 }
 
-/// Fields that the server fills in or that identify the object: nobody owns them.
+/// Fields that the server sets or that identify the object. No manager owns them.
 static STRIPPED_FIELDS: LazyLock<FieldSet> = LazyLock::new(|| {
     FieldSet::of_fields(&[
         &["apiVersion"],

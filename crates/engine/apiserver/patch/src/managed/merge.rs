@@ -7,19 +7,19 @@ use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// `live` with every field that `config` mentions; nothing is removed. Where both have a value config's is taken.
+/// Merges `config` into `live` without removing anything. If both have a value, the one in `config` wins.
 pub(crate) fn merge<S: SchemaNode>(node: &Node<S>, live: &Value, config: &Value) -> Result<Value, TypedErrors> {
-    let mut walk = Walk { path: Vec::new() };
+    let mut walk = Merger { path: Vec::new() };
     Ok(walk.visit(node, Some(live), Some(config))?.unwrap_or(Value::Null))
 }
 
-struct Walk {
+struct Merger {
     path: Vec<PathElement>,
 }
 
 type Merged = Result<Option<Value>, TypedErrors>;
 
-impl Walk {
+impl Merger {
     fn visit<S: SchemaNode>(&mut self, node: &Node<S>, left: Option<&Value>, right: Option<&Value>) -> Merged {
         let (left_shape, right_shape) = (node.shape(left), node.shape(right));
         match (left, right) {
@@ -51,7 +51,7 @@ impl Walk {
             }
             Shape::Map => {
                 let (lefts, rights) = (left.and_then(Value::as_object), right.and_then(Value::as_object));
-                // Two empty values are kept as they are, so that empty and null stay apart.
+                // Two empty values are not merged, so that empty and null stay distinct.
                 let empty = lefts.is_none_or(Map::is_empty) && rights.is_none_or(Map::is_empty);
                 if node.is_atomic_map() || empty {
                     return keep_right();
@@ -94,8 +94,8 @@ impl Walk {
         Ok((!merged.is_empty()).then_some(Value::Object(merged)))
     }
 
-    /// Items both have are merged and come in config's order; items only the live list has keep their place between
-    /// them as far as that goes.
+    /// Merges associative lists. Shared items follow the configuration's order; items only in the live list keep their
+    /// relative position where possible.
     fn lists<S: SchemaNode>(&mut self, list: &ListType<S>, left: &[Value], right: &[Value]) -> Merged {
         let (lefts, left_items) = self.index(list, left, true)?;
         let (rights, right_items) = self.index(list, right, false)?;
@@ -120,7 +120,7 @@ impl Walk {
                     continue;
                 }
                 if right_items.contains_key(element) && next_shared.is_some_and(|next| next != element) {
-                    // A shared item, but another one's turn has come.
+                    // A shared item, but the configuration puts another shared item first.
                     l += 1;
                     continue;
                 }
@@ -133,7 +133,7 @@ impl Walk {
                     continue;
                 }
                 if taken.contains(element) {
-                    // It went in with config's item already.
+                    // Already merged with the configuration's item.
                     l += 1;
                 }
             }
@@ -163,7 +163,8 @@ impl Walk {
         Ok(merged)
     }
 
-    /// The items' path elements in order, and the item of each; live items that share a key aren't merged with.
+    /// Returns the items' path elements in order, and a map from element to item. Live items with duplicate keys map to
+    /// `None` and are not merged.
     fn index<'a, S: SchemaNode>(
         &self,
         list: &ListType<S>,

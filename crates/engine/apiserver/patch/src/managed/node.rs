@@ -1,4 +1,4 @@
-//! The type of a value as structured-merge-diff sees it: which of scalar, list and map it may be, and how each merges.
+//! The structured-merge-diff type of a value: its allowed shapes (scalar, list, map) and how each merges.
 
 use super::element::PathElement;
 use crate::schema::{Additional, ListKind, MapKind, SchemaNode, SchemaType};
@@ -7,7 +7,7 @@ use serde_json::Value;
 /// The type of a value: from a schema, or deduced from the value where there is none.
 #[derive(Clone)]
 pub(crate) enum Node<S> {
-    /// `preserve`: unknown fields are allowed because an object above says so.
+    /// `preserve` is true if this node or an ancestor preserves unknown fields.
     Schema { schema: S, preserve: bool },
     /// No schema: maps are granular, lists atomic.
     Deduced,
@@ -15,7 +15,7 @@ pub(crate) enum Node<S> {
     Atomic,
 }
 
-/// The shape a value is handled as.
+/// Shape that a value is merged and compared as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     Map,
@@ -23,7 +23,7 @@ pub(crate) enum Shape {
     List,
 }
 
-/// Which scalars are valid.
+/// Allowed scalar type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Scalar {
     Numeric,
@@ -32,7 +32,7 @@ pub(crate) enum Scalar {
     Any,
 }
 
-/// How a list is taken apart.
+/// List type and element type of a list.
 pub(crate) struct ListType<S> {
     pub kind: ListKind,
     pub element: Node<S>,
@@ -58,7 +58,7 @@ impl<S: SchemaNode> Node<S> {
         Self::Schema { schema, preserve }
     }
 
-    /// The shape the value has, if the type allows it, else the first shape of map, scalar, list that it allows.
+    /// Returns the value's shape if the type allows it, otherwise the first allowed one of map, scalar and list.
     pub fn shape(&self, value: Option<&Value>) -> Shape {
         let (map, scalar, list) = match self {
             Self::Deduced | Self::Atomic => (true, true, true),
@@ -91,7 +91,7 @@ impl<S: SchemaNode> Node<S> {
         match schema.schema_type() {
             SchemaType::Integer | SchemaType::Number => Scalar::Numeric,
             SchemaType::Boolean => Scalar::Boolean,
-            // Only plain text must be text; dates and other formats may come as they like.
+            // Only unformatted and `byte` strings must be strings. Dates and other formats accept any scalar.
             SchemaType::String => match schema.format().as_deref() {
                 None | Some("" | "byte") => Scalar::String,
                 Some(_) => Scalar::Any,
@@ -100,7 +100,7 @@ impl<S: SchemaNode> Node<S> {
         }
     }
 
-    /// Whether a map of this type has one owner.
+    /// Returns whether a map of this type is owned as a whole.
     pub fn is_atomic_map(&self) -> bool {
         match self {
             Self::Schema { schema, .. } => schema.map_kind() == MapKind::Atomic,
@@ -109,12 +109,12 @@ impl<S: SchemaNode> Node<S> {
         }
     }
 
-    /// Whether the field is declared by name.
+    /// Returns whether the schema declares the field in `properties`.
     pub fn declares(&self, name: &str) -> bool {
         matches!(self, Self::Schema { schema, .. } if schema.property(name).is_some())
     }
 
-    /// Type of a field; `None` if the schema doesn't allow it.
+    /// Returns the type of a field, or `None` if the schema does not allow it.
     pub fn field(&self, name: &str) -> Option<Self> {
         let (schema, preserve) = match self {
             Self::Schema { schema, preserve } => (schema, *preserve),
@@ -133,7 +133,7 @@ impl<S: SchemaNode> Node<S> {
         }
     }
 
-    /// Type of a field; fields the schema doesn't allow count as free-form.
+    /// Returns the type of a field, treating fields that the schema does not allow as free-form.
     pub fn field_or_deduced(&self, name: &str) -> Self {
         self.field(name).unwrap_or(Self::Deduced)
     }
@@ -163,7 +163,7 @@ impl<S: SchemaNode> ListType<S> {
         self.kind == ListKind::Atomic
     }
 
-    /// How the item is told from others; an error's text if it can't be.
+    /// Returns the path element that identifies a list item, or an error message if there is none.
     pub fn element_of(&self, item: &Value) -> Result<PathElement, String> {
         match &self.kind {
             ListKind::Atomic => Err("invalid indexing of non-associative list".to_owned()),

@@ -1,14 +1,15 @@
-//! Bringing field sets in line with a schema that made a granular field atomic since they were written.
+//! Reconciliation of stored field sets with a schema in which a granular field has since become atomic.
 
+use super::builder::FieldSetBuilder;
 use super::element::PathElement;
-use super::growing::Growing;
 use super::node::{Node, Shape};
 use super::set::FieldSet;
 use crate::schema::SchemaNode;
 
-/// Has each field that is atomic by now owned as one. A field that became granular needs no change.
+/// Replaces ownership of the children of a now-atomic field with ownership of the field. A field that became granular
+/// needs no change.
 pub(crate) fn reconcile<S: SchemaNode>(set: &mut FieldSet, node: &Node<S>) {
-    let mut roots = Growing::<1>::new();
+    let mut roots = FieldSetBuilder::<1>::new();
     find(set, node, &mut roots);
     let [roots] = roots.finish();
     set.subtract_recursively(&roots);
@@ -16,7 +17,7 @@ pub(crate) fn reconcile<S: SchemaNode>(set: &mut FieldSet, node: &Node<S>) {
 }
 
 /// Collects the atomic fields below which the set has members.
-fn find<S: SchemaNode>(set: &FieldSet, node: &Node<S>, roots: &mut Growing<1>) {
+fn find<S: SchemaNode>(set: &FieldSet, node: &Node<S>, roots: &mut FieldSetBuilder<1>) {
     for (element, below) in &set.children {
         let child = match element {
             PathElement::Field(name) => match node.field(name) {

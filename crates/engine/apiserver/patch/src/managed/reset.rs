@@ -1,8 +1,9 @@
-//! Which fields an endpoint leaves as they are whatever a client sends, and that are thus nobody's through it.
+//! Reset fields: the fields that an endpoint ignores in requests, so that its writes never own them.
 
 use super::set::FieldSet;
 
-/// The fields that the endpoint of a built-in kind resets: `status` at the main one, and what isn't status at `status`.
+/// Returns the reset fields of a built-in kind: `status` for the main resource, and the non-status fields for the
+/// `status` subresource.
 #[must_use]
 pub fn reset_fields(kind: &str, subresource: &str) -> FieldSet {
     match (subresource, kind) {

@@ -1,4 +1,4 @@
-//! Managed fields seen through the `scale` subresource: `spec.replicas` of the two stands for one field.
+//! Translation of managedFields between a resource and its `scale` subresource, which share the replicas field.
 
 use super::element::PathElement;
 use super::entries::{Entry, EntryError, Managers};
@@ -9,16 +9,17 @@ use std::collections::BTreeMap;
 /// Version the scale subresource is served in.
 const SCALE_API_VERSION: &str = "autoscaling/v1";
 
-/// Carries managed fields between a resource and its scale.
+/// Translates managedFields between a resource and its Scale.
 #[derive(Clone, Debug)]
 pub struct ScaleFields<'a> {
     api_version: &'a str,
-    /// Where the replica count is, by version of the resource.
+    /// Path of the replica count in each version of the resource.
     replicas: BTreeMap<&'a str, Vec<PathElement>>,
 }
 
 impl<'a> ScaleFields<'a> {
-    /// For a resource in `api_version` whose versions keep the count at these fields: `("apps/v1", &["spec", "replicas"])`.
+    /// Creates a translator for a resource in `api_version`. `replicas` gives each version's path of the replica count:
+    /// `("apps/v1", &["spec", "replicas"])`.
     #[must_use]
     pub fn new(api_version: &'a str, replicas: &[(&'a str, &[&str])]) -> Self {
         let path = |fields: &[&str]| fields.iter().map(|name| PathElement::field(*name)).collect();
@@ -35,7 +36,7 @@ impl<'a> ScaleFields<'a> {
         vec![PathElement::field("spec"), PathElement::field("replicas")]
     }
 
-    /// The scale's managed fields, given the resource's.
+    /// Derives the Scale's managedFields from the resource's.
     pub fn to_scale(&self, entries: &[Value]) -> Result<Vec<Value>, EntryError> {
         let resource = Managers::decode(entries)?;
         let mut scale = Managers {
@@ -62,7 +63,8 @@ impl<'a> ScaleFields<'a> {
         Ok(scale.encode())
     }
 
-    /// The resource's managed fields after the scale's changed: who lost the count there loses it here.
+    /// Returns the resource's managedFields after a write to the Scale. A manager that lost the replicas field there
+    /// also loses it in the resource.
     pub fn to_resource(&self, entries: &[Value], scale_entries: &[Value]) -> Result<Vec<Value>, EntryError> {
         let resource = Managers::decode(entries)?;
         let mut scale = Managers::decode(scale_entries)?;
@@ -121,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_moves_with_its_owner() {
+    fn replicas_ownership_follows_the_scale_subresource() {
         let fields = ScaleFields::new("apps/v1", &[("apps/v1", &["spec", "replicas"])]);
         let alice = entry(
             "alice",
@@ -141,7 +143,7 @@ mod tests {
             fields.to_resource(std::slice::from_ref(&alice), &scale).unwrap(),
             std::slice::from_ref(&alice)
         );
-        // Another manager took the count through the scale.
+        // Another manager took over the replicas field through the scale subresource.
         let scaler = entry("scaler", "Update", "autoscaling/v1", replicas.clone(), Some("scale"));
         let mut after = fields.to_resource(&[alice], &[scaler]).unwrap();
         after.sort_by_key(|entry| entry["manager"].to_string());

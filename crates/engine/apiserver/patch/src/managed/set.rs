@@ -1,14 +1,14 @@
-//! Sets of fields, kept as a tree of path elements.
+//! Field sets, stored as a tree of path elements.
 
 use super::element::PathElement;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A set of field paths. That a field is in the set says nothing of the fields above or below it.
+/// A set of field paths. Membership of a path implies nothing about its ancestors or descendants.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
     pub(super) members: BTreeSet<PathElement>,
-    /// Subtrees; never empty ones.
+    /// Subtrees, none of which is empty.
     pub(super) children: BTreeMap<PathElement, FieldSet>,
 }
 
@@ -23,13 +23,13 @@ impl fmt::Display for Path {
 }
 
 impl FieldSet {
-    /// The empty set.
+    /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A set of plain field paths, such as the fields an endpoint resets: `&[&["status"]]`.
+    /// Creates a set from paths of field names, such as reset fields: `&[&["status"]]`.
     #[must_use]
     pub fn of_fields(paths: &[&[&str]]) -> Self {
         let mut set = Self::new();
@@ -40,7 +40,7 @@ impl FieldSet {
         set
     }
 
-    /// Adds a path. The empty path, the object itself, is nobody's.
+    /// Adds a path. The empty path, which denotes the whole object, is ignored.
     pub fn insert(&mut self, path: &[PathElement]) {
         let Some((last, parents)) = path.split_last() else {
             return;
@@ -52,7 +52,7 @@ impl FieldSet {
         set.members.insert(last.clone());
     }
 
-    /// Whether the very path is in the set.
+    /// Returns whether exactly this path is in the set.
     #[must_use]
     pub fn has(&self, path: &[PathElement]) -> bool {
         let Some((last, parents)) = path.split_last() else {
@@ -68,19 +68,19 @@ impl FieldSet {
         set.members.contains(last)
     }
 
-    /// Whether no path is in the set.
+    /// Returns whether the set is empty.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.members.is_empty() && self.children.values().all(Self::is_empty)
     }
 
-    /// How many paths are in the set.
+    /// Returns the number of paths.
     #[must_use]
     pub fn len(&self) -> usize {
         self.members.len() + self.children.values().map(Self::len).sum::<usize>()
     }
 
-    /// Paths in either set.
+    /// Returns the paths in either set.
     #[must_use]
     pub fn union(&self, other: &Self) -> Self {
         let mut union = self.clone();
@@ -96,7 +96,7 @@ impl FieldSet {
         }
     }
 
-    /// Paths in both sets.
+    /// Returns the paths in both sets.
     #[must_use]
     pub fn intersection(&self, other: &Self) -> Self {
         let members = self.members.intersection(&other.members).cloned().collect();
@@ -108,7 +108,7 @@ impl FieldSet {
         )
     }
 
-    /// Paths in this set that aren't in the other; a parent or child of theirs doesn't count.
+    /// Returns the paths of this set that are not in `other`. Ancestors and descendants of `other`'s paths are kept.
     #[must_use]
     pub fn difference(&self, other: &Self) -> Self {
         let mut rest = self.clone();
@@ -127,7 +127,7 @@ impl FieldSet {
         });
     }
 
-    /// Takes away the paths of another set, and all below them.
+    /// Removes the paths of another set and all their descendants.
     pub(super) fn subtract_recursively(&mut self, other: &Self) {
         self.members.retain(|element| !other.members.contains(element));
         self.children.retain(|element, child| {
@@ -139,7 +139,7 @@ impl FieldSet {
         });
     }
 
-    /// Paths that no other path of the set lies below.
+    /// Returns the paths that have no descendants in the set.
     #[must_use]
     pub fn leaves(&self) -> Self {
         let members = self
@@ -163,20 +163,20 @@ impl FieldSet {
         }
     }
 
-    /// Paths below `element`, without it.
+    /// Returns the subtree below `element`.
     #[must_use]
     pub fn below(&self, element: &PathElement) -> Option<&Self> {
         self.children.get(element)
     }
 
-    /// The paths, parents' members before their children's.
+    /// Returns all paths, each level's members before its subtrees.
     #[must_use]
     pub fn paths(&self) -> Vec<Path> {
         let mut all = usize::MAX;
         self.first_paths(&mut all)
     }
 
-    /// The paths as long as `bytes_left` are left for their texts, about.
+    /// Returns the first paths, until their approximate serialised size uses up `bytes_left`.
     pub(super) fn first_paths(&self, bytes_left: &mut usize) -> Vec<Path> {
         let mut paths = Vec::new();
         self.collect_paths(&mut Vec::new(), 0, bytes_left, &mut paths);
@@ -244,7 +244,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn parents_and_children_are_apart() {
+    fn parent_and_child_membership_are_independent() {
         let set = FieldSet::of_fields(&[&["a"], &["a", "b"], &["c", "d"]]);
         assert!(set.has(&[PathElement::field("a")]));
         assert!(!set.has(&[PathElement::field("c")]));
@@ -268,7 +268,7 @@ pub(crate) mod tests {
 
     proptest! {
         #[test]
-        fn set_algebra(a in field_set(), b in field_set()) {
+        fn set_operations_obey_algebraic_laws(a in field_set(), b in field_set()) {
             prop_assert_eq!(a.union(&b), b.union(&a));
             prop_assert_eq!(a.intersection(&b), b.intersection(&a));
             prop_assert_eq!(a.difference(&b).union(&a.intersection(&b)), a.clone());

@@ -1,10 +1,10 @@
-//! Writes that change nothing but the times in managed fields.
+//! Detection of no-op writes that change only the timestamps in managedFields.
 
 use crate::meta;
 use serde_json::Value;
 
-/// Puts back the times of `old`'s managed fields if `new` differs from it in nothing else, so that a write without
-/// effect isn't stored. `resourceVersion` differing counts as a difference.
+/// Restores the managedFields timestamps of `old` if `new` differs in nothing else, so that a no-op write is not
+/// stored. A different `resourceVersion` counts as a difference.
 pub fn ignore_timestamps(old: &Value, new: &mut Value) {
     let (Some(before), Some(after)) = (meta::managed_fields(old), meta::managed_fields(new)) else {
         return;
@@ -49,7 +49,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn only_times_are_put_back() {
+    fn timestamps_are_restored_only_for_no_op_writes() {
         let object = |time: &str, data: &str| json!({"metadata": {"managedFields": [{"manager": "m", "time": time, "fieldsV1": {}}]}, "data": data});
         let old = object("2025-01-01T00:00:00Z", "a");
         let mut same = object("2025-01-02T00:00:00Z", "a");

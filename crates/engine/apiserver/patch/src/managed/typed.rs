@@ -1,7 +1,7 @@
-//! Values seen through their type: validation, and the set of fields a value mentions.
+//! Typed values of structured-merge-diff: validation, conversion to field sets and removal of fields.
 
+use super::builder::FieldSetBuilder;
 use super::element::PathElement;
-use super::growing::Growing;
 use super::node::{ListType, Node, Scalar, Shape};
 use super::set::FieldSet;
 use crate::meta::{go_format, go_type};
@@ -10,16 +10,16 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// Errors gathered of one value, bounded.
+/// Maximum number of errors collected for one value.
 const ERRORS_MAX: usize = 32;
-/// No further error is kept once the paths of those before have so many bytes.
+/// Total size of the errors' paths beyond which no more errors are collected.
 const PATHS_BYTES_MAX: usize = 64 * 1024;
 
-/// What keeps a value from having the type of its schema; displays like structured-merge-diff's errors.
+/// Schema mismatches of a value. Displays like structured-merge-diff's errors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TypedErrors(pub Vec<TypedError>);
 
-/// One mismatch: where, and what.
+/// One schema mismatch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TypedError {
     /// Path of the value, like `.spec.containers[name="a"]`; empty for the object itself.
@@ -71,7 +71,7 @@ pub(super) fn display<'a>(path: impl IntoIterator<Item = &'a PathElement>) -> St
     path.into_iter().map(ToString::to_string).collect()
 }
 
-/// Checks that a value has its type, and that no list has two items with one key.
+/// Checks that a value matches its type and that no associative list has duplicate keys.
 pub(crate) fn validate<S: SchemaNode>(node: &Node<S>, value: &Value) -> Result<(), TypedErrors> {
     let mut errors = TypedErrors::default();
     validate_at(node, value, &mut Vec::new(), &mut errors);
@@ -131,7 +131,7 @@ fn validate_items<S: SchemaNode>(
     }
 }
 
-/// Checks a value that is handled as a scalar; null is any scalar.
+/// Checks a scalar value. Null is valid for every scalar type.
 pub(crate) fn check_scalar(scalar: Scalar, value: &Value) -> Result<(), String> {
     match (scalar, value) {
         (_, Value::Null)
@@ -155,15 +155,15 @@ pub(crate) fn check_scalar(scalar: Scalar, value: &Value) -> Result<(), String> 
     }
 }
 
-/// The fields a value mentions: leaves, atomic values, items of lists and undeclared map entries.
+/// Returns the fields that a value sets: leaves, atomic values, list items and undeclared map entries.
 pub(crate) fn to_set<S: SchemaNode>(node: &Node<S>, value: &Value) -> FieldSet {
-    let mut set = Growing::<1>::new();
+    let mut set = FieldSetBuilder::<1>::new();
     collect(node, value, &mut set);
     let [set] = set.finish();
     set
 }
 
-fn collect<S: SchemaNode>(node: &Node<S>, value: &Value, set: &mut Growing<1>) {
+fn collect<S: SchemaNode>(node: &Node<S>, value: &Value, set: &mut FieldSetBuilder<1>) {
     match node.shape(Some(value)) {
         Shape::Scalar => set.mark(0),
         Shape::Map if node.is_atomic_map() => set.mark(0),
@@ -190,8 +190,8 @@ fn collect<S: SchemaNode>(node: &Node<S>, value: &Value, set: &mut Growing<1>) {
     }
 }
 
-fn collect_items<S: SchemaNode>(list: &ListType<S>, items: &[Value], set: &mut Growing<1>) {
-    // Items that share a key can't be told apart: they are owned as one, and nothing inside them is.
+fn collect_items<S: SchemaNode>(list: &ListType<S>, items: &[Value], set: &mut FieldSetBuilder<1>) {
+    // Items with duplicate keys are indistinguishable: they are owned as one, and their fields are not tracked.
     let elements: Vec<_> = items.iter().map(|item| list.element_of(item).ok()).collect();
     let mut seen = BTreeSet::new();
     let duplicates: BTreeSet<&PathElement> = elements
@@ -210,7 +210,7 @@ fn collect_items<S: SchemaNode>(list: &ListType<S>, items: &[Value], set: &mut G
     }
 }
 
-/// The set with every declared field that has a member below it.
+/// Returns the set extended by every declared field that has a descendant in it.
 pub(crate) fn with_named_fields<S: SchemaNode>(set: &FieldSet, node: Option<&Node<S>>) -> FieldSet {
     let mut named = FieldSet {
         members: set.members.clone(),
@@ -234,16 +234,16 @@ pub(crate) fn with_named_fields<S: SchemaNode>(set: &FieldSet, node: Option<&Nod
     named
 }
 
-/// What becomes of a field whose value loses its last field or item.
+/// Handling of a field whose last child is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Emptied {
-    /// It stays as null, so that a comparison doesn't count it as removed.
+    /// The field becomes null, so that a comparison does not count it as removed.
     Null,
-    /// It goes too.
+    /// The field is removed too.
     Dropped,
 }
 
-/// The value without the fields and items in `taken`; `None` if nothing is left of it.
+/// Removes the paths in `taken` from a value. Returns `None` if nothing remains.
 pub(crate) fn without<S: SchemaNode>(
     node: &Node<S>,
     value: &Value,

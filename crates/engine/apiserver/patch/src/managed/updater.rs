@@ -1,4 +1,5 @@
-//! Who owns what after a write, and what an apply adds to and takes from an object.
+//! Ownership updates and conflict detection for writes, and the merge and prune steps of an apply
+//! (structured-merge-diff's `Updater`).
 
 use super::compare::{Comparison, compare};
 use super::element::equal_values;
@@ -15,32 +16,32 @@ use std::collections::BTreeMap;
 
 /// Converts objects between the versions of one kind.
 pub trait Conversion<S> {
-    /// `object`, which is in version `from`, in version `to` with the schema of that version; `None` if the kind has
-    /// no such version (any more).
+    /// Converts `object` from version `from` to `to`, and returns it with that version's schema. Returns `None` if the
+    /// kind does not have that version.
     fn convert(&self, object: &Value, from: &str, to: &str) -> Option<(Value, S)>;
 }
 
-/// No further conflict is told once the fields of those before have so many bytes.
+/// Total size of conflict paths beyond which no more conflicts are reported.
 const CONFLICTS_BYTES_MAX: usize = 1 << 20;
 
-/// Which fields of others an apply may take over.
+/// The fields of other managers that an apply may take over.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Force<'a> {
     No,
-    /// These.
+    /// Only these fields.
     Over(&'a FieldSet),
     Yes,
 }
 
-/// What a write does to the fields of others.
+/// The fields that a write changes.
 struct Change {
-    /// Fields that have another value now.
+    /// Added or modified fields.
     written: FieldSet,
-    /// Fields that are gone.
+    /// Removed fields.
     removed: FieldSet,
 }
 
-/// The rules of one endpoint.
+/// Computes ownership changes for one endpoint.
 pub(super) struct Updater<'a, S> {
     pub schema: &'a S,
     pub api_version: &'a str,
@@ -77,7 +78,7 @@ impl<S: SchemaNode> Updater<'_, S> {
         })
     }
 
-    /// The entries in line with today's schema; those of versions that are gone are left out.
+    /// Reconciles the entries with the current schema, dropping those of versions that no longer exist.
     fn reconciled(&self, live: &Value, mut managers: Managers) -> Managers {
         let mut schemas = BTreeMap::from([(self.api_version.to_owned(), Some(self.schema.clone()))]);
         managers.entries.retain(|_, entry| {
@@ -91,8 +92,8 @@ impl<S: SchemaNode> Updater<'_, S> {
         managers
     }
 
-    /// Takes from every other manager the fields that differ between `old` and `new`, unless that is a conflict. Gives
-    /// those that were written.
+    /// Removes the fields that differ between `old` and `new` from all other managers, or fails on a conflict. Returns
+    /// the added and modified fields.
     fn take_over(
         &self,
         old: &Value,
@@ -159,14 +160,15 @@ impl<S: SchemaNode> Updater<'_, S> {
             .unwrap_or_default())
     }
 
-    /// Books a write that isn't an apply: the fields it changed, and that nobody keeps.
+    /// Records a non-apply write. Returns the managers without the changed fields, and the fields that the write added
+    /// or modified.
     pub fn update(&self, live: &Value, new: &Value, managers: Managers) -> Result<(Managers, FieldSet), ApplyError> {
         let mut managers = self.reconciled(live, managers);
         let written = self.take_over(live, new, &mut managers, None, Force::Yes)?;
         Ok((managers, written))
     }
 
-    /// Applies a configuration. The object is `None` if it doesn't change.
+    /// Applies a configuration. The returned object is `None` if it is unchanged.
     pub fn apply(
         &self,
         live: &Value,
@@ -190,8 +192,9 @@ impl<S: SchemaNode> Updater<'_, S> {
         Ok((changed.then_some(object), managers))
     }
 
-    /// Removes what the manager applied last time, doesn't apply now, and nobody else owns. Gives the object with nulls
-    /// where structures were emptied, for comparing, and without, for storing.
+    /// Removes the fields that the manager applied last time, no longer applies, and does not share with another
+    /// manager. Returns the object twice: with nulls for emptied structures, for comparison, and without them, for
+    /// storage.
     fn pruned(&self, merged: Value, last: Option<&Entry>, managers: &Managers) -> (Value, Value) {
         let Some(last) = last.filter(|last| !last.set.is_empty()) else {
             return (merged.clone(), merged);
@@ -207,7 +210,8 @@ impl<S: SchemaNode> Updater<'_, S> {
         let last_named = named(&node, &last.set);
         let mut pruned = remove(&node, &current, &last_named, Emptied::Null);
 
-        // Give back what others own, version by version; the version of the last apply comes first.
+        // Add back the fields that any manager owns, one version at a time, starting with the version of the last
+        // apply.
         let mut owned: BTreeMap<&str, FieldSet> = BTreeMap::new();
         for entry in managers.entries.values() {
             owned.entry(&entry.api_version).or_default().extend(&entry.set);
@@ -236,7 +240,7 @@ impl<S: SchemaNode> Updater<'_, S> {
             at_version = version.to_owned();
         }
 
-        // And what was never the manager's: unowned fields beside its own.
+        // Also add back unowned fields that the manager never applied.
         let back = if at_version == last.api_version {
             Some(((current, schema.clone()), (pruned, schema)))
         } else {

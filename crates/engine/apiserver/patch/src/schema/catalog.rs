@@ -67,7 +67,7 @@ impl SchemaNode for catalog::Schema<'_> {
     }
 
     fn map_kind(&self) -> MapKind {
-        // A definition that names no fields, as `RawExtension`: its content is of one piece.
+        // A definition without fields, such as `RawExtension`, is atomic.
         let is_opaque = catalog::Schema::definition_name(self).is_some()
             && !self.has_properties()
             && catalog::Schema::additional_properties(self).is_none();

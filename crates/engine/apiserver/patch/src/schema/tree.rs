@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Nesting a schema document may have; deeper ones are refused rather than recursed into.
+/// Maximum nesting of a schema document. Deeper ones are rejected to bound recursion.
 const DEPTH_MAX: usize = 128;
-/// References followed one after the other before a cycle is assumed.
+/// Maximum length of a chain of references before a cycle is assumed.
 const REFERENCE_HOPS_MAX: usize = 8;
 const REFERENCE_PREFIXES: [&str; 2] = ["#/components/schemas/", "#/definitions/"];
 
@@ -55,9 +55,9 @@ enum AdditionalDefinition {
 #[derive(Clone, Debug)]
 pub struct TreeSchema {
     components: Arc<BTreeMap<String, Arc<Definition>>>,
-    /// What is written where the schema is used; its extensions and default win over the referenced type's.
+    /// The schema at the point of use. Its extensions and default override the referenced type's.
     site: Arc<Definition>,
-    /// What the reference leads to.
+    /// The referenced definition.
     target: Option<Arc<Definition>>,
 }
 
@@ -186,7 +186,7 @@ impl SchemaNode for TreeSchema {
     }
 
     fn preserve_unknown(&self) -> bool {
-        // A named type that says nothing of its content holds anything.
+        // A named type without declared content accepts any field.
         let free = self.target.as_deref().is_some_and(|target| {
             target.properties.is_empty()
                 && target.additional.is_none()
@@ -257,7 +257,7 @@ fn parse(schema: &Value, path: &str, depth: usize) -> Result<Definition, SchemaB
     Ok(definition)
 }
 
-/// A plain `$ref`, or one wrapped in a single-element `allOf` so that siblings may stand beside it.
+/// Returns the target of a `$ref`, either plain or wrapped in a single-element `allOf`, which allows sibling keywords.
 fn reference(object: &Map<String, Value>) -> Option<String> {
     let direct = object.get("$ref");
     let wrapped = match object.get("allOf").and_then(Value::as_array).map(Vec::as_slice) {
@@ -315,7 +315,7 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn a_site_overrides_the_type_it_refers_to() {
+    fn referencing_schema_overrides_referenced_type() {
         let document = json!({"components": {"schemas": {
             "Pod": {"type": "object", "properties": {
                 "selector": {"allOf": [{"$ref": "#/components/schemas/Map"}], "x-kubernetes-map-type": "atomic", "default": {}},
@@ -332,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn reference_cycles_end() {
+    fn reference_cycles_terminate() {
         let document = json!({"components": {"schemas": {
             "A": {"$ref": "#/components/schemas/B"}, "B": {"$ref": "#/components/schemas/A"},
         }}});

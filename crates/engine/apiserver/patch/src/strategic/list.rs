@@ -1,4 +1,4 @@
-//! Merging lists: scalars as sets, objects by their merge key.
+//! Strategic merge of lists: scalars as sets, objects by their merge key.
 
 use super::{DIRECTIVE, Field, merge_map, order};
 use crate::error::PatchError;
@@ -7,23 +7,23 @@ use crate::schema::SchemaNode;
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Where each of several values stands first, so that long lists are not searched for each other's items.
+/// Index of each value's first position, which avoids quadratic searches in long lists.
 #[derive(Default)]
-pub(super) struct Places(BTreeMap<String, usize>);
+pub(super) struct PositionIndex(BTreeMap<String, usize>);
 
-impl Places {
-    /// The places of values in their order.
+impl PositionIndex {
+    /// Indexes values by their position.
     pub fn of<'a>(values: impl IntoIterator<Item = &'a Value>) -> Self {
-        let mut places = Self::default();
-        for (place, value) in values.into_iter().enumerate() {
-            places.note(value, place);
+        let mut positions = Self::default();
+        for (position, value) in values.into_iter().enumerate() {
+            positions.note(value, position);
         }
-        places
+        positions
     }
 
-    /// Notes where a value stands, unless it stands somewhere already.
-    pub fn note(&mut self, value: &Value, place: usize) {
-        self.0.entry(value.to_string()).or_insert(place);
+    /// Records a value's position, unless it already has one.
+    pub fn note(&mut self, value: &Value, position: usize) {
+        self.0.entry(value.to_string()).or_insert(position);
     }
 
     pub fn get(&self, value: &Value) -> Option<usize> {
@@ -31,7 +31,7 @@ impl Places {
     }
 }
 
-/// Merges two lists the way the field's strategy asks; `deletes` means that `patch` lists scalars to take out.
+/// Merges two lists by the field's patch strategy. With `deletes`, `patch` lists the scalars to remove.
 pub(super) fn merge<S: SchemaNode>(
     original: Vec<Value>,
     patch: Vec<Value>,
@@ -55,15 +55,15 @@ pub(super) fn merge<S: SchemaNode>(
     };
     let (original, patch) = take_directives(original, patch, key)?;
     let mut merged = original.clone();
-    let mut places = Places::default();
+    let mut positions = PositionIndex::default();
     for (index, item) in merged.iter().enumerate() {
         if let Some(value) = item.get(key) {
-            places.note(value, index);
+            positions.note(value, index);
         }
     }
     for item in &patch {
         let value = item.get(key).ok_or_else(|| no_key(item, key))?;
-        match places.get(value) {
+        match positions.get(value) {
             Some(index) => {
                 let (Value::Object(before), Value::Object(after)) = (merged[index].take(), item.clone()) else {
                     return Err(PatchError::BadArgument {
@@ -74,7 +74,7 @@ pub(super) fn merge<S: SchemaNode>(
                 merged[index] = Value::Object(merge_map(before, after, field.schema.as_ref(), depth + 1)?);
             }
             None => {
-                places.note(value, merged.len());
+                positions.note(value, merged.len());
                 merged.push(item.clone());
             }
         }
@@ -89,7 +89,7 @@ fn merge_scalars(
     deletes: bool,
 ) -> Result<Vec<Value>, PatchError> {
     if deletes {
-        let deleted = Places::of(&patch);
+        let deleted = PositionIndex::of(&patch);
         return Ok(original
             .into_iter()
             .filter(|item| deleted.get(item).is_none())
@@ -101,7 +101,7 @@ fn merge_scalars(
     order::arrange(merged, &patch, &original, key)
 }
 
-/// Whether the items are objects; refuses lists of lists and lists of mixed types.
+/// Returns whether the items are objects. Rejects lists of lists and lists of mixed types.
 pub(super) fn check_same_type(original: &[Value], patch: &[Value]) -> Result<bool, PatchError> {
     let mut first = None;
     for item in original.iter().chain(patch) {
@@ -125,14 +125,15 @@ pub(super) fn check_same_type(original: &[Value], patch: &[Value]) -> Result<boo
     Ok(first.is_some_and(Value::is_object))
 }
 
-/// Carries out `$patch` directives among the items: deleted ones leave `original`, a replace empties it.
+/// Applies the items' `$patch` directives: `delete` removes an item from `original`, and `replace` discards all of
+/// `original`.
 fn take_directives(
     mut original: Vec<Value>,
     patch: Vec<Value>,
     key: &str,
 ) -> Result<(Vec<Value>, Vec<Value>), PatchError> {
     let mut rest = Vec::with_capacity(patch.len());
-    let mut deleted = Places::default();
+    let mut deleted = PositionIndex::default();
     let mut replaces = false;
     for item in patch {
         let Some(directive) = item.get(DIRECTIVE) else {

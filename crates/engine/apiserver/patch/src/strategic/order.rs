@@ -1,13 +1,13 @@
 //! The order of merged lists: `$setElementOrder` first, then the patch's order, then the live order.
 
-use super::list::{self, Places};
+use super::list::{self, PositionIndex};
 use super::{DIRECTIVE, SET_ELEMENT_ORDER, lookup, without_directives};
 use crate::error::PatchError;
 use crate::meta::{go_format, json_type};
 use crate::schema::SchemaNode;
 use serde_json::{Map, Value};
 
-/// Carries out each `$setElementOrder/<field>` together with the list it orders, and takes both out of the patch.
+/// Applies each `$setElementOrder/<field>` together with the list that it orders, and removes both from the patch.
 pub(super) fn apply_directives<S: SchemaNode>(
     original: &mut Map<String, Value>,
     patch: &mut Map<String, Value>,
@@ -66,7 +66,7 @@ fn as_list(value: Option<&Value>) -> Result<Option<Vec<Value>>, PatchError> {
     }
 }
 
-/// The patch's items must appear in the order list, in the same order; deletions don't count.
+/// Checks that the patch's items appear in the order list, in the same order. Items with a directive are ignored.
 fn check_consistent(patch: &[Value], order: &[Value], key: Option<&str>) -> Result<(), PatchError> {
     if patch.is_empty() || order.is_empty() {
         return Ok(());
@@ -92,7 +92,7 @@ fn check_consistent(patch: &[Value], order: &[Value], key: Option<&str>) -> Resu
     Ok(())
 }
 
-/// What an item is recognised by: its merge key's value, or itself.
+/// Returns an item's identity: the value of its merge key, or the item itself.
 fn identity<'a>(item: &'a Value, key: Option<&str>) -> Result<&'a Value, PatchError> {
     let Some(key) = key else { return Ok(item) };
     match item {
@@ -112,11 +112,11 @@ pub(super) fn arrange(
     live: &[Value],
     key: Option<&str>,
 ) -> Result<Vec<Value>, PatchError> {
-    let places = |items: &[Value]| -> Result<Places, PatchError> {
+    let positions = |items: &[Value]| -> Result<PositionIndex, PatchError> {
         let values: Result<Vec<&Value>, _> = items.iter().map(|item| identity(item, key)).collect();
-        Ok(Places::of(values?))
+        Ok(PositionIndex::of(values?))
     };
-    let (order, live) = (places(order)?, places(live)?);
+    let (order, live) = (positions(order)?, positions(live)?);
 
     let mut ordered = Vec::new();
     let mut others = Vec::new();

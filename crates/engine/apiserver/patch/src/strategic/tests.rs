@@ -41,7 +41,7 @@ fn lists_of_objects_merge_by_key() {
 }
 
 #[test]
-fn items_only_the_server_has_keep_their_place() {
+fn live_only_items_keep_their_position() {
     let original = json!({"containers": [{"name": "a"}, {"name": "b"}, {"name": "c"}]});
     let patch = json!({"containers": [{"name": "b", "image": "2"}]});
     let expected = json!({"containers": [{"name": "a"}, {"name": "b", "image": "2"}, {"name": "c"}]});
@@ -49,7 +49,7 @@ fn items_only_the_server_has_keep_their_place() {
 }
 
 #[test]
-fn directives_on_items() {
+fn patch_directives_delete_and_replace_list_items() {
     let original = json!({"containers": [{"name": "a"}, {"name": "b"}]});
     let delete = json!({"containers": [{"name": "a", "$patch": "delete"}]});
     assert_eq!(
@@ -78,7 +78,7 @@ fn directives_on_items() {
 }
 
 #[test]
-fn directives_on_maps() {
+fn patch_directives_delete_and_replace_maps() {
     let original = json!({"labels": {"a": "1", "b": "2"}});
     assert_eq!(
         patched(original.clone(), json!({"labels": {"$patch": "replace", "c": "3"}})),
@@ -111,7 +111,7 @@ fn directives_on_maps() {
 }
 
 #[test]
-fn primitive_lists() {
+fn primitive_lists_merge_or_replace_by_strategy() {
     let original = json!({"finalizers": ["a", "b"], "args": ["1", "2"]});
     let patch = json!({"finalizers": ["c", "a"], "args": ["3"]});
     assert_eq!(
@@ -138,7 +138,7 @@ fn primitive_lists() {
 }
 
 #[test]
-fn element_order() {
+fn set_element_order_reorders_items() {
     let original = json!({"containers": [{"name": "a"}, {"name": "b"}, {"name": "x"}]});
     let patch = json!({"$setElementOrder/containers": [{"name": "b"}, {"name": "n"}, {"name": "a"}],
         "containers": [{"name": "n", "image": "i"}]});
@@ -164,7 +164,7 @@ fn element_order() {
 }
 
 #[test]
-fn retained_keys() {
+fn retain_keys_clears_unlisted_fields() {
     let original = json!({"strategy": {"type": "RollingUpdate", "rollingUpdate": {"max": 1}}});
     let patch = json!({"strategy": {"$retainKeys": ["type"], "type": "Recreate"}});
     assert_eq!(
@@ -178,7 +178,7 @@ fn retained_keys() {
 }
 
 #[test]
-fn unknown_fields_are_taken_but_not_merged() {
+fn unknown_fields_are_added_but_not_merged() {
     assert_eq!(patched(json!({}), json!({"zz": {"a": 1}})), json!({"zz": {"a": 1}}));
     assert!(matches!(
         refused(json!({"zz": {}}), json!({"zz": {"a": 1}})),
@@ -187,14 +187,14 @@ fn unknown_fields_are_taken_but_not_merged() {
 }
 
 #[test]
-fn a_change_of_type_replaces() {
+fn value_of_different_type_replaces_original() {
     assert_eq!(
         patched(json!({"labels": {"a": "b"}}), json!({"labels": 5})),
         json!({"labels": 5})
     );
 }
 
-/// Objects that fit the schema, so that only merging is under test.
+/// Generates objects that match the schema, so that only merging is under test.
 fn object() -> impl Strategy<Value = Value> {
     let item = ("[a-d]", prop::option::of("[xy]"));
     let list = prop::collection::btree_map("[a-d]", item, 0..4).prop_map(|items| {
@@ -217,7 +217,7 @@ proptest! {
     }
 
     #[test]
-    fn patching_twice_changes_nothing_more(original in object(), patch in object()) {
+    fn patching_is_idempotent(original in object(), patch in object()) {
         let once = patched(original, patch.clone());
         prop_assert_eq!(patched(once.clone(), patch), once);
     }

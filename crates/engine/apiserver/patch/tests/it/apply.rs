@@ -1,4 +1,4 @@
-//! Server-side apply and the bookkeeping of other writes on built-in kinds, with answers worked out by hand.
+//! Tests of server-side apply and of ownership tracking for other writes, against explicit expected results.
 
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{ApplyError, Conversion, FieldManager, FieldSet};
@@ -27,7 +27,7 @@ fn service(spec: Value) -> Value {
     json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": spec})
 }
 
-/// The object as stored: it has a uid from then on.
+/// Gives the object a UID, as storing it would.
 fn stored(mut object: Value) -> Value {
     meta::set_uid(&mut object, "u-1");
     object
@@ -37,7 +37,7 @@ fn apply(manager: &FieldManager<'_, Schema<'static>>, live: Option<&Value>, conf
     stored(manager.apply(live, &config, who, false, DAY1).unwrap().object)
 }
 
-/// `who` owns what, as (manager, operation, fieldsV1).
+/// Returns the managedFields entry of the manager `who` for an operation.
 fn entry<'a>(object: &'a Value, who: &str, operation: &str) -> Option<&'a Value> {
     let mut entries = meta::managed_fields(object)?.iter();
     entries.find(|entry| entry["manager"] == who && entry["operation"] == operation)
@@ -57,7 +57,7 @@ fn two_appliers_share_an_object() {
     let two = apply(&manager, Some(&one), config_map(json!({"b": "2"})), "bob");
     assert_eq!(two["data"], json!({"a": "1", "b": "2"}));
 
-    // A field that its only applier leaves out goes; others stay.
+    // A field is removed when its only applier omits it; other fields stay.
     let three = apply(&manager, Some(&two), config_map(json!({})), "alice");
     assert_eq!(three["data"], json!({"b": "2"}));
     assert_eq!(fields(&three, "alice", "Apply"), &json!({"f:data": {}}));
@@ -67,14 +67,14 @@ fn two_appliers_share_an_object() {
 }
 
 #[test]
-fn the_last_field_takes_its_map_along() {
+fn removing_last_field_removes_its_map() {
     let manager = config_maps();
     let one = apply(&manager, None, config_map(json!({"a": "1"})), "alice");
     let mut nothing = config_map(json!({}));
     nothing.as_object_mut().unwrap().remove("data");
     let two = apply(&manager, Some(&one), nothing, "alice");
     assert_eq!(two.get("data"), None);
-    assert_eq!(meta::managed_fields(&two), None, "nobody owns anything");
+    assert_eq!(meta::managed_fields(&two), None, "no manager owns any field");
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn conflicts_name_manager_and_path() {
         .collect();
     assert_eq!(causes[0], ("conflict with \"alice\"".to_owned(), ".data.a".to_owned()));
 
-    // Forced, the field changes hands.
+    // With `force`, ownership moves to the applier.
     let forced = manager
         .apply(Some(&one), &config_map(json!({"a": "x"})), "bob", true, DAY2)
         .unwrap();
@@ -113,7 +113,7 @@ fn conflicts_name_manager_and_path() {
         &json!({"f:data": {"f:b": {}}})
     );
     assert_eq!(fields(&forced.object, "bob", "Apply"), &json!({"f:data": {"f:a": {}}}));
-    // Agreeing is no conflict: the field is shared.
+    // Applying the same value is not a conflict: ownership is shared.
     let shared = manager
         .apply(Some(&one), &config_map(json!({"a": "1"})), "bob", false, DAY2)
         .unwrap();
@@ -122,7 +122,7 @@ fn conflicts_name_manager_and_path() {
 }
 
 #[test]
-fn updates_take_over_what_they_change() {
+fn updates_take_ownership_of_changed_fields() {
     let manager = config_maps();
     let created = manager
         .update(None, config_map(json!({"a": "1", "b": "2"})), "creator", DAY1)
@@ -151,7 +151,7 @@ fn updates_take_over_what_they_change() {
         "Apply failed with 1 conflict: conflict with \"editor\" using v1: .data.a"
     );
 
-    // Writing the same again changes neither owners nor times.
+    // Repeating the write changes neither owners nor timestamps.
     let again = manager
         .update(Some(&updated), updated.clone(), "other", "2025-01-03T00:00:00Z")
         .unwrap();
@@ -171,7 +171,7 @@ fn clients_may_reset_managed_fields() {
         new["metadata"]["managedFields"] = reset;
         let updated = manager.update(Some(&created), new, "creator", DAY2).unwrap();
         assert_eq!(meta::managed_fields(&updated), None);
-        // From then on nobody is tracked, until somebody applies.
+        // After the reset, ownership is not tracked until the next apply.
         let mut changed = updated.clone();
         changed["data"]["a"] = json!("2");
         let changed = manager.update(Some(&updated), changed, "editor", DAY2).unwrap();
@@ -182,7 +182,7 @@ fn clients_may_reset_managed_fields() {
         let text = "Apply failed with 1 conflict: conflict with \"before-first-apply\" using v1: .data.a";
         assert_eq!(error.to_string(), text);
     }
-    // What can't be read is not taken.
+    // Malformed managedFields in the request are ignored.
     let mut new = created.clone();
     new["metadata"]["managedFields"] = json!([{"manager": "x", "operation": "Update", "apiVersion": "v1"}]);
     let updated = manager.update(Some(&created), new, "creator", DAY2).unwrap();
@@ -190,7 +190,7 @@ fn clients_may_reset_managed_fields() {
 }
 
 #[test]
-fn list_items_are_told_apart_by_keys_with_their_defaults() {
+fn list_items_are_identified_by_defaulted_keys() {
     let manager = services();
     let one = apply(
         &manager,
@@ -224,7 +224,7 @@ fn list_items_are_told_apart_by_keys_with_their_defaults() {
         error.unwrap_err().to_string(),
         "Apply failed with 1 conflict: conflict with \"alice\": .spec.selector"
     );
-    // Leaving the list out takes only the own item.
+    // Omitting the list removes only the applier's own item.
     let three = apply(
         &manager,
         Some(&two),
@@ -259,12 +259,12 @@ fn order_follows_the_applier() {
         service(json!({"ports": [port("c", 3), port("a", 1), port("n", 8)]})),
         "alice",
     );
-    // x stands behind c as it did; a comes where alice has it.
+    // x still follows c; a moves to its position in alice's configuration.
     assert_eq!(names(&three), ["c", "x", "a", "n"]);
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn invalid_configurations_are_rejected() {
     let manager = services();
     let refused = |config: Value| manager.apply(None, &config, "alice", false, DAY1).unwrap_err();
     let error = refused(service(json!({"ports": [{"port": 1}, {"port": 1}]})));
@@ -294,7 +294,7 @@ fn what_does_not_fit_is_refused() {
 }
 
 #[test]
-fn an_endpoint_owns_nothing_of_what_it_resets() {
+fn reset_fields_are_never_owned() {
     let status = FieldSet::of_fields(&[&["status"]]);
     let spec = FieldSet::of_fields(&[&["spec"]]);
     let main = services().reset_fields(&status);
@@ -330,7 +330,7 @@ fn kubectl_takes_over_from_client_side_apply() {
     let annotation = meta::annotation(&applied.object, meta::LAST_APPLIED_ANNOTATION).unwrap();
     assert_eq!(annotation, format!("{}\n", meta::go_json(&config)));
 
-    // A field changed since isn't kubectl's to take.
+    // kubectl cannot take over a field that was changed since.
     let created = stored(created);
     let mut changed = created.clone();
     changed["data"]["a"] = json!("y");
@@ -345,7 +345,7 @@ fn kubectl_takes_over_from_client_side_apply() {
 }
 
 #[test]
-fn custom_resources_start_from_nothing() {
+fn custom_resource_create_is_compared_with_empty_object() {
     let schema = TreeSchema::from_structural(&json!({"type": "object", "properties": {
         "apiVersion": {"type": "string"}, "kind": {"type": "string"},
         "metadata": {"type": "object", "x-kubernetes-preserve-unknown-fields": true},
@@ -437,7 +437,7 @@ fn managers_of_other_versions_are_compared_in_their_version() {
         error.to_string(),
         "Apply failed with 1 conflict: conflict with \"alice\": .spec.size"
     );
-    // Applying in the new version what was applied in the old one, but the count: it goes.
+    // Reapply the old configuration in the new version without the count, which is then removed.
     let two = new
         .apply(Some(&live), &widget(v2, json!({"note": "a"})), "alice", false, DAY2)
         .unwrap()
@@ -445,7 +445,7 @@ fn managers_of_other_versions_are_compared_in_their_version() {
     assert_eq!(two["spec"], json!({"note": "a"}));
     assert_eq!(fields(&two, "alice", "Apply"), &json!({"f:spec": {"f:note": {}}}));
     assert_eq!(entry(&two, "alice", "Apply").unwrap()["apiVersion"], v2);
-    // Another manager's field in the old version stays its own.
+    // A field that another manager owns in the old version is kept.
     let shared = old
         .apply(Some(&one), &widget(v1, json!({"size": 1})), "bob", false, DAY1)
         .unwrap()
@@ -456,7 +456,7 @@ fn managers_of_other_versions_are_compared_in_their_version() {
         .unwrap()
         .object;
     assert_eq!(three["spec"], json!({"count": 1}));
-    // Entries of versions that are gone are dropped.
+    // Entries of versions that no longer exist are dropped.
     let mut gone = shared.clone();
     for entry in gone["metadata"]["managedFields"].as_array_mut().unwrap() {
         entry["apiVersion"] = json!("example.com/v0");

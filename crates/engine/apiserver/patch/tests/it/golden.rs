@@ -1,7 +1,7 @@
-//! Replays recorded requests against the recorded objects: given the object before, does the request lead to the
-//! managed fields, conflicts and patch results that were answered?
+//! Replays the golden corpus: given the prior object, each recorded request must produce the recorded managedFields,
+//! conflicts and patch result.
 //!
-//! The recordings lie in a folder beside the workspace; without it these tests say so and pass.
+//! The recordings are in a directory next to the workspace. If it is missing, these tests print a notice and pass.
 
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{
@@ -40,7 +40,7 @@ fn files(folder: &Path, found: &mut Vec<PathBuf>) {
     }
 }
 
-/// One recorded request with its answer.
+/// One recorded request with its response.
 struct Step {
     name: String,
     method: String,
@@ -50,8 +50,8 @@ struct Step {
     agent: String,
     body: Value,
     status: u64,
-    answer: Value,
-    /// The answer was recorded without its managed fields.
+    response: Value,
+    /// True if the response was recorded without its managedFields.
     is_partial: bool,
 }
 
@@ -75,14 +75,14 @@ fn steps(recording: &Value, partial: &BTreeSet<String>) -> Vec<Step> {
                     .map_or("golden-recorder".to_owned(), text),
                 body: request["body"].clone(),
                 status: step["status"].as_u64().unwrap_or_default(),
-                answer: with_times(&step["body"]),
+                response: with_times(&step["body"]),
                 is_partial: partial.contains(&text(&step["name"])),
             }
         })
         .collect()
 }
 
-/// Names of the steps whose answers were recorded without managed fields.
+/// Returns the names of the steps whose responses were recorded without managedFields.
 fn partial_steps(scenario: &Value) -> BTreeSet<String> {
     let leaves_out = |step: &&Value| {
         let pointers = ["ignore", "pick"]
@@ -96,7 +96,7 @@ fn partial_steps(scenario: &Value) -> BTreeSet<String> {
         .collect()
 }
 
-/// The answer with its time placeholders replaced by a time.
+/// Replaces the time placeholders in a response with a fixed time.
 fn with_times(value: &Value) -> Value {
     match value {
         Value::String(text) if text == "<time>" => NOW.into(),
@@ -111,7 +111,7 @@ fn with_times(value: &Value) -> Value {
     }
 }
 
-/// Who owns what, by manager.
+/// Returns the owned fields of each manager.
 fn owned(object: &Value) -> BTreeMap<String, FieldSet> {
     let entries = meta::managed_fields(object).map(Vec::as_slice).unwrap_or_default();
     let managers = Managers::decode(entries).expect("readable managed fields");
@@ -119,7 +119,7 @@ fn owned(object: &Value) -> BTreeMap<String, FieldSet> {
     managers.entries.into_iter().map(named).collect()
 }
 
-/// The value at a path.
+/// Returns the value at a path.
 fn find<'a>(value: &'a Value, path: &[PathElement]) -> Option<&'a Value> {
     let Some((first, rest)) = path.split_first() else {
         return Some(value);
@@ -136,8 +136,8 @@ fn find<'a>(value: &'a Value, path: &[PathElement]) -> Option<&'a Value> {
     find(next, rest)
 }
 
-/// Steps whose answers show what the server did to the object after the fields were booked: it allocated or released
-/// addresses and ports, kept finalizers of a namespace, added tolerations.
+/// Steps in which the server changed the object after computing managedFields: it allocated or released addresses and
+/// ports, kept a namespace's finalizers, or added tolerations.
 const CHANGED_LATER: [(&str, &str); 7] = [
     ("crud/namespace-lifecycle.json", "spec.finalizers ignored"),
     ("crud/service-ip-allocation.json", "to externalname"),
@@ -148,7 +148,8 @@ const CHANGED_LATER: [(&str, &str); 7] = [
     ("validation/update/pod.json", "toleration-add"),
 ];
 
-/// Where `small` isn't contained in `large`; the server's defaults may add fields but lists keep their items.
+/// Returns the first place where `small` is not contained in `large`. Defaulting may add fields, but lists keep their
+/// items.
 fn missing(small: &Value, large: &Value, path: &str) -> Option<String> {
     match (small, large) {
         (Value::Object(small), Value::Object(large)) => small.iter().find_map(|(name, value)| {
@@ -191,11 +192,11 @@ impl Replay {
             return self.scale(step, parent);
         }
         let dry_run = step.query.contains_key("dryRun");
-        let done = matches!(step.status, 200 | 201) && schema_of(&step.answer).is_some();
+        let done = matches!(step.status, 200 | 201) && schema_of(&step.response).is_some();
         let live = self.objects.get(&key).cloned();
         let follows = live.is_none() && !(step.method == "POST" || step.status == 201);
         if step.is_partial || follows {
-            // Nothing to compare with, or nothing to start from.
+            // There is no recorded result to compare with, or no prior object.
         } else if step.content_type.contains("apply-patch") {
             self.apply(step, live.as_ref(), subresource);
         } else if done && matches!(step.method.as_str(), "POST" | "PUT" | "PATCH") {
@@ -207,13 +208,13 @@ impl Replay {
             self.objects.remove(&key);
             return;
         }
-        if done && !dry_run && !meta::uid(&step.answer).is_empty() {
+        if done && !dry_run && !meta::uid(&step.response).is_empty() {
             let key = if step.method == "POST" {
-                format!("{key}/{}", meta::name(&step.answer))
+                format!("{key}/{}", meta::name(&step.response))
             } else {
                 key
             };
-            self.objects.insert(key, step.answer.clone());
+            self.objects.insert(key, step.response.clone());
         }
     }
 
@@ -236,25 +237,28 @@ impl Replay {
             (Ok(applied), 200 | 201) => {
                 self.compare(step, &applied.object);
                 if subresource.is_empty()
-                    && let Some(difference) = missing(&applied.object["spec"], &step.answer["spec"], "spec")
+                    && let Some(difference) = missing(&applied.object["spec"], &step.response["spec"], "spec")
                 {
                     self.fail(step, &format!("object differs at {difference}"));
                 }
             }
             (Err(error), status) => {
                 self.checked += 1;
-                if u64::from(error.http_status()) != status || step.answer["message"] != error.to_string().as_str() {
+                if u64::from(error.http_status()) != status || step.response["message"] != error.to_string().as_str() {
                     self.fail(
                         step,
                         &format!(
                             "refused with {} {error}, not {status} {}",
                             error.http_status(),
-                            step.answer
+                            step.response
                         ),
                     );
                 }
                 if let ApplyError::Conflicts(conflicts) = error {
-                    let causes = step.answer["details"]["causes"].as_array().cloned().unwrap_or_default();
+                    let causes = step.response["details"]["causes"]
+                        .as_array()
+                        .cloned()
+                        .unwrap_or_default();
                     let ours: Vec<(String, String)> = conflicts
                         .iter()
                         .map(|conflict| (conflict.cause(), conflict.path.to_string()))
@@ -268,25 +272,27 @@ impl Replay {
                         .map(|[message, field]| (message, field))
                         .collect();
                     if ours != theirs {
-                        self.fail(step, &format!("{ours:?} are not {theirs:?}"));
+                        self.fail(step, &format!("got {ours:?}, expected {theirs:?}"));
                     }
                 }
             }
-            (Ok(_), 409) => self.fail(step, "is no conflict"),
-            // Validation of objects is not this crate's.
+            (Ok(_), 409) => self.fail(step, "expected a conflict, but the apply succeeded"),
+            // Object validation is outside this crate.
             (Ok(_), _) => {}
         }
     }
 
     fn update(&mut self, step: &Step, live: Option<&Value>, subresource: &str) {
-        let Some(schema) = schema_of(&step.answer) else { return };
+        let Some(schema) = schema_of(&step.response) else {
+            return;
+        };
         if step.method != "POST" && complete(live).flatten().is_none() {
             return;
         }
-        let (api_version, kind) = (meta::api_version(&step.answer), meta::kind(&step.answer));
-        let mut new = step.answer.clone();
+        let (api_version, kind) = (meta::api_version(&step.response), meta::kind(&step.response));
+        let mut new = step.response.clone();
         meta::remove(&mut new, "managedFields");
-        // An empty list is booked as one, and stored as none.
+        // An empty list is tracked in managedFields, but stored as null.
         for (field, sent) in step.body.as_object().into_iter().flatten() {
             if sent.as_array().is_some_and(Vec::is_empty) && new.get(field).is_some_and(Value::is_null) {
                 new[field] = sent.clone();
@@ -311,7 +317,7 @@ impl Replay {
         }
     }
 
-    /// The answer to a patch holds what the patch makes of the object.
+    /// Checks that the recorded response contains the result of applying the patch.
     fn patch(&mut self, step: &Step, live: Option<&Value>) {
         let (Some(live), "PATCH") = (live, step.method.as_str()) else {
             return;
@@ -340,7 +346,7 @@ impl Replay {
             Ok(mut patched) => {
                 let schema = schema_of(live).unwrap();
                 engenho_patch::prune::prune(&mut patched, &schema);
-                let spec = (&patched["spec"], &step.answer["spec"]);
+                let spec = (&patched["spec"], &step.response["spec"]);
                 if let Some(difference) = missing(spec.0, spec.1, "spec") {
                     self.fail(step, &format!("patched object differs at {difference}"));
                 }
@@ -348,7 +354,7 @@ impl Replay {
         }
     }
 
-    /// A write through `scale` moves the ownership of the replica count.
+    /// Checks that a write through `scale` moves the ownership of the replica count.
     fn scale(&mut self, step: &Step, parent: &str) {
         let Some(live) = self.objects.get(parent).cloned() else {
             return;
@@ -360,11 +366,11 @@ impl Replay {
             return;
         }
         let zero = Value::from(0);
-        let replicas = step.answer.pointer("/spec/replicas").unwrap_or(&zero);
+        let replicas = step.response.pointer("/spec/replicas").unwrap_or(&zero);
         let Some(entries) = meta::managed_fields(&live) else {
             return;
         };
-        let mut scale = step.answer.clone();
+        let mut scale = step.response.clone();
         scale["spec"]["replicas"] = live["spec"]["replicas"].clone();
         meta::set_managed_fields(&mut scale, fields.to_scale(entries).unwrap());
         let mut new = scale.clone();
@@ -393,13 +399,14 @@ impl Replay {
 
     fn compare(&mut self, step: &Step, ours: &Value) {
         self.checked += 1;
-        let (ours, theirs) = (owned(ours), owned(&step.answer));
+        let (ours, theirs) = (owned(ours), owned(&step.response));
         for id in ours.keys().chain(theirs.keys()).collect::<BTreeSet<_>>() {
             let set = |managers: &BTreeMap<String, FieldSet>| managers.get(id).cloned().unwrap_or_default();
             let (ours, theirs) = (set(&ours), set(&theirs));
             let (more, fewer) = (ours.difference(&theirs), theirs.difference(&ours));
-            // What the server fills in or drops after the fields are booked can't be told from the answer to a create.
-            let kept = |path: &FieldPath| find(&step.answer, &path.0).is_some();
+            // The response to a create does not show which fields the server added or dropped after computing
+            // managedFields.
+            let kept = |path: &FieldPath| find(&step.response, &path.0).is_some();
             let created = step.method == "POST";
             if fewer.paths().iter().any(|path| !created || kept(path)) || (!more.is_empty() && !created) {
                 self.fail(step, &format!("{id}\n  more:\n{more}  fewer:\n{fewer}"));
@@ -418,7 +425,7 @@ impl Replay {
     }
 }
 
-/// The object if it was recorded whole: some answers are recorded without fields that vary.
+/// Returns `None` if the object was recorded incompletely: some responses omit fields that vary.
 fn complete(live: Option<&Value>) -> Option<Option<&Value>> {
     match live {
         Some(live) if meta::uid(live).is_empty() => None,
@@ -499,20 +506,22 @@ fn recorded_bodies_decode_as_recorded() {
                 let theirs: BTreeSet<&str> = errors.split(", ").collect();
                 let ours: BTreeSet<&str> = decoded.strict_errors.iter().map(String::as_str).collect();
                 if ours != theirs {
-                    fail(format!("{ours:?} are not {theirs:?}"));
+                    fail(format!("got {ours:?}, expected {theirs:?}"));
                 }
             }
             if message.contains("json: cannot unmarshal") && mismatch.is_ok() {
-                fail(format!("fits, but: {message}"));
+                fail(format!("passed the type check, but upstream responded: {message}"));
             }
             if matches!(step["status"].as_u64(), Some(200 | 201)) && mismatch.is_err() {
-                fail(format!("was accepted, but {mismatch:?}"));
+                fail(format!(
+                    "upstream accepted it, but the type check returned {mismatch:?}"
+                ));
             }
-            let mut answer = step["body"].clone();
-            if let Some(schema) = schema_of(&answer) {
-                let unknown = prune::prune(&mut answer, &schema);
+            let mut response = step["body"].clone();
+            if let Some(schema) = schema_of(&response) {
+                let unknown = prune::prune(&mut response, &schema);
                 if !unknown.is_empty() {
-                    fail(format!("the answer has {unknown:?}"));
+                    fail(format!("the response has unknown fields: {unknown:?}"));
                 }
             }
         }

@@ -2,4 +2,4 @@
 
 mod apply;
 mod golden;
-mod laws;
+mod properties;

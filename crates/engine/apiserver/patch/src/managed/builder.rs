@@ -1,12 +1,13 @@
-//! Field sets that grow while a value is walked: each step of a path is kept once, however much is below it.
+//! Incremental construction of field sets while traversing a value. Each path element is stored once, however many
+//! descendants it has.
 
 use super::element::PathElement;
 use super::set::FieldSet;
 use std::collections::btree_map::Entry;
 
-/// `N` sets of fields of the same value, and the place in it where one is.
+/// Builds `N` field sets of the same value, and tracks the current path.
 #[derive(Debug)]
-pub(super) struct Growing<const N: usize> {
+pub(super) struct FieldSetBuilder<const N: usize> {
     done: [FieldSet; N],
     open: Vec<Step<N>>,
 }
@@ -14,12 +15,12 @@ pub(super) struct Growing<const N: usize> {
 #[derive(Debug)]
 struct Step<const N: usize> {
     element: PathElement,
-    /// Of which sets the place itself is a member.
+    /// For each set, true if this path is a member.
     marked: [bool; N],
     below: [FieldSet; N],
 }
 
-impl<const N: usize> Growing<N> {
+impl<const N: usize> FieldSetBuilder<N> {
     pub fn new() -> Self {
         Self {
             done: std::array::from_fn(|_| FieldSet::new()),
@@ -27,7 +28,7 @@ impl<const N: usize> Growing<N> {
         }
     }
 
-    /// Goes to what is at `element` of the present place.
+    /// Descends to the child `element`.
     pub fn enter(&mut self, element: PathElement) {
         self.open.push(Step {
             element,
@@ -36,7 +37,7 @@ impl<const N: usize> Growing<N> {
         });
     }
 
-    /// Goes back to where it was before.
+    /// Returns to the parent.
     pub fn leave(&mut self) {
         let Some(step) = self.open.pop() else { return };
         let above = match self.open.last_mut() {
@@ -52,25 +53,25 @@ impl<const N: usize> Growing<N> {
             }
             match above.children.entry(step.element.clone()) {
                 Entry::Vacant(place) => drop(place.insert(below)),
-                // It was there before, as another type of value.
+                // The path was already visited as a different shape.
                 Entry::Occupied(mut before) => before.get_mut().extend(&below),
             }
         }
     }
 
-    /// Adds the present place to a set. The object itself is nobody's.
+    /// Adds the current path to a set. The root is never a member.
     pub fn mark(&mut self, set: usize) {
         if let Some(marked) = self.open.last_mut().and_then(|step| step.marked.get_mut(set)) {
             *marked = true;
         }
     }
 
-    /// The steps that lead to the present place.
+    /// Returns the current path.
     pub fn path(&self) -> impl Iterator<Item = &PathElement> {
         self.open.iter().map(|step| &step.element)
     }
 
-    /// The sets.
+    /// Returns the finished sets.
     pub fn finish(mut self) -> [FieldSet; N] {
         while !self.open.is_empty() {
             self.leave();
@@ -84,19 +85,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_marked_is_in_the_set() {
-        let mut growing = Growing::<2>::new();
-        growing.mark(0);
-        growing.enter(PathElement::field("a"));
-        growing.enter(PathElement::field("b"));
-        growing.mark(0);
-        growing.leave();
-        growing.mark(1);
-        growing.leave();
-        growing.enter(PathElement::field("a"));
-        growing.enter(PathElement::Index(3));
-        growing.mark(0);
-        let [first, second] = growing.finish();
+    fn marked_paths_are_set_members() {
+        let mut builder = FieldSetBuilder::<2>::new();
+        builder.mark(0);
+        builder.enter(PathElement::field("a"));
+        builder.enter(PathElement::field("b"));
+        builder.mark(0);
+        builder.leave();
+        builder.mark(1);
+        builder.leave();
+        builder.enter(PathElement::field("a"));
+        builder.enter(PathElement::Index(3));
+        builder.mark(0);
+        let [first, second] = builder.finish();
         assert_eq!(first.to_string(), ".a.b\n.a[3]\n");
         assert_eq!(second.to_string(), ".a\n");
     }

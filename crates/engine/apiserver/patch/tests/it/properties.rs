@@ -1,4 +1,4 @@
-//! Laws of apply on generated Deployments.
+//! Property tests of server-side apply on generated Deployments.
 
 use engenho_catalog::{Catalog, Schema};
 use engenho_patch::managed::{FieldManager, Managers};
@@ -13,7 +13,7 @@ fn manager() -> FieldManager<'static, Schema<'static>> {
     FieldManager::new(schema, "apps/v1", "Deployment")
 }
 
-/// A configuration whose labels, containers and variables start with `prefix`.
+/// Generates a configuration whose labels, containers and variables start with `prefix`.
 fn config(prefix: &'static str) -> impl Strategy<Value = Value> {
     let labels = prop::collection::btree_map("[a-c]", "[xy]", 0..3);
     let variables = prop::collection::btree_map("[A-C]", prop::option::of("[xy]"), 0..3);
@@ -52,8 +52,8 @@ fn apply(live: Option<&Value>, config: &Value, who: &str) -> Value {
     object
 }
 
-/// The object with its containers in order of their names, for their order is that of the appliers, and without times,
-/// which an apply that changes nothing leaves out.
+/// Normalises an object for comparison: sorts the containers, whose order depends on the order of applies, and removes
+/// the timestamps, which a no-op apply omits.
 fn ordered(mut object: Value) -> Value {
     let mut entries = meta::managed_fields(&object).cloned().unwrap_or_default();
     for entry in entries.iter_mut().filter_map(Value::as_object_mut) {
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn the_same_applies_give_the_same_bytes(first in config(""), second in config("")) {
+    fn apply_is_deterministic(first in config(""), second in config("")) {
         let bytes = || apply(Some(&apply(None, &first, "alice")), &second, "bob").to_string();
         prop_assert_eq!(bytes(), bytes());
     }
@@ -92,7 +92,7 @@ proptest! {
     }
 
     #[test]
-    fn an_applier_that_leaves_takes_its_fields_along(one in config("p"), two in config("q")) {
+    fn empty_apply_removes_the_appliers_fields(one in config("p"), two in config("q")) {
         let alone = apply(None, &one, "alice");
         let both = apply(Some(&alone), &two, "bob");
         let empty = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "d"}});

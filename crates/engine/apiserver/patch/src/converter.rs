@@ -1,17 +1,17 @@
-//! Untyped objects as Go's converter (apimachinery's `DefaultUnstructuredConverter`) takes or refuses them: the words
-//! that a strategic merge patch with a wrong shape is answered with.
+//! Structural checks of apimachinery's `DefaultUnstructuredConverter`. They produce the `cannot restore ...` errors for
+//! a strategic merge patch whose result has the wrong structure.
 
 use serde_json::Value;
 
 use crate::schema::{Additional, SchemaNode, SchemaType};
 
-/// Whether each value has the shape of its field: the converter's error of the first that has not. What is written in a
-/// text (times, quantities, base64) is not looked at.
+/// Checks that each value is an object or a list where its field requires one. The content of strings (times,
+/// quantities, base64) is not checked.
 ///
 /// # Errors
-/// The converter's words.
+/// Returns the converter's message for the first mismatch.
 pub fn check<S: SchemaNode>(value: &Value, schema: &S) -> Result<(), String> {
-    if value.is_null() || reads_itself(schema) {
+    if value.is_null() || has_custom_unmarshaler(schema) {
         return Ok(());
     }
     match (schema.schema_type(), value) {
@@ -38,8 +38,8 @@ pub fn check<S: SchemaNode>(value: &Value, schema: &S) -> Result<(), String> {
     }
 }
 
-/// Types with a reader of their own.
-fn reads_itself<S: SchemaNode>(schema: &S) -> bool {
+/// Returns whether the Go type has a custom JSON unmarshaler.
+fn has_custom_unmarshaler<S: SchemaNode>(schema: &S) -> bool {
     let definition = schema.definition_name();
     let definition = definition.as_deref().unwrap_or_default();
     [
@@ -55,7 +55,7 @@ fn reads_itself<S: SchemaNode>(schema: &S) -> bool {
     .any(|name| definition.ends_with(name))
 }
 
-/// Go's kind of a decoded value.
+/// Returns the Go `reflect.Kind` of a decoded value.
 fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "invalid",
