@@ -1,4 +1,4 @@
-//! Messages whose JSON form is not their fields.
+//! Messages with custom JSON marshalling, such as `Time`, `Quantity` and `IntOrString`.
 
 use serde_json::{Map, Value};
 
@@ -10,16 +10,16 @@ use crate::table::{Kind, Message, MessageId};
 use crate::timestamp::{self, Precision};
 use crate::wire::{LENGTH, Reader, VARINT, put_bytes, put_nested, put_number};
 
-/// How such a message is read and written.
+/// Codec of a message with custom JSON marshalling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Custom {
-    /// Seconds and nanoseconds, as RFC 3339 text.
+    /// Seconds and nanoseconds; an RFC 3339 string in JSON.
     Time(Precision),
-    /// Text in a message.
+    /// `resource.Quantity`: a wrapped string.
     Quantity,
-    /// A number or a text, and which of them.
+    /// `intstr.IntOrString`: a type tag with an integer or a string.
     IntOrString,
-    /// Any JSON, in bytes.
+    /// Raw JSON bytes (`JSON`, `RawExtension`, `FieldsV1`).
     Json,
     /// `JSONSchemaPropsOrBool`
     SchemaOrBool,
@@ -29,15 +29,15 @@ pub(crate) enum Custom {
     SchemaOrStrings,
 }
 
-/// The scalar fields of a small message.
+/// The undecoded fields of a small message, indexed by field number.
 #[derive(Default)]
-struct Parts<'a> {
+struct RawFields<'a> {
     bytes: [Option<&'a [u8]>; 4],
     numbers: [u64; 4],
     repeated: Vec<&'a [u8]>,
 }
 
-impl<'a> Parts<'a> {
+impl<'a> RawFields<'a> {
     /// Reads fields 1 to 3; field 2 may repeat.
     fn read(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         let mut parts = Self::default();
@@ -63,7 +63,7 @@ impl<'a> Parts<'a> {
     }
 }
 
-/// The message that the field `number` refers to.
+/// Returns the message type of field `number`.
 fn target(message: &Message, number: u32) -> Option<MessageId> {
     match message.field(number)?.kind {
         Kind::Message(id) => Some(id),
@@ -72,7 +72,7 @@ fn target(message: &Message, number: u32) -> Option<MessageId> {
 }
 
 impl Custom {
-    /// The codec of a message of that name.
+    /// Returns the codec for a message name.
     pub(crate) fn named(name: &str) -> Option<Self> {
         Some(match name {
             "Time" => Self::Time(Precision::Seconds),
@@ -87,7 +87,7 @@ impl Custom {
         })
     }
 
-    /// Whether the value is what an absent optional field means.
+    /// Returns whether the value is equivalent to an absent optional field.
     pub(crate) fn is_zero(self, value: &Value) -> bool {
         self == Self::IntOrString && value.as_i64() == Some(0)
     }
@@ -99,7 +99,7 @@ impl Custom {
         bytes: &[u8],
         depth: usize,
     ) -> Result<Value, DecodeError> {
-        let parts = Parts::read(bytes)?;
+        let parts = RawFields::read(bytes)?;
         Ok(match self {
             Self::Time(_) if bytes.is_empty() => Value::Null,
             Self::Time(precision) => {
@@ -145,7 +145,7 @@ impl Custom {
         })
     }
 
-    /// Appends the fields of the message; null is its zero.
+    /// Appends the fields of the message. Null encodes the zero value.
     pub(crate) fn encode(
         self,
         encoder: &Encoder,
@@ -168,7 +168,7 @@ impl Custom {
             (Self::IntOrString, Value::String(text)) => put_int_or_string(out, 1, 0, text),
             (Self::IntOrString, Value::Number(number)) => {
                 let number = number.as_i64().and_then(|n| i32::try_from(n).ok());
-                let number = number.ok_or_else(|| EncodeError::unexpected("a number of 32 bits", value))?;
+                let number = number.ok_or_else(|| EncodeError::unexpected("a 32-bit integer", value))?;
                 put_int_or_string(out, 0, number, "");
             }
             (Self::Json, value) => put_bytes(out, 1, value.to_string().as_bytes()),
@@ -189,7 +189,7 @@ impl Custom {
             }
             (Self::SchemaOrStrings, Value::Array(texts)) => {
                 for text in texts {
-                    let text = text.as_str().ok_or_else(|| EncodeError::unexpected("text", text))?;
+                    let text = text.as_str().ok_or_else(|| EncodeError::unexpected("a string", text))?;
                     put_bytes(out, 2, text.as_bytes());
                 }
             }
@@ -202,10 +202,10 @@ impl Custom {
         match self {
             Self::Time(_) => "an RFC 3339 time",
             Self::Quantity => "a quantity",
-            Self::IntOrString => "a number or text",
+            Self::IntOrString => "an integer or a string",
             Self::Json => "JSON",
             Self::SchemaOrBool => "a schema or a boolean",
-            Self::SchemaOrArray => "a schema or a list of them",
+            Self::SchemaOrArray => "a schema or a list of schemas",
             Self::SchemaOrStrings => "a schema or a list of names",
         }
     }

@@ -1,19 +1,19 @@
-//! Protobuf to JSON values.
+//! Decoding of protobuf to JSON values.
 
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
 use crate::envelope::Envelope;
 use crate::error::DecodeError;
-use crate::table::{Field, Form, Kind, MessageId, Mode, Shape, Table};
+use crate::table::{Cardinality, Field, Form, Kind, MessageId, Mode, Table};
 use crate::wire::{FIXED64, LENGTH, Reader, VARINT};
 
-/// What decoding may take.
+/// Resource limits for decoding.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Levels of objects and lists in the value. JSON parsers of this server and of clients stop at 128.
+    /// Maximum nesting of objects and lists. The JSON parsers of this server and of clients stop at 128.
     pub depth_max: usize,
-    /// Estimated memory of the value, in bytes. A few bytes on the wire can be an object of hundreds.
+    /// Maximum estimated memory of the decoded value. A few bytes on the wire can decode to hundreds.
     pub memory_bytes_max: usize,
 }
 
@@ -28,16 +28,16 @@ impl Default for Limits {
 
 /// Estimated bytes of a map with its first members.
 const OBJECT_BYTES: usize = 640;
-/// Estimated bytes of any other value beside its text.
+/// Estimated bytes of any other value, excluding string contents.
 const VALUE_BYTES: usize = 64;
 
-/// Reads an enveloped object. `default` (apiVersion, kind) stands in where the envelope names no kind, as a request's own
-/// kind does upstream.
+/// Decodes an enveloped object. `default` (apiVersion, kind) is used if the envelope names no kind, as upstream uses
+/// the request's kind.
 pub fn decode(bytes: &[u8], default: Option<(&str, &str)>) -> Result<Value, DecodeError> {
     decode_with(bytes, default, Limits::default())
 }
 
-/// [`decode`] within other limits.
+/// Like [`decode`], with custom limits.
 pub fn decode_with(bytes: &[u8], default: Option<(&str, &str)>, limits: Limits) -> Result<Value, DecodeError> {
     let mut decoder = Decoder {
         table: Table::get(),
@@ -54,7 +54,7 @@ pub(crate) struct Decoder {
 }
 
 impl Decoder {
-    /// An enveloped object, whose members are at `depth`.
+    /// Decodes an enveloped object whose members are at `depth`.
     pub(crate) fn object(
         &mut self,
         bytes: &[u8],
@@ -85,7 +85,7 @@ impl Decoder {
         Ok(Value::Object(map))
     }
 
-    /// The fields of a message, into the object of its members at `depth`.
+    /// Decodes the fields of a message into a JSON object whose members are at `depth`.
     fn fields(
         &mut self,
         id: MessageId,
@@ -105,13 +105,13 @@ impl Decoder {
             match (field.mode, field.kind) {
                 (Mode::Inline, Kind::Message(inlined)) => {
                     expect(wire, LENGTH, field)?;
-                    // The same object, but one more frame of recursion.
+                    // An inlined message adds no JSON level, but it does add a stack frame.
                     self.fields(inlined, reader.bytes()?, into, depth + 1)?;
                 }
-                _ => match field.shape {
-                    Shape::One => self.one(field, wire, &mut reader, into, depth)?,
-                    Shape::List => self.append(field, wire, &mut reader, into, depth)?,
-                    Shape::Map => {
+                _ => match field.cardinality {
+                    Cardinality::One => self.one(field, wire, &mut reader, into, depth)?,
+                    Cardinality::List => self.append(field, wire, &mut reader, into, depth)?,
+                    Cardinality::Map => {
                         expect(wire, LENGTH, field)?;
                         self.entry(field, reader.bytes()?, into, depth)?;
                     }
@@ -129,7 +129,7 @@ impl Decoder {
         into: &mut Map<String, Value>,
         depth: usize,
     ) -> Result<(), DecodeError> {
-        // A message that comes twice is merged; a scalar is replaced.
+        // A repeated occurrence of a message is merged; that of a scalar replaces the earlier one.
         let before = into.remove(field.name);
         let value = self.value(field, wire, reader, before, depth)?;
         let left_out = field.mode == Mode::Omit && is_zero(&value, field.kind, self.table);
@@ -169,7 +169,7 @@ impl Decoder {
         Ok(())
     }
 
-    /// One entry of a map: field 1 is the key, field 2 the value; either may be missing and is zero then.
+    /// Decodes a map entry: field 1 is the key, field 2 the value. A missing one has its zero value.
     fn entry(
         &mut self,
         field: &Field,
@@ -212,7 +212,8 @@ impl Decoder {
         Ok(())
     }
 
-    /// One value, null if it is what JSON has no form for (the zero time). What it holds is below `depth`.
+    /// Decodes one value, whose children are below `depth`. Returns null for values without a JSON form, such as the
+    /// zero time.
     fn value(
         &mut self,
         field: &Field,
@@ -240,7 +241,7 @@ impl Decoder {
                 BASE64.encode(bytes).into()
             }
             Kind::Bool => (reader.varint()? != 0).into(),
-            // A negative number of 32 bits is written with 64: the upper ones are dropped.
+            // A negative int32 is sign-extended to 64 bits on the wire, so truncate it.
             Kind::Int32 => (reader.varint()? as i32).into(),
             Kind::Int64 => (reader.varint()? as i64).into(),
             Kind::Double => double(f64::from_bits(reader.fixed64()?)),
@@ -248,7 +249,7 @@ impl Decoder {
         })
     }
 
-    /// A message in its JSON form at `depth`.
+    /// Decodes a message to its JSON form at `depth`.
     pub(crate) fn message(
         &mut self,
         id: MessageId,
@@ -282,7 +283,7 @@ impl Decoder {
         }
     }
 
-    /// JSON that a message carries as bytes.
+    /// Parses JSON that a message carries as bytes.
     pub(crate) fn json(&mut self, bytes: &[u8], depth: usize) -> Result<Value, DecodeError> {
         // Counted before parsing. Commas in strings count too, which errs on the safe side.
         let is_key = |byte: &u8| *byte == b'"' || byte.is_ascii_whitespace();
@@ -321,7 +322,7 @@ fn expect(wire: u8, want: u8, field: &Field) -> Result<(), DecodeError> {
     Err(DecodeError::WireType { field, wire })
 }
 
-/// Levels of objects and lists in a value.
+/// Returns the nesting depth of a value.
 fn levels(value: &Value) -> usize {
     match value {
         Value::Array(items) => 1 + items.iter().map(levels).max().unwrap_or_default(),
@@ -330,23 +331,23 @@ fn levels(value: &Value) -> usize {
     }
 }
 
-/// A number as Go's JSON encoder writes it: without a fraction if it has none.
+/// Converts a double as Go's JSON encoder does: whole numbers have no fraction.
 fn double(number: f64) -> Value {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
     if number.fract() == 0.0 && number.abs() <= EXACT_MAX {
         return (number as i64).into();
     }
-    // Infinite and not-a-number have no JSON form: they become null and are left out.
+    // Infinity and NaN have no JSON form: they become null and are omitted.
     Value::from(number)
 }
 
-/// Whether JSON leaves the value out of an object because it is zero.
+/// Returns whether a value is a zero value that `omitempty` drops.
 fn is_zero(value: &Value, kind: Kind, table: &Table) -> bool {
     match (kind, value) {
         (Kind::Message(id), value) => match (table.message(id).form, value) {
             (Form::Custom(custom), value) => custom.is_zero(value),
             (Form::Items, Value::Array(items)) => items.is_empty(),
-            // A struct is never left out.
+            // `omitempty` never drops a struct.
             _ => false,
         },
         (_, Value::String(text)) => text.is_empty(),

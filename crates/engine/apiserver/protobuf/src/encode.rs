@@ -1,15 +1,15 @@
-//! JSON values to protobuf.
+//! Encoding of JSON values to protobuf.
 
 use engenho_patch::scalar::decode_base64;
 use serde_json::{Map, Value};
 
 use crate::envelope;
 use crate::error::EncodeError;
-use crate::table::{Field, Form, Kind, MessageId, Mode, Shape, Table};
+use crate::table::{Cardinality, Field, Form, Kind, MessageId, Mode, Table};
 use crate::wire::{FIXED64, put_bytes, put_nested, put_number, put_tag};
 
-/// Writes an object, with its envelope. `apiVersion` and `kind` say what it is; members that its message doesn't have are
-/// left out, as a typed encoder leaves them out.
+/// Encodes an object with its envelope. `apiVersion` and `kind` select the message. Fields that the message lacks are
+/// dropped, as a typed encoder would.
 pub fn encode(object: &Value) -> Result<Vec<u8>, EncodeError> {
     let mut out = Vec::with_capacity(1024);
     put_object(&mut out, object)?;
@@ -55,13 +55,13 @@ impl Encoder {
                     put_nested(out, field.number, |out| self.fields(inlined, object, out))?;
                     continue;
                 }
-                _ => match (object.get(field.name), field.shape) {
-                    (None | Some(Value::Null), Shape::One) if field.mode == Mode::Pointer => Ok(()),
-                    (None | Some(Value::Null), Shape::One) => self.zero(field, out),
+                _ => match (object.get(field.name), field.cardinality) {
+                    (None | Some(Value::Null), Cardinality::One) if field.mode == Mode::Pointer => Ok(()),
+                    (None | Some(Value::Null), Cardinality::One) => self.zero(field, out),
                     (None | Some(Value::Null), _) => Ok(()),
-                    (Some(value), Shape::One) => self.value(field, field.number, value, out),
-                    (Some(value), Shape::List) => self.list(field, value, out),
-                    (Some(value), Shape::Map) => self.map(field, value, out),
+                    (Some(value), Cardinality::One) => self.value(field, field.number, value, out),
+                    (Some(value), Cardinality::List) => self.list(field, value, out),
+                    (Some(value), Cardinality::Map) => self.map(field, value, out),
                 },
             };
             put.map_err(|error| error.within(field.name))?;
@@ -80,7 +80,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// A map is a list of entries, sorted by key.
+    /// Encodes a map as repeated entries, sorted by key.
     fn map(&self, field: &Field, value: &Value, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         let Value::Object(map) = value else {
             return Err(EncodeError::unexpected("a map", value));
@@ -100,7 +100,7 @@ impl Encoder {
         Ok(())
     }
 
-    /// What upstream's generated code writes for a field that was never set.
+    /// Encodes an unset field as upstream's generated code does.
     fn zero(&self, field: &Field, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         match field.kind {
             Kind::Bytes => Ok(()),
@@ -109,13 +109,13 @@ impl Encoder {
         }
     }
 
-    /// One value; null is zero.
+    /// Encodes one value. Null encodes the zero value.
     fn value(&self, field: &Field, number: u32, value: &Value, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         let unexpected = |expected| EncodeError::unexpected(expected, value);
         match (field.kind, value) {
             (Kind::String | Kind::Bytes, Value::Null) => put_bytes(out, number, &[]),
             (Kind::String, Value::String(text)) => put_bytes(out, number, text.as_bytes()),
-            (Kind::String, _) => return Err(unexpected("text")),
+            (Kind::String, _) => return Err(unexpected("a string")),
             (Kind::Bytes, Value::String(text)) => {
                 let bytes = decode_base64(text).ok_or_else(|| unexpected("base64"))?;
                 put_bytes(out, number, &bytes);
@@ -131,10 +131,10 @@ impl Encoder {
             (Kind::Int32 | Kind::Int64, value) => {
                 let integer = match value {
                     Value::Null => 0,
-                    value => value.as_i64().ok_or_else(|| unexpected("a whole number"))?,
+                    value => value.as_i64().ok_or_else(|| unexpected("an integer"))?,
                 };
                 if field.kind == Kind::Int32 && i32::try_from(integer).is_err() {
-                    return Err(unexpected("a whole number of 32 bits"));
+                    return Err(unexpected("a 32-bit integer"));
                 }
                 put_number(out, number, integer as u64);
             }

@@ -1,12 +1,12 @@
-//! The outer message: magic, kind, and the object's own bytes (`runtime.Unknown`).
+//! The `runtime.Unknown` envelope: magic prefix, type and encoded object.
 
 use crate::error::DecodeError;
 use crate::wire::{LENGTH, Reader, put_bytes, put_nested};
 
-/// First bytes of every object in this form.
+/// Prefix of every protobuf-encoded object.
 pub const MAGIC: [u8; 4] = *b"k8s\0";
 
-/// What the envelope says and holds.
+/// A decoded envelope.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Envelope<'a> {
     pub(crate) api_version: String,
@@ -46,7 +46,7 @@ impl<'a> Envelope<'a> {
     }
 }
 
-/// Writes an envelope around what `write` appends.
+/// Writes an envelope around the bytes that `write` appends.
 pub(crate) fn put<E>(
     out: &mut Vec<u8>,
     api_version: &str,

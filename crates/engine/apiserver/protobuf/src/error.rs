@@ -1,15 +1,15 @@
-//! What can be wrong with bytes or values.
+//! Protobuf decoding and encoding errors.
 
-/// Why bytes are no object.
+/// Error from decoding an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The bytes don't begin with the magic.
+    /// The magic prefix is missing.
     #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
     NoMagic,
-    /// Nothing says which kind the bytes are of.
-    #[error("the message names no apiVersion and kind")]
+    /// Neither the envelope nor the caller gives a kind.
+    #[error("the protobuf envelope has no apiVersion or kind")]
     NoKind,
-    /// The kind has no protobuf form here.
+    /// The kind has no protobuf encoding.
     #[error("no kind {kind:?} is registered for version {api_version:?}")]
     UnknownKind {
         /// `v1` or `group/version`.
@@ -17,19 +17,19 @@ pub enum DecodeError {
         /// Kind.
         kind: String,
     },
-    /// The bytes end within a value.
+    /// The input ends within a value.
     #[error("unexpected EOF")]
     Truncated,
-    /// A number of more than 64 bits.
+    /// A varint exceeds 64 bits.
     #[error("proto: integer overflow")]
     Overflow,
-    /// A tag with field number 0 or an unknown wire type, or a group that is closed without being open.
+    /// A tag with field number 0 or an unknown wire type, or an end-group tag without a start.
     #[error("proto: illegal tag {tag}")]
     IllegalTag {
         /// The tag as read.
         tag: u64,
     },
-    /// A field with another wire type than its type has.
+    /// A field has the wrong wire type.
     #[error("proto: wrong wireType = {wire} for field {field}")]
     WireType {
         /// JSON name of the field.
@@ -40,28 +40,28 @@ pub enum DecodeError {
     /// Messages nest too deeply.
     #[error("the object nests deeper than {depth_max} levels")]
     TooDeep {
-        /// The bound.
+        /// The limit.
         depth_max: usize,
     },
     /// The object would take too much memory.
     #[error("the object takes more than {memory_bytes_max} bytes of memory when decoded")]
     TooLarge {
-        /// The bound.
+        /// The limit.
         memory_bytes_max: usize,
     },
-    /// Embedded JSON is not JSON.
+    /// Embedded JSON is invalid.
     #[error("embedded JSON is invalid: {reason}")]
     Json {
-        /// The parser's words.
+        /// The JSON parser's message.
         reason: String,
     },
     /// A time outside the years 0 to 9999.
-    #[error("{seconds} seconds since 1970 is no time between the years 0 and 9999")]
+    #[error("Unix time {seconds} is outside the years 0 to 9999")]
     Time {
-        /// Seconds since 1970.
+        /// Seconds since the Unix epoch.
         seconds: i64,
     },
-    /// A number-or-text that says it is neither.
+    /// An `IntOrString` has an invalid type tag.
     #[error("impossible IntOrString.Type {found}")]
     IntOrString {
         /// Value of `type`.
@@ -69,34 +69,34 @@ pub enum DecodeError {
     },
 }
 
-/// Why a value has no protobuf form.
+/// Error from encoding an object.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum EncodeError {
-    /// The value doesn't name its kind.
+    /// The object has no `apiVersion` or no `kind`.
     #[error("the object has no apiVersion and kind")]
     NoKind,
-    /// The kind has no protobuf form.
-    #[error("objects of kind {kind:?} in version {api_version:?} have no protobuf form")]
+    /// The kind has no protobuf encoding.
+    #[error("objects of kind {kind:?} in version {api_version:?} have no protobuf encoding")]
     UnknownKind {
         /// `v1` or `group/version`.
         api_version: String,
         /// Kind.
         kind: String,
     },
-    /// A value of another type than its field has.
+    /// A value does not match its field's type.
     #[error("{path}: expected {expected}, found {found}")]
     Type {
-        /// Members from the object to the value, with dots.
+        /// Dot-separated path of the value.
         path: String,
-        /// What the field holds.
+        /// Description of the expected type.
         expected: &'static str,
-        /// What was there, shortened.
+        /// The actual value, truncated.
         found: String,
     },
 }
 
 impl EncodeError {
-    /// A value of a wrong type, whose path is still to be said.
+    /// Creates a type error with an empty path, which [`Self::within`] fills in.
     pub(crate) fn unexpected(expected: &'static str, found: &serde_json::Value) -> Self {
         let found = found.to_string();
         Self::Type {
@@ -106,7 +106,7 @@ impl EncodeError {
         }
     }
 
-    /// The same error, seen from the parent of the member `name`.
+    /// Prepends the field `name` to the error's path.
     pub(crate) fn within(mut self, name: &str) -> Self {
         if let Self::Type { path, .. } = &mut self {
             *path = if path.is_empty() {

@@ -1,10 +1,13 @@
-//! The generated table of messages, parsed once.
+//! Generated table of protobuf messages, parsed on first use.
 //!
-//! A line `package NAME API_VERSION` begins a package; `API_VERSION` is `-` if it has no kinds. A line without indent is a
-//! message, then a mark: `kind` (it can stand alone), `items` (a list in JSON, the message is only its wrapper) or `custom`
-//! (its JSON is not its fields). An indented line is a field: number, JSON name with its mode, type. The modes: `?` absent
-//! differs from zero, `=` zero is written to JSON, `^` the members are the parent's, none: zero is left out. A type
-//! in `[]` is repeated, in `{}` a map from text; `@` refers to a message of this package or, with dots, of another.
+//! A line `package NAME API_VERSION` begins a package; `API_VERSION` is `-` if it has no kinds. An unindented line
+//! declares a message, with an optional marker: `kind` (a top-level object), `items` (a wrapper that is a list in JSON)
+//! or `custom` (custom JSON marshalling). An indented line declares a field: number, JSON name with a mode suffix, and
+//! type.
+//!
+//! The modes are `?` (pointer: absent differs from zero), `=` (zero is written to JSON), `^` (inlined into the parent)
+//! and none (`omitempty`). A type in `[]` is repeated, and one in `{}` is a map with string keys. `@` refers to a
+//! message of this package or, with dots, of another.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -17,40 +20,40 @@ const META: &str = "meta.v1";
 
 static TABLE: LazyLock<Table> = LazyLock::new(|| match Table::parse(TEXT) {
     Ok(table) => table,
-    // A test parses the same text.
-    Err(fault) => unreachable!("the embedded table of messages: {fault}"),
+    // Covered by a test that parses the same text.
+    Err(fault) => unreachable!("failed to parse the embedded protobuf message table: {fault}"),
 });
 
-/// Position of a message in the table.
+/// Index of a message in the table.
 pub(crate) type MessageId = usize;
 
-/// What a message is in JSON.
+/// JSON representation of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Form {
     /// An object of its fields.
     Fields,
-    /// The list that its one field holds.
+    /// The list in its only field.
     Items,
-    /// Something of its own.
+    /// Custom marshalling.
     Custom(Custom),
 }
 
-/// When a field is there.
+/// Presence rule of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Mode {
-    /// Zero is left out of JSON and written to protobuf.
+    /// The zero value is omitted from JSON but written to protobuf.
     Omit,
-    /// Zero is written to both.
+    /// The zero value is written to both.
     Keep,
     /// Absent differs from zero.
     Pointer,
-    /// The members of this message are members of its parent in JSON.
+    /// In JSON, the message's fields are inlined into its parent.
     Inline,
 }
 
-/// How many values a field holds.
+/// Cardinality of a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum Cardinality {
     One,
     List,
     Map,
@@ -74,20 +77,20 @@ pub(crate) struct Field {
     /// Name in JSON.
     pub(crate) name: &'static str,
     pub(crate) mode: Mode,
-    pub(crate) shape: Shape,
+    pub(crate) cardinality: Cardinality,
     pub(crate) kind: Kind,
 }
 
 #[derive(Debug)]
 pub(crate) struct Message {
     pub(crate) form: Form,
-    /// By number.
+    /// Sorted by field number.
     pub(crate) fields: Vec<Field>,
 }
 
 impl Message {
     pub(crate) fn field(&self, number: u32) -> Option<&Field> {
-        // Numbers are dense nearly everywhere: the field is at its number.
+        // Field numbers are nearly always dense, so try direct indexing first.
         match self.fields.get(number as usize - 1) {
             Some(field) if field.number == number => Some(field),
             _ => {
@@ -98,7 +101,7 @@ impl Message {
     }
 }
 
-/// Every message.
+/// All messages, with an index of the kinds.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     messages: Vec<Message>,
@@ -108,7 +111,7 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// The embedded table.
+    /// Returns the embedded table.
     pub(crate) fn get() -> &'static Table {
         &TABLE
     }
@@ -117,7 +120,7 @@ impl Table {
         &self.messages[id]
     }
 
-    /// The message of a kind. `api_version` is `v1` or `group/version`.
+    /// Returns the message of a kind. `api_version` is `v1` or `group/version`.
     pub(crate) fn kind(&self, api_version: &str, kind: &str) -> Option<MessageId> {
         let own = self.kinds.get(api_version).and_then(|kinds| kinds.get(kind));
         own.or_else(|| self.meta.get(kind)).copied()
@@ -193,10 +196,10 @@ fn parse_field(text: &'static str, package: &str, ids: &BTreeMap<(&str, &str), M
         b'^' => (name.strip_suffix('^')?, Mode::Inline),
         _ => (name, Mode::Omit),
     };
-    let (kind, shape) = match kind.as_bytes().first()? {
-        b'[' => (kind.strip_prefix('[')?.strip_suffix(']')?, Shape::List),
-        b'{' => (kind.strip_prefix('{')?.strip_suffix('}')?, Shape::Map),
-        _ => (kind, Shape::One),
+    let (kind, cardinality) = match kind.as_bytes().first()? {
+        b'[' => (kind.strip_prefix('[')?.strip_suffix(']')?, Cardinality::List),
+        b'{' => (kind.strip_prefix('{')?.strip_suffix('}')?, Cardinality::Map),
+        _ => (kind, Cardinality::One),
     };
     let kind = match kind {
         "string" => Kind::String,
@@ -216,7 +219,7 @@ fn parse_field(text: &'static str, package: &str, ids: &BTreeMap<(&str, &str), M
         number,
         name,
         mode,
-        shape,
+        cardinality,
         kind,
     })
 }
@@ -226,7 +229,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_embedded_table_is_whole() {
+    fn embedded_table_covers_served_kinds() {
         let table = Table::parse(TEXT).unwrap();
         assert!(table.messages.len() > 500, "{}", table.messages.len());
         for (api_version, kind) in [
@@ -251,7 +254,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_cannot_be_read_is_named() {
+    fn parse_error_quotes_the_line() {
         let fault = Table::parse("package a v1\nA kind\n  1 b @Missing\n").unwrap_err();
         assert!(fault.contains("@Missing"), "{fault}");
     }

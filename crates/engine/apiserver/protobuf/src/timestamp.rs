@@ -1,10 +1,10 @@
-//! Times: seconds and nanoseconds since 1970 on the wire, RFC 3339 text in UTC in JSON.
+//! `Time` and `MicroTime`: Unix seconds and nanoseconds in protobuf, an RFC 3339 string in UTC in JSON.
 
-use time::OffsetDateTime;
+use engenho_patch::scalar::{format_time, parse_time};
 
 use crate::error::DecodeError;
 
-/// Digits after the second.
+/// Number of fractional digits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Precision {
     /// None, as `Time`.
@@ -13,33 +13,22 @@ pub(crate) enum Precision {
     Micros,
 }
 
-/// Text of a time.
+/// Formats a time as RFC 3339.
 pub(crate) fn format(seconds: i64, nanos: i32, precision: Precision) -> Result<String, DecodeError> {
     let error = || DecodeError::Time { seconds };
     let nanos = match precision {
         Precision::Seconds => 0,
         Precision::Micros => i64::from(nanos),
     };
-    // Go's time.Unix carries nanoseconds outside of a second over to the seconds.
+    // As Go's `time.Unix`, carry out-of-range nanoseconds into the seconds.
     let seconds = seconds.checked_add(nanos.div_euclid(1_000_000_000)).ok_or_else(error)?;
-    let micros = nanos.rem_euclid(1_000_000_000) / 1000;
-    let at = OffsetDateTime::from_unix_timestamp(seconds).map_err(|_| error())?;
-    if !(0..=9999).contains(&at.year()) {
-        return Err(error());
-    }
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-    let (hour, minute, second) = at.to_hms();
-    let mut text = format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}");
-    if precision == Precision::Micros {
-        text.push_str(&format!(".{micros:06}"));
-    }
-    text.push('Z');
-    Ok(text)
+    let micros = (nanos.rem_euclid(1_000_000_000) / 1000) as u32;
+    format_time(seconds, (precision == Precision::Micros).then_some(micros)).ok_or_else(error)
 }
 
-/// Seconds and nanoseconds of a text.
+/// Parses an RFC 3339 time into Unix seconds and nanoseconds.
 pub(crate) fn parse(text: &str, precision: Precision) -> Option<(i64, i32)> {
-    let (seconds, nanos) = engenho_patch::scalar::parse_time(text)?;
+    let (seconds, nanos) = parse_time(text)?;
     let nanos = match precision {
         Precision::Seconds => 0,
         Precision::Micros => (nanos - nanos % 1000) as i32,
@@ -52,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_and_seconds_are_the_same_time() {
+    fn times_round_trip() {
         for (text, precision, parsed) in [
             ("2008-01-01T01:01:01Z", Precision::Seconds, (1_199_149_261, 0)),
             ("1969-12-31T23:59:59Z", Precision::Seconds, (-1, 0)),
@@ -69,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn times_that_have_no_text_are_refused() {
+    fn out_of_range_times_are_rejected() {
         for seconds in [i64::MIN, i64::MAX, 253_402_300_800, -62_167_219_201] {
             assert_eq!(
                 format(seconds, i32::MAX, Precision::Seconds),

@@ -1,4 +1,5 @@
-//! Watch events: each frame is four bytes of length, big endian, and a bare `meta.v1.WatchEvent` with an enveloped object.
+//! Protobuf watch framing: each frame is a 4-byte big-endian length and a bare `meta.v1.WatchEvent` that holds an
+//! enveloped object.
 
 use serde_json::Value;
 
@@ -7,18 +8,19 @@ use crate::encode::put_object;
 use crate::error::{DecodeError, EncodeError};
 use crate::wire::{LENGTH, Reader, put_bytes, put_nested};
 
-/// One event as a frame of the stream. `kind` is `ADDED`, `MODIFIED`, `DELETED`, `BOOKMARK` or `ERROR`.
+/// Encodes one watch event as a frame. `kind` is `ADDED`, `MODIFIED`, `DELETED`, `BOOKMARK` or `ERROR`.
 pub fn encode_watch_event(kind: &str, object: &Value) -> Result<Vec<u8>, EncodeError> {
     let mut out = vec![0; 4];
     put_bytes(&mut out, 1, kind.as_bytes());
     put_nested(&mut out, 2, |out| put_nested(out, 1, |out| put_object(out, object)))?;
-    // An object of more than 4 GiB is never held: requests and stored values are bounded far below.
+    // Objects never reach 4 GiB: the limits on requests and stored values are far lower.
     let length = u32::try_from(out.len() - 4).unwrap_or(u32::MAX);
     out[..4].copy_from_slice(&length.to_be_bytes());
     Ok(out)
 }
 
-/// Reads one event from the front of a stream: its type, its object and how many bytes it took. `None`: more bytes are needed.
+/// Decodes the first event of a stream. Returns its type, its object and the bytes consumed, or `None` if the frame is
+/// incomplete.
 pub fn decode_watch_event(bytes: &[u8]) -> Result<Option<(String, Value, usize)>, DecodeError> {
     let Some((head, rest)) = bytes.split_first_chunk::<4>() else {
         return Ok(None);

@@ -6,13 +6,13 @@ use crate::error::DecodeError;
 pub(crate) const VARINT: u8 = 0;
 /// Wire type of eight bytes, little endian.
 pub(crate) const FIXED64: u8 = 1;
-/// Wire type of text, bytes, messages and packed numbers.
+/// Wire type of strings, bytes, messages and packed numbers.
 pub(crate) const LENGTH: u8 = 2;
 const GROUP_START: u8 = 3;
 const GROUP_END: u8 = 4;
 const FIXED32: u8 = 5;
 
-/// Reads a message front to back.
+/// Sequential reader of a message's fields.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reader<'a> {
     rest: &'a [u8],
@@ -27,7 +27,7 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// Field number and wire type of the next field.
+    /// Reads the field number and wire type of the next field.
     pub(crate) fn tag(&mut self) -> Result<(u32, u8), DecodeError> {
         let tag = self.varint()?;
         let wire = (tag & 7) as u8;
@@ -50,7 +50,7 @@ impl<'a> Reader<'a> {
         Err(DecodeError::Overflow)
     }
 
-    /// Bytes with their length before them.
+    /// Reads a length-delimited value.
     pub(crate) fn bytes(&mut self) -> Result<&'a [u8], DecodeError> {
         let length = usize::try_from(self.varint()?).map_err(|_| DecodeError::Truncated)?;
         self.take(length)
@@ -67,7 +67,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
-    /// Passes over a field whose tag was read, groups with all that is in them.
+    /// Skips the value of a field whose tag was just read, including nested groups.
     pub(crate) fn skip(&mut self, wire: u8) -> Result<(), DecodeError> {
         let mut open = 0_usize;
         let mut wire = wire;
@@ -112,14 +112,14 @@ pub(crate) fn put_number(out: &mut Vec<u8>, number: u32, value: u64) {
     put_varint(out, value);
 }
 
-/// Writes a field of what `write` appends: its length is put before it when it is known.
+/// Writes a length-delimited field with the bytes that `write` appends. The length is filled in afterwards.
 pub(crate) fn put_nested<E>(
     out: &mut Vec<u8>,
     number: u32,
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     put_tag(out, number, LENGTH);
-    // Most messages are shorter than 128 bytes: room for one byte of length is left in front of them.
+    // Most messages are shorter than 128 bytes, so reserve one byte for the length.
     let at = out.len();
     out.push(0);
     write(out)?;
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nested_lengths_of_any_size_are_put_before() {
+    fn nested_fields_get_length_prefix_of_any_size() {
         for length in [0, 1, 127, 128, 300, 20_000] {
             let mut out = vec![9];
             put_nested::<()>(&mut out, 3, |out| {
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_fields_are_passed_over() {
+    fn unknown_fields_are_skipped() {
         let mut out = Vec::new();
         put_number(&mut out, 1, u64::MAX);
         put_tag(&mut out, 2, GROUP_START);

@@ -1,6 +1,7 @@
-//! Documents about the API in protobuf: gnostic's messages, which clients read schemas from.
+//! Protobuf encoding of OpenAPI documents as gnostic's messages, from which clients read schemas.
 //!
-//! The documents are the server's own, so what they never hold (headers, examples, forms, OAuth) has no form here.
+//! Only the server's own documents are encoded, so features that they never use (headers, examples, form data, OAuth)
+//! are not supported.
 
 mod v2;
 mod v3;
@@ -13,7 +14,7 @@ pub use self::v2::{OPENAPI_V2_MEDIA_TYPE, openapi_v2};
 pub use self::v3::{OPENAPI_V3_MEDIA_TYPE, openapi_v3};
 use crate::wire::{FIXED64, put_bytes, put_nested, put_number, put_tag};
 
-/// How the value of one key is written.
+/// Encoding of the value of one JSON key.
 enum Form {
     Text,
     Texts,
@@ -27,7 +28,7 @@ enum Form {
     Each(fn(&mut Vec<u8>, &Value)),
 }
 
-/// The fields of one message, and the number of its vendor extensions.
+/// The fields of one message, and the field number of its vendor extensions (0 if it has none).
 struct Message {
     fields: &'static [(&'static str, u32, Form)],
     extensions: u32,
@@ -52,7 +53,7 @@ fn field(out: &mut Vec<u8>, number: u32, value: &Value, form: &Form) {
         }
     };
     match form {
-        // As proto3 has it, a zero is not written.
+        // As in proto3, zero values are not written.
         Form::Text => text(out, number, value),
         Form::Texts => each(out, &|out, item| {
             put_bytes(out, number, item.as_str().unwrap_or_default().as_bytes());
@@ -83,7 +84,7 @@ fn text(out: &mut Vec<u8>, number: u32, value: &Value) {
     }
 }
 
-/// An `Any`: JSON is YAML.
+/// Writes an `Any`, which holds YAML. JSON is valid YAML.
 fn any(out: &mut Vec<u8>, number: u32, value: &Value) {
     nested(out, number, |out| put_bytes(out, 2, format!("{value}\n").as_bytes()));
 }
@@ -99,7 +100,7 @@ fn nested(out: &mut Vec<u8>, number: u32, write: impl FnOnce(&mut Vec<u8>)) {
     }
 }
 
-/// A pair of a name and what `write` makes of the value.
+/// Writes a named entry whose value is the bytes that `write` appends.
 fn pair(out: &mut Vec<u8>, number: u32, name: &str, write: impl FnOnce(&mut Vec<u8>)) {
     nested(out, number, |out| {
         put_bytes(out, 1, name.as_bytes());
@@ -116,7 +117,7 @@ fn extensions(out: &mut Vec<u8>, object: &Map<String, Value>, number: u32) {
     }
 }
 
-/// A map, as a message whose first field is a list of pairs.
+/// Writes a map as a message whose first field is a list of named entries.
 fn named(out: &mut Vec<u8>, value: &Value, write: fn(&mut Vec<u8>, &Value)) {
     for (name, value) in value.as_object().into_iter().flatten() {
         pair(out, 1, name, |out| write(out, value));
@@ -127,7 +128,7 @@ fn named(out: &mut Vec<u8>, value: &Value, write: fn(&mut Vec<u8>, &Value)) {
 mod testing {
     use crate::wire::Reader;
 
-    /// The fields of a message: number and, of those with a length, the bytes.
+    /// Decodes a message into its field numbers and raw values.
     pub fn fields(bytes: &[u8]) -> Vec<(u32, Vec<u8>)> {
         let mut reader = Reader::new(bytes);
         let mut found = Vec::new();

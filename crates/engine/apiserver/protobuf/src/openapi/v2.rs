@@ -1,4 +1,4 @@
-//! The Swagger document: the messages of gnostic's `OpenAPIv2.proto`, which client-go reads schemas from.
+//! OpenAPI v2 (Swagger) as the messages of gnostic's `OpenAPIv2.proto`, from which client-go reads schemas.
 
 use serde_json::Value;
 
@@ -123,7 +123,7 @@ const IN_PATH: Message = Message {
 const RESPONSE: Message = Message {
     fields: &[
         ("description", 1, Form::Text),
-        // It could be the schema of a file instead.
+        // Wrapped in a `oneof`, whose other member is a file schema.
         (
             "schema",
             2,
@@ -187,7 +187,7 @@ const API_KEY: Message = Message {
     extensions: 5,
 };
 
-/// The document of `/openapi/v2` as an `openapi.v2.Document`.
+/// Encodes the `/openapi/v2` document as an `openapi.v2.Document`.
 pub fn openapi_v2(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     message(&mut out, document, &DOCUMENT);
@@ -208,10 +208,10 @@ fn operation(out: &mut Vec<u8>, value: &Value) {
 
 fn responses(out: &mut Vec<u8>, value: &Value) {
     let Some(object) = value.as_object() else { return };
-    for (code, answer) in object.iter().filter(|(code, _)| !code.starts_with("x-")) {
-        pair(out, 1, code, |out| match answer.get("$ref") {
-            None => nested(out, 1, |out| message(out, answer, &RESPONSE)),
-            Some(_) => nested(out, 2, |out| message(out, answer, &REFERENCE)),
+    for (code, response) in object.iter().filter(|(code, _)| !code.starts_with("x-")) {
+        pair(out, 1, code, |out| match response.get("$ref") {
+            None => nested(out, 1, |out| message(out, response, &RESPONSE)),
+            Some(_) => nested(out, 2, |out| message(out, response, &REFERENCE)),
         });
     }
     extensions(out, object, 2);
@@ -239,7 +239,7 @@ fn schema(out: &mut Vec<u8>, value: &Value) {
 
 fn additional_properties(out: &mut Vec<u8>, value: &Value) {
     match value {
-        // A member of a choice is written even if it is false.
+        // A `oneof` member is written even if it is false.
         Value::Bool(allowed) => put_number(out, 2, u64::from(*allowed)),
         value => nested(out, 1, |out| schema(out, value)),
     }
@@ -259,7 +259,7 @@ fn items(out: &mut Vec<u8>, value: &Value) {
     }
 }
 
-/// Of the ways to authenticate the document knows one: a key in a header.
+/// Writes a security definition. The document only uses an API key in a header.
 fn security(out: &mut Vec<u8>, value: &Value) {
     nested(out, 2, |out| message(out, value, &API_KEY));
 }
@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_has_the_numbers_of_gnostic() {
+    fn schema_uses_gnostic_field_numbers() {
         let found = of_schema(&json!({
             "description": "d", "type": "object", "required": ["a"], "minimum": 1.5, "maxItems": 3, "minItems": 0,
             "properties": {"a": {"$ref": "#/definitions/B"}}, "x-kubernetes-list-type": "map",
@@ -302,7 +302,7 @@ mod tests {
     }
 
     #[test]
-    fn choices_say_which() {
+    fn oneof_members_use_their_field_numbers() {
         let found = of_schema(&json!({"additionalProperties": false, "items": {"type": "string"}}));
         assert_eq!(fields(&found[0].1), [(2, vec![0])]);
         assert_eq!(fields(&found[1].1)[0].0, 1);
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_another_type_than_it_should_is_left_out() {
+    fn values_of_wrong_type_are_omitted() {
         let odd = json!({"swagger": 2, "paths": [], "definitions": {"A": 7}, "info": null, "security": [null]});
         assert_eq!(fields(&openapi_v2(&odd)).len(), 4);
     }

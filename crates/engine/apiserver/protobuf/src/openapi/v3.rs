@@ -1,4 +1,4 @@
-//! The documents of `/openapi/v3`: the messages of gnostic's `OpenAPIv3.proto`.
+//! OpenAPI v3 as the messages of gnostic's `OpenAPIv3.proto`.
 
 use serde_json::Value;
 
@@ -192,14 +192,14 @@ const SCHEMA: Message = Message {
     extensions: 36,
 };
 
-/// A document of `/openapi/v3` as an `openapi.v3.Document`.
+/// Encodes an `/openapi/v3` document as an `openapi.v3.Document`.
 pub fn openapi_v3(document: &Value) -> Vec<u8> {
     let mut out = Vec::new();
     message(&mut out, document, &DOCUMENT);
     out
 }
 
-/// A choice between the thing itself and a reference to it.
+/// Writes a `oneof` of an inline value and a reference.
 fn or_reference(out: &mut Vec<u8>, value: &Value, shape: &Message) {
     match value.get("$ref") {
         None => nested(out, 1, |out| message(out, value, shape)),
@@ -233,13 +233,13 @@ fn parameter(out: &mut Vec<u8>, value: &Value) {
 
 fn responses(out: &mut Vec<u8>, value: &Value) {
     let Some(object) = value.as_object() else { return };
-    let answer = |out: &mut Vec<u8>, value: &Value| or_reference(out, value, &RESPONSE);
+    let response = |out: &mut Vec<u8>, value: &Value| or_reference(out, value, &RESPONSE);
     if let Some(default) = object.get("default") {
-        nested(out, 1, |out| answer(out, default));
+        nested(out, 1, |out| response(out, default));
     }
     let is_code = |name: &str| name.len() == 3 && name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'X');
     for (code, value) in object.iter().filter(|(name, _)| is_code(name)) {
-        pair(out, 2, code, |out| answer(out, value));
+        pair(out, 2, code, |out| response(out, value));
     }
     extensions(out, object, 3);
 }
@@ -261,13 +261,13 @@ fn items(out: &mut Vec<u8>, value: &Value) {
 
 fn additional_properties(out: &mut Vec<u8>, value: &Value) {
     match value {
-        // A member of a choice is written even if it is false.
+        // A `oneof` member is written even if it is false.
         Value::Bool(allowed) => put_number(out, 2, u64::from(*allowed)),
         value => nested(out, 1, |out| schema_or_reference(out, value)),
     }
 }
 
-/// Only numbers, flags and texts have a form; of other defaults the message says that there is one.
+/// Writes a default. gnostic supports only numbers, booleans and strings; other defaults become an empty message.
 fn default(out: &mut Vec<u8>, value: &Value) {
     match value {
         Value::Number(number) => {
@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_has_the_numbers_of_gnostic() {
+    fn schema_uses_gnostic_field_numbers() {
         let found = of_schema(&json!({
             "description": "d", "type": "object", "required": ["a"], "nullable": true, "format": "f", "maxItems": 3,
             "properties": {"a": {"allOf": [{"$ref": "#/components/schemas/B"}], "default": {}}},
@@ -304,7 +304,7 @@ mod tests {
         assert_eq!(numbers, [1, 18, 23, 25, 31, 34, 35, 36]);
         let property = fields(&fields(&found[4].1)[0].1);
         assert_eq!(property[0], (1, b"a".to_vec()));
-        // A schema, and in it a reference.
+        // An inline schema that contains a reference.
         let (choice, schema) = fields(&property[1].1).remove(0);
         let schema = fields(&schema);
         assert_eq!((choice, schema[0].0, &schema[1]), (1, 26, &(33, Vec::new())));
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_that_were_chosen_are_written() {
+    fn zero_values_in_oneof_are_written() {
         let default = |value: Value| fields(&of_schema(&json!({ "default": value }))[0].1);
         assert_eq!(default(json!(0)), [(1, vec![0; 8])]);
         assert_eq!(default(json!(false)), [(2, vec![0])]);
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_says_what_it_takes_and_gives() {
+    fn operation_encodes_parameters_body_and_responses() {
         let document = json!({"openapi": "3.0.0", "info": {"title": "t", "version": "v"}, "paths": {"/a": {
             "get": {"operationId": "o", "parameters": [{"name": "p", "in": "query", "schema": {"type": "string"}}],
                 "requestBody": {"content": {"*/*": {"schema": {"$ref": "r"}}}},
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_another_type_than_it_should_is_left_out() {
+    fn values_of_wrong_type_are_omitted() {
         let odd = json!({"openapi": 3, "paths": [], "components": {"schemas": 7}, "info": null, "security": [null]});
         assert_eq!(fields(&openapi_v3(&odd)).len(), 4);
     }

@@ -1,4 +1,4 @@
-//! Bytes that nobody wrote: errors, never panics, never more memory or depth than allowed.
+//! Arbitrary input must cause errors instead of panics, and must stay within the memory and depth limits.
 
 use engenho_protobuf::{DecodeError, Limits, MAGIC, decode, decode_with, encode};
 use proptest::prelude::*;
@@ -28,7 +28,7 @@ fn length_delimited(tag: u8, bytes: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Fields of any number with what a length-delimited field can hold: likely to be taken for messages.
+/// Generates fields with arbitrary numbers and contents, which are likely to parse as messages.
 fn message_like() -> impl Strategy<Value = Vec<u8>> {
     let leaf = prop_oneof![
         (1_u8..16, any::<u64>()).prop_map(|(number, value)| {
@@ -53,7 +53,7 @@ fn message_like() -> impl Strategy<Value = Vec<u8>> {
 
 proptest! {
     #[test]
-    fn any_bytes_are_an_object_or_an_error(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200)) {
         let _ = decode(&bytes, None);
         let _ = decode(&[&MAGIC, bytes.as_slice()].concat(), Some(("v1", "Pod")));
         let _ = decode(&enveloped(("v1", "Pod"), &bytes), None);
@@ -61,7 +61,7 @@ proptest! {
     }
 
     #[test]
-    fn messages_of_any_shape_are_an_object_or_an_error(parts in proptest::collection::vec(message_like(), 0..6)) {
+    fn arbitrary_messages_that_decode_also_encode(parts in proptest::collection::vec(message_like(), 0..6)) {
         let raw = parts.concat();
         for kind in [
             ("v1", "Pod"),
@@ -70,7 +70,7 @@ proptest! {
             ("v1", "List"),
             ("v1", "Service"),
         ] {
-            // What decodes also encodes, unless a time or a number has no text form that fits.
+            // Every value that decodes must also encode.
             if let Ok(value) = decode(&enveloped(kind, &raw), None) {
                 let encoded = encode(&value).map_err(|e| TestCaseError::fail(format!("{value}: {e}")))?;
                 prop_assert_eq!(decode(&encoded, None).map(|v| v["kind"].clone()), Ok(value["kind"].clone()));
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cut_message_is_an_error_or_an_object(cut in 0_usize..400) {
+    fn truncated_message_never_panics(cut in 0_usize..400) {
         let pod = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {"name": "a", "labels": {"b": "c"}, "creationTimestamp": "2026-01-01T00:00:00Z"},
@@ -92,7 +92,7 @@ proptest! {
 
 #[test]
 fn nesting_is_bounded() {
-    // CustomResourceDefinition.spec.versions.schema.openAPIV3Schema, then `not` in `not`.
+    // CustomResourceDefinition.spec.versions.schema.openAPIV3Schema, then nested `not` schemas.
     let mut schema = Vec::new();
     for _ in 0..4000 {
         let mut outer = vec![0xe2, 0x01];
@@ -105,7 +105,7 @@ fn nesting_is_bounded() {
     }
     let bytes = enveloped(("apiextensions.k8s.io/v1", "CustomResourceDefinition"), &raw);
     assert!(matches!(decode(&bytes, None), Err(DecodeError::TooDeep { .. })));
-    // Lists of objects in lists of objects, each with its envelope.
+    // Nested Lists, each in its own envelope.
     let mut list = enveloped(("v1", "List"), &[]);
     for _ in 0..1000 {
         let item = length_delimited(0x12, &length_delimited(0x0a, &list));

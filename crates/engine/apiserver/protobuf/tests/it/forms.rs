@@ -1,6 +1,6 @@
-//! Forms that the vectors don't show: zeros, custom resource definitions, lists, watch frames.
+//! Cases that the test vectors do not cover: zero values, CRDs, lists and watch frames.
 
-use engenho_protobuf::{DecodeError, EncodeError, decode, decode_watch_event, encode, encode_watch_event, knows};
+use engenho_protobuf::{DecodeError, EncodeError, decode, decode_watch_event, encode, encode_watch_event, supports};
 use serde_json::{Value, json};
 
 fn round(value: &Value) -> Value {
@@ -12,7 +12,7 @@ fn zeros_are_written_as_upstream_writes_them() {
     let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "a"}, "data": {"k": "v"}});
     let metadata = [
         b"\x0a\x01a".as_slice(),                       // name
-        b"\x12\0\x1a\0\x22\0\x2a\0\x32\0\x38\0\x42\0", // six empty texts and numbers, and a time that is not set
+        b"\x12\0\x1a\0\x22\0\x2a\0\x32\0\x38\0\x42\0", // six empty strings and numbers, and an unset time
     ]
     .concat();
     let want = [
@@ -28,7 +28,7 @@ fn zeros_are_written_as_upstream_writes_them() {
 }
 
 #[test]
-fn a_deployment_keeps_the_difference_of_absent_and_zero() {
+fn deployment_round_trip_distinguishes_absent_from_zero() {
     let value = json!({
         "apiVersion": "apps/v1", "kind": "Deployment",
         "metadata": {"name": "web", "generation": 3},
@@ -65,7 +65,7 @@ fn a_service_without_target_port_has_none_after_decoding() {
 }
 
 #[test]
-fn schemas_of_custom_resource_definitions_keep_their_forms() {
+fn crd_schemas_round_trip() {
     let schema = json!({
         "type": "object",
         "$schema": "s",
@@ -100,7 +100,7 @@ fn schemas_of_custom_resource_definitions_keep_their_forms() {
 }
 
 #[test]
-fn lists_statuses_options_and_metadata_have_a_form() {
+fn lists_statuses_options_and_metadata_round_trip() {
     for value in [
         json!({"apiVersion": "v1", "kind": "SecretList", "metadata": {"resourceVersion": "7", "continue": "x"},
             "items": [{"metadata": {"name": "a"}, "data": {"k": "AAEC", "e": ""}, "type": "Opaque"}]}),
@@ -130,16 +130,16 @@ fn objects_in_a_raw_extension_are_read_from_their_envelope() {
 }
 
 #[test]
-fn what_has_no_form_is_refused() {
+fn unknown_kinds_and_wrong_types_are_rejected() {
     let refused = |value: Value| encode(&value).unwrap_err().to_string();
-    assert!(!knows("example.com/v1", "Widget"));
+    assert!(!supports("example.com/v1", "Widget"));
     assert!(refused(json!({"apiVersion": "example.com/v1", "kind": "Widget"})).contains("Widget"));
     assert_eq!(encode(&json!({})), Err(EncodeError::NoKind));
     let pod = |containers: Value| json!({"apiVersion": "v1", "kind": "Pod", "spec": {"containers": containers}});
     assert_eq!(refused(pod(json!(7))), "spec.containers: expected a list, found 7");
     assert_eq!(
         refused(pod(json!([{"name": {}}]))),
-        "spec.containers.0.name: expected text, found {}"
+        "spec.containers.0.name: expected a string, found {}"
     );
     assert_eq!(decode(b"{}", None), Err(DecodeError::NoMagic));
     assert_eq!(decode(b"k8s\0", None), Err(DecodeError::NoKind));

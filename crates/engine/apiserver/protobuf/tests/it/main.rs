@@ -1,4 +1,4 @@
-//! The codec against Kubernetes' own vectors, and against bytes that nobody wrote.
+//! Tests of the protobuf codec against Kubernetes' test vectors and against arbitrary input.
 
 mod arbitrary;
 mod forms;

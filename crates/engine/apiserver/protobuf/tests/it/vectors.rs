@@ -1,15 +1,16 @@
-//! One filled object of each kind as JSON and as protobuf: both directions must agree with upstream to the byte.
+//! Upstream's test vectors: one fully populated object per kind, as JSON and as protobuf. Both directions must match
+//! byte for byte.
 
 use std::fs;
 use std::path::Path;
 
 use serde_json::Value;
 
-/// Kinds whose bytes can differ although they mean the same, with the reason.
-const ENCODED_OTHERWISE: [(&str, &str); 0] = [];
+/// Kinds whose encoding may differ from upstream's while being equivalent, with the reason.
+const ENCODED_DIFFERENTLY: [(&str, &str); 0] = [];
 
 #[test]
-fn vectors_of_upstream_are_met() {
+fn codec_matches_upstream_vectors() {
     let folder = Path::new("../../../../../shared/k8s-1.34/wire");
     if !folder.is_dir() {
         println!("skipped: there are no vectors at {}", folder.display());
@@ -24,18 +25,18 @@ fn vectors_of_upstream_are_met() {
         let bytes = fs::read(&path).unwrap();
         let json: Value = serde_json::from_slice(&fs::read(path.with_extension("json")).unwrap()).unwrap();
         let text = |member: &str| json[member].as_str().unwrap_or_default();
-        if !engenho_protobuf::knows(text("apiVersion"), text("kind")) {
+        if !engenho_protobuf::supports(text("apiVersion"), text("kind")) {
             unknown.push(name);
             continue;
         }
         match engenho_protobuf::decode(&bytes, None) {
             Ok(decoded) if decoded == json => {}
-            Ok(decoded) => faults.push(format!("{name} decodes otherwise: {}", difference(&json, &decoded))),
+            Ok(decoded) => faults.push(format!("{name} decodes differently: {}", difference(&json, &decoded))),
             Err(error) => faults.push(format!("{name} doesn't decode: {error}")),
         }
         match engenho_protobuf::encode(&json) {
             Ok(encoded) if encoded == bytes => {}
-            Ok(encoded) if ENCODED_OTHERWISE.iter().any(|(kind, _)| *kind == name) => {
+            Ok(encoded) if ENCODED_DIFFERENTLY.iter().any(|(kind, _)| *kind == name) => {
                 assert_eq!(engenho_protobuf::decode(&encoded, None).as_ref(), Ok(&json), "{name}");
             }
             Ok(encoded) => {
@@ -45,7 +46,7 @@ fn vectors_of_upstream_are_met() {
                     String::from_utf8_lossy(&bytes[from..(at + 24).min(bytes.len())]).into_owned()
                 };
                 faults.push(format!(
-                    "{name} encodes otherwise at byte {at}: {:?}, wanted {:?}",
+                    "{name} encodes differently at byte {at}: {:?}, wanted {:?}",
                     near(&encoded),
                     near(&bytes)
                 ));
@@ -57,14 +58,14 @@ fn vectors_of_upstream_are_met() {
     println!("{met} kinds; not served: {}", unknown.join(" "));
     assert!(faults.is_empty(), "{} faults:\n{}", faults.len(), faults.join("\n"));
     assert!(met > 80, "only {met} kinds have vectors");
-    // What isn't served has no table; nothing that is may be among it.
+    // Kinds that are not served have no table entry. Check that no served kind is among them.
     for name in &unknown {
         let version = name.rsplit('.').nth(1).unwrap_or_default();
         let old = version.contains("alpha") || version.contains("beta");
         let other = ["admission.k8s.io.", "apidiscovery.k8s.io."]
             .iter()
             .any(|g| name.starts_with(g));
-        // Its JSON names no kind: it is only ever a frame of a stream.
+        // Its JSON has no kind, because it only occurs as a frame of a watch stream.
         let internal = ["core.v1.WatchEvent"].contains(&name.as_str());
         assert!(old || other || internal, "{name} has no messages");
     }
