@@ -1,4 +1,4 @@
-//! Nodes to values: aliases are followed, maps merged, duplicate keys told.
+//! Construction of values from YAML nodes: expands aliases, applies merge keys and reports duplicate keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,33 +7,34 @@ use crate::document::{Content, DEPTH_MAX, Document, NodeId};
 use crate::key::{self, Key};
 use crate::resolve::{self, Scalar};
 
-/// Text that aliases repeat: several times the largest object that the store takes.
+/// Maximum bytes of scalars that aliases may expand to: several times the largest object that the store accepts.
 const ALIASED_BYTES_MAX: usize = 16 << 20;
 
-/// Maps of one document, aliased ones included. Each takes about 640 bytes, so this is near the bound on decoded JSON.
+/// Maximum number of maps in a document, including aliased ones. Each takes about 640 bytes, so this is close to the
+/// memory limit for decoded JSON.
 const MAPS_MAX: usize = 100_000;
 
-/// Duplicate keys that are told.
+/// Maximum number of duplicate keys reported.
 const DUPLICATES_MAX: usize = 1000;
 
-/// Below so many values nearly all of them may come from aliases, above the second bound few.
+/// Range of value counts over which the allowed share of aliased values falls from 99% to 10%.
 const RATIO_RANGE: (f64, f64) = (400_000.0, 4_000_000.0);
 
-/// A value of YAML.
+/// A YAML value.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Native {
+pub(crate) enum YamlValue {
     Null,
     Bool(bool),
     Int(i64),
     Uint(u64),
     Float(f64),
     Text(String),
-    List(Vec<Native>),
-    Map(BTreeMap<Key, Native>),
+    List(Vec<YamlValue>),
+    Map(BTreeMap<Key, YamlValue>),
 }
 
-/// The value of a document, and texts about its duplicate keys.
-pub(crate) fn construct(document: &Document) -> Result<(Native, Vec<String>), Error> {
+/// Returns the value of a document, and messages for its duplicate keys.
+pub(crate) fn construct(document: &Document) -> Result<(YamlValue, Vec<String>), Error> {
     let mut constructor = Constructor {
         document,
         following: BTreeSet::new(),
@@ -46,14 +47,14 @@ pub(crate) fn construct(document: &Document) -> Result<(Native, Vec<String>), Er
     };
     let value = match document.root() {
         Some(root) => constructor.value(root)?,
-        None => Native::Null,
+        None => YamlValue::Null,
     };
     Ok((value, constructor.duplicates))
 }
 
 struct Constructor<'a> {
     document: &'a Document,
-    /// Aliases on the way to the current node.
+    /// Aliases currently being expanded, for cycle detection.
     following: BTreeSet<NodeId>,
     duplicates: Vec<String>,
     depth: usize,
@@ -64,7 +65,7 @@ struct Constructor<'a> {
 }
 
 impl Constructor<'_> {
-    fn value(&mut self, id: NodeId) -> Result<Native, Error> {
+    fn value(&mut self, id: NodeId) -> Result<YamlValue, Error> {
         let document = self.document;
         self.count()?;
         match &document.node(id).content {
@@ -72,7 +73,7 @@ impl Constructor<'_> {
             Content::Alias { name, target } => self.follow(id, name, |this| this.value(*target)),
             Content::List(children) => self.nest(|this| {
                 let items: Result<_, _> = children.iter().map(|child| this.item(*child)).collect();
-                items.map(Native::List)
+                items.map(YamlValue::List)
             }),
             Content::Map(children) => {
                 if !children.is_empty() {
@@ -80,15 +81,16 @@ impl Constructor<'_> {
                 }
                 let mut map = BTreeMap::new();
                 self.fill(children, &mut map)?;
-                Ok(Native::Map(map))
+                Ok(YamlValue::Map(map))
             }
         }
     }
 
-    /// A list item. An empty map counts here: it is usually a struct that gets its required fields.
-    fn item(&mut self, id: NodeId) -> Result<Native, Error> {
+    /// Constructs a list item. An empty map counts towards [`MAPS_MAX`] here, because it is usually a struct whose
+    /// required fields are added later.
+    fn item(&mut self, id: NodeId) -> Result<YamlValue, Error> {
         let item = self.value(id)?;
-        if matches!(&item, Native::Map(map) if map.is_empty()) {
+        if matches!(&item, YamlValue::Map(map) if map.is_empty()) {
             self.count_map()?;
         }
         Ok(item)
@@ -97,7 +99,7 @@ impl Constructor<'_> {
     fn count_map(&mut self) -> Result<(), Error> {
         self.maps += 1;
         if self.maps > MAPS_MAX {
-            return Err(Error::Meaning(format!("document contains more than {MAPS_MAX} maps")));
+            return Err(Error::Invalid(format!("document contains more than {MAPS_MAX} maps")));
         }
         Ok(())
     }
@@ -116,7 +118,7 @@ impl Constructor<'_> {
 
     fn nest<T>(&mut self, inner: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {
         if self.depth >= DEPTH_MAX {
-            return Err(Error::Meaning(format!("exceeded max depth of {DEPTH_MAX}")));
+            return Err(Error::Invalid(format!("exceeded max depth of {DEPTH_MAX}")));
         }
         self.depth += 1;
         let found = inner(self);
@@ -131,14 +133,14 @@ impl Constructor<'_> {
         inner: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         if !self.following.insert(alias) {
-            return Err(Error::Meaning(format!("anchor '{name}' value contains itself")));
+            return Err(Error::Invalid(format!("anchor '{name}' value contains itself")));
         }
         let found = inner(self);
         self.following.remove(&alias);
         found
     }
 
-    fn scalar(&mut self, tag: Option<&str>, text: &str, plain: bool) -> Result<Native, Error> {
+    fn scalar(&mut self, tag: Option<&str>, text: &str, plain: bool) -> Result<YamlValue, Error> {
         if !self.following.is_empty() {
             self.aliased_bytes += text.len();
             if self.aliased_bytes > ALIASED_BYTES_MAX {
@@ -151,17 +153,17 @@ impl Constructor<'_> {
             None => Scalar::Text(text.to_owned()),
         };
         Ok(match value {
-            Scalar::Null => Native::Null,
-            Scalar::Bool(value) => Native::Bool(value),
-            Scalar::Int(value) => Native::Int(value),
-            Scalar::Uint(value) => Native::Uint(value),
-            Scalar::Float(value) => Native::Float(value),
-            Scalar::Text(text) => Native::Text(text),
+            Scalar::Null => YamlValue::Null,
+            Scalar::Bool(value) => YamlValue::Bool(value),
+            Scalar::Int(value) => YamlValue::Int(value),
+            Scalar::Uint(value) => YamlValue::Uint(value),
+            Scalar::Float(value) => YamlValue::Float(value),
+            Scalar::Text(text) => YamlValue::Text(text),
         })
     }
 
-    /// Adds the entries of a map node to `map`. What comes later wins, merged entries too.
-    fn fill(&mut self, children: &[NodeId], map: &mut BTreeMap<Key, Native>) -> Result<(), Error> {
+    /// Adds the entries of a map node to `map`. Later entries win, including merged ones.
+    fn fill(&mut self, children: &[NodeId], map: &mut BTreeMap<Key, YamlValue>) -> Result<(), Error> {
         self.nest(|this| {
             for pair in children.chunks_exact(2) {
                 let (key, value) = (pair[0], pair[1]);
@@ -169,8 +171,8 @@ impl Constructor<'_> {
                     this.merge(value, map)?;
                     continue;
                 }
-                let key = Key::from_native(this.value(key)?)
-                    .map_err(|value| Error::Meaning(format!("invalid map key: {}", key::show(&value))))?;
+                let key = Key::from_yaml(this.value(key)?)
+                    .map_err(|value| Error::Invalid(format!("invalid map key: {}", key::show(&value))))?;
                 let line = this.document.node(value).line;
                 let value = this.value(value)?;
                 if map.contains_key(&key) && this.duplicates.len() < DUPLICATES_MAX {
@@ -193,19 +195,19 @@ impl Constructor<'_> {
         }
     }
 
-    fn merge(&mut self, from: NodeId, map: &mut BTreeMap<Key, Native>) -> Result<(), Error> {
+    fn merge(&mut self, from: NodeId, map: &mut BTreeMap<Key, YamlValue>) -> Result<(), Error> {
         match &self.document.node(from).content {
-            // What is named first wins.
+            // In a list of maps to merge, the first one wins.
             Content::List(children) => children.iter().rev().try_for_each(|child| self.merge_one(*child, map)),
             _ => self.merge_one(from, map),
         }
     }
 
-    fn merge_one(&mut self, from: NodeId, map: &mut BTreeMap<Key, Native>) -> Result<(), Error> {
+    fn merge_one(&mut self, from: NodeId, map: &mut BTreeMap<Key, YamlValue>) -> Result<(), Error> {
         let document = self.document;
         let no_map = || {
             let problem = "map merge requires map or sequence of maps as the value";
-            Err(Error::Meaning(problem.to_owned()))
+            Err(Error::Invalid(problem.to_owned()))
         };
         match &document.node(from).content {
             Content::Map(children) => {
@@ -228,5 +230,5 @@ impl Constructor<'_> {
 }
 
 fn excessive_aliasing() -> Error {
-    Error::Meaning("document contains excessive aliasing".to_owned())
+    Error::Invalid("document contains excessive aliasing".to_owned())
 }

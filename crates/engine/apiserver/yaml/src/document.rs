@@ -1,4 +1,4 @@
-//! Events of the parser to a tree of nodes, within bounds.
+//! Composition of parser events into a node tree, with limits on size and depth.
 
 use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -7,37 +7,37 @@ use libyaml_safer::{Error as ParserError, ErrorKind, Event, EventData, Parser, S
 
 use crate::Error;
 
-/// Nodes of one document: more than the largest object that the store takes can have.
+/// Maximum number of nodes in a document: more than the largest object that the store accepts can have.
 const NODES_MAX: usize = 1 << 20;
 
-/// Nested lists and maps, as in bodies of JSON.
+/// Maximum nesting of lists and maps, the same as for JSON bodies.
 pub(crate) const DEPTH_MAX: usize = 100;
 
-/// Directives before a document. The parser compares each with all others.
+/// Maximum number of directives before a document. The parser's work is quadratic in their number.
 const DIRECTIVES_MAX: usize = 100;
 
-/// The place of a node in its document.
+/// Index of a node in its document.
 pub(crate) type NodeId = u32;
 
-/// One node.
+/// A YAML node.
 #[derive(Debug)]
 pub(crate) struct Node {
-    /// The line where it starts, from 0.
+    /// Line on which the node starts, from 0.
     pub line: u64,
     pub content: Content,
 }
 
-/// What a node is.
+/// Kind and content of a node.
 #[derive(Debug)]
 pub(crate) enum Content {
     Scalar {
         tag: Option<Box<str>>,
         text: Box<str>,
-        /// Plain, so that its text says its type.
+        /// True for an unquoted scalar, whose type is resolved from its text.
         plain: bool,
     },
     List(Vec<NodeId>),
-    /// Keys and values in turn.
+    /// Alternating keys and values.
     Map(Vec<NodeId>),
     Alias {
         name: Box<str>,
@@ -45,7 +45,7 @@ pub(crate) enum Content {
     },
 }
 
-/// The first document of a text.
+/// The first document of the input.
 #[derive(Debug, Default)]
 pub(crate) struct Document {
     nodes: Vec<Node>,
@@ -53,7 +53,7 @@ pub(crate) struct Document {
 }
 
 impl Document {
-    /// The outermost node, unless the text is empty.
+    /// Returns the root node, or `None` for empty input.
     pub fn root(&self) -> Option<NodeId> {
         self.root
     }
@@ -65,20 +65,20 @@ impl Document {
 
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// Reads the first document.
+/// Parses the first document.
 pub(crate) fn parse(bytes: &[u8]) -> Result<Document, Error> {
     let text = std::str::from_utf8(bytes).map_err(|error| no_utf8(bytes, &error))?;
     if begins_with_directives(text) && text.matches("%TAG").nth(DIRECTIVES_MAX).is_some() {
         let problem = format!("document has more than {DIRECTIVES_MAX} directives");
-        return Err(Error::Meaning(problem));
+        return Err(Error::Invalid(problem));
     }
-    // The line where the scanner is at the end of the text.
+    // The scanner's line at the end of the input.
     let last = bytes.iter().filter(|byte| **byte == b'\n').count() as u64;
-    // Some malformed texts (a backslash or an indented block as the last byte) make the parser panic; they don't when a
-    // line break follows. For the rest there is the net below: a bug of the parser is the client's error, not ours.
+    // Some malformed inputs (ending in a backslash or an indented block) make the parser panic unless a line break
+    // follows, so append one. Any other parser panic is caught below and reported as a syntax error.
     let ended = bytes.last().is_none_or(|last| *last == b'\n');
     let mut text = Vec::with_capacity(bytes.len() + BYTE_ORDER_MARK.len() + 1);
-    // The parser takes the first byte of a mark for one, whatever character it begins.
+    // The parser mistakes any leading 0xEF byte for a byte order mark, so prepend a real one.
     if bytes.first() == BYTE_ORDER_MARK.first() && !bytes.starts_with(BYTE_ORDER_MARK) {
         text.extend_from_slice(BYTE_ORDER_MARK);
     }
@@ -86,12 +86,12 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, Error> {
     if !ended {
         text.push(b'\n');
     }
-    let mut reader = Reader {
+    let mut reader = Composer {
         document: Document::default(),
         open: Vec::new(),
         anchors: HashMap::new(),
         last,
-        unended: !ended && last_line_has_content(bytes),
+        unterminated: !ended && last_line_has_content(bytes),
     };
     catch_unwind(AssertUnwindSafe(|| reader.read(&text))).unwrap_or_else(|_| {
         Err(Error::Syntax {
@@ -102,7 +102,7 @@ pub(crate) fn parse(bytes: &[u8]) -> Result<Document, Error> {
     Ok(reader.document)
 }
 
-/// Whether the first that isn't a comment is a directive.
+/// Returns whether the first token after any comments is a directive.
 fn begins_with_directives(text: &str) -> bool {
     let mut rest = text;
     loop {
@@ -123,24 +123,24 @@ fn last_line_has_content(bytes: &[u8]) -> bool {
     !last.iter().all(|byte| matches!(byte, b' ' | b'\t' | b'\r'))
 }
 
-/// A list or a map whose end wasn't read yet.
-struct Open {
+/// A list or map whose end has not been parsed yet.
+struct OpenCollection {
     id: NodeId,
     is_map: bool,
     children: Vec<NodeId>,
 }
 
-struct Reader {
+struct Composer {
     document: Document,
-    open: Vec<Open>,
+    open: Vec<OpenCollection>,
     anchors: HashMap<String, NodeId>,
     /// The last line, from 0.
     last: u64,
-    /// The last line has content and no line break.
-    unended: bool,
+    /// True if the last line has content but no line break.
+    unterminated: bool,
 }
 
-impl Reader {
+impl Composer {
     fn read(&mut self, text: &[u8]) -> Result<(), Error> {
         let mut parser = Parser::new();
         let mut input = text;
@@ -160,7 +160,7 @@ impl Reader {
         match event.data {
             EventData::Alias { anchor } => {
                 let Some(target) = self.anchors.get(&anchor).copied() else {
-                    return Err(Error::Meaning(format!("unknown anchor '{anchor}' referenced")));
+                    return Err(Error::Invalid(format!("unknown anchor '{anchor}' referenced")));
                 };
                 let name = anchor.into_boxed_str();
                 self.add(line, Content::Alias { name, target }, None)?;
@@ -174,7 +174,7 @@ impl Reader {
                 ..
             } => {
                 let block = matches!(style, ScalarStyle::Literal | ScalarStyle::Folded);
-                if block && self.unended && event.end_mark.line > self.last && value.ends_with('\n') {
+                if block && self.unterminated && event.end_mark.line > self.last && value.ends_with('\n') {
                     value.pop();
                 }
                 let content = Content::Scalar {
@@ -202,11 +202,11 @@ impl Reader {
 
     fn begin(&mut self, line: u64, content: Content, anchor: Option<String>) -> Result<(), Error> {
         if self.open.len() >= DEPTH_MAX {
-            return Err(Error::Meaning(format!("exceeded max depth of {DEPTH_MAX}")));
+            return Err(Error::Invalid(format!("exceeded max depth of {DEPTH_MAX}")));
         }
         let is_map = matches!(content, Content::Map(_));
         let id = self.add(line, content, anchor)?;
-        self.open.push(Open {
+        self.open.push(OpenCollection {
             id,
             is_map,
             children: Vec::new(),
@@ -217,7 +217,7 @@ impl Reader {
     fn add(&mut self, line: u64, content: Content, anchor: Option<String>) -> Result<NodeId, Error> {
         let nodes = &mut self.document.nodes;
         if nodes.len() >= NODES_MAX {
-            return Err(Error::Meaning(format!("document contains more than {NODES_MAX} nodes")));
+            return Err(Error::Invalid(format!("document contains more than {NODES_MAX} nodes")));
         }
         let id = nodes.len() as NodeId;
         nodes.push(Node { line, content });
@@ -232,8 +232,8 @@ impl Reader {
     }
 }
 
-/// The parser's error with the line that go-yaml tells: the scanner's lines count from 1 and the parser's from 0, and
-/// the first line isn't told. The scanner doesn't get beyond the `last` line of what the client sent.
+/// Converts a parser error, with the line number that go-yaml reports: scanner errors count lines from 1, parser errors
+/// from 0, and the first line is not reported. Scanner errors are clamped to the `last` line of the client's input.
 fn syntax(error: &ParserError, last: u64) -> Error {
     let scanner = error.kind() == ErrorKind::Scanner;
     let problem_line = error

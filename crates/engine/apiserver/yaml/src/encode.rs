@@ -1,4 +1,4 @@
-//! Values of JSON to YAML, as go-yaml's second version writes it.
+//! Encoding of JSON values as YAML, matching go-yaml v2.
 
 use std::fmt::Write as _;
 
@@ -9,7 +9,7 @@ use crate::number::{format_float, is_sexagesimal, whole};
 use crate::order;
 use crate::resolve::{self, Kind};
 
-/// Writes a value as one document: blocks, keys in their natural order, long texts folded at 80 columns.
+/// Encodes a value as one document: block style, keys in natural order, long strings folded at 80 columns.
 pub fn encode(value: &Value) -> String {
     let mut bytes = Vec::new();
     let written = write(value, &mut bytes)
@@ -17,13 +17,14 @@ pub fn encode(value: &Value) -> String {
         .and_then(|()| String::from_utf8(bytes).ok());
     match written {
         Some(mut text) => {
-            // The end of a document is marked after a text whose last line breaks count; the reference doesn't.
+            // The emitter adds a document end marker after a string with significant trailing line breaks; go-yaml does
+            // not.
             if text.ends_with("\n...\n") {
                 text.truncate(text.len() - "...\n".len());
             }
             escape_astral(text)
         }
-        // Not reached with values of JSON; what is JSON is YAML too.
+        // Unreachable for JSON values. JSON is valid YAML in any case.
         None => format!("{value}\n"),
     }
 }
@@ -55,7 +56,7 @@ fn node(emitter: &mut Emitter<'_>, value: &Value) -> Result<(), Error> {
             emitter.emit(Event::mapping_start(None, None, true, MappingStyle::Block))?;
             for (key, value) in order::sorted(map.iter().collect()) {
                 match key.as_str() {
-                    // Plain, it would be read as the key that merges.
+                    // Unquoted, this would be read as a merge key.
                     "<<" => scalar(emitter, key, ScalarStyle::DoubleQuoted)?,
                     _ => text(emitter, key)?,
                 }
@@ -76,7 +77,7 @@ fn text(emitter: &mut Emitter<'_>, text: &str) -> Result<(), Error> {
     } else if text.contains('\n') {
         ScalarStyle::Literal
     } else if resolve::plain(text).0 == Kind::Str && !is_sexagesimal(text) {
-        // Where it can't be plain the emitter takes single quotes.
+        // The emitter falls back to single quotes if the plain style is not possible.
         ScalarStyle::Plain
     } else {
         ScalarStyle::DoubleQuoted
@@ -84,7 +85,7 @@ fn text(emitter: &mut Emitter<'_>, text: &str) -> Result<(), Error> {
     scalar(emitter, text, style)
 }
 
-/// A number as it is after it was JSON: without a fraction it is an integer as long as 64 bits hold it.
+/// Formats a number as after a JSON round trip: a whole number becomes an integer if it fits 64 bits.
 fn number(number: &Number) -> String {
     if number.is_f64()
         && let Some(value) = number.as_f64()
@@ -107,7 +108,8 @@ fn has_astral(text: &str) -> bool {
     text.chars().any(is_astral)
 }
 
-/// go-yaml takes characters beyond the basic plane for unprintable. They are in double quotes only.
+/// Escapes characters outside the Basic Multilingual Plane, which go-yaml treats as unprintable. They only occur in
+/// double-quoted strings.
 fn escape_astral(text: String) -> String {
     if !has_astral(&text) {
         return text;

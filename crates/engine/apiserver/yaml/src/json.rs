@@ -1,46 +1,42 @@
-//! Values of YAML to values of JSON.
+//! Conversion of YAML values to JSON values.
 
 use serde_json::{Map, Number, Value};
 
 use crate::Error;
-use crate::construct::Native;
+use crate::construct::YamlValue;
 use crate::key::{self, Key};
 use crate::number::{format_float, whole};
 
-/// The value that JSON has for a value of YAML.
-pub(crate) fn from_native(value: Native) -> Result<Value, Error> {
+/// Converts a YAML value to JSON.
+pub(crate) fn from_yaml(value: YamlValue) -> Result<Value, Error> {
     Ok(match value {
-        Native::Null => Value::Null,
-        Native::Bool(value) => value.into(),
-        Native::Int(value) => value.into(),
-        Native::Uint(value) => value.into(),
-        Native::Float(value) => from_float(value)?,
-        Native::Text(text) => text.into(),
-        Native::List(items) => items
-            .into_iter()
-            .map(from_native)
-            .collect::<Result<Vec<_>, _>>()?
-            .into(),
-        Native::Map(entries) => {
+        YamlValue::Null => Value::Null,
+        YamlValue::Bool(value) => value.into(),
+        YamlValue::Int(value) => value.into(),
+        YamlValue::Uint(value) => value.into(),
+        YamlValue::Float(value) => from_float(value)?,
+        YamlValue::Text(text) => text.into(),
+        YamlValue::List(items) => items.into_iter().map(from_yaml).collect::<Result<Vec<_>, _>>()?.into(),
+        YamlValue::Map(entries) => {
             let mut map = Map::new();
             for (key, value) in entries {
                 let key = match key {
                     Key::Text(text) => text,
                     Key::Int(value) => value.to_string(),
                     Key::Bool(value) => value.to_string(),
-                    // Keys have the precision of 32 bits.
+                    // Float keys are formatted with 32-bit precision.
                     Key::Float(bits) => format_float(&format!("{:e}", f64::from_bits(bits) as f32)),
                     Key::Null => return Err(unsupported("%!s(<nil>)", &key, &value)),
                     Key::Uint(_) => return Err(unsupported("uint64", &key, &value)),
                 };
-                map.insert(key, from_native(value)?);
+                map.insert(key, from_yaml(value)?);
             }
             Value::Object(map)
         }
     })
 }
 
-fn unsupported(kind: &'static str, key: &Key, value: &Native) -> Error {
+fn unsupported(kind: &'static str, key: &Key, value: &YamlValue) -> Error {
     Error::Key {
         kind,
         key: key.show(),
@@ -48,7 +44,7 @@ fn unsupported(kind: &'static str, key: &Key, value: &Native) -> Error {
     }
 }
 
-/// A number; one without a fraction is an integer if it fits, since JSON writes both alike.
+/// Converts a float. A whole number becomes an integer if it fits, because JSON writes both alike.
 fn from_float(value: f64) -> Result<Value, Error> {
     if let Some(text) = whole(value) {
         if let Ok(integer) = text.parse::<i64>() {

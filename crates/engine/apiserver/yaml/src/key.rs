@@ -1,13 +1,13 @@
-//! Keys of maps, and values as Go's `%#v` shows them in messages.
+//! Map keys, and formatting of values like Go's `%#v` for error messages.
 
 use std::fmt::Write as _;
 
 use engenho_apimachinery::quote::go_quoted;
 
-use crate::construct::Native;
+use crate::construct::YamlValue;
 use crate::number::format_float;
 
-/// A key: texts and numbers that look alike are different keys.
+/// A map key. A string and a number with the same spelling are different keys.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Key {
     Null,
@@ -20,20 +20,20 @@ pub(crate) enum Key {
 }
 
 impl Key {
-    /// The key that a value is; lists and maps are none.
-    pub fn from_native(value: Native) -> Result<Self, Native> {
+    /// Converts a value to a key. Lists and maps cannot be keys and are returned as the error.
+    pub fn from_yaml(value: YamlValue) -> Result<Self, YamlValue> {
         Ok(match value {
-            Native::Null => Self::Null,
-            Native::Bool(value) => Self::Bool(value),
-            Native::Int(value) => Self::Int(value),
-            Native::Uint(value) => Self::Uint(value),
-            Native::Float(value) => Self::Float(value.to_bits()),
-            Native::Text(text) => Self::Text(text),
-            Native::List(_) | Native::Map(_) => return Err(value),
+            YamlValue::Null => Self::Null,
+            YamlValue::Bool(value) => Self::Bool(value),
+            YamlValue::Int(value) => Self::Int(value),
+            YamlValue::Uint(value) => Self::Uint(value),
+            YamlValue::Float(value) => Self::Float(value.to_bits()),
+            YamlValue::Text(text) => Self::Text(text),
+            YamlValue::List(_) | YamlValue::Map(_) => return Err(value),
         })
     }
 
-    /// The key as messages show it.
+    /// Formats the key for an error message.
     pub fn show(&self) -> String {
         let mut out = String::new();
         self.write(&mut out, false);
@@ -52,8 +52,8 @@ impl Key {
     }
 }
 
-/// A value as messages show it.
-pub(crate) fn show(value: &Native) -> String {
+/// Formats a value for an error message.
+pub(crate) fn show(value: &YamlValue) -> String {
     let mut out = String::new();
     write_value(&mut out, value, false);
     out
@@ -73,15 +73,15 @@ fn float(value: f64) -> String {
     }
 }
 
-fn write_value(out: &mut String, value: &Native, nested: bool) {
+fn write_value(out: &mut String, value: &YamlValue, nested: bool) {
     let _ = match value {
-        Native::Null => out.write_str(null(nested)),
-        Native::Bool(value) => write!(out, "{value}"),
-        Native::Int(value) => write!(out, "{value}"),
-        Native::Uint(value) => write!(out, "{value:#x}"),
-        Native::Float(value) => out.write_str(&float(*value)),
-        Native::Text(text) => out.write_str(&go_quoted(text)),
-        Native::List(items) => {
+        YamlValue::Null => out.write_str(null(nested)),
+        YamlValue::Bool(value) => write!(out, "{value}"),
+        YamlValue::Int(value) => write!(out, "{value}"),
+        YamlValue::Uint(value) => write!(out, "{value:#x}"),
+        YamlValue::Float(value) => out.write_str(&float(*value)),
+        YamlValue::Text(text) => out.write_str(&go_quoted(text)),
+        YamlValue::List(items) => {
             out.push_str("[]interface {}{");
             for (at, item) in items.iter().enumerate() {
                 out.push_str(if at > 0 { ", " } else { "" });
@@ -89,7 +89,7 @@ fn write_value(out: &mut String, value: &Native, nested: bool) {
             }
             out.write_char('}')
         }
-        Native::Map(entries) => {
+        YamlValue::Map(entries) => {
             out.push_str("map[interface {}]interface {}{");
             for (at, (key, value)) in entries.iter().enumerate() {
                 out.push_str(if at > 0 { ", " } else { "" });

@@ -1,5 +1,5 @@
-//! YAML as clients of Kubernetes write it and servers answer it: YAML 1.1 read as go-yaml's second version does, and
-//! turned into JSON as `sigs.k8s.io/yaml` does.
+//! YAML decoding and encoding as in Kubernetes: YAML 1.1 as go-yaml v2 reads and writes it, converted to and from JSON
+//! as `sigs.k8s.io/yaml` does.
 
 mod construct;
 mod document;
@@ -15,55 +15,56 @@ use serde_json::Value;
 
 pub use encode::encode;
 
-/// What both sides put before a list of duplicate keys.
+/// Prefix of the error that lists duplicate keys.
 const UNMARSHAL_ERRORS: &str = "yaml: unmarshal errors:";
 
-/// Why bytes are no YAML, or none that JSON can say. The texts are those that clients of the reference server see.
+/// Error for input that is not valid YAML or has no JSON equivalent. The messages match kube-apiserver's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// The text breaks a rule of the syntax.
+    /// A syntax error.
     #[error("yaml: {}{problem}", .line.map(|line| format!("line {line}: ")).unwrap_or_default())]
     Syntax {
-        /// The line to tell, if any.
+        /// Line number to report, if any.
         line: Option<u64>,
-        /// What is wrong.
+        /// The parser's message.
         problem: String,
     },
-    /// The document is well formed and has no meaning: an unknown anchor, a text that isn't the number its tag says.
+    /// The document is well-formed but invalid, for example because of an unknown anchor, a scalar that does not match
+    /// its tag, or an exceeded limit.
     #[error("yaml: {0}")]
-    Meaning(String),
-    /// A key that no JSON object has.
+    Invalid(String),
+    /// A map key whose type JSON does not support.
     #[error("unsupported map key of type: {kind}, key: {key}, value: {value}")]
     Key {
-        /// The type of the key.
+        /// Go type of the key.
         kind: &'static str,
         /// The key.
         key: String,
-        /// Its value.
+        /// The key's value.
         value: String,
     },
-    /// A number that JSON doesn't have.
+    /// NaN or infinity, which JSON does not support.
     #[error("json: unsupported value: {0}")]
     Number(&'static str),
 }
 
-/// A document that was read.
+/// A decoded document.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Decoded {
-    /// The value, with the last of each duplicate key.
+    /// The value. For duplicate keys, the last one wins.
     pub value: Value,
-    /// Texts about keys that were given more than once, in document order.
+    /// One message for each duplicate key, in document order.
     pub duplicates: Vec<String>,
 }
 
 impl Decoded {
-    /// The one error that strict decoding makes of all duplicates.
+    /// Returns the strict decoding error that lists all duplicate keys, if there are any.
     pub fn strict_error(&self) -> Option<String> {
         (!self.duplicates.is_empty()).then(|| format!("{UNMARSHAL_ERRORS}\n  {}", self.duplicates.join("\n  ")))
     }
 }
 
-/// The texts in an error of strict decoding, each for a warning of its own.
+/// Splits a strict decoding error into one warning for each duplicate key.
 pub fn warnings(strict_error: &str) -> Vec<&str> {
     let text = strict_error
         .strip_prefix("error converting YAML to JSON: ")
@@ -77,12 +78,12 @@ pub fn warnings(strict_error: &str) -> Vec<&str> {
     }
 }
 
-/// Reads the first document of a text; an empty text is null.
+/// Decodes the first document of the input. Empty input decodes to null.
 pub fn decode(bytes: &[u8]) -> Result<Decoded, Error> {
     let document = document::parse(bytes)?;
     let (native, duplicates) = construct::construct(&document)?;
     Ok(Decoded {
-        value: json::from_native(native)?,
+        value: json::from_yaml(native)?,
         duplicates,
     })
 }

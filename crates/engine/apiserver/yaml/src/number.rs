@@ -1,14 +1,14 @@
-//! Numbers as Go reads and writes them.
+//! Number parsing and formatting, matching Go.
 
-/// An integer of 64 bits.
+/// A 64-bit integer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Integer {
     Int(i64),
-    /// Beyond the greatest `i64`.
+    /// A value above `i64::MAX`.
     Uint(u64),
 }
 
-/// Reads an integer whose prefix says its base: `0x`, `0o` or `0`, `0b`.
+/// Parses an integer whose prefix gives its base: `0x`, `0o` or `0`, `0b`.
 pub(crate) fn parse_integer(text: &str) -> Option<Integer> {
     let (negative, unsigned) = match text.as_bytes().first()? {
         b'-' => (true, &text[1..]),
@@ -16,7 +16,7 @@ pub(crate) fn parse_integer(text: &str) -> Option<Integer> {
         _ => (false, text),
     };
     let Some(magnitude) = parse_magnitude(unsigned) else {
-        // A sign after the prefix of binary numbers is read too.
+        // go-yaml also accepts a sign after the `0b` prefix.
         let signed = text.strip_prefix("0b")?;
         return i64::from_str_radix(signed, 2).ok().map(Integer::Int);
     };
@@ -38,14 +38,14 @@ fn parse_magnitude(text: &str) -> Option<u64> {
         [b'0', _, ..] => (&text[1..], 8),
         _ => (text, 10),
     };
-    // Rust's own reader takes a sign here.
+    // `from_str_radix` would accept a sign here.
     if !digits.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
         return None;
     }
     u64::from_str_radix(digits, radix).ok()
 }
 
-/// Whether a text is a decimal number: `1`, `-1.5`, `.5e-3`, `1.`.
+/// Returns whether a string is a decimal number: `1`, `-1.5`, `.5e-3`, `1.`.
 pub(crate) fn is_decimal(text: &str) -> bool {
     let digits = |text: &str| text.bytes().take_while(u8::is_ascii_digit).count();
     let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
@@ -67,7 +67,8 @@ pub(crate) fn is_decimal(text: &str) -> bool {
     !exponent.is_empty() && digits(exponent) == exponent.len()
 }
 
-/// Whether a text is a number in base 60, which is quoted for readers that still know them: `12:30:45`.
+/// Returns whether a string is a base 60 number such as `12:30:45`. These are quoted for parsers that still support
+/// them.
 pub(crate) fn is_sexagesimal(text: &str) -> bool {
     let rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (places, fraction) = rest.split_once('.').unwrap_or((rest, ""));
@@ -86,12 +87,12 @@ pub(crate) fn is_sexagesimal(text: &str) -> bool {
         && count > 0
 }
 
-/// The integer that a number becomes on its way through JSON, which writes whole numbers without a fraction.
+/// Returns the digits of a float that JSON would write as an integer.
 pub(crate) fn whole(value: f64) -> Option<String> {
     (value.fract() == 0.0 && value.abs() < 1e21).then(|| format!("{value}"))
 }
 
-/// The shortest text of a number (`%g` of Go, with a precision of -1), from Rust's own shortest form with an exponent.
+/// Converts Rust's shortest scientific notation to Go's `%g` with a precision of -1.
 pub(crate) fn format_float(scientific: &str) -> String {
     let Some((mantissa, exponent)) = scientific.split_once('e') else {
         return match scientific {

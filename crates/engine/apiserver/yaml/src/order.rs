@@ -1,11 +1,11 @@
-//! The order of keys in what is written.
+//! Natural ordering of map keys in the output, as in go-yaml.
 
 use std::cmp::Ordering;
 
-/// Entries by their keys, with runs of digits by their value and letters after all else.
+/// Sorts entries by key, comparing runs of digits numerically and placing letters after other characters.
 ///
-/// That is no total order (`1a` before `2`, `2` before `10`, `10` before `1a`), and the standard library's sorting may
-/// panic over such: this merges halves, which ends in some order whatever the comparisons say.
+/// This is not a total order (`1a` < `2` < `10` < `1a`), and the standard library's sort may panic on such a
+/// comparison. This merge sort terminates for any comparison.
 pub(crate) fn sorted<T: Copy>(mut entries: Vec<(&String, T)>) -> Vec<(&String, T)> {
     if entries.len() < 2 {
         return entries;
@@ -36,7 +36,7 @@ fn natural(a: &str, b: &str) -> Ordering {
         (false, true) => return Ordering::Less,
         (false, false) => {}
     }
-    // Inside of a number zeros count, at its start they don't.
+    // Zeros are significant within a number, but not at its start.
     let before = a[..at].bytes().rev().take_while(u8::is_ascii_digit);
     let inside = before.into_iter().any(|byte| byte != b'0');
     let run = |text: &str| {

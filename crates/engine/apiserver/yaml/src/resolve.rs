@@ -1,4 +1,4 @@
-//! What a scalar's text means, by its tag or by YAML 1.1's rules as go-yaml keeps them.
+//! Resolution of scalars to typed values, by explicit tag or by go-yaml's YAML 1.1 rules.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -13,7 +13,7 @@ pub(crate) enum Scalar {
     Null,
     Bool(bool),
     Int(i64),
-    /// Beyond the greatest [`Scalar::Int`].
+    /// A value above the range of [`Scalar::Int`].
     Uint(u64),
     Float(f64),
     Text(String),
@@ -55,24 +55,24 @@ impl Kind {
     }
 }
 
-/// The prefix of YAML's own tags.
+/// Prefix of the standard YAML tags.
 const STANDARD_TAGS: &str = "tag:yaml.org,2002:";
 
-/// The value of a scalar with a tag.
+/// Resolves a scalar with an explicit tag.
 pub(crate) fn tagged(tag: &str, text: &str) -> Result<Scalar, Error> {
     let name = tag.strip_prefix(STANDARD_TAGS).unwrap_or_default();
     if name == "binary" {
         return binary(text).map(Scalar::Text);
     }
     let wanted = match Kind::of(name) {
-        // Other tags say nothing about the value.
+        // Unknown tags resolve to a string.
         None | Some(Kind::Str) => return Ok(Scalar::Text(text.to_owned())),
         Some(kind) => kind,
     };
     match untagged(text, wanted == Kind::Timestamp) {
         (kind, value) if kind == wanted => Ok(value),
         (_, Scalar::Int(value)) if wanted == Kind::Float => Ok(Scalar::Float(value as f64)),
-        (kind, _) => Err(Error::Meaning(format!(
+        (kind, _) => Err(Error::Invalid(format!(
             "cannot decode {} `{text}` as a {}",
             kind.name(),
             wanted.name()
@@ -80,7 +80,7 @@ pub(crate) fn tagged(tag: &str, text: &str) -> Result<Scalar, Error> {
     }
 }
 
-/// The type and the value of plain text.
+/// Resolves the type and value of a plain scalar.
 pub(crate) fn plain(text: &str) -> (Kind, Scalar) {
     untagged(text, true)
 }
@@ -129,12 +129,12 @@ fn decimal(text: &str) -> Option<(Kind, Scalar)> {
     value.is_finite().then_some((Kind::Float, Scalar::Float(value)))
 }
 
-/// The text that base64 carries. Bytes that are no UTF-8 become U+FFFD, one each, as on their way to JSON.
+/// Decodes a `!!binary` scalar. Each invalid UTF-8 byte becomes U+FFFD, as in Go's conversion to JSON.
 fn binary(text: &str) -> Result<String, Error> {
     let encoded: String = text.chars().filter(|c| !matches!(c, '\r' | '\n')).collect();
     let bytes = STANDARD
         .decode(encoded)
-        .map_err(|_| Error::Meaning("!!binary value contains invalid base64 data".to_owned()))?;
+        .map_err(|_| Error::Invalid("!!binary value contains invalid base64 data".to_owned()))?;
     let mut out = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
         out.push_str(chunk.valid());

@@ -17,7 +17,7 @@ fn refusal(text: &str) -> String {
 }
 
 #[test]
-fn plain_scalars_mean_what_yaml_1_1_says() {
+fn plain_scalars_resolve_by_yaml_1_1_rules() {
     for (text, wanted) in [
         ("y", json!(true)),
         ("Yes", json!(true)),
@@ -73,7 +73,7 @@ fn plain_scalars_mean_what_yaml_1_1_says() {
 }
 
 #[test]
-fn numbers_are_the_same_when_they_are_read_again() {
+fn large_numbers_round_trip() {
     for text in [
         "0016397105843297379214",
         "1e19",
@@ -88,7 +88,7 @@ fn numbers_are_the_same_when_they_are_read_again() {
 }
 
 #[test]
-fn keys_become_texts() {
+fn keys_are_converted_to_strings() {
     assert_eq!(
         read("1: a\n0x10: b\ntrue: c\n1.5: d\nno: e\n2024-01-01: f\n1e7: g\n"),
         json!({"1": "a", "16": "b", "true": "c", "1.5": "d", "false": "e", "2024-01-01": "f", "1e+07": "g"})
@@ -113,14 +113,14 @@ fn keys_become_texts() {
 }
 
 #[test]
-fn numbers_that_json_lacks_are_refused() {
+fn infinity_and_nan_are_rejected() {
     assert_eq!(refusal("a: .inf"), "json: unsupported value: +Inf");
     assert_eq!(refusal("a: -.INF"), "json: unsupported value: -Inf");
     assert_eq!(refusal("a: .nan"), "json: unsupported value: NaN");
 }
 
 #[test]
-fn anchors_and_merges() {
+fn anchors_merge_keys_and_tags_are_resolved() {
     assert_eq!(read("a: &x [1]\nb: *x\n"), json!({"a": [1], "b": [1]}));
     assert_eq!(
         read("base: &b {x: 1, v: 2}\nc:\n  <<: *b\n  z: 3\n"),
@@ -149,7 +149,7 @@ fn anchors_and_merges() {
 }
 
 #[test]
-fn the_last_duplicate_wins_and_is_told() {
+fn last_duplicate_key_wins_and_is_reported() {
     let found = decode(b"a: 1\nb:\n  c: 1\n  c:\n    d: 2\na: 3\n1: x\n1: z\n").unwrap();
     assert_eq!(found.value, json!({"a": 3, "b": {"c": {"d": 2}}, "1": "z"}));
     let wanted = [
@@ -166,7 +166,7 @@ fn the_last_duplicate_wins_and_is_told() {
 }
 
 #[test]
-fn texts_of_errors() {
+fn syntax_errors_match_go_yaml() {
     for (text, wanted) in [
         ("a: b: c", "yaml: mapping values are not allowed in this context"),
         (
@@ -215,7 +215,7 @@ fn only_the_first_document_is_read() {
 }
 
 #[test]
-fn the_end_of_the_text_may_lack_a_line_break() {
+fn final_line_break_is_optional() {
     assert_eq!(read("a: |\n  x"), json!({"a": "x"}));
     assert_eq!(read("a: |\n  x\n"), json!({"a": "x\n"}));
     assert_eq!(read("a: |-\n  x"), json!({"a": "x"}));
@@ -262,7 +262,7 @@ fn directives_and_duplicates_are_bounded() {
 }
 
 #[test]
-fn a_text_may_begin_with_any_character() {
+fn leading_0xef_byte_is_not_taken_for_a_bom() {
     for text in ["\u{fffd}llm", "\u{ff21}: 1", "\u{feff}a"] {
         assert!(decode(text.as_bytes()).is_ok(), "{text:?}");
     }
@@ -271,7 +271,7 @@ fn a_text_may_begin_with_any_character() {
 }
 
 #[test]
-fn no_text_panics() {
+fn malformed_input_never_panics() {
     // The parser's own panics are caught.
     for text in [
         "[!,",
@@ -324,7 +324,7 @@ fn blocks_are_written_as_go_yaml_writes_them() {
 }
 
 #[test]
-fn texts_are_quoted_where_they_would_mean_something_else() {
+fn ambiguous_strings_are_quoted() {
     for (text, wanted) in [
         ("", "\"\""),
         ("1", "\"1\""),
@@ -367,7 +367,7 @@ fn texts_are_quoted_where_they_would_mean_something_else() {
 }
 
 #[test]
-fn long_texts_are_folded() {
+fn long_strings_are_folded() {
     let words = "word ".repeat(30).trim_end().to_owned();
     let text = encode(&json!({ "message": words }));
     assert_eq!(text.lines().count(), 2, "{text}");
@@ -401,7 +401,7 @@ fn numbers_are_written_as_go_writes_them() {
 }
 
 #[test]
-fn an_order_that_is_none_does_no_harm() {
+fn non_transitive_key_order_does_not_panic() {
     let keys: Vec<String> = (0..300).map(|n| format!("{n}{}", ["", "a", "-"][n % 3])).collect();
     let map: serde_json::Map<String, Value> = keys.iter().map(|key| (key.clone(), json!(1))).collect();
     let value = Value::Object(map);
@@ -437,7 +437,7 @@ fn values() -> impl Strategy<Value = Value> {
 
 proptest! {
     #[test]
-    fn what_is_written_is_read_back(value in values()) {
+    fn encoded_values_decode_back(value in values()) {
         let text = encode(&value);
         let found = decode(text.as_bytes());
         prop_assert!(found.is_ok(), "{:?} of {:?}", found, text);
@@ -447,7 +447,7 @@ proptest! {
     #[test]
     fn json_is_yaml(value in values()) {
         let text = value.to_string();
-        // Readers of YAML refuse control characters that JSON lets be, and know more line breaks.
+        // YAML parsers reject some control characters that JSON allows, and recognise more line breaks.
         prop_assume!(!text.contains(['\u{85}', '\u{2028}', '\u{2029}']));
         if let Ok(found) = decode(text.as_bytes()) {
             prop_assert_eq!(found.value, value);
@@ -455,12 +455,12 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_read_or_refused(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
+    fn arbitrary_bytes_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..80)) {
         let _ = decode(&bytes);
     }
 
     #[test]
-    fn any_text_is_read_or_refused(text in "[-a?:,\\[\\]{}#&*!|>'\"%@` \n\t<~0x9\\\\.é]{0,40}") {
+    fn arbitrary_text_that_decodes_round_trips(text in "[-a?:,\\[\\]{}#&*!|>'\"%@` \n\t<~0x9\\\\.é]{0,40}") {
         if let Ok(found) = decode(text.as_bytes()) {
             let again = decode(encode(&found.value).as_bytes());
             prop_assert_eq!(again.map(|found| found.value), Ok(found.value));

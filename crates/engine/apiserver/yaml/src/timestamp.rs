@@ -1,6 +1,8 @@
-//! Which texts are timestamps: they stay texts, and are quoted when written.
+//! Detection of YAML timestamps, which decode as strings and are quoted when encoded.
 
-/// Whether a text is a date, alone or with a time, in one of the forms that go-yaml reads.
+use jiff::civil::Date;
+
+/// Returns whether a string is a date, with or without a time, in a format that go-yaml accepts.
 pub(crate) fn is_timestamp(text: &str) -> bool {
     let mut cursor = Cursor(text.as_bytes());
     let Some(years) = cursor.fixed(4) else {
@@ -17,7 +19,7 @@ impl Cursor<'_> {
         (*first == wanted).then(|| self.0 = rest)
     }
 
-    /// A number of exactly so many digits.
+    /// Consumes a number of exactly `digits` digits.
     fn fixed(&mut self, digits: usize) -> Option<u32> {
         let (number, rest) = self.0.split_at_checked(digits)?;
         let value = number.iter().try_fold(0, |value, byte| {
@@ -27,7 +29,7 @@ impl Cursor<'_> {
         Some(value)
     }
 
-    /// A number of one digit or two.
+    /// Consumes a number of one or two digits.
     fn short(&mut self) -> Option<u32> {
         self.fixed(2).or_else(|| self.fixed(1))
     }
@@ -37,17 +39,11 @@ impl Cursor<'_> {
         let month = self.short()?;
         self.take(b'-')?;
         let day = self.short()?;
-        let days = match month {
-            1 | 3 | 5 | 7 | 8 | 10 | 12 => 31,
-            4 | 6 | 9 | 11 => 30,
-            2 if year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400)) => 29,
-            2 => 28,
-            _ => return None,
-        };
-        (1..=days).contains(&day).then_some(())
+        // The casts are lossless: the year has four digits, the month and the day at most two.
+        Date::new(year as i16, month as i8, day as i8).ok().map(drop)
     }
 
-    /// After `T` a time with its zone, after spaces one without.
+    /// Consumes a time: with a zone after `T`, or without one after spaces.
     fn time(&mut self) -> Option<()> {
         let zoned = matches!(self.0.first(), Some(b'T' | b't'));
         if zoned {
