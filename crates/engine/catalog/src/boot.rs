@@ -1,19 +1,21 @@
-//! Objects that exist when a server has just started: bootstrap RBAC, priority levels and classes, namespaces.
+//! Bootstrap objects of a new cluster: RBAC policy, APF configuration, PriorityClasses and system namespaces.
 
 use serde_json::Value;
 
 static TABLE: &str = include_str!("../data/boot.txt");
 
-/// Every boot object, as a new value each time: namespaces first, then grouped by kind, by namespace and name.
+/// Parses and returns all bootstrap objects: namespaces first, then sorted by kind, namespace and name.
 ///
-/// Absent are what a server sets on creation (uid, resourceVersion, creationTimestamp, managedFields, and
-/// lastTransitionTime of conditions) and objects that depend on settings (the `kubernetes` Service).
+/// They lack the fields that the server sets on creation (uid, resourceVersion, creationTimestamp, managedFields, and
+/// lastTransitionTime of conditions). Objects that depend on configuration, such as the `kubernetes` Service, are not
+/// included.
 pub fn objects() -> impl Iterator<Item = Value> {
-    // The table is part of the program and a test parses all of it.
+    // The table is embedded, and a test checks that every line parses.
     lines().filter_map(|line| serde_json::from_str(line).ok())
 }
 
-/// The boot objects of one kind, e.g. `("rbac.authorization.k8s.io/v1", "ClusterRole")`; other lines aren't parsed.
+/// Returns the bootstrap objects of one kind, such as `("rbac.authorization.k8s.io/v1", "ClusterRole")`, without
+/// parsing the others.
 pub fn objects_of(api_version: &str, kind: &str) -> impl Iterator<Item = Value> {
     let head = format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","#);
     lines()
@@ -47,7 +49,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_are_found_without_the_rest() {
+    fn objects_of_filters_by_api_version_and_kind() {
         let names = |version, kind| -> Vec<String> {
             objects_of(version, kind)
                 .map(|of| of["metadata"]["name"].as_str().unwrap_or_default().to_owned())

@@ -1,4 +1,4 @@
-//! The set of resources that are served, looked up by path or by kind.
+//! Catalog of served API resources, with lookup by group, version and resource or kind.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -21,11 +21,11 @@ pub struct Group {
 pub struct GroupVersion {
     pub group: Str,
     pub version: Str,
-    /// By plural name, as discovery lists them.
+    /// Sorted by plural name, as discovery lists them.
     pub resources: Vec<Arc<Resource>>,
 }
 
-/// Every resource that is served. Cheap to clone: resources are shared.
+/// All served API resources. Cheap to clone, because the resources are shared.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
     groups: Vec<Group>,
@@ -35,31 +35,31 @@ pub struct Catalog {
 }
 
 impl Catalog {
-    /// The catalog of a Kubernetes 1.34 API server without custom resources.
+    /// Returns the catalog of a Kubernetes 1.34 API server without custom resources.
     pub fn builtin() -> &'static Catalog {
         static BUILTIN: OnceLock<Catalog> = OnceLock::new();
         BUILTIN.get_or_init(kinds::builtin)
     }
 
-    /// Groups in discovery order: the core group (named "") first, then as `/apis` lists them.
+    /// Returns the groups in discovery order: the core group (named "") first, then as `/apis` lists them.
     pub fn groups(&self) -> &[Group] {
         &self.groups
     }
 
-    /// The group of that name; "" is the core group.
+    /// Returns a group by name; "" is the core group.
     pub fn group(&self, name: &str) -> Option<&Group> {
         self.groups.iter().find(|group| group.name == name)
     }
 
-    /// One version of a group.
+    /// Returns one version of a group.
     pub fn group_version(&self, group: &str, version: &str) -> Option<&GroupVersion> {
-        // Tuples of borrowed and owned strings don't compare, so the few versions of the group are walked.
+        // The map needs an owned key, so check the group's few versions before allocating one.
         self.group(group)?.versions.iter().find(|have| *have == version)?;
         self.versions
             .get(&(Str::Owned(group.to_owned()), Str::Owned(version.to_owned())))
     }
 
-    /// Every resource: groups in discovery order, versions by preference, resources by plural name.
+    /// Iterates over all resources: groups in discovery order, versions by preference, resources by plural name.
     pub fn resources(&self) -> impl Iterator<Item = &Arc<Resource>> {
         self.groups
             .iter()
@@ -73,7 +73,7 @@ impl Catalog {
             .flat_map(|version| &version.resources)
     }
 
-    /// Looks a resource up as paths name it, e.g. `("apps", "v1", "deployments")`.
+    /// Looks up a resource by its plural name, such as `("apps", "v1", "deployments")`.
     pub fn resource(&self, group: &str, version: &str, plural: &str) -> Option<&Arc<Resource>> {
         let resources = &self.group_version(group, version)?.resources;
         let at = resources
@@ -82,7 +82,7 @@ impl Catalog {
         resources.get(at)
     }
 
-    /// Looks a resource up by the kind of its objects, e.g. `("", "v1", "Pod")`.
+    /// Looks up a resource by its kind, such as `("", "v1", "Pod")`.
     pub fn kind(&self, group: &str, version: &str, kind: &str) -> Option<&Arc<Resource>> {
         self.group_version(group, version)?
             .resources
@@ -90,7 +90,7 @@ impl Catalog {
             .find(|resource| resource.kind == kind)
     }
 
-    /// Looks a resource up in the preferred version of its group that serves it.
+    /// Looks up a resource in the most preferred version of its group that serves it.
     pub fn preferred(&self, group: &str, plural: &str) -> Option<&Arc<Resource>> {
         let group = self.group(group)?;
         group
@@ -99,7 +99,7 @@ impl Catalog {
             .find_map(|version| self.resource(&group.name, version, plural))
     }
 
-    /// Schema of a kind, also of kinds that are no resource of their own (`DeleteOptions`, `Scale`, lists).
+    /// Returns the schema of a kind, including kinds without a resource of their own (`DeleteOptions`, `Scale`, lists).
     pub fn schema(&self, group: &str, version: &str, kind: &str) -> Option<Schema<'_>> {
         match self.kind(group, version, kind) {
             Some(resource) => resource.schema(),
@@ -143,7 +143,7 @@ impl Catalog {
         }
     }
 
-    /// Takes a resource out, and its version and group if they become empty. Returns what was there.
+    /// Removes and returns a resource. Its version and group are removed too if they become empty.
     pub fn remove(&mut self, group: &str, version: &str, plural: &str) -> Option<Arc<Resource>> {
         let key = (Str::Owned(group.to_owned()), Str::Owned(version.to_owned()));
         let held = self.versions.get_mut(&key)?;
@@ -162,7 +162,7 @@ impl Catalog {
         Some(removed)
     }
 
-    /// Used by the kinds table, which states the order of groups and versions itself.
+    /// Appends a built-in group version. The kinds table defines their order.
     pub(crate) fn push_version(&mut self, group: Str, version: Str) {
         match self.groups.iter_mut().find(|have| have.name == group) {
             Some(have) => have.versions.push(version.clone()),
@@ -183,8 +183,8 @@ impl Catalog {
     }
 }
 
-/// Kubernetes' order of versions, most preferred first: GA before beta before alpha, larger numbers first, then names
-/// that don't follow the pattern alphabetically.
+/// Compares API versions by Kubernetes' priority, most preferred first: GA before beta before alpha, larger numbers
+/// first, then all other names alphabetically.
 pub fn version_order(a: &str, b: &str) -> std::cmp::Ordering {
     fn rank(version: &str) -> Option<(u8, u32, u32)> {
         let rest = version.strip_prefix('v')?;

@@ -1,6 +1,6 @@
-//! Discovery documents: `/api`, `/apis` and what is below them, legacy and aggregated.
+//! API discovery documents, legacy and aggregated: `/api`, `/apis` and the paths below them.
 //!
-//! Field order and omissions are those of `metav1` and `apidiscovery.k8s.io/v2`. Each function returns a complete JSON
+//! Field order and omissions follow `metav1` and `apidiscovery.k8s.io/v2`. Each function returns a complete JSON
 //! document.
 
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::catalog::{Catalog, Group};
 use crate::resource::{Resource, SchemaSource, Subresource, Verb, VerbSet, api_version};
 
-/// Address of this server as seen from a range of clients.
+/// Address of this server for clients in a CIDR (`ServerAddressByClientCIDR`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServerAddress {
@@ -28,7 +28,7 @@ pub enum AggregatedVersion {
 }
 
 impl AggregatedVersion {
-    /// `apiVersion` of the document.
+    /// Returns the `apiVersion` of the document.
     pub const fn api_version(self) -> &'static str {
         match self {
             AggregatedVersion::V2 => "apidiscovery.k8s.io/v2",
@@ -36,7 +36,7 @@ impl AggregatedVersion {
         }
     }
 
-    /// `Content-Type` of the document.
+    /// Returns the `Content-Type` of the document.
     pub const fn content_type(self) -> &'static str {
         match self {
             AggregatedVersion::V2 => "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList",
@@ -45,7 +45,7 @@ impl AggregatedVersion {
     }
 }
 
-/// Which half of the API an aggregated document covers.
+/// Root path of an aggregated discovery document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum AggregatedRoot {
     /// `/api`: the core group.
@@ -54,7 +54,7 @@ pub enum AggregatedRoot {
     Groups,
 }
 
-/// `/api`.
+/// Renders `/api`.
 pub fn api_versions(catalog: &Catalog, addresses: &[ServerAddress]) -> Bytes {
     let versions = catalog.group("").map_or(&[][..], |core| &core.versions);
     document(&ApiVersions {
@@ -64,7 +64,7 @@ pub fn api_versions(catalog: &Catalog, addresses: &[ServerAddress]) -> Bytes {
     })
 }
 
-/// `/apis`.
+/// Renders `/apis`.
 pub fn group_list(catalog: &Catalog) -> Bytes {
     let groups = catalog
         .groups()
@@ -78,13 +78,13 @@ pub fn group_list(catalog: &Catalog) -> Bytes {
     })
 }
 
-/// `/apis/<group>`.
+/// Renders `/apis/<group>`.
 pub fn group(catalog: &Catalog, name: &str) -> Option<Bytes> {
     let group = catalog.group(name).filter(|group| !group.name.is_empty())?;
     Some(document(&ApiGroup::new(group, true)))
 }
 
-/// `/api/v1` (group "") or `/apis/<group>/<version>`.
+/// Renders `/api/v1` (group "") or `/apis/<group>/<version>`.
 pub fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<Bytes> {
     let served = catalog.group_version(group, version)?;
     let mut resources = Vec::new();
@@ -99,14 +99,14 @@ pub fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Option<By
     }
     Some(document(&ApiResourceList {
         kind: "APIResourceList",
-        // The core group's list has always been without.
+        // As upstream, the core group's list has no `apiVersion`.
         api_version: (!group.is_empty()).then_some("v1"),
         group_version: api_version(group, version),
         resources,
     }))
 }
 
-/// `/api` or `/apis` in the aggregated format.
+/// Renders `/api` or `/apis` in the aggregated format.
 pub fn aggregated(catalog: &Catalog, root: AggregatedRoot, version: AggregatedVersion) -> Bytes {
     let groups = catalog
         .groups()
@@ -208,7 +208,7 @@ struct ApiResource<'a> {
     #[serde(skip_serializing_if = "str::is_empty")]
     version: &'a str,
     kind: &'a str,
-    verbs: Listed,
+    verbs: OrderedVerbs,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     short_names: &'a [crate::Str],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -226,7 +226,7 @@ impl<'a> ApiResource<'a> {
             group: "",
             version: "",
             kind: &resource.kind,
-            verbs: Listed::of(resource),
+            verbs: OrderedVerbs::of(resource),
             short_names: &resource.short_names,
             categories: &resource.categories,
             storage_version_hash: resource.storage_version_hash.as_deref(),
@@ -241,7 +241,7 @@ impl<'a> ApiResource<'a> {
             group: &sub.kind.group,
             version: &sub.kind.version,
             kind: &sub.kind.kind,
-            verbs: Listed::of_subresource(sub),
+            verbs: OrderedVerbs::of_subresource(sub),
             short_names: &[],
             categories: &[],
             storage_version_hash: None,
@@ -249,13 +249,13 @@ impl<'a> ApiResource<'a> {
     }
 }
 
-/// Verbs as discovery lists them: alphabetically, and otherwise for custom resources.
-struct Listed {
+/// Verbs in discovery order: alphabetical for built-in resources, [`CUSTOM_ORDER`] for custom resources.
+struct OrderedVerbs {
     verbs: VerbSet,
     custom: bool,
 }
 
-/// The order in which verbs of a custom resource are listed.
+/// Order in which upstream lists the verbs of a custom resource.
 const CUSTOM_ORDER: [Verb; 8] = [
     Verb::Delete,
     Verb::DeleteCollection,
@@ -267,23 +267,23 @@ const CUSTOM_ORDER: [Verb; 8] = [
     Verb::Watch,
 ];
 
-impl Listed {
+impl OrderedVerbs {
     fn of(resource: &Resource) -> Self {
-        Listed {
+        OrderedVerbs {
             verbs: resource.verbs,
             custom: resource.is_custom(),
         }
     }
 
     fn of_subresource(sub: &Subresource) -> Self {
-        Listed {
+        OrderedVerbs {
             verbs: sub.verbs,
             custom: false,
         }
     }
 }
 
-impl Serialize for Listed {
+impl Serialize for OrderedVerbs {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let order = if self.custom { CUSTOM_ORDER } else { Verb::ALL };
         let listed = order.into_iter().filter(|verb| self.verbs.contains(*verb));
@@ -338,7 +338,7 @@ struct AggregatedResource<'a> {
     response_kind: ResponseKind<'a>,
     scope: &'static str,
     singular_resource: &'a str,
-    verbs: Listed,
+    verbs: OrderedVerbs,
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     short_names: &'a [crate::Str],
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
@@ -359,14 +359,14 @@ impl<'a> AggregatedResource<'a> {
                     kind: &sub.kind.kind,
                 },
             },
-            verbs: Listed::of_subresource(sub),
+            verbs: OrderedVerbs::of_subresource(sub),
         });
         AggregatedResource {
             resource: &resource.plural,
             response_kind: ResponseKind::own(resource, &resource.kind),
             scope: if resource.namespaced { "Namespaced" } else { "Cluster" },
             singular_resource: &resource.singular,
-            verbs: Listed::of(resource),
+            verbs: OrderedVerbs::of(resource),
             short_names: &resource.short_names,
             categories: &resource.categories,
             subresources: subresources.collect(),
@@ -382,8 +382,8 @@ struct ResponseKind<'a> {
 }
 
 impl<'a> ResponseKind<'a> {
-    /// A kind of the resource's own group and version: upstream leaves those empty for built-in kinds, and states them
-    /// for custom resources.
+    /// Returns a response kind in the resource's own group and version. Upstream leaves both empty for built-in kinds,
+    /// and sets them for custom resources.
     fn own(resource: &'a Resource, kind: &'a str) -> Self {
         match resource.schema {
             SchemaSource::Builtin(_) => ResponseKind {
@@ -405,7 +405,7 @@ impl<'a> ResponseKind<'a> {
 struct AggregatedSubresource<'a> {
     subresource: &'a str,
     response_kind: ResponseKind<'a>,
-    verbs: Listed,
+    verbs: OrderedVerbs,
 }
 
 #[cfg(test)]
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn legacy_documents_equal_the_reference() {
+    fn legacy_documents_match_upstream() {
         let catalog = Catalog::builtin();
         let address = ServerAddress {
             client_cidr: "0.0.0.0/0".to_owned(),
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn aggregated_documents_equal_the_reference() {
+    fn aggregated_documents_match_upstream() {
         let catalog = Catalog::builtin();
         let (core, groups) = (AggregatedRoot::Core, AggregatedRoot::Groups);
         same(

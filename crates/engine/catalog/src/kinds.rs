@@ -1,4 +1,4 @@
-//! Reader of the kinds table, written by `cargo xtask forge`.
+//! Parser of the kinds table, which `cargo xtask forge` generates.
 //!
 //! ```text
 //! version apps/v1
@@ -7,8 +7,9 @@
 //!   scale autoscaling/v1/Scale verbs=get,patch,update
 //! ```
 //!
-//! `stored` names another storage version, `deleted=object` says that DELETE answers the object; of a subresource,
-//! `connect` says that requests are handed on, `text` that a GET answers plain text, `params` its query parameters:
+//! `stored` names a different storage version, and `deleted=object` means that DELETE returns the object. For a
+//! subresource, `connect` means that requests are proxied, `text` that GET returns plain text, and `params` lists its
+//! query parameters:
 //!
 //! ```text
 //!   log Pod verbs=get text params=container:string,follow:boolean
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use crate::Str;
 use crate::catalog::Catalog;
-use crate::resource::{GroupKind, Resource, SchemaSource, Subresource, Verb, VerbSet};
+use crate::resource::{GroupVersionKind, Resource, SchemaSource, Subresource, Verb, VerbSet};
 use crate::schema::{SchemaType, definitions};
 
 static TABLE: &str = include_str!("../data/kinds.txt");
@@ -108,7 +109,7 @@ fn subresource(line: &'static str) -> Option<Subresource> {
     let version = parts.next().unwrap_or_default();
     let group = parts.next().unwrap_or_default();
     let verbs = verbs(words.next()?.strip_prefix("verbs=")?);
-    let mut sub = Subresource::new(Str::Borrowed(name), GroupKind { group, version, kind }, verbs);
+    let mut sub = Subresource::new(Str::Borrowed(name), GroupVersionKind { group, version, kind }, verbs);
     for word in words {
         match word.split_once('=').unwrap_or((word, "")) {
             ("connect", _) => sub.connect = true,
@@ -140,10 +141,10 @@ mod tests {
     #[test]
     fn every_line_of_the_table_is_a_resource() {
         let lines = |indent: bool| {
-            let facts = TABLE
+            let entries = TABLE
                 .lines()
                 .filter(|line| !line.starts_with('#') && !line.starts_with("version "));
-            facts
+            entries
                 .filter(|line| !line.is_empty() && line.starts_with("  ") == indent)
                 .count()
         };

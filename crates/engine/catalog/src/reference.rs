@@ -1,13 +1,13 @@
-//! Reference data for tests: documents of an upstream server, if they are on this machine.
+//! Reference data for tests: documents recorded from an upstream kube-apiserver, if available.
 
 use std::path::PathBuf;
 
 use serde_json::Value;
 
-/// A document, by its path below the reference folder. Says so and returns nothing if the folder isn't there: the tests
-/// that compare with it then hold only the checks that need no reference.
+/// Loads a document by its path in the reference directory. If the directory is missing, prints a notice and returns
+/// `None`, so that tests run only the checks that need no reference.
 pub(crate) fn json(path: &str) -> Option<Value> {
-    // Tests run in the folder of their package.
+    // Tests run in their package's directory.
     let root = PathBuf::from("../../../../shared/k8s-1.34");
     if !root.is_dir() {
         println!("not compared: {path} (no reference data at {})", root.display());

@@ -1,4 +1,4 @@
-//! One served resource: what discovery says about it and where its objects are stored.
+//! API resources: discovery metadata, verbs, subresources and storage keys.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,7 +6,10 @@ use std::sync::Arc;
 use crate::Str;
 use crate::schema::{Dialect, Node, Schema, SchemaType, definitions};
 
-/// An API verb as discovery lists it, in the order discovery lists them.
+#[allow(deprecated)]
+pub use crate::compat::GroupKind;
+
+/// An API verb, in discovery order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Verb {
@@ -33,7 +36,7 @@ impl Verb {
         Verb::Watch,
     ];
 
-    /// The lower-case name used in discovery and RBAC rules.
+    /// Returns the lower-case name used in discovery and RBAC rules.
     pub const fn as_str(self) -> &'static str {
         match self {
             Verb::Create => "create",
@@ -47,7 +50,7 @@ impl Verb {
         }
     }
 
-    /// The verb of that name, if discovery knows it.
+    /// Parses the name of a discovery verb.
     pub fn parse(name: &str) -> Option<Verb> {
         Verb::ALL.into_iter().find(|verb| verb.as_str() == name)
     }
@@ -58,23 +61,23 @@ impl Verb {
 pub struct VerbSet(u8);
 
 impl VerbSet {
-    /// What every stored resource serves.
+    /// All verbs, as served by a stored resource.
     pub const ALL: VerbSet = VerbSet(0xff);
-    /// What a `status` or `scale` subresource serves.
+    /// The verbs of a `status` or `scale` subresource.
     pub const GET_PATCH_UPDATE: VerbSet =
         VerbSet(1 << Verb::Get as u8 | 1 << Verb::Patch as u8 | 1 << Verb::Update as u8);
 
-    /// Whether the verb is served.
+    /// Returns whether the set contains a verb.
     pub const fn contains(self, verb: Verb) -> bool {
         self.0 & (1 << verb as u8) != 0
     }
 
-    /// Whether nothing is served.
+    /// Returns whether the set is empty.
     pub const fn is_empty(self) -> bool {
         self.0 == 0
     }
 
-    /// The verbs, alphabetically.
+    /// Iterates over the verbs alphabetically.
     pub fn iter(self) -> impl Iterator<Item = Verb> {
         Verb::ALL.into_iter().filter(move |verb| self.contains(*verb))
     }
@@ -94,7 +97,7 @@ impl fmt::Debug for VerbSet {
 
 /// Group, version and kind of an object. The core group is the empty string.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct GroupKind {
+pub struct GroupVersionKind {
     pub group: Str,
     pub version: Str,
     pub kind: Str,
@@ -106,19 +109,19 @@ pub struct Subresource {
     /// The last path segment.
     pub name: Str,
     /// Kind of the body; an empty group *and* version mean those of the parent resource.
-    pub kind: GroupKind,
+    pub kind: GroupVersionKind,
     pub verbs: VerbSet,
-    /// The request is handed on to a node, a pod or a service: any body, any answer, perhaps an upgraded connection.
+    /// True if requests are proxied to a node, pod or Service, with arbitrary bodies and possibly a connection upgrade.
     pub connect: bool,
-    /// A GET answers plain text and not an object of the kind.
+    /// True if GET returns plain text instead of an object.
     pub plain_text: bool,
-    /// Query parameters of its own, by name.
+    /// Subresource-specific query parameters, sorted by name.
     pub parameters: Vec<(Str, SchemaType)>,
 }
 
 impl Subresource {
-    /// A subresource that serves an object of some kind, with no parameters of its own.
-    pub fn new(name: Str, kind: GroupKind, verbs: VerbSet) -> Subresource {
+    /// Creates a subresource that serves an object and has no specific query parameters.
+    pub fn new(name: Str, kind: GroupVersionKind, verbs: VerbSet) -> Subresource {
         Subresource {
             name,
             kind,
@@ -129,37 +132,37 @@ impl Subresource {
         }
     }
 
-    /// Whether it also serves every path below its own (`proxy`).
+    /// Returns whether the subresource also serves all paths below its own, as `proxy` does.
     pub fn serves_paths_below(&self) -> bool {
         self.connect && self.parameters.iter().any(|(name, _)| name == "path")
     }
 }
 
-/// Where the schema of a resource's kind is.
+/// Source of a resource's schema.
 #[derive(Clone, Debug)]
 pub enum SchemaSource {
-    /// A definition of the built-in table, by its place there.
+    /// A definition in the built-in table, by index.
     Builtin(u16),
-    /// Built at run time from a custom resource definition.
+    /// Built at run time from a CRD.
     Owned(Arc<CustomSchema>),
-    /// Nothing is known: every field is accepted and kept.
+    /// No schema: every field is accepted and preserved.
     None,
 }
 
 /// The schema of a custom resource's kind.
 #[derive(Debug)]
 pub struct CustomSchema {
-    /// What objects are like.
+    /// Structural schema of the objects.
     pub node: Node,
     /// Kind of lists.
     pub list_kind: Str,
-    /// What documents say of objects.
+    /// Schema for the OpenAPI documents.
     pub published: Box<dyn Published>,
 }
 
-/// How OpenAPI documents show the schema of a custom resource: with all that its author says.
+/// Renderer of a custom resource's schema for the OpenAPI documents, including descriptions and validations.
 pub trait Published: fmt::Debug + Send + Sync {
-    /// The schema, made anew.
+    /// Renders the schema. The result is not cached.
     fn render(&self, dialect: Dialect) -> serde_json::Value;
 }
 
@@ -169,7 +172,7 @@ pub struct Resource {
     /// Empty for the core group.
     pub group: Str,
     pub version: Str,
-    /// Name in paths, e.g. `deployments`.
+    /// Name in URL paths, such as `deployments`.
     pub plural: Str,
     pub singular: Str,
     pub kind: Str,
@@ -178,23 +181,23 @@ pub struct Resource {
     pub categories: Vec<Str>,
     pub verbs: VerbSet,
     pub subresources: Vec<Subresource>,
-    /// DELETE answers the deleted object and not a Status.
+    /// True if DELETE returns the deleted object instead of a Status.
     pub returns_deleted: bool,
     /// Base64 of the hash of the storage version; absent for resources that are not stored (reviews, bindings).
     pub storage_version_hash: Option<Str>,
-    /// Group and version in which objects are stored, when that isn't this resource's own: objects are converted on the
-    /// way in and out (`autoscaling/v1` is stored as `autoscaling/v2`, `events.k8s.io/v1` as core `v1`).
+    /// Storage group and version, if different from this resource's. Objects are then converted on read and write
+    /// (`autoscaling/v1` is stored as `autoscaling/v2`, `events.k8s.io/v1` as core `v1`).
     pub storage_version: Option<(Str, Str)>,
     pub schema: SchemaSource,
 }
 
 impl Resource {
-    /// `v1` or `apps/v1`, as in `apiVersion`.
+    /// Returns the `apiVersion`, such as `v1` or `apps/v1`.
     pub fn api_version(&self) -> String {
         api_version(&self.group, &self.version)
     }
 
-    /// Group and version in which objects of this resource are stored.
+    /// Returns the group and version in which objects are stored.
     pub fn storage_group_version(&self) -> (&str, &str) {
         match &self.storage_version {
             Some((group, version)) => (group, version),
@@ -202,17 +205,17 @@ impl Resource {
         }
     }
 
-    /// Whether the resource came from a custom resource definition.
+    /// Returns whether the resource is defined by a CRD.
     pub fn is_custom(&self) -> bool {
         !matches!(self.schema, SchemaSource::Builtin(_))
     }
 
-    /// Whether objects of this resource are kept in the store.
+    /// Returns whether objects of this resource are persisted.
     pub fn is_stored(&self) -> bool {
         self.storage_version_hash.is_some()
     }
 
-    /// Prefix of the keys of all objects: `/registry/<group, or "core">/<plural>/`. Resources that share a storage
+    /// Returns the key prefix of all objects: `/registry/<group, or "core">/<plural>/`. Resources that share a storage
     /// version share the prefix.
     pub fn storage_prefix(&self) -> String {
         let (group, _) = self.storage_group_version();
@@ -223,7 +226,7 @@ impl Resource {
         )
     }
 
-    /// Key of one object; `namespace` is ignored for cluster-scoped resources.
+    /// Returns the storage key of an object. `namespace` is ignored for cluster-scoped resources.
     pub fn storage_key(&self, namespace: &str, name: &str) -> String {
         let mut key = self.storage_prefix();
         if self.namespaced {
@@ -234,12 +237,12 @@ impl Resource {
         key
     }
 
-    /// Prefix of the keys of the objects in one namespace, or of all objects if the resource is cluster-scoped.
+    /// Returns the key prefix of the objects in a namespace, or of all objects if the resource is cluster-scoped.
     pub fn storage_namespace_prefix(&self, namespace: &str) -> String {
         self.storage_key(namespace, "")
     }
 
-    /// `/api/v1` or `/apis/<group>/<version>`.
+    /// Returns `/api/v1` or `/apis/<group>/<version>`.
     pub fn api_path(&self) -> String {
         if self.group.is_empty() {
             format!("/api/{}", self.version)
@@ -248,12 +251,12 @@ impl Resource {
         }
     }
 
-    /// The subresource of that name.
+    /// Returns a subresource by name.
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources.iter().find(|sub| sub.name == name)
     }
 
-    /// Schema of this resource's kind.
+    /// Returns the schema of this resource's kind.
     pub fn schema(&self) -> Option<Schema<'_>> {
         match &self.schema {
             SchemaSource::Builtin(index) => definitions::builtin().at(*index),
@@ -263,7 +266,7 @@ impl Resource {
     }
 }
 
-/// `v1` or `apps/v1`.
+/// Formats an `apiVersion`, such as `v1` or `apps/v1`.
 pub fn api_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()

@@ -1,10 +1,10 @@
-//! Columns of the tables that `kubectl get` prints (`meta.k8s.io/v1 Table`).
+//! Table column definitions (`meta.k8s.io/v1 Table`) of built-in resources, as printed by `kubectl get`.
 
 use crate::Str;
 
 static TABLE: &str = include_str!("../data/columns.txt");
 
-/// One column.
+/// A Table column definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Column {
     pub name: Str,
@@ -12,19 +12,19 @@ pub struct Column {
     pub ty: Str,
     /// `name` for the column that identifies the object, else empty for built-in resources.
     pub format: Str,
-    /// 0 is always shown, 1 with `-o wide`.
+    /// Columns with priority 0 are always shown; those with 1 only with `-o wide`.
     pub priority: i32,
-    /// The field whose description is the column's, such as `api.core.v1.Event.reason`: a definition without
-    /// [`FIELD_PREFIX`], and a property. Empty if upstream has words of its own there.
+    /// The field whose description the column uses, such as `api.core.v1.Event.reason`: a definition name without
+    /// [`FIELD_PREFIX`], then a property. Empty if upstream's column has its own description.
     pub field: Str,
 }
 
-/// What the names of all built-in definitions begin with.
+/// Common prefix of the names of all built-in definitions.
 pub const FIELD_PREFIX: &str = "io.k8s.";
-/// In the table, where a column has no field.
+/// Placeholder in the table for a column without a field.
 const NO_FIELD: &str = "-";
 
-/// Columns of a resource; those of [`default_columns`] if it has none of its own.
+/// Returns the columns of a resource, or [`default_columns`] if it has none.
 pub fn columns(group: &str, version: &str, plural: &str) -> Vec<Column> {
     let head = format!("{} {plural}", crate::resource::api_version(group, version));
     let mut lines = TABLE.lines().skip_while(|line| *line != head).skip(1);
@@ -36,7 +36,7 @@ pub fn columns(group: &str, version: &str, plural: &str) -> Vec<Column> {
     if columns.is_empty() { default_columns() } else { columns }
 }
 
-/// Name and creation time: what a resource without a printer of its own shows.
+/// Returns the columns of a resource without a printer: name and creation time.
 pub fn default_columns() -> Vec<Column> {
     let about = |field: &str| format!("apimachinery.pkg.apis.meta.v1.ObjectMeta.{field}").into();
     [
@@ -53,7 +53,7 @@ pub fn default_columns() -> Vec<Column> {
     .into()
 }
 
-/// The fields of all columns, some more than once.
+/// Iterates over the fields of all columns, with duplicates.
 pub fn fields() -> impl Iterator<Item = &'static str> {
     let columns = TABLE.lines().filter_map(|line| line.strip_prefix("  "));
     columns
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_and_unknown_resources() {
+    fn pods_have_wide_columns_and_unknown_resources_the_defaults() {
         let pods = columns("", "v1", "pods");
         let wide: Vec<_> = pods
             .iter()

@@ -1,4 +1,4 @@
-//! What `/version` answers (`k8s.io/apimachinery/pkg/version.Info`).
+//! The `/version` response (`k8s.io/apimachinery/pkg/version.Info`).
 
 use serde::Serialize;
 
@@ -9,7 +9,7 @@ pub const MINOR: &str = "34";
 /// Oldest minor version whose behaviour this one is compatible with.
 pub const MIN_COMPATIBILITY_MINOR: &str = "33";
 
-/// The document. Fields are in upstream's order.
+/// Body of the `/version` response, with the fields in upstream's order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct VersionInfo {
@@ -25,7 +25,7 @@ pub struct VersionInfo {
     pub git_tree_state: String,
     /// RFC 3339.
     pub build_date: String,
-    /// Upstream names its Go version here; this is the compiler's.
+    /// The Rust compiler version, where upstream reports its Go version.
     pub go_version: String,
     pub compiler: String,
     /// `os/architecture` in Go's names, e.g. `linux/amd64`.
@@ -33,10 +33,10 @@ pub struct VersionInfo {
 }
 
 impl VersionInfo {
-    /// The document for a build.
+    /// Creates the version information of a build.
     ///
-    /// `git_version` is what clients compare, `v1.34.x` with a suffix after `+`; `tree_state` is `clean` or `dirty`;
-    /// `compiler_version` is the Rust version.
+    /// `git_version` is the version that clients compare: `v1.34.x` with a suffix after `+`. `tree_state` is `clean` or
+    /// `dirty`, and `compiler_version` is the Rust version.
     pub fn new(
         git_version: String,
         git_commit: String,
@@ -62,7 +62,7 @@ impl VersionInfo {
     }
 }
 
-/// `os/architecture` of this build in Go's names.
+/// Returns the `os/architecture` of this build, using Go's names.
 pub fn platform() -> String {
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -81,7 +81,7 @@ mod tests {
     use crate::reference;
 
     #[test]
-    fn members_are_those_of_upstream() {
+    fn fields_match_upstream() {
         let text = |text: &str| text.to_owned();
         let info = VersionInfo::new(
             text("v1.34.0+engenho"),

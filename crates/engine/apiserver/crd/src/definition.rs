@@ -6,7 +6,7 @@ use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_catalog::catalog::version_order;
 use engenho_catalog::resource::{CustomSchema, Published, SchemaSource};
 use engenho_catalog::schema::Dialect;
-use engenho_catalog::{GroupKind, Node, Resource, Str, Subresource, Verb, VerbSet, schema};
+use engenho_catalog::{GroupVersionKind, Node, Resource, Str, Subresource, Verb, VerbSet, schema};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -201,7 +201,7 @@ impl Definition {
         let stored = self.storage_version().map_or("", |version| version.name.as_str());
         let mut subresources = Vec::new();
         if version.has_status {
-            let kind = GroupKind {
+            let kind = GroupVersionKind {
                 group: Str::default(),
                 version: Str::default(),
                 kind: own(&self.accepted.kind),
@@ -209,7 +209,7 @@ impl Definition {
             subresources.push(Subresource::new(own("status"), kind, VerbSet::GET_PATCH_UPDATE));
         }
         if version.scale.is_some() {
-            let kind = GroupKind {
+            let kind = GroupVersionKind {
                 group: own("autoscaling"),
                 version: own("v1"),
                 kind: own("Scale"),
@@ -400,7 +400,7 @@ impl Version {
 
 fn published(crd: &Value, version: &Value) -> Option<Arc<CustomSchema>> {
     let shown = Publication::new(&crd["spec"], version);
-    let node = Node::from_openapi(&shown.render(Dialect::V3), schema::Unknown::Skip).ok()?;
+    let node = Node::from_openapi(&shown.render(Dialect::V3), schema::UnknownKeywords::Skip).ok()?;
     let list_kind = text(&crd["status"]["acceptedNames"]["listKind"]).to_owned();
     Some(Arc::new(CustomSchema {
         node,

@@ -1,4 +1,4 @@
-//! What goes into a document: its paths, and the definitions that they need.
+//! Content of an OpenAPI document: its paths and the definitions that they reference.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use crate::catalog::Catalog;
 use crate::resource::Resource;
 use crate::schema::{Node, definitions};
 
-/// Paths of all version 3 documents, sorted.
+/// Returns the sorted paths of all OpenAPI v3 documents.
 pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
     let mut paths: Vec<String> = [
         ".well-known/openid-configuration",
@@ -39,19 +39,18 @@ pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
     paths
 }
 
-/// Whether a group is there without any definition of custom resources. Others have no documents but those about their
-/// resources.
+/// Returns whether a group is built in. CRD groups have documents for their versions only, not for the group itself.
 fn is_builtin(group: &str) -> bool {
     Catalog::builtin().group(group).is_some()
 }
 
-/// Whether the document of that name is about custom resources alone.
+/// Returns whether the document at `path` covers only custom resources.
 pub(super) fn is_custom(path: &str) -> bool {
     matches!(path.split('/').collect::<Vec<_>>().as_slice(), ["apis", group, version]
         if Catalog::builtin().group_version(group, version).is_none())
 }
 
-/// The paths that the document of that name describes.
+/// Returns the path items of the document at `path`.
 pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
     let about = |tag: &str, id: String, definition: &str| {
         PathItem::document(
@@ -73,13 +72,13 @@ pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
         }
         ["apis"] => return Some(vec![about("apis", "getAPIVersions".to_owned(), names::API_GROUP_LIST)]),
         ["version"] => {
-            let answer = Body::Definition(names::VERSION_INFO.to_owned());
+            let response = Body::Definition(names::VERSION_INFO.to_owned());
             let json = Produces::Json;
             return Some(vec![PathItem::document(
                 "/version/",
                 "version",
                 "getCodeVersion".to_owned(),
-                answer,
+                response,
                 json,
             )]);
         }
@@ -126,17 +125,17 @@ pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
     Some(items)
 }
 
-/// A definition of a document.
+/// A schema definition in a document.
 pub(super) enum Definition {
     /// From the built-in table.
     Builtin(&'static Node),
-    /// Of a custom resource.
+    /// The kind of a custom resource.
     Custom(Arc<Resource>),
-    /// The list of a custom resource.
+    /// The list kind of a custom resource.
     CustomList(Arc<Resource>),
 }
 
-/// Every definition that the paths mention, and every one that those mention.
+/// Returns all definitions that the paths reference, transitively.
 pub(super) fn definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<String, Definition> {
     let table = definitions::builtin();
     let custom = custom_definitions(catalog, items);
@@ -144,7 +143,7 @@ pub(super) fn definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<Str
     let mut wanted: BTreeSet<u16> = BTreeSet::new();
     for operation in items.iter().flat_map(|item| &item.operations) {
         let body = operation.body.as_ref().map(|(body, _)| body);
-        for name in [Some(&operation.answer), body].into_iter().flatten() {
+        for name in [Some(&operation.response), body].into_iter().flatten() {
             if let Body::Definition(name) = name {
                 wanted.extend(table.find(name));
             }
@@ -169,7 +168,7 @@ pub(super) fn definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<Str
     found
 }
 
-/// Definitions of the custom resources that the paths are about.
+/// Returns the definitions of the custom resources in the paths.
 fn custom_definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<String, Definition> {
     let mut found = BTreeMap::new();
     for kind in items
@@ -191,7 +190,7 @@ fn custom_definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<String,
     found
 }
 
-/// Collects what a node refers to. As deep as the node, which its reader has bounded.
+/// Collects the definitions that a node references. The recursion is bounded by the parser's depth limit.
 fn references(node: &Node, found: &mut BTreeSet<u16>) {
     found.extend(node.reference.as_ref().map(|reference| reference.index));
     for child in node.properties.iter().map(|(_, node)| node) {

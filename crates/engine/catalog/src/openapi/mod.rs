@@ -1,8 +1,9 @@
-//! OpenAPI documents, rendered from the catalog.
+//! OpenAPI v2 and v3 documents, rendered from the catalog.
 //!
-//! Version 3 is an index and a document per path (`api/v1`, `apis/apps/v1`, …); version 2 is one document. Schemas are
-//! upstream's, with such descriptions as the caller has; paths are derived from the resources. Each function renders anew and keeps nothing:
-//! a document is asked for rarely and clients cache it by its hash, so callers keep compressed copies or none.
+//! OpenAPI v3 has an index and one document per path (`api/v1`, `apis/apps/v1`, …); v2 is a single document. Schemas
+//! are upstream's, with the descriptions that the caller supplies; paths are derived from the resources. Nothing is
+//! cached here: documents are rarely requested and clients cache them by hash, so callers keep compressed copies or
+//! none.
 
 mod document;
 mod names;
@@ -21,22 +22,22 @@ use crate::schema::Descriptions;
 pub use names::{API_VERSION, KIND};
 pub use v2::swagger;
 
-/// Paths of all version 3 documents, sorted: `api/v1`, `apis/apps/v1`, `version`, …
+/// Returns the sorted paths of all OpenAPI v3 documents: `api/v1`, `apis/apps/v1`, `version`, …
 pub fn paths(catalog: &Catalog) -> Vec<String> {
     document::paths(catalog)
 }
 
-/// The version 3 document of a path such as `apis/apps/v1`; none if nothing is served there.
+/// Renders the OpenAPI v3 document of a path such as `apis/apps/v1`. Returns `None` if the path is not served.
 pub fn document(catalog: &Catalog, path: &str, descriptions: &Descriptions) -> Option<Bytes> {
     document::items(catalog, path).map(|items| v3::render(catalog, path, &items, descriptions))
 }
 
-/// Hash of a document, as it stands in the index and as its entity tag.
+/// Returns a document's hash, used in the index and as its ETag.
 pub fn hash(document: &[u8]) -> String {
     blake3::hash(document).to_hex().to_ascii_uppercase()
 }
 
-/// The version 3 index (`/openapi/v3`) of documents with these paths and hashes.
+/// Renders the OpenAPI v3 index (`/openapi/v3`) from pairs of path and hash.
 pub fn index(documents: impl Iterator<Item = (String, String)>) -> Bytes {
     v3::index(documents)
 }

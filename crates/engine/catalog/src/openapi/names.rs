@@ -1,7 +1,7 @@
-//! Names in OpenAPI documents: of definitions, tags and operations.
+//! Names of definitions, tags and operations in OpenAPI documents.
 
 use crate::catalog::Catalog;
-use crate::resource::{GroupKind, Resource, SchemaSource};
+use crate::resource::{GroupVersionKind, Resource, SchemaSource};
 use crate::schema::definitions;
 
 pub(super) const STATUS: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Status";
@@ -16,12 +16,12 @@ pub(super) const API_GROUP_LIST: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.AP
 pub(super) const API_RESOURCE_LIST: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.APIResourceList";
 pub(super) const VERSION_INFO: &str = "io.k8s.apimachinery.pkg.version.Info";
 
-/// What `apiVersion` is, to people.
+/// Description of the `apiVersion` field.
 pub const API_VERSION: &str = "APIVersion defines the versioned schema of this representation of an object. Servers should convert recognized schemas to the latest internal value, and may reject unrecognized values. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#resources";
-/// What `kind` is, to people.
+/// Description of the `kind` field.
 pub const KIND: &str = "Kind is a string value representing the REST resource this object represents. Servers may infer this from the endpoint the client submits requests to. Cannot be updated. In CamelCase. More info: https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#types-kinds";
 
-/// Definition of a resource's kind: that of the table, or for custom resources the group's domain reversed.
+/// Returns the definition name of a resource's kind. For a custom resource it starts with the reversed group domain.
 pub(super) fn definition(resource: &Resource) -> String {
     match resource.schema {
         SchemaSource::Builtin(index) => definitions::builtin().name(index).unwrap_or_default().to_owned(),
@@ -35,7 +35,7 @@ fn custom_definition(resource: &Resource, kind: &str) -> String {
     format!("{}.{}.{kind}", labels.join("."), resource.version)
 }
 
-/// Kind of lists of a resource.
+/// Returns the list kind of a resource.
 pub(super) fn list_kind(resource: &Resource) -> String {
     match &resource.schema {
         SchemaSource::Owned(of) => of.list_kind.to_string(),
@@ -43,7 +43,7 @@ pub(super) fn list_kind(resource: &Resource) -> String {
     }
 }
 
-/// Definition of the list of a resource's kind.
+/// Returns the definition name of a resource's list kind.
 pub(super) fn list_definition(resource: &Resource) -> String {
     let kind = list_kind(resource);
     if resource.is_custom() {
@@ -56,8 +56,8 @@ pub(super) fn list_definition(resource: &Resource) -> String {
     }
 }
 
-/// Definition of any kind.
-pub(super) fn kind_definition(catalog: &Catalog, kind: &GroupKind) -> String {
+/// Returns the definition name of any kind.
+pub(super) fn kind_definition(catalog: &Catalog, kind: &GroupVersionKind) -> String {
     if let Some(resource) = catalog.kind(&kind.group, &kind.version, &kind.kind) {
         return definition(resource);
     }
@@ -68,12 +68,12 @@ pub(super) fn kind_definition(catalog: &Catalog, kind: &GroupKind) -> String {
         .to_owned()
 }
 
-/// `core_v1`, `rbacAuthorization_v1`.
+/// Returns the tag of a group version: `core_v1`, `rbacAuthorization_v1`.
 pub(super) fn tag(group: &str, version: &str) -> String {
     format!("{}_{version}", group_tag(group))
 }
 
-/// `core`, `rbacAuthorization`.
+/// Returns the tag of a group: `core`, `rbacAuthorization`.
 pub(super) fn group_tag(group: &str) -> String {
     let name = group_identifier(group);
     let mut letters = name.chars();
@@ -85,12 +85,12 @@ pub(super) fn group_tag(group: &str) -> String {
         .collect()
 }
 
-/// `CoreV1`, `RbacAuthorizationV1`.
+/// Returns a group version's name in operation IDs: `CoreV1`, `RbacAuthorizationV1`.
 pub(super) fn identifier(group: &str, version: &str) -> String {
     format!("{}{}", group_identifier(group), capitalised(version))
 }
 
-/// `Core`, `RbacAuthorization`.
+/// Returns a group's name in operation IDs: `Core`, `RbacAuthorization`.
 pub(super) fn group_identifier(group: &str) -> String {
     if group.is_empty() {
         return "Core".to_owned();
@@ -99,7 +99,7 @@ pub(super) fn group_identifier(group: &str) -> String {
     group.split(['.', '-']).map(capitalised).collect()
 }
 
-/// The word with its first letter in upper case.
+/// Upper-cases the first letter of a word.
 pub(super) fn capitalised(word: &str) -> String {
     let mut letters = word.chars();
     letters

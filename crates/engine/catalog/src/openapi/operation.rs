@@ -1,7 +1,7 @@
-//! Paths and operations, as both versions of OpenAPI describe them.
+//! Model of paths and operations, shared by OpenAPI v2 and v3.
 
 use crate::Str;
-use crate::resource::GroupKind;
+use crate::resource::GroupVersionKind;
 
 /// HTTP method, by its OpenAPI name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,29 +37,29 @@ pub(super) struct Parameter {
     pub ty: &'static str,
 }
 
-/// What is sent or answered.
+/// Schema of a request or response body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Body {
     /// A named definition.
     Definition(String),
-    /// Text, or a stream of anything.
+    /// Plain text or an arbitrary stream.
     Text,
 }
 
-/// Which representations an answer has.
+/// Media types of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Produces {
     /// JSON, YAML and protobuf.
     Object,
-    /// The same, and streams of watch events.
+    /// Those of `Object`, and watch streams.
     ObjectOrStream,
-    /// The same as an object, or plain text.
+    /// Those of `Object`, and plain text.
     ObjectOrText,
-    /// Whatever the far end sends.
+    /// Any media type, for proxied responses.
     Anything,
-    /// JSON and YAML: an object of a custom resource.
+    /// JSON and YAML, for custom resources.
     Custom,
-    /// JSON alone.
+    /// JSON only.
     Json,
     /// A JSON web key set.
     KeySet,
@@ -90,22 +90,22 @@ impl Produces {
     }
 }
 
-/// What is accepted as a body.
+/// Media types of a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Consumes {
-    /// Anything.
+    /// Any media type.
     Anything,
-    /// Nothing is said.
+    /// Not specified.
     Unstated,
-    /// The four kinds of patch.
+    /// The four patch types.
     Patches,
-    /// JSON and YAML: an object of a custom resource.
+    /// JSON and YAML, for custom resources.
     Custom,
-    /// The kinds of patch that custom resources take.
+    /// The patch types of custom resources, which lack strategic merge patch.
     CustomPatches,
-    /// Documents about the API itself.
+    /// JSON, YAML and protobuf, for discovery paths.
     Plain,
-    /// As [`Consumes::Plain`], JSON alone.
+    /// JSON only.
     Json,
 }
 
@@ -136,23 +136,23 @@ impl Consumes {
     }
 }
 
-/// One operation.
+/// An OpenAPI operation.
 #[derive(Clone, Debug)]
 pub(super) struct Operation {
     pub method: Method,
     pub tag: String,
     pub id: String,
-    /// `x-kubernetes-action`; none for documents about the API itself.
+    /// `x-kubernetes-action`; `None` for discovery and other non-resource paths.
     pub action: Option<&'static str>,
-    pub kind: Option<GroupKind>,
+    pub kind: Option<GroupVersionKind>,
     /// Query parameters, by name.
     pub parameters: Vec<Parameter>,
-    /// Body and whether it's required.
+    /// The request body, and whether it is required.
     pub body: Option<(Body, bool)>,
     pub consumes: Consumes,
-    pub answer: Body,
+    pub response: Body,
     pub produces: Produces,
-    /// Codes of success.
+    /// HTTP status codes on success.
     pub codes: &'static [u16],
 }
 
@@ -166,7 +166,7 @@ pub(super) struct PathItem {
 }
 
 impl PathItem {
-    /// Parameters that every operation has are stated once, on the path, as upstream does.
+    /// Creates a path item. As upstream, parameters common to all operations are moved to the path.
     pub(super) fn new(path: String, mut operations: Vec<Operation>, own: Vec<Parameter>) -> PathItem {
         let mut parameters = own;
         if let Some((first, rest)) = operations.split_first() {
@@ -185,8 +185,8 @@ impl PathItem {
         }
     }
 
-    /// A path that only answers a document about the API itself.
-    pub(super) fn document(path: &str, tag: &str, id: String, answer: Body, produces: Produces) -> PathItem {
+    /// Creates a non-resource path, such as a discovery path, with a single GET operation.
+    pub(super) fn document(path: &str, tag: &str, id: String, response: Body, produces: Produces) -> PathItem {
         let operation = Operation {
             method: Method::Get,
             tag: tag.to_owned(),
@@ -195,12 +195,12 @@ impl PathItem {
             kind: None,
             parameters: Vec::new(),
             body: None,
-            consumes: match (produces, &answer) {
+            consumes: match (produces, &response) {
                 (Produces::Object, _) => Consumes::Plain,
                 (_, Body::Definition(_)) => Consumes::Json,
                 (_, Body::Text) => Consumes::Unstated,
             },
-            answer,
+            response,
             produces,
             codes: &[200],
         };

@@ -1,10 +1,11 @@
-//! The paths of a group version, derived from its resources: they are regular, so nothing of them is stored.
+//! OpenAPI paths of a group version. They follow a regular pattern, so they are derived from its resources instead of
+//! stored.
 
 use super::names;
 use super::operation::{Body, Consumes, Method, Operation, Parameter, PathItem, Produces};
 use crate::Str;
 use crate::catalog::{Catalog, GroupVersion};
-use crate::resource::{GroupKind, Resource, Subresource, Verb};
+use crate::resource::{GroupVersionKind, Resource, Subresource, Verb};
 use crate::schema::SchemaType;
 
 const STRING: &str = "string";
@@ -88,87 +89,87 @@ fn pretty() -> Parameter {
     }
 }
 
-/// Every path of a group version, sorted.
+/// Returns the sorted paths of a group version.
 pub(super) fn of(catalog: &Catalog, served: &GroupVersion) -> Vec<PathItem> {
     let mut items: Vec<PathItem> = served
         .resources
         .iter()
-        .flat_map(|resource| Paths { catalog, resource }.all())
+        .flat_map(|resource| PathBuilder { catalog, resource }.all())
         .collect();
     items.sort_by(|a, b| a.path.cmp(&b.path));
     items
 }
 
-/// What an operation does, as its parts that follow from it.
-struct Shape {
+/// The parts of an operation that depend only on its action.
+struct Template {
     method: Method,
     action: &'static str,
     parameters: &'static [(&'static str, &'static str)],
     codes: &'static [u16],
 }
 
-const SHAPE_LIST: Shape = Shape {
+const TEMPLATE_LIST: Template = Template {
     method: Method::Get,
     action: "list",
     parameters: LIST,
     codes: &[200],
 };
-const SHAPE_POST: Shape = Shape {
+const TEMPLATE_POST: Template = Template {
     method: Method::Post,
     action: "post",
     parameters: WRITE,
     codes: &[200, 201, 202],
 };
-const SHAPE_DELETE_COLLECTION: Shape = Shape {
+const TEMPLATE_DELETE_COLLECTION: Template = Template {
     method: Method::Delete,
     action: "deletecollection",
     parameters: DELETE_COLLECTION,
     codes: &[200],
 };
-const SHAPE_GET: Shape = Shape {
+const TEMPLATE_GET: Template = Template {
     method: Method::Get,
     action: "get",
     parameters: &[],
     codes: &[200],
 };
-const SHAPE_PUT: Shape = Shape {
+const TEMPLATE_PUT: Template = Template {
     method: Method::Put,
     action: "put",
     parameters: WRITE,
     codes: &[200, 201],
 };
-const SHAPE_DELETE: Shape = Shape {
+const TEMPLATE_DELETE: Template = Template {
     method: Method::Delete,
     action: "delete",
     parameters: DELETE,
     codes: &[200, 202],
 };
-const SHAPE_PATCH: Shape = Shape {
+const TEMPLATE_PATCH: Template = Template {
     method: Method::Patch,
     action: "patch",
     parameters: PATCH,
     codes: &[200, 201],
 };
-const SHAPE_WATCH: Shape = Shape {
+const TEMPLATE_WATCH: Template = Template {
     method: Method::Get,
     action: "watch",
     parameters: LIST,
     codes: &[200],
 };
-const SHAPE_WATCH_LIST: Shape = Shape {
+const TEMPLATE_WATCH_LIST: Template = Template {
     method: Method::Get,
     action: "watchlist",
     parameters: LIST,
     codes: &[200],
 };
 
-/// Makes the paths of one resource.
-struct Paths<'a> {
+/// Builder of the paths of one resource.
+struct PathBuilder<'a> {
     catalog: &'a Catalog,
     resource: &'a Resource,
 }
 
-impl Paths<'_> {
+impl PathBuilder<'_> {
     fn all(&self) -> Vec<PathItem> {
         let resource = self.resource;
         let root = resource.api_path();
@@ -187,16 +188,16 @@ impl Paths<'_> {
             operations.push(self.list(""));
         }
         if has(Verb::Create) {
-            operations.push(self.write(SHAPE_POST, "create", None));
+            operations.push(self.write(TEMPLATE_POST, "create", None));
         }
         if has(Verb::DeleteCollection) {
-            let mut operation = self.operation(SHAPE_DELETE_COLLECTION, "delete", "Collection", "");
+            let mut operation = self.operation(TEMPLATE_DELETE_COLLECTION, "delete", "Collection", "");
             if resource.is_custom() {
                 operation.parameters = query(LIST);
             } else {
                 operation.body = Some((Body::Definition(names::DELETE_OPTIONS.to_owned()), false));
             }
-            operation.answer = Body::Definition(names::STATUS.to_owned());
+            operation.response = Body::Definition(names::STATUS.to_owned());
             operations.push(operation);
         }
         items.push(self.item(collection.clone(), operations, false));
@@ -206,13 +207,13 @@ impl Paths<'_> {
             operations.push(self.read());
         }
         if has(Verb::Update) {
-            operations.push(self.write(SHAPE_PUT, "replace", None));
+            operations.push(self.write(TEMPLATE_PUT, "replace", None));
         }
         if has(Verb::Delete) {
-            let mut operation = self.operation(SHAPE_DELETE, "delete", "", "");
+            let mut operation = self.operation(TEMPLATE_DELETE, "delete", "", "");
             operation.body = Some((Body::Definition(names::DELETE_OPTIONS.to_owned()), false));
             if !resource.returns_deleted {
-                operation.answer = Body::Definition(names::STATUS.to_owned());
+                operation.response = Body::Definition(names::STATUS.to_owned());
             }
             operations.push(operation);
         }
@@ -237,24 +238,24 @@ impl Paths<'_> {
 
     fn watches(&self, root: &str, scope: &str, items: &mut Vec<PathItem>) {
         let plural = &self.resource.plural;
-        let watch = |shape: Shape, suffix: &str| {
-            let mut operation = self.operation(shape, "watch", "", suffix);
-            operation.answer = Body::Definition(names::WATCH_EVENT.to_owned());
+        let watch = |template: Template, suffix: &str| {
+            let mut operation = self.operation(template, "watch", "", suffix);
+            operation.response = Body::Definition(names::WATCH_EVENT.to_owned());
             operation.produces = Produces::ObjectOrStream;
             vec![operation]
         };
         items.push(self.item(
             format!("{root}/watch{scope}/{plural}"),
-            watch(SHAPE_WATCH_LIST, "List"),
+            watch(TEMPLATE_WATCH_LIST, "List"),
             false,
         ));
         items.push(self.item(
             format!("{root}/watch{scope}/{plural}/{{name}}"),
-            watch(SHAPE_WATCH, ""),
+            watch(TEMPLATE_WATCH, ""),
             true,
         ));
         if self.resource.namespaced {
-            let operations = watch(SHAPE_WATCH_LIST, "ListForAllNamespaces");
+            let operations = watch(TEMPLATE_WATCH_LIST, "ListForAllNamespaces");
             items.push(self.item_of(format!("{root}/watch/{plural}"), operations, vec![pretty()]));
         }
     }
@@ -272,17 +273,17 @@ impl Paths<'_> {
         if sub.verbs.contains(Verb::Get) {
             let mut operation = self.of_subresource(self.read(), sub);
             if sub.plain_text {
-                operation.answer = Body::Text;
+                operation.response = Body::Text;
                 operation.produces = Produces::ObjectOrText;
             }
             operation.parameters.extend(own_parameters(sub));
             operations.push(operation);
         }
         if sub.verbs.contains(Verb::Create) {
-            operations.push(self.write(SHAPE_POST, "create", Some(sub)));
+            operations.push(self.write(TEMPLATE_POST, "create", Some(sub)));
         }
         if sub.verbs.contains(Verb::Update) {
-            operations.push(self.write(SHAPE_PUT, "replace", Some(sub)));
+            operations.push(self.write(TEMPLATE_PUT, "replace", Some(sub)));
         }
         if sub.verbs.contains(Verb::Patch) {
             operations.push(self.patch(Some(sub)));
@@ -290,7 +291,7 @@ impl Paths<'_> {
         items.push(self.item(path, operations, true));
     }
 
-    /// A request that is handed on: every method answers whatever the far end does.
+    /// Builds the path of a connect subresource, whose requests are proxied and may return anything.
     fn connect(&self, path: String, sub: &Subresource, suffix: &str) -> PathItem {
         let below = sub.serves_paths_below();
         let methods = [
@@ -303,16 +304,16 @@ impl Paths<'_> {
             (Method::Patch, sub.verbs.contains(Verb::Patch)),
         ];
         let operations = methods.into_iter().filter(|(_, served)| *served).map(|(method, _)| {
-            let shape = Shape {
+            let template = Template {
                 method,
                 action: "connect",
                 parameters: &[],
                 codes: &[200],
             };
-            let mut operation = self.of_subresource(self.operation(shape, "connect", "", ""), sub);
+            let mut operation = self.of_subresource(self.operation(template, "connect", "", ""), sub);
             let verb = names::capitalised(method.as_str());
             operation.id = format!("connect{}{verb}{}{suffix}", self.prefix(), self.noun(Some(sub)));
-            operation.answer = Body::Text;
+            operation.response = Body::Text;
             operation.produces = Produces::Anything;
             operation.parameters = own_parameters(sub);
             operation
@@ -325,8 +326,8 @@ impl Paths<'_> {
     }
 
     fn list(&self, suffix: &'static str) -> Operation {
-        let mut operation = self.operation(SHAPE_LIST, "list", "", suffix);
-        operation.answer = Body::Definition(names::list_definition(self.resource));
+        let mut operation = self.operation(TEMPLATE_LIST, "list", "", suffix);
+        operation.response = Body::Definition(names::list_definition(self.resource));
         if !self.resource.is_custom() {
             operation.produces = Produces::ObjectOrStream;
         }
@@ -334,24 +335,24 @@ impl Paths<'_> {
     }
 
     fn read(&self) -> Operation {
-        let mut operation = self.operation(SHAPE_GET, "read", "", "");
+        let mut operation = self.operation(TEMPLATE_GET, "read", "", "");
         if self.resource.is_custom() {
             operation.parameters = query(READ);
         }
         operation
     }
 
-    fn write(&self, shape: Shape, verb: &str, sub: Option<&Subresource>) -> Operation {
-        let mut operation = self.operation(shape, verb, "", "");
+    fn write(&self, template: Template, verb: &str, sub: Option<&Subresource>) -> Operation {
+        let mut operation = self.operation(template, verb, "", "");
         if let Some(sub) = sub {
             operation = self.of_subresource(operation, sub);
         }
-        operation.body = Some((operation.answer.clone(), true));
+        operation.body = Some((operation.response.clone(), true));
         operation
     }
 
     fn patch(&self, sub: Option<&Subresource>) -> Operation {
-        let mut operation = self.write(SHAPE_PATCH, "patch", sub);
+        let mut operation = self.write(TEMPLATE_PATCH, "patch", sub);
         operation.body = Some((Body::Definition(names::PATCH.to_owned()), true));
         operation.consumes = Consumes::Patches;
         if self.resource.is_custom() {
@@ -361,40 +362,40 @@ impl Paths<'_> {
         operation
     }
 
-    /// The operation as it's for the resource itself: it answers an object of its kind.
-    fn operation(&self, shape: Shape, verb: &str, middle: &str, suffix: &str) -> Operation {
+    /// Builds an operation on the main resource, which responds with an object of its kind.
+    fn operation(&self, template: Template, verb: &str, middle: &str, suffix: &str) -> Operation {
         let resource = self.resource;
         let noun = match suffix {
-            // Across namespaces the scope isn't named.
+            // Operation IDs across all namespaces omit `Namespaced`.
             "ForAllNamespaces" | "ListForAllNamespaces" => resource.kind.to_string(),
             _ => self.noun(None),
         };
         Operation {
-            method: shape.method,
+            method: template.method,
             tag: names::tag(&resource.group, &resource.version),
             id: format!("{verb}{}{middle}{noun}{suffix}", self.prefix()),
-            action: Some(shape.action),
-            kind: Some(GroupKind {
+            action: Some(template.action),
+            kind: Some(GroupVersionKind {
                 group: resource.group.clone(),
                 version: resource.version.clone(),
                 kind: resource.kind.clone(),
             }),
-            parameters: query(shape.parameters),
+            parameters: query(template.parameters),
             body: None,
             consumes: match resource.is_custom() {
                 true => Consumes::Custom,
                 false => Consumes::Anything,
             },
-            answer: Body::Definition(names::definition(resource)),
+            response: Body::Definition(names::definition(resource)),
             produces: match resource.is_custom() {
                 true => Produces::Custom,
                 false => Produces::Object,
             },
-            codes: shape.codes,
+            codes: template.codes,
         }
     }
 
-    /// The operation with the subresource's name and kind.
+    /// Adapts an operation to a subresource's name and kind.
     fn of_subresource(&self, mut operation: Operation, sub: &Subresource) -> Operation {
         operation.id.push_str(&names::capitalised(&sub.name));
         let mut kind = sub.kind.clone();
@@ -402,7 +403,7 @@ impl Paths<'_> {
             kind.group = self.resource.group.clone();
             kind.version = self.resource.version.clone();
         }
-        operation.answer = Body::Definition(names::kind_definition(self.catalog, &kind));
+        operation.response = Body::Definition(names::kind_definition(self.catalog, &kind));
         if !self.resource.is_custom() {
             operation.kind = Some(kind);
         }

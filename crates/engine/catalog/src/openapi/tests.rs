@@ -1,4 +1,4 @@
-//! Documents against upstream's, and custom resources.
+//! Tests of the OpenAPI documents against upstream's, and with custom resources.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use serde_json::{Map, Value};
 use super::*;
 use crate::reference;
 use crate::resource::{CustomSchema, Published, Resource, SchemaSource, VerbSet};
-use crate::schema::{Dialect, Node, Unknown};
+use crate::schema::{Dialect, Node, UnknownKeywords};
 
-/// Drops every description but those of answers, which OpenAPI requires, and of properties that are named so.
+/// Removes all descriptions except those of responses, which OpenAPI requires, and properties named `description`.
 fn bare(value: &Value, in_properties: bool, in_responses: bool) -> Value {
     match value {
         Value::Object(members) => {
@@ -18,9 +18,9 @@ fn bare(value: &Value, in_properties: bool, in_responses: bool) -> Value {
             let mut out = Map::new();
             for (name, member) in members {
                 if in_responses && name.parse::<u16>().is_ok() {
-                    let mut answer = bare(member, false, false);
-                    answer["description"] = member["description"].clone();
-                    out.insert(name.clone(), answer);
+                    let mut response = bare(member, false, false);
+                    response["description"] = member["description"].clone();
+                    out.insert(name.clone(), response);
                 } else if keep(name) || !member.is_string() {
                     let member = bare(member, name == "properties" && !in_properties, name == "responses");
                     out.insert(name.clone(), member);
@@ -37,7 +37,7 @@ fn parsed(document: &[u8]) -> Value {
     serde_json::from_slice(document).expect("a JSON document")
 }
 
-/// Names the first place where two values differ.
+/// Describes the first difference between two values.
 fn difference(got: &Value, want: &Value, path: &str) -> Option<String> {
     match (got, want) {
         (Value::Object(got), Value::Object(want)) => {
@@ -75,7 +75,7 @@ fn every_version_3_document_equals_upstream_without_descriptions() {
 }
 
 #[test]
-fn the_index_names_what_upstream_does() {
+fn index_lists_the_same_paths_as_upstream() {
     let catalog = Catalog::builtin();
     let hashes = paths(catalog).into_iter().map(|path| {
         let hash = hash_of(catalog, &path);
@@ -119,7 +119,7 @@ fn paths_that_are_not_served_have_no_document() {
     }
 }
 
-/// Upstream shares parameters through references and says the same in other words: both are compared resolved.
+/// Upstream shares parameters through references, so they are resolved before comparing.
 #[test]
 fn version_2_equals_upstream_without_descriptions() {
     let got = parsed(&swagger(Catalog::builtin(), &Descriptions::new()));
@@ -174,7 +174,7 @@ fn a_custom_resource_gets_paths_and_definitions() {
             } },
         },
     });
-    let node = Node::from_openapi(&schema, Unknown::Skip).expect("a schema");
+    let node = Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema");
     let mut catalog = Catalog::builtin().clone();
     catalog.insert(Arc::new(Resource {
         group: "stable.example.com".into(),

@@ -1,4 +1,4 @@
-//! Swagger 2.0 JSON: one document for everything.
+//! Rendering of the single OpenAPI v2 (Swagger 2.0) JSON document.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::v3::{Info, Schemas, SecurityScheme, body_schema, reason};
 use crate::catalog::Catalog;
 use crate::schema::{Descriptions, Dialect};
 
-/// The document of `/openapi/v2`, rendered anew.
+/// Renders the `/openapi/v2` document.
 pub fn swagger(catalog: &Catalog, descriptions: &Descriptions) -> Bytes {
     let paths = document::paths(catalog);
     let items: Vec<PathItem> = paths
@@ -86,7 +86,7 @@ impl Serialize for RenderedOperation<'_> {
         out.serialize_entry("operationId", &operation.id)?;
         let body = operation.body.as_ref().map(|(body, required)| RenderedParameter {
             name: "body",
-            place: "body",
+            location: "body",
             required: *required,
             ty: None,
             unique_items: false,
@@ -115,7 +115,7 @@ struct Responses<'a>(&'a Operation);
 impl Serialize for Responses<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(serde::Serialize)]
-        struct Answer {
+        struct Response {
             description: &'static str,
             #[serde(skip_serializing_if = "Option::is_none")]
             schema: Option<BTreeMap<&'static str, String>>,
@@ -123,10 +123,10 @@ impl Serialize for Responses<'_> {
         let Responses(operation) = self;
         let mut out = serializer.serialize_map(None)?;
         for code in operation.codes {
-            let schema = Some(body_schema(&operation.answer, Dialect::V2));
+            let schema = Some(body_schema(&operation.response, Dialect::V2));
             out.serialize_entry(
                 &code.to_string(),
-                &Answer {
+                &Response {
                     description: reason(*code),
                     schema,
                 },
@@ -134,7 +134,7 @@ impl Serialize for Responses<'_> {
         }
         out.serialize_entry(
             "401",
-            &Answer {
+            &Response {
                 description: reason(401),
                 schema: None,
             },
@@ -148,7 +148,7 @@ impl Serialize for Responses<'_> {
 struct RenderedParameter<'a> {
     name: &'a str,
     #[serde(rename = "in")]
-    place: &'static str,
+    location: &'static str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     required: bool,
     #[serde(rename = "type", skip_serializing_if = "Option::is_none")]
@@ -163,7 +163,7 @@ impl<'a> RenderedParameter<'a> {
     fn new(parameter: &'a Parameter) -> Self {
         RenderedParameter {
             name: &parameter.name,
-            place: if parameter.in_path { "path" } else { "query" },
+            location: if parameter.in_path { "path" } else { "query" },
             required: parameter.in_path,
             ty: Some(parameter.ty),
             unique_items: true,

@@ -1,4 +1,4 @@
-//! OpenAPI 3.0 JSON.
+//! Rendering of OpenAPI 3.0 JSON documents.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::resource::{Resource, SchemaSource};
 use crate::schema::{Descriptions, Dialect, Rendered};
 use crate::version;
 
-/// A whole document.
+/// Renders one document.
 pub(super) fn render(catalog: &Catalog, path: &str, items: &[PathItem], descriptions: &Descriptions) -> Bytes {
     let definitions = document::definitions(catalog, items);
     let custom = document::is_custom(path);
@@ -35,7 +35,7 @@ pub(super) fn render(catalog: &Catalog, path: &str, items: &[PathItem], descript
     serde_json::to_vec(&document).unwrap_or_default().into()
 }
 
-/// The index.
+/// Renders the index of all documents.
 pub(super) fn index(documents: impl Iterator<Item = (String, String)>) -> Bytes {
     #[derive(serde::Serialize)]
     struct Index {
@@ -67,7 +67,7 @@ struct Document<'a> {
 }
 
 impl Info {
-    /// That of documents about custom resources alone.
+    /// Returns the info of a document that covers only custom resources.
     fn custom() -> Info {
         Info {
             title: "Kubernetes CRD Swagger",
@@ -76,7 +76,7 @@ impl Info {
     }
 }
 
-/// Title and version, in both versions of OpenAPI.
+/// Title and version of a document, for both OpenAPI v2 and v3.
 #[derive(serde::Serialize)]
 pub(super) struct Info {
     title: &'static str,
@@ -101,14 +101,14 @@ struct Components<'a> {
     security_schemes: Option<BTreeMap<&'static str, SecurityScheme>>,
 }
 
-/// How to authenticate, in both versions of OpenAPI.
+/// The bearer token security scheme, for both OpenAPI v2 and v3.
 #[derive(serde::Serialize)]
 pub(super) struct SecurityScheme {
     #[serde(rename = "type")]
     ty: &'static str,
     name: &'static str,
     #[serde(rename = "in")]
-    place: &'static str,
+    location: &'static str,
 }
 
 impl Default for SecurityScheme {
@@ -116,12 +116,12 @@ impl Default for SecurityScheme {
         SecurityScheme {
             ty: "apiKey",
             name: "authorization",
-            place: "header",
+            location: "header",
         }
     }
 }
 
-/// Definitions, in both versions of OpenAPI.
+/// Schema definitions, for both OpenAPI v2 and v3.
 pub(super) struct Schemas<'a> {
     pub definitions: &'a BTreeMap<String, Definition>,
     pub dialect: Dialect,
@@ -160,7 +160,7 @@ fn kind_of(resource: &Resource, kind: &str) -> Value {
     json!([{"group": resource.group, "version": resource.version, "kind": kind}])
 }
 
-/// The objects of a custom resource.
+/// Renders the schema of a custom resource.
 fn custom(resource: &Resource, dialect: Dialect) -> Value {
     match &resource.schema {
         SchemaSource::Owned(of) => of.published.render(dialect),
@@ -168,7 +168,7 @@ fn custom(resource: &Resource, dialect: Dialect) -> Value {
     }
 }
 
-/// The list of a custom resource: what every list looks like.
+/// Renders the list schema of a custom resource.
 fn custom_list(resource: &Resource, dialect: Dialect) -> Value {
     const CONVENTIONS: &str = "https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md";
     let prefix = dialect.reference_prefix();
@@ -266,7 +266,7 @@ struct Responses<'a>(&'a Operation);
 impl Serialize for Responses<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         #[derive(serde::Serialize)]
-        struct Answer<'a> {
+        struct Response<'a> {
             description: &'static str,
             #[serde(skip_serializing_if = "Option::is_none")]
             content: Option<Content<'a>>,
@@ -276,17 +276,17 @@ impl Serialize for Responses<'_> {
         for code in operation.codes {
             let content = Content {
                 types: operation.produces.types(),
-                body: &operation.answer,
+                body: &operation.response,
             };
-            let answer = Answer {
+            let response = Response {
                 description: reason(*code),
                 content: Some(content),
             };
-            out.serialize_entry(&code.to_string(), &answer)?;
+            out.serialize_entry(&code.to_string(), &response)?;
         }
         out.serialize_entry(
             "401",
-            &Answer {
+            &Response {
                 description: reason(401),
                 content: None,
             },
@@ -295,7 +295,7 @@ impl Serialize for Responses<'_> {
     }
 }
 
-/// The reason phrase: OpenAPI requires an answer to be described.
+/// Returns the HTTP reason phrase, used as the response description that OpenAPI requires.
 pub(super) const fn reason(code: u16) -> &'static str {
     match code {
         201 => "Created",
@@ -321,7 +321,7 @@ impl Serialize for Content<'_> {
     }
 }
 
-/// Schema of a body, in both versions of OpenAPI.
+/// Returns the schema of a body, for both OpenAPI v2 and v3.
 pub(super) fn body_schema(body: &Body, dialect: Dialect) -> BTreeMap<&'static str, String> {
     match body {
         Body::Definition(name) => BTreeMap::from([("$ref", format!("{}{name}", dialect.reference_prefix()))]),
@@ -333,7 +333,7 @@ pub(super) fn body_schema(body: &Body, dialect: Dialect) -> BTreeMap<&'static st
 struct RenderedParameter<'a> {
     name: &'a str,
     #[serde(rename = "in")]
-    place: &'static str,
+    location: &'static str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     required: bool,
     schema: ParameterSchema,
@@ -350,7 +350,7 @@ struct ParameterSchema {
 fn parameters(parameters: &[Parameter]) -> Vec<RenderedParameter<'_>> {
     let rendered = parameters.iter().map(|parameter| RenderedParameter {
         name: &parameter.name,
-        place: if parameter.in_path { "path" } else { "query" },
+        location: if parameter.in_path { "path" } else { "query" },
         required: parameter.in_path,
         schema: ParameterSchema {
             ty: parameter.ty,

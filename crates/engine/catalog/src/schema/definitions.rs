@@ -1,4 +1,4 @@
-//! The built-in definitions: an index of the embedded table, with each definition parsed when first used.
+//! Built-in OpenAPI definitions: an index of the embedded table, with each definition parsed on first use.
 
 use std::sync::OnceLock;
 
@@ -13,7 +13,7 @@ static TABLE: &str = include_str!("../../data/schemas.txt");
 struct Entry {
     name: &'static str,
     text: &'static str,
-    /// What is written of its fields' zero values.
+    /// The definition's line in the zero-value table.
     zeros: &'static str,
     node: OnceLock<Box<Node>>,
 }
@@ -21,11 +21,11 @@ struct Entry {
 /// All definitions, sorted by name.
 pub struct Definitions {
     entries: Vec<Entry>,
-    /// Group, version and kind of the definitions that state them, sorted.
+    /// Sorted group, version and kind of the definitions that declare them, with the definition's index.
     kinds: Vec<(&'static str, &'static str, &'static str, u16)>,
 }
 
-/// The definitions of Kubernetes 1.34.
+/// Returns the definitions of Kubernetes 1.34.
 pub fn builtin() -> &'static Definitions {
     static BUILTIN: OnceLock<Definitions> = OnceLock::new();
     BUILTIN.get_or_init(|| Definitions::index(TABLE))
@@ -35,14 +35,14 @@ impl Definitions {
     fn index(table: &'static str) -> Definitions {
         let mut entries: Vec<Entry> = Vec::with_capacity(600);
         let mut kinds = Vec::with_capacity(400);
-        let mut facts = zeros::lines().peekable();
+        let mut field_lists = zeros::lines().peekable();
         for (name, text) in text::definitions(table) {
             let at = u16::try_from(entries.len()).unwrap_or(u16::MAX);
             kinds.extend(text::kinds_of(text).map(|(group, version, kind)| (group, version, kind, at)));
-            while facts.next_if(|(about, _)| *about < name).is_some() {}
-            let zeros = facts
+            while field_lists.next_if(|(about, _)| *about < name).is_some() {}
+            let zeros = field_lists
                 .next_if(|(about, _)| *about == name)
-                .map_or("", |(_, facts)| facts);
+                .map_or("", |(_, field_lists)| field_lists);
             entries.push(Entry {
                 name,
                 text,
@@ -54,33 +54,34 @@ impl Definitions {
         Definitions { entries, kinds }
     }
 
-    /// Number of definitions.
+    /// Returns the number of definitions.
     pub fn len(&self) -> usize {
         self.entries.len()
     }
 
-    /// Whether the table is empty.
+    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Names of all definitions, sorted.
+    /// Iterates over the sorted names of all definitions.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + '_ {
         self.entries.iter().map(|entry| entry.name)
     }
 
-    /// Name of the definition at a place.
+    /// Returns the name of the definition at an index.
     pub fn name(&self, index: u16) -> Option<&'static str> {
         self.entries.get(usize::from(index)).map(|entry| entry.name)
     }
 
-    /// Place of the definition of that name.
+    /// Returns the index of a definition by name.
     pub fn find(&self, name: &str) -> Option<u16> {
         let at = self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
         u16::try_from(at).ok()
     }
 
-    /// Place of the definition of a kind. Options kinds state many groups; any of them finds the one definition.
+    /// Returns the index of a kind's definition. Options kinds declare many groups, all of which lead to the same
+    /// definition.
     pub fn find_kind(&self, group: &str, version: &str, kind: &str) -> Option<u16> {
         let at = self
             .kinds
@@ -89,33 +90,33 @@ impl Definitions {
         ((found.0, found.1, found.2) == (group, version, kind)).then_some(found.3)
     }
 
-    /// The definition at a place.
+    /// Returns the definition at an index, parsing it on first use.
     pub fn node(&self, index: u16) -> Option<&Node> {
         let entry = self.entries.get(usize::from(index))?;
         Some(entry.node.get_or_init(|| {
-            // The table is part of the program: a test parses all of it, so a failure here can't be met in the field.
+            // The table is embedded, and a test checks that every definition parses.
             let mut node = text::parse_definition(entry.text, &|name| self.find(name)).unwrap_or_default();
             zeros::apply(entry.zeros, &mut node);
             Box::new(node)
         }))
     }
 
-    /// A handle on the definition at a place.
+    /// Returns the schema at an index.
     pub fn at(&self, index: u16) -> Option<Schema<'_>> {
         self.node(index).map(Schema::new)
     }
 
-    /// A handle on the definition of that full name.
+    /// Returns a schema by its definition's full name.
     pub fn get(&self, name: &str) -> Option<Schema<'_>> {
         self.at(self.find(name)?)
     }
 
-    /// A handle on the definition of a kind.
+    /// Returns the schema of a kind.
     pub fn by_kind(&self, group: &str, version: &str, kind: &str) -> Option<Schema<'_>> {
         self.at(self.find_kind(group, version, kind)?)
     }
 
-    /// How many definitions were parsed so far.
+    /// Returns the number of definitions parsed so far.
     pub fn parsed(&self) -> usize {
         self.entries.iter().filter(|entry| entry.node.get().is_some()).count()
     }

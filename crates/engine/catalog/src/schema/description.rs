@@ -1,4 +1,5 @@
-//! What people read about definitions: prose, which the embedded tables of facts leave out.
+//! Descriptions of definitions and their properties, as shown by `kubectl explain`. The embedded schema table omits
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +8,17 @@ use serde_json::Value;
 /// Descriptions of definitions, by their full names.
 pub type Descriptions = BTreeMap<String, Description>;
 
-/// What is said of a schema.
+/// Descriptions of a schema and its properties.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Description {
-    /// Of the schema itself; may be empty.
+    /// Description of the schema itself; may be empty.
     pub text: String,
-    /// Of its properties, by name.
+    /// Descriptions of the properties, by name.
     pub properties: BTreeMap<String, Description>,
 }
 
 impl Description {
-    /// Takes the words out of a JSON schema.
+    /// Extracts the descriptions from a JSON schema.
     pub fn of(schema: &Value) -> Self {
         let properties = schema["properties"].as_object().into_iter().flatten();
         Self {

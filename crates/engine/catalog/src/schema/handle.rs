@@ -1,4 +1,4 @@
-//! A cheap handle that walks schema nodes and follows references.
+//! A cheap handle for traversing schema nodes and following references.
 
 use serde_json::Value;
 
@@ -7,15 +7,15 @@ use super::node::{ListKind, MapKind, Node, PatchStrategy, SchemaType};
 use super::zeros::Zero;
 use crate::Str;
 
-/// A place in a schema: the node at the place of use (default, list type, patch strategy) and the node it stands for
-/// (type, properties), which differ where the place holds a reference. Two pointers; copy it freely.
+/// A schema with its reference resolved: the node at the point of use (default, list type, patch strategy) and the
+/// referenced node (type, properties). The two are the same if there is no reference. It is two pointers, and `Copy`.
 #[derive(Clone, Copy, Debug)]
 pub struct Schema<'a> {
     site: &'a Node,
     body: &'a Node,
 }
 
-/// Built-in definitions that are objects without named properties and hold any.
+/// Built-in definitions that are objects with arbitrary content.
 const FREE_OBJECTS: [&str; 2] = [
     "io.k8s.apimachinery.pkg.runtime.RawExtension",
     "io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1",
@@ -24,11 +24,11 @@ const FREE_OBJECTS: [&str; 2] = [
 const ATOMIC: &ListKind = &ListKind::Atomic;
 
 impl<'a> Schema<'a> {
-    /// A handle on the node, with its reference followed.
+    /// Creates a handle on a node, following its reference.
     #[inline]
     pub fn new(node: &'a Node) -> Schema<'a> {
         let mut body = node;
-        // A definition that is itself a reference is one step; more steps can't be in the table, so four is plenty.
+        // The table has at most one level of definitions that are themselves references, so four steps suffice.
         for _ in 0..4 {
             match &body.reference {
                 Some(reference) => match definitions::builtin().node(reference.index) {
@@ -41,37 +41,37 @@ impl<'a> Schema<'a> {
         Schema { site: node, body }
     }
 
-    /// The node where the schema is used.
+    /// Returns the node at the point of use.
     pub fn site(&self) -> &'a Node {
         self.site
     }
 
-    /// The node that describes the value, references followed.
+    /// Returns the node that describes the value, after following references.
     pub fn body(&self) -> &'a Node {
         self.body
     }
 
-    /// Full name of the definition the place refers to, e.g. `io.k8s.api.core.v1.PodSpec`.
+    /// Returns the full name of the referenced definition, such as `io.k8s.api.core.v1.PodSpec`.
     pub fn definition_name(&self) -> Option<&'a str> {
         self.site.reference.as_ref().map(|reference| reference.name.as_ref())
     }
 
-    /// JSON type; none where any value is allowed.
+    /// Returns the JSON type, or `None` if any value is allowed.
     pub fn schema_type(&self) -> Option<SchemaType> {
         self.body.ty
     }
 
-    /// `int32`, `int64`, `double`, `byte`, `date-time`, `int-or-string`, …
+    /// Returns the format: `int32`, `int64`, `double`, `byte`, `date-time`, `int-or-string`, …
     pub fn format(&self) -> Option<&'a str> {
         self.site.format.as_deref().or(self.body.format.as_deref())
     }
 
-    /// Schema of a named property; not of keys under `additionalProperties`.
+    /// Returns the schema of a declared property, ignoring `additionalProperties`.
     pub fn property(&self, name: &str) -> Option<Schema<'a>> {
         self.body.property(name).map(Schema::new)
     }
 
-    /// The named properties, by name.
+    /// Iterates over the declared properties, sorted by name.
     pub fn properties(&self) -> impl ExactSizeIterator<Item = (&'a str, Schema<'a>)> + use<'a> {
         self.body
             .properties
@@ -79,37 +79,38 @@ impl<'a> Schema<'a> {
             .map(|(name, node)| (name.as_ref(), Schema::new(node)))
     }
 
-    /// Schema of a field, named or under `additionalProperties`.
+    /// Returns the schema of a field, from `properties` or `additionalProperties`.
     pub fn field(&self, name: &str) -> Option<Schema<'a>> {
         self.property(name).or_else(|| self.additional_properties())
     }
 
-    /// Schema of the elements of a list.
+    /// Returns the schema of a list's items.
     pub fn items(&self) -> Option<Schema<'a>> {
         self.body.items.as_deref().map(Schema::new)
     }
 
-    /// Schema of the values of a map with free keys.
+    /// Returns the schema of a map's values.
     pub fn additional_properties(&self) -> Option<Schema<'a>> {
         self.body.additional.as_deref().map(Schema::new)
     }
 
-    /// Names of required properties.
+    /// Returns the names of the required properties.
     pub fn required(&self) -> &'a [Str] {
         &self.body.required
     }
 
-    /// Whether the property must be there.
+    /// Returns whether a property is required.
     pub fn is_required(&self, name: &str) -> bool {
         self.body.required.iter().any(|have| have == name)
     }
 
-    /// Default where the place is used; the API machinery's `{}` and zero values included.
+    /// Returns the default, preferring the one at the point of use. Includes the `{}` and zero values that upstream's
+    /// generator adds.
     pub fn default(&self) -> Option<&'a Value> {
         self.site.default.as_ref().or(self.body.default.as_ref())
     }
 
-    /// Allowed values; empty if any is.
+    /// Returns the `enum` values; empty if any value is allowed.
     pub fn allowed_values(&self) -> &'a [Value] {
         if self.site.allowed.is_empty() {
             &self.body.allowed
@@ -118,17 +119,17 @@ impl<'a> Schema<'a> {
         }
     }
 
-    /// How a list merges; [`ListKind::Atomic`] if the schema doesn't say.
+    /// Returns the list type, which defaults to [`ListKind::Atomic`].
     pub fn list_kind(&self) -> &'a ListKind {
         self.declared_list_kind().unwrap_or(ATOMIC)
     }
 
-    /// How the schema says that a list merges.
+    /// Returns the list type if the schema declares one.
     pub fn declared_list_kind(&self) -> Option<&'a ListKind> {
         self.site.list.as_ref().or(self.body.list.as_ref())
     }
 
-    /// Keys that tell the elements of a map-like list apart; empty for other lists.
+    /// Returns the keys of a `map` list; empty for other list types.
     pub fn list_map_keys(&self) -> &'a [Str] {
         match self.list_kind() {
             ListKind::Map(keys) => keys,
@@ -136,50 +137,50 @@ impl<'a> Schema<'a> {
         }
     }
 
-    /// How a map or struct merges; [`MapKind::Granular`] if the schema doesn't say. Go's struct type has no name of its
-    /// own in OpenAPI: it is the map type of an object with properties.
+    /// Returns the map type, which defaults to [`MapKind::Granular`]. OpenAPI has no separate struct type: it is the
+    /// map type of an object with properties.
     pub fn map_kind(&self) -> MapKind {
         self.site.map.or(self.body.map).unwrap_or(MapKind::Granular)
     }
 
-    /// How a strategic merge patch treats this field.
+    /// Returns the field's strategy for strategic merge patch.
     pub fn patch_strategy(&self) -> PatchStrategy {
         self.site.patch_strategy.unwrap_or_default()
     }
 
-    /// The one key by which a strategic merge patch tells elements apart.
+    /// Returns the list's merge key for strategic merge patch.
     pub fn patch_merge_key(&self) -> Option<&'a str> {
         self.site.patch_merge_key.as_deref()
     }
 
-    /// Whether the value may be an integer or a string.
+    /// Returns whether the value may be an integer or a string.
     pub fn is_int_or_string(&self) -> bool {
         self.site.int_or_string || self.body.int_or_string || self.format() == Some("int-or-string")
     }
 
-    /// Whether fields that the schema doesn't name are kept: the schema says so, or the value is one of the built-in
-    /// types that hold any JSON. An object of a custom resource that lists nothing keeps nothing.
+    /// Returns whether unknown fields are preserved, because the schema specifies it or the value is a built-in
+    /// free-form type. A custom resource's object without properties preserves nothing.
     pub fn preserves_unknown(&self) -> bool {
         let free = |name: &str| FREE_OBJECTS.contains(&name) || (self.body.ty.is_none() && self.body.one_of.is_empty());
         self.site.preserve_unknown || self.body.preserve_unknown || self.definition_name().is_some_and(free)
     }
 
-    /// Whether the value is a whole object of some other kind, with `apiVersion`, `kind` and `metadata`.
+    /// Returns whether the value is an embedded resource, with `apiVersion`, `kind` and `metadata`.
     pub fn is_embedded_resource(&self) -> bool {
         self.site.embedded_resource || self.body.embedded_resource
     }
 
-    /// Whether `null` is a value and not the absence of one.
+    /// Returns whether `null` is a value distinct from an absent field.
     pub fn is_nullable(&self) -> bool {
         self.site.nullable || self.body.nullable
     }
 
-    /// What is written of the zero value of a field with this schema.
+    /// Returns how Go encodes the field when it has its zero value.
     pub fn zero(&self) -> Zero {
         self.site.zero
     }
 
-    /// Whether the value is a resource quantity: a string or a number.
+    /// Returns whether the value is a resource quantity: a string or a number.
     pub fn is_quantity(&self) -> bool {
         self.body.one_of.contains(&SchemaType::Number)
     }
@@ -190,7 +191,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::schema::Unknown;
+    use crate::schema::UnknownKeywords;
     use crate::{Catalog, ListKind};
 
     fn walk<'a>(schema: Schema<'a>, path: &str) -> Schema<'a> {
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_say_how_they_merge() {
+    fn lists_expose_list_type_and_patch_strategy() {
         let ports = at("", "v1", "Pod", "spec.containers.[].ports");
         assert_eq!(
             ports.list_kind(),
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_and_structs_say_how_they_merge() {
+    fn maps_and_structs_expose_map_type() {
         assert_eq!(
             at("apps", "v1", "Deployment", "spec.selector").map_kind(),
             MapKind::Atomic
@@ -255,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn special_types_are_told_apart() {
+    fn int_or_string_quantity_and_free_form_types_are_detected() {
         assert!(at("", "v1", "Service", "spec.ports.[].targetPort").is_int_or_string());
         let limit = at("", "v1", "Pod", "spec.containers.[].resources.limits.cpu");
         assert!(limit.is_quantity() && !limit.is_int_or_string() && !limit.preserves_unknown());
@@ -290,14 +291,14 @@ mod tests {
     }
 
     #[test]
-    fn a_schema_of_a_custom_resource_is_walked_alike() {
+    fn custom_resource_schema_uses_the_same_accessors() {
         let schema = json!({ "type": "object", "properties": {
             "empty": { "type": "object" },
             "free": { "type": "object", "x-kubernetes-preserve-unknown-fields": true },
             "size": { "x-kubernetes-int-or-string": true, "pattern": "^[0-9]+$" },
             "note": { "type": "string", "nullable": true, "default": "none" },
         } });
-        let node = Node::from_openapi(&schema, Unknown::Skip).expect("a schema");
+        let node = Node::from_openapi(&schema, UnknownKeywords::Skip).expect("a schema");
         let schema = Schema::new(&node);
         assert!(!walk(schema, "empty").preserves_unknown() && walk(schema, "free").preserves_unknown());
         assert!(walk(schema, "size").is_int_or_string() && walk(schema, "note").is_nullable());

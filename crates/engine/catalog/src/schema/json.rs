@@ -1,13 +1,13 @@
-//! OpenAPI v3 JSON to schema nodes.
+//! Parsing of OpenAPI v3 JSON into schema nodes.
 
 use serde_json::Value;
 
 use super::definitions;
 use super::node::{ListKind, MapKind, Node, PatchStrategy, Reference, SchemaType};
 use crate::Str;
-use crate::resource::GroupKind;
+use crate::resource::GroupVersionKind;
 
-/// Why a schema can't be read.
+/// Error from parsing an OpenAPI schema.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SchemaError {
     /// A keyword has a value of the wrong type or outside its range.
@@ -17,57 +17,57 @@ pub enum SchemaError {
         keyword: String,
         value: String,
     },
-    /// A keyword that a node can't hold.
+    /// A keyword that [`Node`] cannot represent.
     #[error("{path}: keyword `{keyword}` isn't supported")]
     Keyword { path: String, keyword: String },
     /// A reference to a definition that isn't in the table.
     #[error("{path}: no definition is named `{name}`")]
     Reference { path: String, name: String },
-    /// Nested deeper than any object may be.
+    /// The schema exceeds the nesting limit.
     #[error("{path}: schema is nested more than {limit} levels deep")]
     Depth { path: String, limit: usize },
 }
 
-/// Deeper schemas are refused: walking is recursive.
+/// Maximum nesting of a schema, because traversal is recursive.
 const DEPTH_MAX: usize = 64;
 
-/// What to do with keywords a node has no place for.
+/// Handling of keywords that [`Node`] cannot represent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unknown {
-    /// Refuse: nothing of the source may get lost.
+pub enum UnknownKeywords {
+    /// Fail, so that nothing in the source is lost.
     Refuse,
-    /// Skip: they say nothing about structure (patterns, limits, examples).
+    /// Ignore them. They do not affect structure (patterns, limits, examples).
     Skip,
 }
 
 impl Node {
-    /// Reads an OpenAPI v3 schema. References are resolved in the built-in table.
+    /// Parses an OpenAPI v3 schema, resolving references in the built-in table.
     ///
     /// # Errors
-    /// Names the path and keyword that isn't understood.
-    pub fn from_openapi(schema: &Value, unknown: Unknown) -> Result<Node, SchemaError> {
+    /// Fails with the path and keyword of the first invalid or unsupported part.
+    pub fn from_openapi(schema: &Value, unknown: UnknownKeywords) -> Result<Node, SchemaError> {
         Node::from_openapi_with(schema, unknown, &|name| definitions::builtin().find(name))
     }
 
-    /// As [`Node::from_openapi`], with references resolved by the caller.
+    /// Like [`Node::from_openapi`], with references resolved by the caller.
     ///
     /// # Errors
-    /// Names the path and keyword that isn't understood.
+    /// As [`Node::from_openapi`].
     pub fn from_openapi_with(
         schema: &Value,
-        unknown: Unknown,
+        unknown: UnknownKeywords,
         find: &dyn Fn(&str) -> Option<u16>,
     ) -> Result<Node, SchemaError> {
-        Reader { unknown, find }.node(schema, &mut Vec::new())
+        Parser { unknown, find }.node(schema, &mut Vec::new())
     }
 }
 
-struct Reader<'f> {
-    unknown: Unknown,
+struct Parser<'f> {
+    unknown: UnknownKeywords,
     find: &'f dyn Fn(&str) -> Option<u16>,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     fn node(&self, schema: &Value, path: &mut Vec<String>) -> Result<Node, SchemaError> {
         if path.len() > DEPTH_MAX {
             return Err(SchemaError::Depth {
@@ -144,7 +144,7 @@ impl Reader<'_> {
                     node.kinds = kinds(value).ok_or_else(|| bad(path, keyword, value))?;
                 }
                 "x-kubernetes-unions" => node.unions = Some(Box::new(value.clone())),
-                other if self.unknown == Unknown::Refuse => {
+                other if self.unknown == UnknownKeywords::Refuse => {
                     return Err(SchemaError::Keyword {
                         path: shown(path),
                         keyword: other.to_owned(),
@@ -186,7 +186,7 @@ impl Reader<'_> {
         }))
     }
 
-    /// The target, if `allOf` is nothing but one reference.
+    /// Returns the target if `allOf` contains only a single reference.
     fn only_reference<'v>(&self, value: &'v Value) -> Option<&'v Value> {
         match value.as_array()?.as_slice() {
             [Value::Object(only)] if only.len() == 1 => only.get("$ref"),
@@ -194,7 +194,7 @@ impl Reader<'_> {
         }
     }
 
-    /// The types, if `oneOf` only chooses between types.
+    /// Returns the types if `oneOf` only chooses between types.
     fn only_types(&self, value: &Value) -> Option<Vec<SchemaType>> {
         let choices = value.as_array()?.iter();
         choices
@@ -235,9 +235,9 @@ fn known<T>(parse: impl Fn(&str) -> Option<T>, value: &Value) -> Option<T> {
     value.as_str().and_then(parse)
 }
 
-fn kinds(value: &Value) -> Option<Vec<GroupKind>> {
+fn kinds(value: &Value) -> Option<Vec<GroupVersionKind>> {
     let of = |kind: &Value| {
-        Some(GroupKind {
+        Some(GroupVersionKind {
             group: text(kind.get("group")?)?,
             version: text(kind.get("version")?)?,
             kind: text(kind.get("kind")?)?,
@@ -254,9 +254,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_wrong_is_named() {
+    fn errors_name_path_and_keyword() {
         let read = |schema: Value| {
-            Node::from_openapi(&schema, Unknown::Refuse)
+            Node::from_openapi(&schema, UnknownKeywords::Refuse)
                 .expect_err("refused")
                 .to_string()
         };
@@ -310,9 +310,9 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_json_is_read_or_refused(schema in any_json()) {
-            if let Ok(node) = Node::from_openapi(&schema, Unknown::Skip) {
-                let again = Node::from_openapi(&node.to_openapi(), Unknown::Refuse);
+        fn parsed_schemas_render_and_parse_again(schema in any_json()) {
+            if let Ok(node) = Node::from_openapi(&schema, UnknownKeywords::Skip) {
+                let again = Node::from_openapi(&node.to_openapi(), UnknownKeywords::Refuse);
                 prop_assert!(again.is_ok(), "{:?}", again);
             }
         }

@@ -1,4 +1,4 @@
-//! Schemas of objects: one node type for built-in kinds and for custom resources, and a handle that walks it.
+//! OpenAPI schemas of objects: one node type for built-in kinds and custom resources, and a handle to traverse it.
 
 pub mod definitions;
 mod description;
@@ -9,9 +9,11 @@ mod render;
 mod text;
 mod zeros;
 
+#[allow(deprecated)]
+pub use crate::compat::Unknown;
 pub use description::{Description, Descriptions};
 pub use handle::Schema;
-pub use json::{SchemaError, Unknown};
+pub use json::{SchemaError, UnknownKeywords};
 pub use node::{ListKind, MapKind, Node, PatchStrategy, Reference, SchemaType};
 pub use render::{Dialect, Rendered};
 pub use text::TextError;

@@ -1,13 +1,13 @@
-//! A schema node: the facts of one definition, property or element type.
+//! Schema node: the structural part of an OpenAPI definition, property or item type.
 
 use serde_json::Value;
 
 use super::zeros::Zero;
 use crate::Str;
 
-/// Among so few properties a scan is faster than a search: it tells most names apart by their lengths, without reading them.
+/// Up to this many properties, a linear scan beats binary search, because most names already differ in length.
 const SCANNED_MAX: usize = 64;
-use crate::resource::GroupKind;
+use crate::resource::GroupVersionKind;
 
 /// JSON type of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -31,7 +31,7 @@ impl SchemaType {
         SchemaType::Boolean,
     ];
 
-    /// Name in OpenAPI.
+    /// Returns the type's OpenAPI name.
     pub const fn as_str(self) -> &'static str {
         match self {
             SchemaType::Object => "object",
@@ -43,27 +43,27 @@ impl SchemaType {
         }
     }
 
-    /// The type of that OpenAPI name.
+    /// Parses an OpenAPI type name.
     pub fn parse(name: &str) -> Option<SchemaType> {
         SchemaType::ALL.into_iter().find(|ty| ty.as_str() == name)
     }
 }
 
-/// How a list merges (`x-kubernetes-list-type`, with `x-kubernetes-list-map-keys`).
+/// List type (`x-kubernetes-list-type`, with `x-kubernetes-list-map-keys`).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListKind {
-    /// Replaced as a whole. The default for lists that don't say otherwise.
+    /// Replaced as a whole. The default.
     Atomic,
     /// Elements are scalars and unique.
     Set,
-    /// Elements are objects told apart by these keys, in the schema's order.
+    /// Elements are objects identified by these keys, in the schema's order.
     Map(Vec<Str>),
 }
 
-/// How a map or struct merges (`x-kubernetes-map-type`).
+/// Map type of a map or struct (`x-kubernetes-map-type`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MapKind {
-    /// Field by field. The default.
+    /// Merged field by field. The default.
     Granular,
     /// Replaced as a whole.
     Atomic,
@@ -85,13 +85,13 @@ pub struct PatchStrategy {
 pub struct Reference {
     /// Full name of the definition.
     pub name: Str,
-    /// Its place in the table.
+    /// Index of the definition in the table.
     pub(crate) index: u16,
-    /// Whether it is written inside `allOf`, so that attributes may stand beside it.
+    /// True if the reference is wrapped in `allOf`, which allows sibling keywords.
     pub wrapped: bool,
 }
 
-/// The facts of one schema. Every part is optional, as in OpenAPI.
+/// The structural keywords of one schema. All are optional, as in OpenAPI.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Node {
     pub ty: Option<SchemaType>,
@@ -109,11 +109,11 @@ pub struct Node {
     /// `x-kubernetes-embedded-resource` of a custom resource.
     pub embedded_resource: bool,
     pub nullable: bool,
-    /// What is written of the zero value, where a field of a built-in kind has this schema.
+    /// Encoding of the zero value, for fields of built-in kinds.
     pub zero: Zero,
     /// In the schema's own order.
     pub required: Vec<Str>,
-    /// By name.
+    /// Sorted by name.
     pub properties: Vec<(Str, Node)>,
     pub items: Option<Box<Node>>,
     pub additional: Option<Box<Node>>,
@@ -121,13 +121,13 @@ pub struct Node {
     /// The types of a `oneOf` that only chooses between JSON types.
     pub one_of: Vec<SchemaType>,
     /// `x-kubernetes-group-version-kind`.
-    pub kinds: Vec<GroupKind>,
+    pub kinds: Vec<GroupVersionKind>,
     /// `x-kubernetes-unions`, verbatim.
     pub unions: Option<Box<Value>>,
 }
 
 impl Node {
-    /// A node of the given type and nothing else.
+    /// Creates a node with only a type.
     pub fn of(ty: SchemaType) -> Node {
         Node {
             ty: Some(ty),
@@ -135,7 +135,7 @@ impl Node {
         }
     }
 
-    /// The property of that name.
+    /// Returns a property by name.
     pub fn property(&self, name: &str) -> Option<&Node> {
         if self.properties.len() <= SCANNED_MAX {
             return self

@@ -1,4 +1,4 @@
-//! Schema nodes to OpenAPI JSON, written straight to the serialiser.
+//! Rendering of schema nodes as OpenAPI JSON, directly to the serialiser.
 
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::Value;
@@ -6,19 +6,19 @@ use serde_json::Value;
 use super::description::Description;
 use super::node::{ListKind, MapKind, Node, Reference, SchemaType};
 use crate::Str;
-use crate::resource::GroupKind;
+use crate::resource::GroupVersionKind;
 
 /// A version of OpenAPI.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
-    /// Swagger 2.0: no defaults, no `oneOf`, nothing beside a reference.
+    /// Swagger 2.0: no defaults, no `oneOf`, no `allOf` wrapper around references.
     V2,
     /// OpenAPI 3.0.
     V3,
 }
 
 impl Dialect {
-    /// What a reference to a definition begins with.
+    /// Returns the prefix of a `$ref` to a definition.
     pub const fn reference_prefix(self) -> &'static str {
         match self {
             Dialect::V2 => "#/definitions/",
@@ -32,12 +32,12 @@ impl Dialect {
 pub struct Rendered<'a> {
     pub node: &'a Node,
     pub dialect: Dialect,
-    /// What is said of it and of its properties.
+    /// Descriptions of the node and its properties.
     pub description: Option<&'a Description>,
 }
 
 impl Node {
-    /// The node as an OpenAPI v3 schema.
+    /// Returns the node as an OpenAPI v3 schema.
     pub fn to_openapi(&self) -> Value {
         let rendered = Rendered {
             node: self,
@@ -57,7 +57,7 @@ impl Serialize for Rendered<'_> {
             description,
         } = *self;
         let mut out = serializer.serialize_map(None)?;
-        // In version 3 nothing may stand beside a bare reference.
+        // In OpenAPI v3, a bare reference may not have sibling keywords.
         let is_bare = node.reference.as_ref().is_some_and(|reference| !reference.wrapped);
         if let Some(Description { text, .. }) = description.filter(|_| dialect == Dialect::V2 || !is_bare)
             && !text.is_empty()
@@ -106,7 +106,7 @@ impl Serialize for Rendered<'_> {
                 let types: Vec<_> = node.one_of.iter().map(|ty| Type { ty: ty.as_str() }).collect();
                 out.serialize_entry("oneOf", &types)?;
             }
-            // Version 2 has no oneOf; both choices there are (quantities, int-or-string) are strings to it.
+            // OpenAPI v2 has no `oneOf`. Its only uses, quantities and int-or-string, are published as strings.
             (false, Dialect::V2) => out.serialize_entry("type", SchemaType::String.as_str())?,
         }
         attributes(node, dialect, &mut out)?;
@@ -203,7 +203,7 @@ struct Type {
     ty: &'static str,
 }
 
-impl Serialize for GroupKind {
+impl Serialize for GroupVersionKind {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_map([("group", &self.group), ("kind", &self.kind), ("version", &self.version)])
     }

@@ -1,4 +1,4 @@
-//! The line-oriented text of the schema table, written by `cargo xtask forge` and read on demand.
+//! Line-oriented text format of the schema table, which `cargo xtask forge` generates and which is parsed on demand.
 //!
 //! ```text
 //! io.k8s.api.core.v1.Container object required=name
@@ -6,9 +6,9 @@
 //!   env [@io.k8s.api.core.v1.EnvVar ={}] list=map(name) key=name patch=merge
 //! ```
 //!
-//! A definition is a head line and an indented line per property. A node is its type (`integer/int32`, `[element]` for a
-//! list, `{value}` for a map, `@name` for a reference inside `allOf`, `$name` for a bare one, `string|number` for a
-//! choice of types, `-` for anything), then its attributes; `=JSON` is the default.
+//! A definition is a header line and one indented line per property. A node is its type (`integer/int32`, `[element]`
+//! for a list, `{value}` for a map, `@name` for a reference inside `allOf`, `$name` for a bare one, `string|number` for
+//! a choice of types, `-` for any type), then its attributes; `=JSON` is the default.
 
 use std::fmt::Write as _;
 
@@ -16,15 +16,15 @@ use serde_json::Value;
 
 use super::node::{ListKind, MapKind, Node, PatchStrategy, Reference, SchemaType};
 use crate::Str;
-use crate::resource::GroupKind;
+use crate::resource::GroupVersionKind;
 
-/// Why a line of the table isn't understood.
+/// Error from parsing or writing the schema table.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 #[error("schema table: {problem} at `{rest}`")]
 pub struct TextError {
-    /// What is wrong.
+    /// Description of the error.
     pub problem: &'static str,
-    /// The text from there on, shortened.
+    /// The remaining input, truncated.
     pub rest: String,
 }
 
@@ -54,7 +54,7 @@ pub(super) fn definitions(table: &'static str) -> impl Iterator<Item = (&'static
     })
 }
 
-/// Group, version and kind that a definition's head line states.
+/// Returns the group, version and kind entries of a definition's header line.
 pub(super) fn kinds_of(text: &'static str) -> impl Iterator<Item = (&'static str, &'static str, &'static str)> {
     let head = text.lines().next().unwrap_or_default();
     let list = head
@@ -66,7 +66,7 @@ pub(super) fn kinds_of(text: &'static str) -> impl Iterator<Item = (&'static str
     })
 }
 
-/// Parses one definition; `find` gives the place of a definition by its name.
+/// Parses one definition. `find` returns the index of a definition by name.
 pub(super) fn parse_definition(text: &'static str, find: &dyn Fn(&str) -> Option<u16>) -> Result<Node, TextError> {
     let mut lines = text.lines();
     let head = lines.next().unwrap_or_default();
@@ -114,7 +114,7 @@ impl Cursor<'_> {
         }
     }
 
-    /// The text up to a space or a closing bracket.
+    /// Consumes the text up to a space or a closing bracket.
     fn word(&mut self) -> &'static str {
         let end = self.rest.find([' ', ']', '}']).unwrap_or(self.rest.len());
         let (word, rest) = self.rest.split_at(end);
@@ -223,9 +223,9 @@ impl Cursor<'_> {
     }
 }
 
-fn parse_kind(text: &'static str) -> Option<GroupKind> {
+fn parse_kind(text: &'static str) -> Option<GroupVersionKind> {
     let mut parts = text.split('/').map(Str::Borrowed);
-    Some(GroupKind {
+    Some(GroupVersionKind {
         group: parts.next()?,
         version: parts.next()?,
         kind: parts.next()?,
@@ -247,7 +247,7 @@ impl PatchStrategy {
         Some(strategy)
     }
 
-    /// The value of the OpenAPI extension.
+    /// Returns the value of the OpenAPI extension.
     pub fn as_str(self) -> &'static str {
         match (self.merge, self.retain_keys, self.replace) {
             (true, true, _) => "merge,retainKeys",
@@ -259,8 +259,8 @@ impl PatchStrategy {
 }
 
 impl Node {
-    /// Writes a definition in the table's format. Inline properties below the first level and the facts that only
-    /// custom resources have aren't expressible, and are an error.
+    /// Writes a definition in the table's format. Fails on nested inline properties and on CRD-only keywords, which the
+    /// format cannot express.
     pub fn write_definition(&self, name: &str, out: &mut String) -> Result<(), TextError> {
         out.push_str(name);
         out.push(' ');
@@ -282,7 +282,7 @@ impl Node {
             rest: format!("{self:?}").chars().take(200).collect(),
         };
         if self.int_or_string || self.preserve_unknown || self.embedded_resource || self.nullable {
-            return Err(inexpressible("a fact that only custom resources have"));
+            return Err(inexpressible("a CRD-only keyword"));
         }
         if !top && (!self.properties.is_empty() || !self.required.is_empty() || !self.kinds.is_empty()) {
             return Err(inexpressible("inline properties"));
@@ -464,12 +464,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn written_definitions_parse_back(
             top in leaf().prop_flat_map(attributes),
             properties in proptest::collection::btree_map(word(), node(), 0..4),
             required in proptest::collection::vec(word(), 0..3),
         ) {
-            let kinds = vec![GroupKind { group: "".into(), version: "v1".into(), kind: "A".into() }];
+            let kinds = vec![GroupVersionKind { group: "".into(), version: "v1".into(), kind: "A".into() }];
             let wanted = Node { properties: properties.into_iter().collect(), required, kinds, ..top };
             let mut text = String::new();
             wanted.write_definition("io.example.v1.A", &mut text).expect("expressible");
@@ -481,7 +481,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_read_or_refused(text in "[ -~\n]{0,80}") {
+        fn arbitrary_text_never_panics(text in "[ -~\n]{0,80}") {
             let text: &'static str = text.leak();
             let _ = parse_definition(text, &known);
             definitions(text).for_each(drop);
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_refused() {
+    fn inexpressible_nodes_are_rejected() {
         let inline = Node {
             properties: vec![("a".into(), Node::default())],
             ..Node::of(SchemaType::Object)

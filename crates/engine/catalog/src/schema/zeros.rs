@@ -1,36 +1,36 @@
-//! What is written of a field that has its type's zero value: facts of the API's Go types that OpenAPI does not tell.
+//! Encoding of zero values (`omitempty`) in the API's Go types, which OpenAPI does not describe.
 //!
-//! `data/zeros.txt` has a line per definition, in the order of the schema table: its name, then `omitted=`, `null=` and
-//! `written=` with the names of fields. It is written by `cargo xtask forge --go-types`.
+//! `data/zeros.txt` has one line per definition, in the order of the schema table: its name, then `omitted=`, `null=`
+//! and `written=` with field names. `cargo xtask forge --go-types` generates it.
 
 use super::node::Node;
 
 static TABLE: &str = include_str!("../../data/zeros.txt");
 
-/// What a typed encoder writes of a field whose value is its type's zero value.
+/// Output of Go's JSON encoder for a field that has its zero value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Zero {
-    /// The field itself says whether it is set: a pointer is left out until then, a structure is always there.
+    /// No special handling: a nil pointer is omitted, and a struct is always written.
     #[default]
     Unset,
-    /// It is left out: an empty text, false, 0, an empty list or map mean nothing.
+    /// Omitted (`omitempty`): an empty string, false, 0 or an empty list or map equals an absent field.
     Omitted,
-    /// It is null: a list, map, time or pointer that is never left out.
+    /// Written as null: a list, map, time or pointer without `omitempty`.
     Null,
-    /// It is written as it is.
+    /// Written as the zero value.
     Written,
 }
 
-/// The lines of the table: name of a definition, and the facts about its fields.
+/// Iterates over the table's lines as a definition name and its field lists.
 pub(super) fn lines() -> impl Iterator<Item = (&'static str, &'static str)> {
     let lines = TABLE.lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split_once(' '))
 }
 
-/// Adds what a line says to the definition that it is about.
-pub(super) fn apply(facts: &str, node: &mut Node) {
-    for fact in facts.split(' ') {
-        let (zero, fields) = match fact.split_once('=') {
+/// Applies a line's field lists to its definition.
+pub(super) fn apply(field_lists: &str, node: &mut Node) {
+    for field_list in field_lists.split(' ') {
+        let (zero, fields) = match field_list.split_once('=') {
             Some(("omitted", fields)) => (Zero::Omitted, fields),
             Some(("null", fields)) => (Zero::Null, fields),
             Some(("written", fields)) => (Zero::Written, fields),
@@ -56,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_say_what_their_zero_is() {
+    fn fields_have_expected_zero_encoding() {
         for (definition, field, expected) in [
             ("io.k8s.api.core.v1.Container", "name", Zero::Written),
             ("io.k8s.api.core.v1.Container", "args", Zero::Omitted),
@@ -71,7 +71,7 @@ mod tests {
                 "creationTimestamp",
                 Zero::Omitted,
             ),
-            // Of a structure that is written into another one.
+            // A field of an inlined struct.
             ("io.k8s.api.core.v1.ConfigMapKeySelector", "name", Zero::Omitted),
         ] {
             assert_eq!(zero(definition, field), expected, "{definition} {field}");
@@ -79,15 +79,15 @@ mod tests {
     }
 
     #[test]
-    fn every_line_is_about_a_definition_and_its_fields() {
+    fn every_line_names_an_existing_definition_and_fields() {
         let definitions = builtin();
         let mut count = 0;
-        for (name, facts) in lines() {
+        for (name, field_lists) in lines() {
             count += 1;
             let node = definitions.find(name).and_then(|at| definitions.node(at));
             let node = node.unwrap_or_else(|| panic!("no {name}"));
-            for fact in facts.split(' ') {
-                let (word, fields) = fact.split_once('=').expect("a word and fields");
+            for field_list in field_lists.split(' ') {
+                let (word, fields) = field_list.split_once('=').expect("a word and fields");
                 assert!(["omitted", "null", "written"].contains(&word), "{word}");
                 for field in fields.split(',') {
                     let found = node.property(field).unwrap_or_else(|| panic!("no {field} in {name}"));

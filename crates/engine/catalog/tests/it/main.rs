@@ -1,12 +1,12 @@
-//! What a process that uses the catalog pays: in a binary of its own, because the tables are shared by all of a process.
+//! Test of lazy parsing. It has its own binary, because the parsed tables are process-wide.
 
 use engenho_catalog::discovery::{self, AggregatedRoot, AggregatedVersion};
 use engenho_catalog::schema::{Descriptions, definitions};
 use engenho_catalog::{Catalog, openapi};
 
-/// One test, so that nothing else in the process parses definitions meanwhile.
+/// Must be the only test, so that nothing else in the process parses definitions meanwhile.
 #[test]
-fn work_is_done_when_it_is_asked_for() {
+fn definitions_are_parsed_lazily() {
     let catalog = Catalog::builtin();
     for version in [AggregatedVersion::V2, AggregatedVersion::V2Beta1] {
         discovery::aggregated(catalog, AggregatedRoot::Groups, version);
@@ -18,7 +18,7 @@ fn work_is_done_when_it_is_asked_for() {
         .schema("", "v1", "Pod")
         .and_then(|pod| pod.property("spec")?.property("containers"));
     assert!(containers.is_some());
-    assert_eq!(parsed(), 2, "a walk parses the definitions on its way");
+    assert_eq!(parsed(), 2, "a lookup parses only the definitions on its path");
 
     let hashes = openapi::paths(catalog).into_iter().map(|path| {
         let hash = openapi::hash(&openapi::document(catalog, &path, &Descriptions::new()).expect("a document"));
