@@ -1,18 +1,18 @@
-//! Tolerant decoding of stored objects into the typed structures of k8s-openapi.
+//! Tolerant decoding of stored objects into the structs of k8s-openapi.
 //!
-//! k8s-openapi is stricter than Go's decoder, which defines what the API accepts: it refuses a condition without
-//! `lastTransitionTime`, null list items, base64 with line breaks and the last day of the year 9999. Every typed reader
-//! therefore gets its JSON through this crate: controllers by [`from_slice`], clients on a node by [`response::repair`].
+//! k8s-openapi is stricter than Go's decoder, which defines what the API accepts: it rejects a condition without
+//! `lastTransitionTime`, null list items, base64 with line breaks and the last day of the year 9999. All typed clients
+//! therefore decode through this crate: controllers with [`from_slice`], clients on a node with [`response::repair`].
 //!
-//! | stored | the reader sees |
+//! | stored | decoded as |
 //! |---|---|
 //! | bytes, a quantity or a time in a non-canonical form | the canonical form, so that equal values compare equal |
 //! | no value for a required time | Go's zero time, which the API stores as null again when it is written back |
-//! | a time after `9999-12-30T22:00:00Z` | that time |
+//! | a time after `9999-12-30T22:00:00Z` | `9999-12-30T22:00:00Z` |
 //! | null as a list item or map value | the zero value |
-//! | a value of the wrong type | nothing: the field is dropped and logged |
+//! | a value of the wrong type | absent: the field is dropped and logged |
 //!
-//! An object is never left out of a list or a watch, so no reader takes it for deleted.
+//! An object is never dropped from a list or a watch, so no client mistakes it for deleted.
 
 mod repair;
 pub mod response;
@@ -29,23 +29,24 @@ use serde_json::Value;
 /// Decodes an object of a built-in kind.
 ///
 /// # Errors
-/// The bytes are not a JSON object of that kind.
+/// Fails if the bytes are not a JSON object of that kind.
 pub fn from_slice<T: Resource + DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
     serde_json::from_slice(&readable(json, builtin().by_kind(T::GROUP, T::VERSION, T::KIND)))
 }
 
-/// Decodes a part of an object by the name of its definition, such as `io.k8s.api.core.v1.PodTemplateSpec`.
+/// Decodes part of an object, given the name of its definition, such as `io.k8s.api.core.v1.PodTemplateSpec`.
 ///
 /// # Errors
-/// The value as a whole is of another type.
+/// Fails if the value itself has the wrong type.
 pub fn from_value<T: DeserializeOwned>(mut value: Value, definition: &str) -> serde_json::Result<T> {
     if let Some(schema) = builtin().get(definition) {
         repair::repair(&mut value, schema);
     }
-    serde_json::from_value(value)
+    // Decode from bytes, because each deserializer type compiles the struct's `Deserialize` impl again.
+    serde_json::from_slice(&serde_json::to_vec(&value)?)
 }
 
-/// Returns JSON that the typed structure of the schema decodes. Most objects need no change, and are only scanned.
+/// Returns JSON that the schema's k8s-openapi struct can decode. Most objects need no repair and are only scanned.
 fn readable<'a>(json: &'a [u8], schema: Option<Schema<'_>>) -> Cow<'a, [u8]> {
     let repaired = schema
         .filter(|schema| !scan::is_readable(json, *schema))

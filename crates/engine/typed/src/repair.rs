@@ -1,4 +1,4 @@
-//! Rewrites a JSON value so that k8s-openapi decodes it.
+//! Repair of JSON values that k8s-openapi would reject.
 
 use engenho_catalog::Schema;
 use engenho_catalog::schema::SchemaType;
@@ -16,7 +16,7 @@ pub(crate) fn repair(value: &mut Value, schema: Schema<'_>) {
     visit(value, schema, "");
 }
 
-/// Returns whether the value is kept. `object` names the API object that it is part of.
+/// Repairs a value and returns whether to keep it. `object` names the enclosing API object for the log.
 fn visit(value: &mut Value, schema: Schema<'_>, object: &str) -> bool {
     if value.is_null() || schema.preserves_unknown() {
         return true;
@@ -66,7 +66,7 @@ fn visit_members(members: &mut Map<String, Value>, schema: Schema<'_>, object: &
     }
 }
 
-/// Visits a list item or map value, where the typed structures have no room for null.
+/// Repairs a list item or map value, which the structs cannot represent as null.
 fn visit_element(value: &mut Value, schema: Schema<'_>, object: &str) -> bool {
     if !visit(value, schema, object) {
         return false;
@@ -98,7 +98,7 @@ fn dropped(object: &str, field: &str) -> bool {
     false
 }
 
-/// Returns the names of the time fields without which k8s-openapi refuses a structure.
+/// Returns the names of the time fields that k8s-openapi requires.
 pub(crate) fn required_times<'a>(schema: Schema<'a>) -> impl Iterator<Item = &'a str> {
     let required = schema.required().iter().map(|name| &**name);
     required.filter(move |name| schema.property(name).is_some_and(|property| is_time(&property)))
@@ -113,14 +113,14 @@ pub(crate) fn fits(number: i64, schema: Schema<'_>) -> bool {
     schema.format() != Some("int32") || i32::try_from(number).is_ok()
 }
 
-/// Returns the form in which readers get a scalar; `None` if there is none.
+/// Returns the decodable form of a scalar, or `None` if it has none.
 pub(crate) fn readable_scalar(codec: Codec, value: &Value) -> Option<Value> {
     match codec {
         Codec::Time | Codec::MicroTime => match scalar::parse_time(value.as_str()?)? {
             (TIME_MIN_S..TIME_MAX_S, _) => codec.canonical(value),
             (seconds, _) => scalar::format_time(seconds.clamp(TIME_MIN_S, TIME_MAX_S), None).map(Value::from),
         },
-        // The typed structure keeps the text, and its reader reports it if it is invalid.
+        // The struct keeps the string unparsed, and the code that parses it reports an invalid quantity.
         Codec::Quantity if value.is_string() => codec.canonical(value).or_else(|| Some(value.clone())),
         _ => codec.canonical(value),
     }

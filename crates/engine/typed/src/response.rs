@@ -1,4 +1,4 @@
-//! Repair of API responses on their way to a typed client. It covers gets, lists, watches and the answers to writes.
+//! Repair of API response bodies for typed clients. Covers gets, lists, watches and writes.
 
 use std::borrow::Cow;
 use std::pin::Pin;
@@ -11,7 +11,7 @@ use http_body::{Body, Frame};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-/// A longer document is passed on as it is.
+/// Maximum size of a document to repair. Larger ones pass through unchanged.
 const DOCUMENT_BYTES_MAX: usize = 256 << 20;
 
 /// Delimiting of the JSON documents in a response.
@@ -35,7 +35,7 @@ impl Framing {
     }
 }
 
-/// Makes the objects in a successful JSON response readable. Other responses pass unchanged.
+/// Repairs the objects in a successful JSON response. Other responses pass through unchanged.
 pub fn repair<B>(framing: Framing, mut response: Response<B>) -> Response<Repaired<B>> {
     let media_type = response.headers().get(header::CONTENT_TYPE);
     let is_json = media_type.is_some_and(|media_type| media_type.as_bytes().starts_with(b"application/json"));
@@ -52,16 +52,16 @@ pub fn repair<B>(framing: Framing, mut response: Response<B>) -> Response<Repair
 
 /// The body of a response from [`repair`].
 pub struct Repaired<B> {
-    /// `None` once it has ended.
+    /// `None` once the inner body has ended.
     body: Option<B>,
     /// `None` if the bytes pass unchanged.
     framing: Option<Framing>,
-    /// The beginning of a document that is not complete yet.
+    /// Buffered bytes of an incomplete document.
     pending: Vec<u8>,
 }
 
 impl<B> Repaired<B> {
-    /// Takes in a chunk and returns what is ready to be passed on.
+    /// Buffers a chunk and returns the bytes that are ready to be passed on.
     fn push(&mut self, chunk: Bytes) -> Bytes {
         let Some(framing) = self.framing else { return chunk };
         let mut ready = Vec::new();
@@ -69,7 +69,7 @@ impl<B> Repaired<B> {
             for part in chunk.split_inclusive(|byte| *byte == b'\n') {
                 self.pending.extend_from_slice(part);
                 if part.ends_with(b"\n") {
-                    // Taken, not cleared: an idle watch keeps no buffer.
+                    // Take the buffer instead of clearing it, so that an idle watch holds no memory.
                     push_event(&std::mem::take(&mut self.pending), &mut ready);
                 }
             }
@@ -83,7 +83,7 @@ impl<B> Repaired<B> {
         ready.into()
     }
 
-    /// Returns what is left when the body ends.
+    /// Returns the remaining bytes at the end of the body.
     fn finish(&mut self) -> Bytes {
         self.body = None;
         let rest = std::mem::take(&mut self.pending);
@@ -133,7 +133,7 @@ fn push_event(line: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(&line[start + object.len()..]);
 }
 
-/// Repairs an object or list of whichever built-in kind it states.
+/// Repairs an object or list, using the schema of its `apiVersion` and `kind`.
 fn readable_object(json: &[u8]) -> Cow<'_, [u8]> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]

@@ -1,4 +1,4 @@
-//! Fast path of decoding: tells without building a tree whether [`repair`](crate::repair) would change anything.
+//! Decoding fast path: checks whether [`repair`](crate::repair) would change anything, without building a JSON tree.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub(crate) fn is_readable(json: &[u8], schema: Schema<'_>) -> bool {
     Scan(schema).deserialize(&mut deserializer).is_ok()
 }
 
-/// Scans one value and yields whether it is other than null. It fails at the first part that needs repair.
+/// Scans one value and yields `true` if it is not null. Fails at the first part that needs repair.
 #[derive(Clone, Copy)]
 struct Scan<'a>(Schema<'a>);
 
@@ -119,7 +119,7 @@ enum Member<'a> {
     Unknown,
 }
 
-/// Looks the name of a member up in the schema of its object, without copying it.
+/// Looks up a member's name in its object's schema, without copying it.
 struct Key<'a>(Schema<'a>);
 
 impl<'de, 'a> DeserializeSeed<'de> for Key<'a> {

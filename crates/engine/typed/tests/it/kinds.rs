@@ -52,7 +52,7 @@ fn readers() -> Vec<Reader> {
     ]
 }
 
-/// Returns the stored form of a body, defaults aside.
+/// Returns the stored form of a request body, without defaulting.
 fn stored(mut body: Value, schema: Schema<'_>) -> Value {
     round_trip::decoded(&mut body, &schema);
     round_trip::encoded(&mut body, &schema);
@@ -60,7 +60,7 @@ fn stored(mut body: Value, schema: Schema<'_>) -> Value {
     body
 }
 
-/// The first place at which two values differ, without the `apiVersion` and `kind` that typed writers add.
+/// Describes the first difference between two values, ignoring the `apiVersion` and `kind` that typed clients add.
 fn difference(left: &Value, right: &Value) -> Option<String> {
     match (left, right) {
         (Value::Object(one), Value::Object(other)) => {
@@ -89,7 +89,7 @@ proptest! {
         for (schema, read) in readers() {
             let sent = generator.structure(schema);
             prop_assert_eq!(typecheck::check(&sent, &schema), Ok(()));
-            // Earlier releases stored much of it as it was sent.
+            // Earlier releases stored much of an object as it was sent.
             for object in [stored(sent.clone(), schema), sent] {
                 let error = read(&object).err();
                 prop_assert!(error.is_none(), "{:?}: {:?}", schema.body().kinds, error);
@@ -98,7 +98,7 @@ proptest! {
     }
 
     #[test]
-    fn a_typed_writer_changes_nothing(rng in rngs()) {
+    fn typed_round_trip_preserves_stored_form(rng in rngs()) {
         let mut generator = Generator { rng, level: Level::Complete };
         for (schema, read) in readers() {
             let sent = generator.structure(schema);

@@ -1,4 +1,4 @@
-//! Integration tests: whatever the API stores is decoded by the typed readers.
+//! Integration tests: every object that the API stores can be decoded into k8s-openapi's structs.
 
 mod generate;
 mod kinds;
