@@ -42,29 +42,33 @@ pub fn largest(total: &mut Amounts, other: &Amounts) {
 
 /// The lifetime of a container within its pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Runs {
+pub enum ContainerLifetime {
     /// Runs as long as the pod: a regular container or a sidecar (a restartable init container).
-    On,
+    LongRunning,
     /// Runs to completion before the next container starts: a regular init container.
-    First,
+    Init,
 }
 
 /// Returns a pod's peak resource use: the sum over regular containers and sidecars, or if larger, an init container
 /// plus the sidecars started before it. `of` returns the resources of one container.
-pub fn of_containers(containers: &[Value], init_containers: &[Value], of: impl Fn(&Value, Runs) -> Amounts) -> Amounts {
+pub fn of_containers(
+    containers: &[Value],
+    init_containers: &[Value],
+    of: impl Fn(&Value, ContainerLifetime) -> Amounts,
+) -> Amounts {
     let mut total = Amounts::new();
     for container in containers {
-        add(&mut total, &of(container, Runs::On));
+        add(&mut total, &of(container, ContainerLifetime::LongRunning));
     }
     let (mut sidecars, mut starting) = (Amounts::new(), Amounts::new());
     for container in init_containers {
         if container["restartPolicy"] == "Always" {
-            let own = of(container, Runs::On);
+            let own = of(container, ContainerLifetime::LongRunning);
             add(&mut total, &own);
             add(&mut sidecars, &own);
             largest(&mut starting, &sidecars);
         } else {
-            let mut now = of(container, Runs::First);
+            let mut now = of(container, ContainerLifetime::Init);
             add(&mut now, &sidecars);
             largest(&mut starting, &now);
         }

@@ -49,7 +49,7 @@ pub enum QuantityError {
     #[error("unable to parse quantity's suffix")]
     Suffix,
     /// The number has more than 36 significant digits, or an exponent beyond 1,000.
-    #[error("quantities of more than 36 digits cannot be kept")]
+    #[error("quantities of more than 36 digits are not supported")]
     TooLong,
 }
 
