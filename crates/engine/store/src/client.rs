@@ -1,4 +1,4 @@
-//! Writing to the store through consensus, and linearizable reading.
+//! Store client: writes through Raft, and linearizable reads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,49 +12,49 @@ use crate::lease::LeaseInfo;
 use crate::response::{StoreError, StoreResponse, TxnResponse, decode_response};
 use crate::store::Store;
 
-/// etcd's own bound of operations in one transaction.
+/// Maximum number of operations in a transaction; the default of etcd's `--max-txn-ops`.
 const TXN_OPS_MAX: usize = 128;
 
-/// Why a write has no result.
+/// Error of a write.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// It wasn't committed, or nobody knows.
+    /// The command was not committed, or its outcome is unknown.
     #[error(transparent)]
     Propose(#[from] ProposeError),
-    /// It was refused by the store and changed nothing.
+    /// The store rejected the command and changed nothing.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// It was applied, but the answer can't be read.
-    #[error("the answer to a committed write can't be read: {source}")]
-    Answer {
-        /// What is wrong with it.
+    /// The command was applied, but its response cannot be decoded.
+    #[error("failed to decode the response to a committed write: {source}")]
+    Decode {
+        /// The decoding error.
         #[source]
         source: DecodeError,
     },
-    /// It was applied and the answer is one to another command.
-    #[error("the answer to a committed write belongs to another command")]
+    /// The command was applied, but the response is of the wrong type.
+    #[error("the response to a committed write does not match the command")]
     Mismatch,
 }
 
-/// A transaction that was checked and can be proposed under an id of the caller's, see [`StoreClient::txn_as`].
+/// A validated and encoded transaction for [`StoreClient::txn_as`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedTxn(Bytes);
 
-/// What has become of an id under which a transaction may or may not have been proposed. It stays so.
+/// Final outcome of a request ID whose transaction was in doubt. See [`StoreClient::settle`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Settled {
-    /// Nothing was applied under it, and nothing will be.
+pub enum TxnOutcome {
+    /// No transaction was applied under the ID, and none will be.
     Void,
-    /// A transaction whose compares did not hold, or which was refused: nothing was written.
+    /// The compares failed or the transaction was rejected. Nothing was written.
     Failed,
-    /// A transaction whose compares held.
+    /// The compares succeeded and the transaction was applied.
     Done(TxnResponse),
 }
 
-impl Settled {
+impl TxnOutcome {
     fn of(response: Result<StoreResponse, StoreError>) -> Result<Self, WriteError> {
         match response {
-            // Only the transaction that settles an id has no steps at all.
+            // Only the transaction that `settle` proposes has no operations.
             Ok(StoreResponse::Txn(txn)) if txn.succeeded && txn.results.is_empty() => Ok(Self::Void),
             Ok(StoreResponse::Txn(txn)) if txn.succeeded => Ok(Self::Done(txn)),
             Ok(StoreResponse::Txn(_)) | Err(_) => Ok(Self::Failed),
@@ -63,19 +63,19 @@ impl Settled {
     }
 }
 
-/// The store and the way to write to it.
+/// A replica's store together with the Raft handle for writing to it.
 #[derive(Clone)]
 pub struct StoreClient {
-    /// This replica's store.
+    /// The local replica's store.
     pub store: Arc<Store>,
-    /// The log.
+    /// Handle for Raft proposals and read indexes.
     pub consensus: Arc<dyn Consensus>,
-    /// Most operations in one transaction.
+    /// Maximum number of operations in a transaction.
     pub ops_max: usize,
 }
 
 impl StoreClient {
-    /// A client with etcd's bounds.
+    /// Creates a client with etcd's default limits.
     pub fn new(store: Arc<Store>, consensus: Arc<dyn Consensus>) -> Self {
         Self {
             store,
@@ -84,8 +84,8 @@ impl StoreClient {
         }
     }
 
-    /// Commits a transaction. With `fence`, only in that term. The answer may come before this replica has
-    /// applied it: see [`Store::wait_revision`].
+    /// Commits a transaction; with `fence`, only in that Raft term. The response may arrive before the local replica
+    /// has applied the transaction: see [`Store::wait_revision`].
     pub async fn txn(&self, txn: Txn, fence: Option<u64>, deadline: Duration) -> Result<TxnResponse, WriteError> {
         match self.propose(&StoreCommand::Txn(txn), fence, deadline).await? {
             StoreResponse::Txn(response) => Ok(response),
@@ -93,7 +93,7 @@ impl StoreClient {
         }
     }
 
-    /// Commits any command.
+    /// Validates and commits a command.
     pub async fn propose(
         &self,
         command: &StoreCommand,
@@ -112,20 +112,20 @@ impl StoreClient {
         })
     }
 
-    /// Checks a transaction and makes it ready for [`StoreClient::txn_as`]. It must do something if its
-    /// compares hold: one that does nothing is what [`StoreClient::settle`] proposes.
+    /// Validates and encodes a transaction for [`StoreClient::txn_as`]. The success branch must not be empty, because
+    /// [`StoreClient::settle`] uses the empty transaction as its marker.
     pub fn prepare(&self, txn: Txn) -> Result<PreparedTxn, StoreError> {
         if txn.success.is_empty() {
             return Err(StoreError::BadCommand {
-                reason: "a transaction under a chosen id must do something".into(),
+                reason: "a transaction with a caller-chosen request ID needs at least one success operation".into(),
             });
         }
         self.encode(&StoreCommand::Txn(txn)).map(PreparedTxn)
     }
 
-    /// Commits a transaction under an id that somebody else chose and may settle, see [`StoreClient::settle`]: `None`
-    /// if it was settled before, and then the transaction is never applied. A [`WriteError::Store`] comes from the
-    /// log: the id is used up, and nothing was written.
+    /// Commits a transaction under a request ID that another member chose and may [settle](StoreClient::settle).
+    /// Returns `None` if the ID was already settled; the transaction is then never applied. A [`WriteError::Store`]
+    /// comes from the state machine: the ID is used up, and nothing was written.
     pub async fn txn_as(
         &self,
         request: RequestId,
@@ -140,21 +140,22 @@ impl StoreClient {
         }
     }
 
-    /// Finds out what was applied under an id, and if nothing was sees to it that nothing ever will be: it proposes
-    /// a transaction of no steps under that very id. Whichever comes first in the log has the id; every replica and
-    /// every later call give the same answer.
-    pub async fn settle(&self, request: RequestId, deadline: Duration) -> Result<Settled, WriteError> {
+    /// Returns the outcome of a request ID. If nothing was applied under the ID, ensures that nothing ever will be.
+    ///
+    /// This proposes an empty transaction under the same ID. The first entry in the Raft log wins, so every replica and
+    /// every later call return the same outcome.
+    pub async fn settle(&self, request: RequestId, deadline: Duration) -> Result<TxnOutcome, WriteError> {
         let payload = self.encode(&StoreCommand::Txn(Txn::default()))?;
         let applied = self.consensus.propose_as(request, payload, deadline).await?;
-        Settled::of(response_of(&applied)?)
+        TxnOutcome::of(response_of(&applied)?)
     }
 
-    /// Returns once this replica's store has everything that was committed before the call.
+    /// Waits until the local store has applied everything that was committed before the call (Raft read index).
     pub async fn linearizable(&self, deadline: Duration) -> Result<u64, ReadError> {
         self.consensus.read_index(deadline).await
     }
 
-    /// Forgets what only revisions older than `revision` can see; gives the store's revision.
+    /// Compacts the history before `revision`. Returns the store's current revision.
     pub async fn compact(&self, revision: u64, fence: Option<u64>, deadline: Duration) -> Result<u64, WriteError> {
         match self
             .propose(&StoreCommand::Compact { revision }, fence, deadline)
@@ -165,7 +166,7 @@ impl StoreClient {
         }
     }
 
-    /// Makes a lease of `ttl_s` seconds; `id` 0 has one chosen. Gives the id.
+    /// Grants a lease with a TTL of `ttl_s` seconds and returns its ID. If `id` is 0, the store chooses one.
     pub async fn lease_grant(&self, id: i64, ttl_s: i64, deadline: Duration) -> Result<i64, WriteError> {
         match self
             .propose(&StoreCommand::LeaseGrant { id, ttl_s }, None, deadline)
@@ -176,7 +177,7 @@ impl StoreClient {
         }
     }
 
-    /// Ends a lease and deletes its keys; gives their number.
+    /// Revokes a lease. Returns the number of attached keys that were deleted.
     pub async fn lease_revoke(&self, id: i64, fence: Option<u64>, deadline: Duration) -> Result<u64, WriteError> {
         match self.propose(&StoreCommand::LeaseRevoke { id }, fence, deadline).await? {
             StoreResponse::LeaseRevoke { deleted, .. } => Ok(deleted),
@@ -184,7 +185,7 @@ impl StoreClient {
         }
     }
 
-    /// Ends a lease whose time is over and deletes its keys; gives their number. A lease that was kept since is left.
+    /// Revokes an expired lease, unless it has been renewed since `lease` was read. Returns the number of deleted keys.
     pub async fn lease_expire(
         &self,
         lease: &LeaseInfo,
@@ -199,7 +200,7 @@ impl StoreClient {
         }
     }
 
-    /// Writes down how old leases are, so that a restart does not give them their time again.
+    /// Checkpoints the age of leases, so that a restart does not reset their TTL.
     pub async fn lease_checkpoint(
         &self,
         leases: &[LeaseInfo],
@@ -214,7 +215,7 @@ impl StoreClient {
             .map(drop)
     }
 
-    /// Lets a lease's time begin anew; gives it in seconds.
+    /// Renews a lease. Returns its TTL in seconds.
     pub async fn lease_keep_alive(&self, id: i64, deadline: Duration) -> Result<i64, WriteError> {
         match self
             .propose(&StoreCommand::LeaseKeepAlive { id }, None, deadline)
@@ -227,7 +228,7 @@ impl StoreClient {
 }
 
 fn response_of(applied: &Applied) -> Result<Result<StoreResponse, StoreError>, WriteError> {
-    decode_response(&applied.response).map_err(|source| WriteError::Answer { source })
+    decode_response(&applied.response).map_err(|source| WriteError::Decode { source })
 }
 
 #[cfg(test)]
@@ -248,7 +249,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_value_carries_its_own_revision() {
+    async fn spliced_put_stores_its_own_revision() {
         let client = testing::client();
         let txn = Txn {
             compares: vec![Compare::absent("k")],
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_id_is_settled_once_and_for_all() {
+    async fn settled_request_id_keeps_its_outcome() {
         let client = testing::client();
         let id = |seq| RequestId {
             origin: revoada_core::MemberId([1; 32]),
@@ -306,22 +307,22 @@ mod tests {
         let done = client.txn_as(id(1), create("a"), SECOND).await.unwrap().unwrap();
         assert!(done.succeeded);
         assert_eq!(client.txn_as(id(1), create("b"), SECOND).await, Ok(Some(done.clone())));
-        assert_eq!(client.settle(id(1), SECOND).await, Ok(Settled::Done(done)));
+        assert_eq!(client.settle(id(1), SECOND).await, Ok(TxnOutcome::Done(done)));
 
         let failed = client.txn_as(id(2), create("b"), SECOND).await.unwrap().unwrap();
         assert!(!failed.succeeded);
-        assert_eq!(client.settle(id(2), SECOND).await, Ok(Settled::Failed));
+        assert_eq!(client.settle(id(2), SECOND).await, Ok(TxnOutcome::Failed));
 
         client.txn(write(vec![Op::delete("k")]), None, SECOND).await.unwrap();
-        assert_eq!(client.settle(id(3), SECOND).await, Ok(Settled::Void));
-        assert_eq!(client.settle(id(3), SECOND).await, Ok(Settled::Void));
+        assert_eq!(client.settle(id(3), SECOND).await, Ok(TxnOutcome::Void));
+        assert_eq!(client.settle(id(3), SECOND).await, Ok(TxnOutcome::Void));
         assert_eq!(client.txn_as(id(3), create("late"), SECOND).await, Ok(None));
         assert_eq!(client.store.get(b"k"), None);
         assert!(client.prepare(Txn::default()).is_err());
     }
 
     #[tokio::test]
-    async fn what_is_malformed_is_refused_whole() {
+    async fn invalid_txn_is_rejected_atomically() {
         let client = testing::client();
         let refused = |ops: Vec<Op>| {
             let client = client.clone();
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_that_was_kept_does_not_end() {
+    async fn renewed_lease_does_not_expire() {
         let client = testing::client();
         let id = client.lease_grant(0, 60, SECOND).await.unwrap();
         let seen = client.store.leases()[0];
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_lease_takes_its_keys_along() {
+    async fn lease_revoke_deletes_attached_keys() {
         let client = testing::client();
         let id = client.lease_grant(0, 60, SECOND).await.unwrap();
         assert_eq!(
@@ -417,7 +418,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn fences_and_failures_reach_the_caller() {
+    async fn fencing_and_consensus_errors_are_returned() {
         let store = Store::open(Default::default());
         let node = testing::SingleNode::new(store.clone());
         let client = StoreClient::new(store, node.clone());

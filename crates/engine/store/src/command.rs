@@ -1,4 +1,4 @@
-//! The commands of the log, their encoding, and the checks that need no state.
+//! Store commands in the Raft log (transaction, compaction, lease), their encoding and their stateless validation.
 
 use std::collections::BTreeSet;
 
@@ -8,85 +8,87 @@ use serde::{Deserialize, Serialize};
 use crate::model::{KeyRange, RangeRequest};
 use crate::response::StoreError;
 
-/// Version of the encoding; the first byte of each command and response.
+/// Encoding version: the first byte of each command and response.
 pub(crate) const WIRE_VERSION: u8 = 1;
-/// Most operations that any replica accepts in one transaction, whatever clients are configured to.
+/// Maximum number of operations in a transaction that replicas accept, regardless of a client's own limit.
 pub(crate) const TXN_OPS_HARD_MAX: usize = 16_384;
-/// Most bytes of one key.
+/// Maximum size of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 16 * 1024;
-/// Most bytes of one value.
+/// Maximum size of a value, in bytes.
 pub(crate) const VALUE_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// etcd's own bound of a lease's time to live, in seconds.
+/// Maximum lease TTL in seconds, as in etcd.
 const LEASE_TTL_S_MAX: i64 = 9_000_000_000;
 
-/// One entry of the log, as the store understands it.
+/// Payload of a Raft log entry for the store.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreCommand {
-    /// Compare and change.
+    /// Runs a transaction.
     Txn(Txn),
-    /// Forget versions that only revisions older than `revision` can see.
+    /// Compacts the history: drops versions that are visible only before `revision`.
     Compact {
-        /// The oldest revision that stays readable.
+        /// The oldest revision that remains readable.
         revision: u64,
     },
-    /// Make a lease.
+    /// Grants a lease.
     LeaseGrant {
-        /// Its id; 0 to have one chosen.
+        /// Lease ID, or 0 to let the store choose one.
         id: i64,
-        /// Time to live in seconds.
+        /// TTL in seconds.
         ttl_s: i64,
     },
-    /// End a lease and delete its keys.
+    /// Revokes a lease and deletes its keys.
     LeaseRevoke {
-        /// The lease.
+        /// Lease ID.
         id: i64,
     },
-    /// Let the time to live of a lease begin anew.
+    /// Renews a lease.
     LeaseKeepAlive {
-        /// The lease.
+        /// Lease ID.
         id: i64,
     },
-    /// End a lease and delete its keys because its time is over, unless it was kept after that was found.
+    /// Revokes an expired lease and deletes its keys, unless it was renewed after the leader found it expired.
     LeaseExpire {
-        /// The lease.
+        /// Lease ID.
         id: i64,
-        /// Its renewals when its time ran out.
+        /// The lease's renewal counter when it expired.
         renewals: u64,
     },
-    /// Transactions that share one entry of the log. Each stands for itself, and has a revision of its own if it writes.
+    /// Independent transactions in one log entry (group commit). Each one that writes gets its own revision.
     Batch(Vec<NestedTxn>),
-    /// Write down how old leases are, for replicas that start later: id, renewals, and milliseconds since the last of these.
+    /// Checkpoints the age of leases for replicas that start later. Each tuple holds the lease ID, its renewal counter,
+    /// and the milliseconds since the last renewal.
     LeaseCheckpoint(Vec<(i64, u64, u64)>),
 }
 
-/// A transaction, followed by those within it in any order in which each comes after the one that names it with
-/// [`Op::Txn`]. Flat, so that no input can make a decoder recurse. As in etcd, all compares see the state before the first
-/// step.
+/// A transaction followed by its nested transactions, each anywhere after the one that refers to it with [`Op::Txn`].
+/// The list is flat so that no input can make the decoder recurse. As in etcd, all compares see the state before the
+/// first operation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NestedTxn(pub Vec<Txn>);
 
 impl NestedTxn {
-    /// As [`Txn::validate`] for each, and that they make a tree.
+    /// Runs [`Txn::validate`] on each transaction, and checks that the transactions form a tree.
     pub fn validate(&self, ops_max: usize) -> Result<(), StoreError> {
         validate_tree(&self.0, ops_max)
     }
 
-    /// The steps of all branches.
+    /// Returns the operations of all branches.
     pub fn ops(&self) -> impl Iterator<Item = &Op> {
         self.0.iter().flat_map(|txn| txn.success.iter().chain(&txn.failure))
     }
 }
 
 pub(crate) fn validate_tree(txns: &[Txn], ops_max: usize) -> Result<(), StoreError> {
+    // The reason must not change: it is part of a replicated response.
     let no_tree = || StoreError::BadCommand {
         reason: "its transactions make no tree".to_owned(),
     };
     let mut named = BTreeSet::new();
-    for (place, txn) in txns.iter().enumerate() {
+    for (index, txn) in txns.iter().enumerate() {
         txn.validate(ops_max)?;
         for op in txn.success.iter().chain(&txn.failure) {
             if let Op::Txn(inner) = op
-                && !((place + 1..txns.len()).contains(inner) && named.insert(*inner))
+                && !((index + 1..txns.len()).contains(inner) && named.insert(*inner))
             {
                 return Err(no_tree());
             }
@@ -99,31 +101,31 @@ pub(crate) fn validate_tree(txns: &[Txn], ops_max: usize) -> Result<(), StoreErr
     }
 }
 
-/// Guarded changes: if all `compares` hold `success` is done, else `failure`.
+/// A transaction: runs `success` if all `compares` succeed, and `failure` otherwise.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Txn {
-    /// Conditions, all of which must hold.
+    /// Conditions that must all be true.
     pub compares: Vec<Compare>,
-    /// Done if they hold.
+    /// Operations to run if all compares succeed.
     pub success: Vec<Op>,
-    /// Done if they don't.
+    /// Operations to run if any compare fails.
     pub failure: Vec<Op>,
 }
 
-/// One condition on every key of a range. An empty range is judged as one key that doesn't exist, whose
-/// revisions, version and lease are 0 and whose value equals nothing.
+/// A condition on every key of a range. A range without keys is treated as one missing key: its revisions, version and
+/// lease are 0, and every compare of its value fails.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// The keys.
+    /// Key range.
     pub range: KeyRange,
-    /// What of the key is compared, and with what.
+    /// The field to compare, and the operand.
     pub target: CompareTarget,
-    /// How the key's property must stand to the given one.
+    /// The comparison operator.
     pub result: CompareResult,
 }
 
 impl Compare {
-    /// Holds if `key` was last written at `revision` (0: doesn't exist).
+    /// Returns a compare that succeeds if `key` was last modified at `revision`. Revision 0 matches a missing key.
     pub fn mod_revision(key: impl Into<Bytes>, revision: u64) -> Self {
         Self {
             range: KeyRange::key(key),
@@ -132,28 +134,28 @@ impl Compare {
         }
     }
 
-    /// Holds if `key` doesn't exist.
+    /// Returns a compare that succeeds if `key` does not exist.
     pub fn absent(key: impl Into<Bytes>) -> Self {
         Self::mod_revision(key, 0)
     }
 }
 
-/// The compared property.
+/// The field of a key that is compared, with the operand.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareTarget {
     /// Number of writes since creation.
     Version(u64),
-    /// Revision of the creation.
+    /// Create revision.
     Create(u64),
-    /// Revision of the last write.
+    /// Modification revision.
     Mod(u64),
     /// The stored value.
     Value(Bytes),
-    /// The lease.
+    /// Lease ID.
     Lease(i64),
 }
 
-/// How the property must stand to the given value.
+/// Comparison operator, with the key's field on the left and the operand on the right.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CompareResult {
     /// Equal.
@@ -166,48 +168,48 @@ pub enum CompareResult {
     NotEqual,
 }
 
-/// One step of a transaction.
+/// An operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
-    /// Write a key.
+    /// Writes a key.
     Put {
         /// The key.
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// The lease to attach to; 0 for none.
+        /// ID of the lease to attach the key to, or 0 for none.
         lease: i64,
-        /// Return what was there before.
+        /// If true, returns the previous key-value pair.
         prev_kv: bool,
         /// Byte offset in `value` at which the decimal revision of this write is inserted.
         revision_splice: Option<u32>,
     },
-    /// Delete all keys of a range.
+    /// Deletes all keys in a range.
     DeleteRange {
-        /// The keys.
+        /// Key range.
         range: KeyRange,
-        /// Return what was deleted.
+        /// If true, returns the deleted key-value pairs.
         prev_kv: bool,
     },
-    /// Read, seeing the earlier steps of the same transaction.
+    /// Reads a range, including earlier writes of the same transaction.
     Range(RangeRequest),
-    /// Write a key that exists, keeping some of it.
+    /// Writes an existing key, keeping its value or lease (etcd's `ignore_value` and `ignore_lease`).
     Update {
         /// The key.
         key: Bytes,
-        /// The value; `None` for the one it has.
+        /// New value, or `None` to keep the current one.
         value: Option<Bytes>,
-        /// The lease; `None` for the one it has.
+        /// New lease ID, or `None` to keep the current one.
         lease: Option<i64>,
-        /// Return what was there before.
+        /// If true, returns the previous key-value pair.
         prev_kv: bool,
     },
-    /// The transaction at this place of a [`NestedTxn`].
+    /// Runs the transaction at this index of a [`NestedTxn`].
     Txn(usize),
 }
 
 impl Op {
-    /// A plain write.
+    /// Returns a put without a lease.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self::Put {
             key: key.into(),
@@ -218,7 +220,7 @@ impl Op {
         }
     }
 
-    /// A write whose value gets its own revision inserted at `offset`.
+    /// Returns a put that inserts its own revision into the value at byte `offset`.
     pub fn put_spliced(key: impl Into<Bytes>, value: impl Into<Bytes>, offset: u32) -> Self {
         Self::Put {
             key: key.into(),
@@ -229,7 +231,7 @@ impl Op {
         }
     }
 
-    /// Deletion of one key, returning what it was.
+    /// Returns a delete of one key that responds with the previous key-value pair.
     pub fn delete(key: impl Into<Bytes>) -> Self {
         Self::DeleteRange {
             range: KeyRange::key(key),
@@ -237,14 +239,14 @@ impl Op {
         }
     }
 
-    /// Reading one key.
+    /// Returns a read of one key.
     pub fn get(key: impl Into<Bytes>) -> Self {
         Self::Range(RangeRequest::new(KeyRange::key(key)))
     }
 }
 
 impl Txn {
-    /// Checks what needs no state: counts, keys, splice offsets, and that no key is written twice.
+    /// Runs the stateless checks: operation counts, keys, splice offsets, and that no key is written twice.
     pub fn validate(&self, ops_max: usize) -> Result<(), StoreError> {
         let most = self.compares.len().max(self.success.len()).max(self.failure.len());
         if most > ops_max {
@@ -260,7 +262,7 @@ impl Txn {
     }
 }
 
-/// Checks steps that are done together.
+/// Validates operations that run together.
 pub(crate) fn validate_branch<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> Result<(), StoreError> {
     let mut written: BTreeSet<&[u8]> = BTreeSet::new();
     let is_alone = ops.clone().nth(1).is_none();
@@ -315,7 +317,7 @@ pub(crate) fn validate_branch<'a>(ops: impl Iterator<Item = &'a Op> + Clone) -> 
     Ok(())
 }
 
-/// Inserts the decimal `revision` at `offset` of `value`; `None` if the offset lies outside.
+/// Inserts `revision` in decimal at byte `offset` of `value`. Returns `None` if the offset is out of bounds.
 pub fn splice_revision(value: &[u8], offset: u32, revision: u64) -> Option<Bytes> {
     let (head, tail) = value.split_at_checked(usize::try_from(offset).ok()?)?;
     let digits = revision.to_string();
@@ -326,28 +328,30 @@ pub fn splice_revision(value: &[u8], offset: u32, revision: u64) -> Option<Bytes
     Some(spliced.into())
 }
 
-/// Why bytes are no command or response.
+/// Error decoding a command or response.
+///
+/// The messages must not change: they are part of the replicated response [`StoreError::BadCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// There are no bytes.
+    /// The input is empty.
     #[error("empty")]
     Empty,
-    /// Written by a newer engenho.
+    /// The input was written by a newer engenho.
     #[error("written in version {version} of the encoding, this engenho reads version {WIRE_VERSION}: upgrade it")]
     Version {
-        /// The version found.
+        /// Encoding version of the input.
         version: u8,
     },
-    /// Not what the encoding allows.
+    /// The input is not a valid encoding.
     #[error("malformed: {reason}")]
     Malformed {
-        /// What the decoder says.
+        /// The decoder's message.
         reason: String,
     },
-    /// Bytes are left over.
+    /// The input has trailing bytes.
     #[error("{bytes} bytes too many")]
     Trailing {
-        /// How many.
+        /// Number of trailing bytes.
         bytes: usize,
     },
 }
@@ -372,19 +376,19 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, Decod
 }
 
 impl StoreCommand {
-    /// The bytes that go into the log.
+    /// Encodes the command for the Raft log.
     pub fn encode(&self) -> Result<Bytes, DecodeError> {
         encode(self).map_err(|error| DecodeError::Malformed {
             reason: error.to_string(),
         })
     }
 
-    /// Reads what [`StoreCommand::encode`] wrote. Memory is bounded by the length of `bytes`.
+    /// Decodes the output of [`StoreCommand::encode`]. Memory use is bounded by the length of `bytes`.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         decode(bytes)
     }
 
-    /// Checks what needs no state.
+    /// Runs the stateless checks.
     pub fn validate(&self, ops_max: usize) -> Result<(), StoreError> {
         match self {
             Self::Txn(txn) => validate_tree(std::slice::from_ref(txn), ops_max),
@@ -460,13 +464,13 @@ mod tests {
 
     proptest! {
         #[test]
-        fn commands_come_back_as_they_went(command in command()) {
+        fn commands_round_trip(command in command()) {
             let bytes = command.encode().unwrap();
             prop_assert_eq!(StoreCommand::decode(&bytes), Ok(command));
         }
 
         #[test]
-        fn cut_longer_or_damaged_commands_never_panic(
+        fn decoding_truncated_or_corrupt_commands_never_panics(
             command in command(),
             at in any::<prop::sample::Index>(),
             byte in any::<u8>(),
@@ -485,13 +489,13 @@ mod tests {
     }
 
     #[test]
-    fn other_versions_are_named() {
+    fn decode_reports_unknown_version_and_empty_input() {
         assert_eq!(StoreCommand::decode(&[9, 0]), Err(DecodeError::Version { version: 9 }));
         assert_eq!(StoreCommand::decode(&[]), Err(DecodeError::Empty));
     }
 
     #[test]
-    fn splices_at_the_edges() {
+    fn splice_revision_checks_offset_bounds() {
         assert_eq!(splice_revision(b"ab", 0, 7), Some(Bytes::from_static(b"7ab")));
         assert_eq!(splice_revision(b"ab", 2, 7), Some(Bytes::from_static(b"ab7")));
         assert_eq!(splice_revision(b"ab", 3, 7), None);

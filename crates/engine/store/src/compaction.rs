@@ -1,44 +1,44 @@
-//! When to compact: a pure function that the leader's loop calls.
+//! Periodic auto-compaction policy: pure functions that the leader's compaction controller calls.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// How long old revisions stay readable, as with kube-apiserver.
+/// Time for which old revisions remain readable; kube-apiserver's default compaction interval.
 pub const COMPACTION_WINDOW: Duration = Duration::from_secs(300);
-/// Most samples that are kept: one for each five seconds of the window, and some to spare.
+/// Maximum number of samples kept: one per five seconds of the window, plus a margin.
 const SAMPLES_MAX: usize = 128;
 
-/// The store's revision at one time.
+/// The store's revision at a point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RevisionSample {
-    /// Monotonic time since any origin.
+    /// Monotonic time since an arbitrary origin.
     pub at: Duration,
-    /// The store's revision then.
+    /// The store's revision at that time.
     pub revision: u64,
 }
 
-/// Gives the revision to compact at, if any: the newest one that was current at least `window` before `now`
-/// and lies after `compacted`. `samples` are in the order of time. An idle store gives `None`.
+/// Returns the revision to compact at: the newest one that was current at least `window` before `now` and is after
+/// `compacted`. Returns `None` for an idle store. `samples` must be in chronological order.
 pub fn plan_compaction(now: Duration, window: Duration, compacted: u64, samples: &[RevisionSample]) -> Option<u64> {
     let horizon = now.checked_sub(window)?;
     let old = samples.iter().rev().find(|sample| sample.at <= horizon)?;
     (old.revision > compacted.max(1)).then_some(old.revision)
 }
 
-/// The samples of the last window, taken by the leader's loop.
+/// Recent revision samples, recorded by the leader's compaction controller.
 #[derive(Debug, Default)]
 pub struct RevisionSamples {
     samples: VecDeque<RevisionSample>,
 }
 
 impl RevisionSamples {
-    /// Notes the store's revision and says where to compact. Between two compactions lies half a window at
-    /// least, so that a busy store compacts now and then and an idle one never.
+    /// Records the store's revision and returns the revision to compact at, if a compaction is due. Compactions are at
+    /// least half a window apart, so a busy store compacts periodically and an idle one never does.
     pub fn observe(&mut self, now: Duration, revision: u64, compacted: u64) -> Option<u64> {
         self.observe_within(now, COMPACTION_WINDOW, revision, compacted)
     }
 
-    /// The same with another window.
+    /// Like [`RevisionSamples::observe`], with a custom window.
     pub fn observe_within(&mut self, now: Duration, window: Duration, revision: u64, compacted: u64) -> Option<u64> {
         let spacing = window / (SAMPLES_MAX as u32 / 2);
         if self
@@ -52,7 +52,7 @@ impl RevisionSamples {
             }
         }
         let due = plan_compaction(now, window, compacted, self.samples.make_contiguous())?;
-        // What was compacted last was current when its sample was taken; wait for half a window of writes more.
+        // Wait until half a window of writes since the last compaction has left the window.
         let since = self.samples.iter().find(|sample| sample.revision > compacted)?.at;
         (now.saturating_sub(since) >= window + window / 2).then_some(due)
     }
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn compacts_what_was_current_a_window_ago() {
+    fn plan_picks_the_revision_from_one_window_ago() {
         let samples = [sample(0, 5), sample(100, 9), sample(200, 20)];
         let plan = |now, compacted| plan_compaction(Duration::from_secs(now), WINDOW, compacted, &samples);
         assert_eq!(plan(299, 0), None);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn an_idle_store_is_compacted_once_and_never_again() {
+    fn idle_store_stops_compacting() {
         let mut samples = RevisionSamples::default();
         let (mut compacted, mut proposals) = (0, 0);
         for second in 0..5000 {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_store_keeps_a_window() {
+    fn busy_store_retains_a_full_window() {
         let mut samples = RevisionSamples::default();
         let (mut compacted, mut proposals) = (0, 0);
         for second in 0..3600u64 {

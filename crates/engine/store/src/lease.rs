@@ -1,62 +1,64 @@
-//! When leases end: local bookkeeping of the leader, over a monotonic clock that its caller reads.
+//! Lease expiry: the leader's local deadlines, on a monotonic clock that the caller supplies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What a new leader leaves of a lease at least, unless its whole time is less: nobody could keep it while there was none.
+/// Minimum time that a lease has left after a leader change, or its TTL if that is shorter. Clients cannot renew leases
+/// while there is no leader.
 const GRACE: Duration = Duration::from_secs(10);
 
-/// A lease as the state knows it.
+/// Current state of a lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseInfo {
-    /// Its id.
+    /// Lease ID.
     pub id: i64,
-    /// Time to live in seconds, from the grant or the last keep-alive.
+    /// TTL in seconds, counted from the grant or the last keep-alive.
     pub ttl_s: i64,
-    /// Grows with each keep-alive. No two leases have the same id and number, nor has one lease at two times.
+    /// Renewal counter, which increases with each keep-alive. A pair of ID and counter is never reused, even by a later
+    /// lease with the same ID.
     pub renewals: u64,
     /// Number of attached keys.
     pub keys: usize,
-    /// Time since the grant or the last keep-alive, by checkpoints and this replica's clock: never more than has really passed.
+    /// Time since the grant or the last keep-alive, from checkpoints and this replica's clock. Never exceeds the real
+    /// elapsed time.
     pub age: Duration,
 }
 
 impl LeaseInfo {
-    /// Its whole time.
     fn ttl(&self) -> Duration {
         Duration::from_secs(self.ttl_s.max(0).unsigned_abs())
     }
 
-    /// What is left of its time.
+    /// Returns the remaining TTL.
     pub fn remaining(&self) -> Duration {
         self.ttl().saturating_sub(self.age)
     }
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Running {
+struct LeaseDeadline {
     renewals: u64,
     ends: Duration,
 }
 
-/// Tells which leases have outlived their time. A fresh clock, as of a new leader, goes on with what is left of
-/// each, and ends none before its holder had time to keep it: a lease may live too long by that, and never too short.
+/// Detects expired leases. A new clock, as on a new leader, resumes each lease's remaining TTL and gives its holder a
+/// grace period to renew it. A lease can therefore expire late, but never early.
 #[derive(Debug, Default)]
 pub struct LeaseClock {
-    running: BTreeMap<i64, Running>,
+    deadlines: BTreeMap<i64, LeaseDeadline>,
 }
 
 impl LeaseClock {
-    /// Takes note of `leases` and gives those whose time is over at `now`, a monotonic time since this
-    /// replica leads.
+    /// Updates the deadlines from `leases` and returns the leases that have expired at `now`, the monotonic time since
+    /// this replica became the leader.
     pub fn expired(&mut self, now: Duration, leases: &[LeaseInfo]) -> Vec<LeaseInfo> {
-        let mut running = BTreeMap::new();
+        let mut deadlines = BTreeMap::new();
         let mut expired = Vec::new();
         for lease in leases {
-            let known = self
-                .running
+            let tracked = self
+                .deadlines
                 .get(&lease.id)
-                .filter(|known| known.renewals == lease.renewals);
+                .filter(|tracked| tracked.renewals == lease.renewals);
             #[cfg(feature = "mutations")]
             let lease = &LeaseInfo {
                 ttl_s: if sim_mutation::is("short-lease") {
@@ -66,22 +68,24 @@ impl LeaseClock {
                 },
                 ..*lease
             };
-            let begun = known.copied().unwrap_or_else(|| Running {
+            let deadline = tracked.copied().unwrap_or_else(|| LeaseDeadline {
                 renewals: lease.renewals,
                 ends: now.saturating_add(lease.remaining()).max(GRACE.min(lease.ttl())),
             });
-            if begun.ends <= now {
+            if deadline.ends <= now {
                 expired.push(*lease);
             }
-            running.insert(lease.id, begun);
+            deadlines.insert(lease.id, deadline);
         }
-        self.running = running;
+        self.deadlines = deadlines;
         expired
     }
 
-    /// What is left of a lease's time, if the clock knows it.
+    /// Returns the remaining TTL of a lease, or `None` if the clock does not track it.
     pub fn remaining(&self, now: Duration, id: i64) -> Option<Duration> {
-        self.running.get(&id).map(|running| running.ends.saturating_sub(now))
+        self.deadlines
+            .get(&id)
+            .map(|deadline| deadline.ends.saturating_sub(now))
     }
 }
 
@@ -100,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_goes_on_with_what_is_left_after_a_grace() {
+    fn new_leader_resumes_remaining_ttl_with_a_grace_period() {
         let at = Duration::from_secs;
         for (age_s, left) in [(3_000, at(600)), (3_599, GRACE), (9_000, GRACE)] {
             let mut clock = LeaseClock::default();
@@ -121,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_ends_after_its_time_and_begins_anew_when_kept() {
+    fn lease_expires_after_its_ttl_unless_renewed() {
         let at = Duration::from_secs;
         let mut clock = LeaseClock::default();
         assert!(clock.expired(at(100), &[lease(1)]).is_empty());

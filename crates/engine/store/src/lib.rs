@@ -1,20 +1,21 @@
-//! Revisioned key-value state machine with watch, after etcd's model.
+//! MVCC key-value store with transactions, leases and watches, following etcd's data model.
 //!
-//! Every transaction that writes takes exactly one new revision. Current values live in memory once, as
-//! [`bytes::Bytes`]; versions within the compaction window are in a local history on disk that is never
-//! waited for: the Raft log is the truth. [`Store`] is the replicated state machine
-//! ([`revoada_core::consensus::Application`]) and its read side; [`StoreClient`] writes through consensus.
+//! Every transaction that writes creates exactly one revision. Current values are held in memory once, as
+//! [`bytes::Bytes`]. Older versions within the compaction window are in a local on-disk history, which is written
+//! asynchronously because the Raft log is the source of truth. [`Store`] is the replicated state machine
+//! ([`revoada_core::consensus::Application`]) and serves reads. [`StoreClient`] writes through Raft.
 
 mod client;
 mod command;
 mod compaction;
+mod compat;
 mod history;
-mod image;
 mod lease;
+mod left_right;
 mod model;
 mod response;
 mod ring;
-mod sides;
+mod snapshot;
 mod state;
 mod store;
 #[cfg(any(test, feature = "testing"))]
@@ -22,15 +23,17 @@ pub mod testing;
 mod txn;
 mod watch;
 
-pub use client::{PreparedTxn, Settled, StoreClient, WriteError};
+pub use client::{PreparedTxn, StoreClient, TxnOutcome, WriteError};
 pub use command::{
     Compare, CompareResult, CompareTarget, DecodeError, NestedTxn, Op, StoreCommand, Txn, splice_revision,
 };
 pub use compaction::{COMPACTION_WINDOW, RevisionSample, RevisionSamples, plan_compaction};
+#[allow(deprecated)]
+pub use compat::{ANSWER_BYTES_MAX, Previous, Settled};
 pub use lease::{LeaseClock, LeaseInfo};
-pub use model::{Event, EventKind, KeyRange, KeyValue, Previous, RangeRequest, RangeResponse};
+pub use model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion, RangeRequest, RangeResponse};
 pub use response::{OpResult, StoreError, StoreResponse, TxnResponse, decode_response};
 pub use ring::registry_prefix;
 pub use store::{HashKv, Store, StoreOptions, StoreStats};
-pub use txn::ANSWER_BYTES_MAX;
+pub use txn::RESPONSE_BYTES_MAX;
 pub use watch::{WatchBatch, WatchError, Watcher};

@@ -1,4 +1,4 @@
-//! Keys, versions, ranges and events: the words of the model.
+//! The MVCC data model: key ranges, key-value pairs, range requests and watch events.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,26 +8,26 @@ use serde::{Deserialize, Serialize};
 pub struct KeyRange {
     /// First key of the range.
     pub start: Bytes,
-    /// First key after the range; `None` for no upper bound.
+    /// Exclusive end of the range, or `None` for no upper bound.
     pub end: Option<Bytes>,
 }
 
 impl KeyRange {
-    /// The range that holds exactly `key`.
+    /// Returns the range that contains only `key`.
     pub fn key(key: impl Into<Bytes>) -> Self {
         let start = key.into();
         let end = Some(successor(&start));
         Self { start, end }
     }
 
-    /// All keys that begin with `prefix`; an empty prefix means every key.
+    /// Returns the range of all keys with `prefix`. An empty prefix matches every key.
     pub fn prefix(prefix: impl Into<Bytes>) -> Self {
         let start = prefix.into();
         let end = prefix_end(&start);
         Self { start, end }
     }
 
-    /// Keys from `start` up to, but without, `end`.
+    /// Returns the range from `start` (inclusive) to `end` (exclusive).
     pub fn span(start: impl Into<Bytes>, end: impl Into<Bytes>) -> Self {
         Self {
             start: start.into(),
@@ -35,7 +35,7 @@ impl KeyRange {
         }
     }
 
-    /// Every key.
+    /// Returns the range of all keys.
     pub fn all() -> Self {
         Self {
             start: Bytes::new(),
@@ -43,24 +43,24 @@ impl KeyRange {
         }
     }
 
-    /// Whether `key` lies in the range.
+    /// Returns true if `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         key >= self.start.as_ref() && self.end.as_ref().is_none_or(|end| key < end.as_ref())
     }
 
-    /// Whether the range can hold no key at all.
+    /// Returns true if the range cannot contain any key.
     pub fn is_empty(&self) -> bool {
         self.end.as_ref().is_some_and(|end| *end <= self.start)
     }
 
-    /// The key, if the range holds exactly one possible key.
+    /// Returns the key if the range can contain exactly one.
     pub fn single(&self) -> Option<&Bytes> {
         let end = self.end.as_ref()?;
         let one = end.len() == self.start.len() + 1 && end.ends_with(&[0]) && end.starts_with(&self.start);
         one.then_some(&self.start)
     }
 
-    /// Whether every key of `self` also lies in `outer`.
+    /// Returns true if `self` is a subrange of `outer`.
     pub fn within(&self, outer: &KeyRange) -> bool {
         self.start >= outer.start
             && match (&self.end, &outer.end) {
@@ -71,7 +71,7 @@ impl KeyRange {
     }
 }
 
-/// The smallest key greater than `key`.
+/// Returns the smallest key greater than `key`.
 pub(crate) fn successor(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);
@@ -79,7 +79,7 @@ pub(crate) fn successor(key: &[u8]) -> Bytes {
     next.into()
 }
 
-/// The smallest key greater than all keys that begin with `prefix`, if there is one.
+/// Returns the smallest key greater than all keys with `prefix`, if there is one.
 pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -92,35 +92,35 @@ pub(crate) fn prefix_end(prefix: &[u8]) -> Option<Bytes> {
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// The value as stored; empty when only keys were asked for.
+    /// The stored value. Empty in the response to a `keys_only` request.
     pub value: Bytes,
     /// Revision of the write that created the key.
     pub create_revision: u64,
-    /// Revision of the write that made this version.
+    /// Revision of the write that created this version.
     pub mod_revision: u64,
-    /// Number of writes since the creation, which counts as one.
+    /// Number of writes since the key was created, starting at 1.
     pub version: u64,
-    /// The lease the key is attached to; 0 for none.
+    /// ID of the attached lease, or 0 for none.
     pub lease: i64,
 }
 
-/// What to read.
+/// A request to read a key range.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeRequest {
-    /// The keys.
+    /// Key range.
     pub range: KeyRange,
-    /// At most so many keys are returned; 0 for no bound.
+    /// Maximum number of keys to return, or 0 for no limit.
     pub limit: usize,
-    /// The state at this revision; `None` for the newest.
+    /// Revision to read at, or `None` for the latest.
     pub revision: Option<u64>,
-    /// Leave values out.
+    /// If true, omits values.
     pub keys_only: bool,
-    /// Return the count and no keys.
+    /// If true, returns only the count.
     pub count_only: bool,
 }
 
 impl RangeRequest {
-    /// Everything in `range`, newest state.
+    /// Creates a request for all keys in `range` at the latest revision.
     pub fn new(range: KeyRange) -> Self {
         Self {
             range,
@@ -131,58 +131,58 @@ impl RangeRequest {
         }
     }
 
-    /// With at most `limit` keys.
+    /// Sets the maximum number of keys to return.
     pub fn limit(mut self, limit: usize) -> Self {
         self.limit = limit;
         self
     }
 
-    /// As of `revision`.
+    /// Sets the revision to read at.
     pub fn at(mut self, revision: u64) -> Self {
         self.revision = Some(revision);
         self
     }
 }
 
-/// What was read.
+/// Response to a [`RangeRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RangeResponse {
-    /// The versions, in key order.
+    /// The key-value pairs, in key order.
     pub kvs: Vec<KeyValue>,
-    /// Whether the limit left keys out.
+    /// True if the limit excluded some keys.
     pub more: bool,
-    /// Number of keys in the whole range, whatever the limit.
+    /// Number of keys in the whole range, regardless of the limit.
     pub count: u64,
-    /// The revision whose state was read (the store's own when none was asked for).
+    /// The revision that was read: the store's current one unless the request specified one.
     pub revision: u64,
 }
 
-/// What happened to a key.
+/// Type of a watch event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum EventKind {
-    /// It was written.
+    /// The key was created or updated.
     Put,
-    /// It was deleted.
+    /// The key was deleted.
     Delete,
 }
 
-/// The version that an event replaced.
+/// The version of a key that an event replaced (etcd's `prev_kv`, without the key).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Previous {
-    /// Its value.
+pub struct PreviousVersion {
+    /// The value.
     pub value: Bytes,
-    /// Revision of its creation.
+    /// Revision of the write that created the key.
     pub create_revision: u64,
-    /// Revision of the write that made it.
+    /// Revision of the write that created this version.
     pub mod_revision: u64,
-    /// Its version.
+    /// Number of writes since the key was created, starting at 1.
     pub version: u64,
-    /// Its lease; 0 for none.
+    /// ID of the attached lease, or 0 for none.
     pub lease: i64,
 }
 
-impl Previous {
-    /// This version of `key`.
+impl PreviousVersion {
+    /// Converts this version into a key-value pair for `key`.
     pub(crate) fn of(self, key: Bytes) -> KeyValue {
         KeyValue {
             key,
@@ -195,31 +195,31 @@ impl Previous {
     }
 }
 
-/// One change of one key. A key changes at most once in a revision.
+/// A watch event: one change to one key. A key changes at most once per revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Event {
-    /// Whether the key was written or deleted.
+    /// Put or delete.
     pub kind: EventKind,
     /// The key.
     pub key: Bytes,
     /// The stored value; empty for a delete.
     pub value: Bytes,
-    /// What was there before.
-    pub prev: Option<Previous>,
-    /// Revision of the creation; 0 for a delete.
+    /// The previous version, if the key existed.
+    pub prev: Option<PreviousVersion>,
+    /// Create revision of the key; 0 for a delete.
     pub create_revision: u64,
     /// The revision of this change.
     pub mod_revision: u64,
     /// Version of the key; 0 for a delete.
     pub version: u64,
-    /// Lease of the key; 0 for none or for a delete.
+    /// ID of the attached lease; 0 for none or for a delete.
     pub lease: i64,
-    /// Position among the changes of the same revision.
+    /// Sub-revision: the position among the changes of the same revision.
     pub sub: u32,
 }
 
 impl Event {
-    /// The key as the change left it. Of a deletion: the key and the revision.
+    /// Returns the key-value pair after the change. For a delete, only the key and `mod_revision` are set.
     pub fn after(&self) -> KeyValue {
         KeyValue {
             key: self.key.clone(),
@@ -231,12 +231,12 @@ impl Event {
         }
     }
 
-    /// The key as it was before, if it was there.
+    /// Returns the key-value pair before the change, if the key existed.
     pub fn before(&self) -> Option<KeyValue> {
         Some(self.prev.clone()?.of(self.key.clone()))
     }
 
-    /// Bytes that the event keeps alive, roughly.
+    /// Returns the approximate number of bytes that the event retains.
     pub(crate) fn weight(&self) -> usize {
         let prev = self.prev.as_ref().map_or(0, |prev| prev.value.len());
         self.key.len() + self.value.len() + prev + std::mem::size_of::<Self>()
@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefix_of_high_bytes_has_an_end() {
+    fn prefix_end_skips_trailing_0xff_bytes() {
         assert_eq!(prefix_end(b"a\xff\xff"), Some(Bytes::from_static(b"b")));
         assert_eq!(prefix_end(b"\xff\xff"), None);
         assert_eq!(prefix_end(b""), None);
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn single_key_ranges_are_known() {
+    fn single_matches_only_one_key_ranges() {
         assert_eq!(KeyRange::key("x").single(), Some(&Bytes::from_static(b"x")));
         assert_eq!(KeyRange::prefix("x").single(), None);
         assert_eq!(KeyRange::span("x", "y\0").single(), None);

@@ -1,4 +1,4 @@
-//! What the state machine answers to a command.
+//! Responses and errors of store commands, and their encoding.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -6,89 +6,89 @@ use serde::{Deserialize, Serialize};
 use crate::command::{DecodeError, decode, encode};
 use crate::model::{KeyValue, RangeRequest, RangeResponse};
 
-/// The answer to a [`crate::StoreCommand`].
+/// Response to a [`crate::StoreCommand`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum StoreResponse {
-    /// To a transaction.
+    /// Response to a transaction.
     Txn(TxnResponse),
-    /// To a compaction.
+    /// Response to a compaction.
     Compact {
-        /// The store's revision.
+        /// The store's current revision.
         revision: u64,
     },
-    /// To a grant.
+    /// Response to a lease grant.
     LeaseGrant {
-        /// The store's revision.
+        /// The store's current revision.
         revision: u64,
-        /// The lease.
+        /// Lease ID.
         id: i64,
-        /// Its time to live in seconds.
+        /// TTL in seconds.
         ttl_s: i64,
     },
-    /// To a revocation.
+    /// Response to a lease revocation or expiry.
     LeaseRevoke {
-        /// The store's revision, after the deletion of the keys.
+        /// The store's revision after the keys were deleted.
         revision: u64,
         /// Number of keys that were deleted.
         deleted: u64,
     },
-    /// To a keep-alive.
+    /// Response to a lease keep-alive.
     LeaseKeepAlive {
-        /// The store's revision.
+        /// The store's current revision.
         revision: u64,
-        /// The lease's time to live in seconds.
+        /// TTL in seconds.
         ttl_s: i64,
     },
-    /// To a batch: one answer for each of its transactions.
+    /// Response to a batch: one result per transaction.
     Batch(Vec<Result<TxnResponse, StoreError>>),
-    /// The ages of leases were written down.
+    /// Response to a lease checkpoint.
     LeaseCheckpoint,
 }
 
-/// The answer to a transaction.
+/// Response to a [`crate::Txn`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnResponse {
-    /// The store's revision after the transaction: its own if it wrote anything.
+    /// The store's revision after the transaction. If the transaction wrote anything, it created this revision.
     pub revision: u64,
-    /// Whether the compares held.
+    /// True if all compares succeeded.
     pub succeeded: bool,
-    /// One result for each step of the branch that was taken.
+    /// One result per operation of the executed branch.
     pub results: Vec<OpResult>,
 }
 
-/// The result of one step.
+/// Result of one operation in a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpResult {
-    /// Of a write.
+    /// Result of a put.
     Put {
-        /// Its revision.
+        /// Revision of the write.
         mod_revision: u64,
         /// Length of the value as stored, in bytes.
         bytes: u64,
-        /// What was there before, if asked for.
+        /// The previous key-value pair, if requested.
         prev: Option<KeyValue>,
     },
-    /// Of a deletion.
+    /// Result of a delete.
     DeleteRange {
         /// Number of deleted keys.
         deleted: u64,
-        /// What was deleted, if asked for.
+        /// The deleted key-value pairs, if requested.
         prevs: Vec<KeyValue>,
     },
-    /// Of a read.
+    /// Result of a read.
     Range(RangeResponse),
-    /// Of a read of an older revision, which is left to whoever asked: what one replica remembers must not get into what all
-    /// replicas answer.
+    /// A read at an older revision, which the caller must run itself. The history is local to each replica, so it must
+    /// not affect a replicated response.
     Deferred(RangeRequest),
-    /// Of a transaction within another. The results of its own steps follow.
+    /// Result of a nested transaction. The results of its operations follow.
     Txn {
-        /// Whether its compares held.
+        /// True if all its compares succeeded.
         succeeded: bool,
     },
 }
 
 impl OpResult {
-    /// About how many bytes the versions in it take in an answer.
+    /// Returns the approximate encoded size of the key-value pairs in this result.
     pub fn bytes(&self) -> usize {
         let kvs = match self {
             Self::Put { prev, .. } => prev.as_slice(),
@@ -100,40 +100,40 @@ impl OpResult {
     }
 }
 
-/// Why a command changed nothing, or a read has no answer.
+/// Error of a read, or of a command that was rejected without changing anything.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub enum StoreError {
-    /// The revision is no longer readable.
-    #[error("revision {revision} was compacted, the oldest readable one is {compacted}")]
+    /// The revision has been compacted.
+    #[error("revision {revision} has been compacted; the oldest readable revision is {compacted}")]
     Compacted {
-        /// The revision asked for.
+        /// The requested revision.
         revision: u64,
         /// The oldest readable revision.
         compacted: u64,
     },
-    /// The revision doesn't exist yet.
-    #[error("revision {revision} is in the future, the newest one is {current}")]
+    /// The revision does not exist yet.
+    #[error("revision {revision} is in the future; the current revision is {current}")]
     FutureRevision {
-        /// The revision asked for.
+        /// The requested revision.
         revision: u64,
-        /// The store's revision.
+        /// The store's current revision.
         current: u64,
     },
-    /// The transaction is too long.
-    #[error("{ops} operations in one transaction, at most {ops_max} are allowed")]
+    /// The transaction has too many operations.
+    #[error("transaction has {ops} operations; the limit is {ops_max}")]
     TooManyOps {
         /// Number of operations.
         ops: usize,
-        /// The bound.
+        /// The limit.
         ops_max: usize,
     },
     /// A key is empty.
     #[error("the key is empty")]
     KeyEmpty,
-    /// A range can hold no key.
-    #[error("the range from {start:?} ends before it begins")]
+    /// A range cannot contain any key.
+    #[error("the range starting at {start:?} is empty: its end must be after its start")]
     EmptyRange {
-        /// Where it begins.
+        /// Start of the range.
         start: Bytes,
     },
     /// A key or value is too large.
@@ -144,86 +144,86 @@ pub enum StoreError {
         /// Length of the value.
         value_bytes: usize,
     },
-    /// A key is changed twice in one transaction.
-    #[error("the key {key:?} is changed twice in one transaction")]
+    /// A key is modified twice in one transaction.
+    #[error("key {key:?} is modified twice in one transaction")]
     DuplicateKey {
         /// The key.
         key: Bytes,
     },
-    /// The revision can't be inserted there.
-    #[error("can't insert the revision at byte {offset} of the {bytes} bytes of {key:?}")]
+    /// The offset for the revision splice is outside the value.
+    #[error("cannot insert the revision at offset {offset} of the {bytes}-byte value of key {key:?}")]
     BadSplice {
         /// The key.
         key: Bytes,
-        /// The offset asked for.
+        /// The requested offset.
         offset: u32,
         /// Length of the value.
         bytes: usize,
     },
-    /// There is no such lease.
-    #[error("there is no lease {id}")]
+    /// The lease does not exist.
+    #[error("lease {id} not found")]
     LeaseNotFound {
-        /// The lease.
+        /// Lease ID.
         id: i64,
     },
-    /// The lease exists already.
-    #[error("the lease {id} exists already")]
+    /// The lease already exists.
+    #[error("lease {id} already exists")]
     LeaseExists {
-        /// The lease.
+        /// Lease ID.
         id: i64,
     },
-    /// A time to live out of bounds.
-    #[error("a lease can't live {ttl_s} s: 1 to {ttl_s_max} s are allowed")]
+    /// The lease TTL is out of range.
+    #[error("invalid lease TTL of {ttl_s} s: must be between 1 and {ttl_s_max} s")]
     LeaseTtl {
-        /// Asked for.
+        /// The requested TTL in seconds.
         ttl_s: i64,
-        /// The bound.
+        /// The limit.
         ttl_s_max: i64,
     },
-    /// The entry of the log is no command.
-    #[error("the log entry is no store command: {reason}")]
+    /// The command cannot be decoded or is malformed.
+    #[error("invalid store command: {reason}")]
     BadCommand {
-        /// What the decoder says.
+        /// The decoder's or validator's message.
         reason: String,
     },
-    /// The local history can't be read.
-    #[error("the history on this replica can't be read: {reason}")]
+    /// The local history cannot be read.
+    #[error("failed to read this replica's MVCC history: {reason}")]
     History {
-        /// What the disk or its format says.
+        /// The I/O or format error.
         reason: String,
     },
-    /// The lease was kept after its time was found to be over.
-    #[error("the lease {id} was kept meanwhile")]
+    /// The lease was renewed after the leader found it expired.
+    #[error("lease {id} was renewed before it could be expired")]
     LeaseRenewed {
-        /// The lease.
+        /// Lease ID.
         id: i64,
     },
-    /// A key that was to be updated does not exist.
-    #[error("there is no key {key:?}")]
+    /// The key of an [`crate::Op::Update`] does not exist.
+    #[error("key {key:?} not found")]
     KeyNotFound {
         /// The key.
         key: Bytes,
     },
-    /// A transaction would give back too much.
+    /// The response to a transaction would exceed the size limit.
     #[error(
-        "the answer would have more than {bytes_max} bytes: read large ranges by themselves, and delete them without their values"
+        "the response would exceed {bytes_max} bytes: read large ranges outside of transactions, and delete them without prev_kv"
     )]
     AnswerTooLarge {
-        /// The bound.
+        /// The limit.
         bytes_max: usize,
     },
 }
 
-/// The bytes of an answer.
+/// Encodes a command's result.
 pub(crate) fn encode_response(response: &Result<StoreResponse, StoreError>) -> Bytes {
     encode(response).unwrap_or_else(|error| {
-        // Serialising into memory fails only on a bug of the encoder; the client gets an undecodable answer.
-        tracing::error!(%error, "a response could not be encoded");
+        // Serialising into memory fails only on an encoder bug. The client then gets an undecodable response.
+        tracing::error!(%error, "failed to encode a store response");
         Bytes::new()
     })
 }
 
-/// Reads the bytes of an answer.
+/// Decodes a command's result.
 pub fn decode_response(bytes: &[u8]) -> Result<Result<StoreResponse, StoreError>, DecodeError> {
     decode(bytes)
 }

@@ -1,4 +1,4 @@
-//! The newest events in memory: one bounded ring per resource, shared by all its watchers.
+//! Watch cache: recent events in memory, in one bounded ring buffer per resource that all its watchers share.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -11,14 +11,14 @@ use tokio::sync::watch;
 
 use crate::model::{Event, KeyRange};
 
-/// Most rings; keys of further prefixes share the general one.
+/// Maximum number of rings. Further prefixes share the general ring.
 const RINGS_MAX: usize = 1024;
 
-/// Gives the length of the part of a key that names its ring; `None` for the general ring. The prefix of a key
-/// must also be the prefix of every key that begins with it.
+/// Returns the length of the key prefix that selects a ring, or `None` for the general ring. Every key that starts with
+/// that prefix must yield the same prefix.
 pub type PrefixOf = fn(&[u8]) -> Option<usize>;
 
-/// `/registry/<group-or-core>/<resource>/`.
+/// Returns the length of a key's `/registry/<group-or-core>/<resource>/` prefix.
 pub fn registry_prefix(key: &[u8]) -> Option<usize> {
     const ROOT: &[u8] = b"/registry/";
     let rest = key.strip_prefix(ROOT)?;
@@ -27,7 +27,7 @@ pub fn registry_prefix(key: &[u8]) -> Option<usize> {
     Some(ROOT.len() + second + 1)
 }
 
-/// Bounds of the rings.
+/// Size limits of the rings.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct RingLimits {
     pub events_max: usize,
@@ -35,7 +35,7 @@ pub(crate) struct RingLimits {
     pub total_bytes_max: usize,
 }
 
-/// A ring of events.
+/// A ring buffer of events.
 pub(crate) struct Ring {
     inner: Mutex<RingInner>,
     wake: watch::Sender<u64>,
@@ -43,7 +43,7 @@ pub(crate) struct Ring {
 
 struct RingInner {
     events: VecDeque<Arc<Event>>,
-    /// All events after this revision are here.
+    /// The ring has all events after this revision.
     floor: u64,
     bytes: usize,
     dirty: bool,
@@ -71,8 +71,8 @@ impl Ring {
         self.inner.lock().floor
     }
 
-    /// Events of `range` in `(after, upto]` and the revision up to which they are complete; at most about
-    /// `events_max`, never splitting a revision. `None` if some of them are no longer here.
+    /// Returns the events of `range` in `(after, upto]`, and the revision up to which they are complete. Returns about
+    /// `events_max` at most, but never splits a revision. Returns `None` if some of the events were evicted.
     pub fn collect(
         &self,
         range: &KeyRange,
@@ -107,7 +107,7 @@ impl Ring {
 }
 
 impl RingInner {
-    /// Drops the oldest events until both bounds hold; gives the bytes freed.
+    /// Evicts the oldest events until both limits are met. Returns the number of bytes freed.
     fn evict(&mut self, events_max: usize, bytes_max: usize) -> usize {
         let before = self.bytes;
         while self.events.len() > events_max || self.bytes > bytes_max {
@@ -119,20 +119,20 @@ impl RingInner {
     }
 }
 
-/// Which rings hold the events of a range.
+/// The rings that hold the events of a range.
 #[derive(Clone)]
 pub(crate) enum Selection {
     One(Arc<Ring>),
     All,
 }
 
-/// All rings.
+/// The store's rings, by key prefix.
 pub(crate) struct Rings {
     prefix_of: PrefixOf,
     limits: RingLimits,
     by_prefix: RwLock<BTreeMap<Bytes, Arc<Ring>>>,
     general: Arc<Ring>,
-    /// Floor of a ring that is yet to be made: no key of its prefix has changed since.
+    /// Initial floor of a new ring. No key with its prefix has changed since this revision.
     started: AtomicU64,
     total: AtomicUsize,
     dirty: Mutex<Vec<Arc<Ring>>>,
@@ -171,7 +171,7 @@ impl Rings {
             .clone()
     }
 
-    /// The rings that a watcher of `range` reads.
+    /// Returns the rings that a watcher of `range` reads.
     pub fn select(&self, range: &KeyRange) -> Selection {
         let prefix = self.prefix(&range.start);
         match prefix {
@@ -183,7 +183,7 @@ impl Rings {
         }
     }
 
-    /// Adds the changes of one revision. Watchers see them after [`Rings::wake`].
+    /// Adds the events of one revision. Watchers see them after [`Rings::wake`].
     pub fn push(&self, events: &[Arc<Event>]) {
         for event in events {
             #[cfg(feature = "mutations")]
@@ -229,7 +229,7 @@ impl Rings {
         }
     }
 
-    /// Empties all rings, which then begin after `revision`. The next [`Rings::wake`] wakes everyone.
+    /// Empties all rings and restarts them after `revision`. The next [`Rings::wake`] wakes all watchers.
     pub fn reset(&self, revision: u64) {
         let rings = self.by_prefix.write();
         self.started.store(revision, Ordering::Release);
@@ -244,7 +244,7 @@ impl Rings {
         self.total.store(0, Ordering::Release);
     }
 
-    /// The rings that may hold events of `range`.
+    /// Returns the rings that may hold events of `range`.
     fn touched(&self, range: &KeyRange) -> Vec<Arc<Ring>> {
         let first = self.prefix(&range.start).unwrap_or(&range.start);
         let rings = self.by_prefix.read();
@@ -253,7 +253,7 @@ impl Rings {
         within.map(|(_, ring)| ring).chain([&self.general]).cloned().collect()
     }
 
-    /// The same as [`Ring::collect`], over all rings.
+    /// Like [`Ring::collect`], across all rings.
     pub fn collect_all(
         &self,
         range: &KeyRange,
@@ -273,7 +273,7 @@ impl Rings {
         Some((events, reached))
     }
 
-    /// Whether all events of the selection after `revision` are here.
+    /// Returns true if the selected rings have all events after `revision`.
     pub fn cover(&self, selection: &Selection, revision: u64) -> bool {
         match selection {
             Selection::One(ring) => ring.floor() <= revision,
@@ -287,7 +287,7 @@ impl Rings {
         }
     }
 
-    /// Number of rings, of events and of bytes in them.
+    /// Returns the number of rings, and the number of events and bytes in them.
     pub fn stats(&self) -> (usize, usize, usize) {
         let rings = self.by_prefix.read();
         let events = rings
@@ -304,7 +304,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn prefixes_of_the_registry() {
+    fn registry_prefix_ends_after_the_resource() {
         let prefix = |key: &'static str| registry_prefix(key.as_bytes()).map(|length| &key[..length]);
         assert_eq!(prefix("/registry/core/pods/default/a"), Some("/registry/core/pods/"));
         assert_eq!(

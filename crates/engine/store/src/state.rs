@@ -1,4 +1,4 @@
-//! The replicated state in memory: newest versions, leases, the revision. Pure: it reads no clock and no disk.
+//! The replicated in-memory state: latest key versions, leases and the current revision. Reads no clock and no disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -7,11 +7,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::model::{Event, EventKind, KeyRange, KeyValue, Previous};
+use crate::model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion};
 
-/// The newest version of a key.
+/// The latest version of a key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Stored {
+pub(crate) struct StoredValue {
     pub value: Bytes,
     pub create: u64,
     pub modified: u64,
@@ -19,7 +19,7 @@ pub(crate) struct Stored {
     pub lease: i64,
 }
 
-impl Stored {
+impl StoredValue {
     pub fn key_value(&self, key: &Bytes, keys_only: bool) -> KeyValue {
         KeyValue {
             key: key.clone(),
@@ -31,8 +31,8 @@ impl Stored {
         }
     }
 
-    pub fn previous(&self) -> Previous {
-        Previous {
+    pub fn previous(&self) -> PreviousVersion {
+        PreviousVersion {
             value: self.value.clone(),
             create_revision: self.create,
             mod_revision: self.modified,
@@ -42,39 +42,40 @@ impl Stored {
     }
 }
 
-/// How long a lease lasts. When it ends is no part of the state: the leader decides and revokes it.
+/// TTL and renewal state of a lease. The expiry deadline is not replicated: the leader tracks it and revokes the lease.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Term {
+pub(crate) struct LeaseTiming {
     pub ttl_s: i64,
-    /// Counts grants and keep-alives, so that a local clock sees that it must begin anew.
+    /// Renewal counter. Changes with each grant and keep-alive, which makes the leader reset its deadline.
     pub renewals: u64,
-    /// Its age at the last checkpoint since it was renewed.
+    /// Age of the lease at the last checkpoint since its renewal.
     pub checkpoint_ms: u64,
-    /// When this replica learnt of the last renewal or checkpoint. Not replicated: no command may depend on it.
-    pub learnt: Instant,
+    /// Time at which this replica applied the last renewal or checkpoint. Not replicated, so no command may depend on
+    /// it.
+    pub applied_at: Instant,
 }
 
-/// A lease and the keys that end with it.
+/// A lease and its attached keys.
 #[derive(Debug, Clone)]
 pub(crate) struct Lease {
-    pub term: Term,
+    pub timing: LeaseTiming,
     pub keys: BTreeSet<Bytes>,
 }
 
-/// One step from a state to the next.
+/// A single mutation of the state.
 #[derive(Debug, Clone)]
 pub(crate) enum Change {
-    /// A key gets a new version, which may begin a new revision.
-    Put(Bytes, Arc<Stored>),
-    /// A key goes, at this revision.
+    /// Writes a new version of a key, which may start a new revision.
+    Put(Bytes, Arc<StoredValue>),
+    /// Deletes a key at this revision.
     Delete(Bytes, u64),
-    /// Older revisions than this can't be read any more.
+    /// Makes revisions before this one unreadable.
     Compact(u64),
-    /// The revision jumps to this one, and all earlier ones are compacted.
+    /// Bumps the current revision to this one and marks all earlier ones as compacted.
     Jump(u64),
-    /// A lease is granted, or has another term.
-    Lease(i64, Term),
-    /// A lease without keys ends.
+    /// Grants, renews or checkpoints a lease.
+    Lease(i64, LeaseTiming),
+    /// Removes a lease whose keys have been deleted.
     LeaseEnd(i64),
 }
 
@@ -83,7 +84,7 @@ impl Change {
         let key = event.key.clone();
         match event.kind {
             EventKind::Put => {
-                let stored = Stored {
+                let stored = StoredValue {
                     value: event.value.clone(),
                     create: event.create_revision,
                     modified: event.mod_revision,
@@ -97,14 +98,14 @@ impl Change {
     }
 }
 
-/// Everything that replicas agree on. Clones share keys and versions.
+/// The state that is identical on all replicas. Clones share keys and values.
 #[derive(Debug, Clone)]
 pub(crate) struct State {
-    pub kv: BTreeMap<Bytes, Arc<Stored>>,
+    pub kv: BTreeMap<Bytes, Arc<StoredValue>>,
     pub leases: BTreeMap<i64, Lease>,
-    /// Of the last write. An empty store is at 1, as etcd's is.
+    /// Revision of the last write. An empty store is at revision 1, as in etcd.
     pub revision: u64,
-    /// The last compaction that was committed; what a replica can really read may begin later.
+    /// Revision of the last committed compaction. A replica's local history may start later.
     pub compacted: u64,
     /// Sum of the lengths of keys and values.
     pub bytes: u64,
@@ -123,8 +124,8 @@ impl Default for State {
 }
 
 impl State {
-    /// The keys of `range`, in order.
-    pub fn range<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = (&'a Bytes, &'a Stored)> + use<'a> {
+    /// Returns the keys of `range`, in order.
+    pub fn range<'a>(&'a self, range: &KeyRange) -> impl Iterator<Item = (&'a Bytes, &'a StoredValue)> + use<'a> {
         range_of(&self.kv, range).map(|(key, stored)| (key, &**stored))
     }
 
@@ -140,15 +141,15 @@ impl State {
             }
             Change::Compact(revision) => self.compacted = revision,
             Change::Jump(revision) => (self.revision, self.compacted) = (revision, revision),
-            Change::Lease(id, term) => {
+            Change::Lease(id, timing) => {
                 let keys = BTreeSet::new();
-                self.leases.entry(id).or_insert(Lease { term, keys }).term = term;
+                self.leases.entry(id).or_insert(Lease { timing, keys }).timing = timing;
             }
             Change::LeaseEnd(id) => drop(self.leases.remove(&id)),
         }
     }
 
-    fn put(&mut self, key: Bytes, stored: Arc<Stored>) {
+    fn put(&mut self, key: Bytes, stored: Arc<StoredValue>) {
         let lease = stored.lease;
         self.bytes += (key.len() + stored.value.len()) as u64;
         let before = self.kv.insert(key.clone(), stored);
@@ -178,7 +179,7 @@ impl State {
     }
 }
 
-/// The entries of an ordered map that lie in `range`. A range that ends before it begins holds none.
+/// Returns the entries of `map` in `range`. An inverted range has none.
 pub(crate) fn range_of<'a, V>(
     map: &'a BTreeMap<Bytes, V>,
     range: &KeyRange,

@@ -1,4 +1,4 @@
-//! The store: the replicated state machine and everything that is read from it.
+//! The MVCC store: the Raft state machine, and its read API (get, range, watch, leases, stats).
 
 use std::io::Read;
 use std::path::PathBuf;
@@ -8,44 +8,44 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
+use revoada_core::consensus::{Application, ApplicationSnapshot, LogPosition};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::command::{NestedTxn, StoreCommand, Txn};
 use crate::history::{History, HistoryError};
-use crate::image::{self, Image};
 use crate::lease::LeaseInfo;
+use crate::left_right::{BackBuffer, LeftRight};
 use crate::model::{Event, KeyRange, KeyValue, RangeRequest, RangeResponse};
 use crate::response::{StoreError, StoreResponse, TxnResponse, encode_response};
 use crate::ring::{PrefixOf, RingLimits, Rings, registry_prefix};
-use crate::sides::{Back, Sides};
-use crate::state::{Change, Lease, Term};
-use crate::txn::{self, ANSWER_BYTES_MAX, limit_of};
+use crate::snapshot::{self, StoreSnapshot};
+use crate::state::{Change, Lease, LeaseTiming};
+use crate::txn::{self, RESPONSE_BYTES_MAX, limit_of};
 use crate::watch::{WatchError, Watcher};
 
-/// Keys visited in one look at the state, for the end of which applying may have to wait.
+/// Maximum number of keys scanned under one read guard. Applying a log entry may have to wait for the guard.
 const CHUNK_KEYS: usize = 4096;
 
-/// A new epoch begins at least this many revisions ahead.
+/// Minimum revision bump at the start of a new epoch.
 const EPOCH_REVISIONS: u64 = 1_000_000_000;
 
-/// It also begins no lower than this many revisions for each millisecond since 1970, so that two restores of one snapshot
-/// do not use the same revisions.
+/// A new epoch starts at no less than this many revisions per millisecond since 1970, so that two restores of the same
+/// snapshot do not reuse revisions.
 const REVISIONS_PER_MS: u64 = 100;
 
-/// How a store is set up on one replica. Nothing in here changes what is replicated.
+/// Local configuration of a store. None of it affects the replicated state.
 #[derive(Debug, Clone)]
 pub struct StoreOptions {
-    /// Folder of the history; `None` for none: then only the newest revision can be read.
+    /// Directory of the MVCC history. With `None`, only the latest revision is readable.
     pub history_dir: Option<PathBuf>,
-    /// Which keys share a ring of events.
+    /// Maps a key to its ring in the watch cache.
     pub prefix_of: PrefixOf,
-    /// Most events in one ring.
+    /// Maximum number of events in one ring.
     pub ring_events_max: usize,
-    /// Most bytes that the events of one ring keep alive.
+    /// Maximum number of bytes that the events of one ring retain.
     pub ring_bytes_max: usize,
-    /// The same for all rings together.
+    /// Maximum number of bytes that all rings together retain.
     pub rings_bytes_max: usize,
 }
 
@@ -62,7 +62,7 @@ impl Default for StoreOptions {
 }
 
 impl StoreOptions {
-    /// With a history in `dir`.
+    /// Returns the default options with a history in `dir`.
     pub fn with_history(dir: impl Into<PathBuf>) -> Self {
         Self {
             history_dir: Some(dir.into()),
@@ -71,10 +71,10 @@ impl StoreOptions {
     }
 }
 
-/// Figures for metrics and people.
+/// Store statistics for metrics and status output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StoreStats {
-    /// Of the last write.
+    /// Revision of the last write.
     pub revision: u64,
     /// The oldest revision this replica can read.
     pub compacted: u64,
@@ -84,70 +84,70 @@ pub struct StoreStats {
     pub bytes: u64,
     /// Number of leases.
     pub leases: usize,
-    /// Bytes of the history on disk.
+    /// Size of the history on disk, in bytes.
     pub history_bytes: u64,
-    /// Number of rings.
+    /// Number of rings in the watch cache.
     pub rings: usize,
-    /// Events in them.
+    /// Number of events in the rings.
     pub ring_events: usize,
-    /// Bytes these keep alive.
+    /// Number of bytes that the rings retain.
     pub ring_bytes: usize,
 }
 
-/// A fingerprint of the state, equal on all replicas at the same revision.
+/// Hash of the state, equal on all replicas at the same revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HashKv {
     /// BLAKE3 over all keys, values, revisions and leases.
     pub hash: [u8; 32],
-    /// Of the state.
+    /// Revision of the hashed state.
     pub revision: u64,
-    /// Last committed compaction.
+    /// Revision of the last committed compaction.
     pub compacted: u64,
 }
 
-/// The revisioned key-value store of one replica.
+/// The MVCC key-value store of one replica.
 pub struct Store {
-    state: Sides,
+    state: LeftRight,
     history: History,
     rings: Rings,
-    /// The revision that watchers may see.
+    /// The latest revision that is visible to watchers.
     published: watch::Sender<u64>,
-    /// Whether the state has a beginning: an applied entry or a restored image.
-    begun: AtomicBool,
-    /// Whether the history is erased after the next batch.
+    /// True once a log entry has been applied or a snapshot restored.
+    initialized: AtomicBool,
+    /// True if the history must be erased after the next batch of log entries.
     erases_history: AtomicBool,
-    /// Number of restored images, and the revision of the last.
+    /// Number of snapshots restored, and the revision of the last one.
     restores: Mutex<(u64, u64)>,
 }
 
 impl Store {
-    /// An empty store. It gets its state by [`Application::restore`], if there is an image, and by applying the
-    /// log. A history that can't be read is discarded; it never keeps the store from starting.
+    /// Opens an empty store. Its state comes from [`Application::restore`], if there is a snapshot, and from applying
+    /// the Raft log. An unreadable history is discarded and never prevents startup.
     pub fn open(options: StoreOptions) -> Arc<Self> {
         let limits = RingLimits {
             events_max: options.ring_events_max,
             bytes_max: options.ring_bytes_max,
             total_bytes_max: options.rings_bytes_max,
         };
-        let state = Sides::default();
+        let state = LeftRight::default();
         let published = watch::Sender::new(state.read().revision);
         Arc::new(Self {
             published,
             state,
             history: History::open(options.history_dir.as_deref()),
             rings: Rings::new(options.prefix_of, limits),
-            begun: AtomicBool::new(false),
+            initialized: AtomicBool::new(false),
             erases_history: AtomicBool::new(false),
             restores: Mutex::new((0, 0)),
         })
     }
 
-    /// The revision of the last write.
+    /// Returns the revision of the last write.
     pub fn revision(&self) -> u64 {
         self.state.read().revision
     }
 
-    /// The oldest revision that can be read here. Other replicas may reach further back.
+    /// Returns the oldest revision that this replica can read. Other replicas may have older ones.
     pub fn compacted(&self) -> u64 {
         let (revision, compacted) = {
             let state = self.state.read();
@@ -156,12 +156,12 @@ impl Store {
         compacted.max(self.history.floor().min(revision))
     }
 
-    /// The revision of the last compaction, the same on all replicas; 0 if there was none.
+    /// Returns the revision of the last compaction, which is the same on all replicas, or 0 if there was none.
     pub fn compaction(&self) -> u64 {
         self.state.read().compacted
     }
 
-    /// The oldest revision whose changes can surely be watched here.
+    /// Returns the oldest revision whose events this replica is guaranteed to have for a watch.
     pub fn watchable(&self) -> u64 {
         let state = self.state.read();
         state.compacted.max(self.history.floor().min(state.revision) + 1)
@@ -172,38 +172,39 @@ impl Store {
         self.state.read().bytes
     }
 
-    /// Bytes of keys and values in memory, and of the history on disk.
+    /// Returns the bytes of keys and values in memory plus the size of the history on disk.
     pub fn bytes(&self) -> u64 {
         self.live_bytes() + self.history.bytes()
     }
 
-    /// What a transaction would answer now. Nothing is changed: for those that only read.
+    /// Evaluates a read-only transaction against the local state. Writes are not applied.
     pub fn evaluate(&self, txn: &NestedTxn) -> Result<TxnResponse, StoreError> {
-        let mut room = ANSWER_BYTES_MAX;
-        Ok(txn::evaluate(&self.state.read(), &txn.0, &mut room)?.response)
+        let mut budget = RESPONSE_BYTES_MAX;
+        Ok(txn::evaluate(&self.state.read(), &txn.0, &mut budget)?.response)
     }
 
-    /// The newest version of a key.
+    /// Returns the latest version of a key.
     pub fn get(&self, key: &[u8]) -> Option<KeyValue> {
         let state = self.state.read();
         let (key, stored) = state.kv.get_key_value(key)?;
         Some(stored.key_value(key, false))
     }
 
-    /// Reads a range. The result is of one revision, though writes go on meanwhile.
+    /// Reads a range. The result is consistent at one revision, even with concurrent writes.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
-        self.scan_or_hold(request, true)
+        self.scan_with_fallback(request, true)
     }
 
-    /// Like [`Store::range`], but stops at the limit: `count` then only says that there is at least one key more.
-    /// For reading a large range in pages at a cost that doesn't grow with the range.
+    /// Like [`Store::range`], but stops scanning at the limit, so `count` is only a lower bound that shows whether more
+    /// keys exist. Use this to paginate a large range at a cost per page that is independent of the range's size.
     pub fn range_page(&self, request: &RangeRequest) -> Result<RangeResponse, StoreError> {
-        self.scan_or_hold(request, request.count_only)
+        self.scan_with_fallback(request, request.count_only)
     }
 
-    fn scan_or_hold(&self, request: &RangeRequest, counted: bool) -> Result<RangeResponse, StoreError> {
+    fn scan_with_fallback(&self, request: &RangeRequest, counted: bool) -> Result<RangeResponse, StoreError> {
         match self.scan(request, CHUNK_KEYS, counted) {
-            // Writes came between, and there is no history to undo them with.
+            // Concurrent writes advanced the revision and the history cannot supply the old versions. Rescan under one
+            // guard.
             Err(StoreError::Compacted { .. } | StoreError::History { .. }) if request.revision.is_none() => {
                 self.scan(request, usize::MAX, counted)
             }
@@ -250,7 +251,7 @@ impl Store {
         Ok(response)
     }
 
-    /// Visits some keys of one state.
+    /// Scans up to `keys_max` keys under one read guard.
     fn chunk(
         &self,
         range: &KeyRange,
@@ -298,7 +299,8 @@ impl Store {
         Ok(chunk)
     }
 
-    /// Adds to `response` the keys that still are as they were (`unchanged`) and those that were changed since.
+    /// Merges into `response` the keys that are `unchanged` since its revision and the old versions of keys that have
+    /// changed.
     fn merge_history(
         &self,
         response: &mut RangeResponse,
@@ -342,41 +344,41 @@ impl Store {
         }
     }
 
-    /// Watches `range` for changes after `from_revision`, which may lie in the future.
+    /// Watches `range` for changes after `from_revision`, which may be a future revision.
     pub fn watch(self: &Arc<Self>, range: KeyRange, from_revision: u64) -> Result<Watcher, WatchError> {
         Watcher::new(self.clone(), range, from_revision)
     }
 
-    /// Waits until this replica has applied `revision` and its watchers may see it; false after `deadline`.
+    /// Waits until this replica has applied `revision` and made it visible to watchers. Returns false on timeout.
     pub async fn wait_revision(&self, revision: u64, deadline: Duration) -> bool {
         let mut published = self.published.subscribe();
         let reached = published.wait_for(|published| *published >= revision);
         matches!(tokio::time::timeout(deadline, reached).await, Ok(Ok(_)))
     }
 
-    /// The leases, by id. Feed them to a [`crate::LeaseClock`] on the leader.
+    /// Returns all leases in ID order. The leader passes them to a [`crate::LeaseClock`].
     pub fn leases(&self) -> Vec<LeaseInfo> {
         self.leases_in(..)
     }
 
-    /// One lease.
+    /// Returns the lease with this ID.
     pub fn lease(&self, id: i64) -> Option<LeaseInfo> {
         self.leases_in(id..=id).pop()
     }
 
     fn leases_in(&self, ids: impl std::ops::RangeBounds<i64>) -> Vec<LeaseInfo> {
         let state = self.state.read();
-        let info = |(id, Lease { term, keys }): (&i64, &Lease)| LeaseInfo {
+        let info = |(id, Lease { timing, keys }): (&i64, &Lease)| LeaseInfo {
             id: *id,
-            ttl_s: term.ttl_s,
-            renewals: term.renewals,
+            ttl_s: timing.ttl_s,
+            renewals: timing.renewals,
             keys: keys.len(),
-            age: term.learnt.elapsed() + Duration::from_millis(term.checkpoint_ms),
+            age: timing.applied_at.elapsed() + Duration::from_millis(timing.checkpoint_ms),
         };
         state.leases.range(ids).map(info).collect()
     }
 
-    /// The keys attached to a lease, in order; `None` if there is no such lease.
+    /// Returns the keys attached to a lease, in order, or `None` if the lease does not exist.
     pub fn lease_keys(&self, id: i64) -> Option<Vec<Bytes>> {
         self.state
             .read()
@@ -385,7 +387,7 @@ impl Store {
             .map(|lease| lease.keys.iter().cloned().collect())
     }
 
-    /// Figures for metrics and people.
+    /// Store statistics for metrics and status output.
     pub fn stats(&self) -> StoreStats {
         let compacted = self.compacted();
         let (rings, ring_events, ring_bytes) = self.rings.stats();
@@ -404,36 +406,36 @@ impl Store {
         }
     }
 
-    /// A fingerprint of the state, to compare replicas. Costs a pass over all values.
+    /// Hashes the state, for comparing replicas. Reads every value.
     pub fn hash_kv(&self) -> HashKv {
-        let (image, revision, compacted) = {
+        let (snapshot, revision, compacted) = {
             let state = self.state.read();
             (
-                Image::of(&state, self.history.marker()),
+                StoreSnapshot::of(&state, self.history.marker()),
                 state.revision,
                 state.compacted,
             )
         };
         HashKv {
-            hash: image.hash(),
+            hash: snapshot.hash(),
             revision,
             compacted,
         }
     }
 
-    /// Waits until the history is on disk; false after `deadline`.
-    pub fn settled(&self, deadline: Duration) -> bool {
-        self.history.settled(deadline)
+    /// Blocks until all queued history is written to disk. Returns false on timeout.
+    pub fn wait_for_history(&self, deadline: Duration) -> bool {
+        self.history.wait_for_history(deadline)
     }
 
-    /// Has the history give back the space of what was compacted. [`Store::tidied`] waits for that.
+    /// Starts reclaiming the disk space of compacted history. [`Store::wait_for_compaction`] waits for completion.
     pub fn defragment(&self) {
         self.history.defragment();
     }
 
-    /// Blocks until compactions and defragmentations so far are done on disk; false after `deadline`.
-    pub fn tidied(&self, deadline: Duration) -> bool {
-        self.history.tidied(deadline)
+    /// Blocks until all requested compactions and defragmentations have finished on disk. Returns false on timeout.
+    pub fn wait_for_compaction(&self, deadline: Duration) -> bool {
+        self.history.wait_for_compaction(deadline)
     }
 
     pub(crate) fn rings(&self) -> &Rings {
@@ -444,38 +446,40 @@ impl Store {
         &self.history
     }
 
-    /// The newest revision that watchers may see.
+    /// Returns the latest revision that is visible to watchers.
     pub fn published(&self) -> u64 {
         *self.published.borrow()
     }
 
-    /// Follows [`Store::published`].
+    /// Subscribes to changes of [`Store::published`].
     pub fn subscribe(&self) -> watch::Receiver<u64> {
         self.published.subscribe()
     }
 
-    /// Number of restored images, and the revision of the last.
+    /// Number of snapshots restored, and the revision of the last one.
     pub(crate) fn restores(&self) -> (u64, u64) {
         *self.restores.lock()
     }
 
     fn execute(
         &self,
-        state: &mut Back<'_>,
+        state: &mut BackBuffer<'_>,
         at: LogPosition,
         command: &StoreCommand,
     ) -> Result<StoreResponse, StoreError> {
         command.validate(crate::command::TXN_OPS_HARD_MAX)?;
-        let mut room = ANSWER_BYTES_MAX;
+        let mut budget = RESPONSE_BYTES_MAX;
         match command {
             StoreCommand::Txn(txn) => {
                 #[cfg(feature = "mutations")]
                 let txn = &self.read_as_watched(txn);
-                self.transact(state, std::slice::from_ref(txn), &mut room)
+                self.transact(state, std::slice::from_ref(txn), &mut budget)
                     .map(StoreResponse::Txn)
             }
             StoreCommand::Batch(txns) => Ok(StoreResponse::Batch(
-                txns.iter().map(|txn| self.transact(state, &txn.0, &mut room)).collect(),
+                txns.iter()
+                    .map(|txn| self.transact(state, &txn.0, &mut budget))
+                    .collect(),
             )),
             StoreCommand::Compact { revision } => compact(state, *revision),
             StoreCommand::LeaseGrant { id, ttl_s } => lease_grant(state, at, *id, *ttl_s),
@@ -483,20 +487,20 @@ impl Store {
             StoreCommand::LeaseExpire { id, renewals } => self.lease_end(state, *id, Some(*renewals)),
             StoreCommand::LeaseCheckpoint(ages) => {
                 for (id, renewals, age_ms) in ages {
-                    if let Some(lease) = state.leases.get(id).filter(|lease| lease.term.renewals == *renewals) {
-                        let term = Term {
+                    if let Some(lease) = state.leases.get(id).filter(|lease| lease.timing.renewals == *renewals) {
+                        let timing = LeaseTiming {
                             checkpoint_ms: *age_ms,
-                            learnt: Instant::now(),
-                            ..lease.term
+                            applied_at: Instant::now(),
+                            ..lease.timing
                         };
-                        state.change(Change::Lease(*id, term));
+                        state.change(Change::Lease(*id, timing));
                     }
                 }
                 Ok(StoreResponse::LeaseCheckpoint)
             }
             StoreCommand::LeaseKeepAlive { id } => {
                 let lease = state.leases.get(id).ok_or(StoreError::LeaseNotFound { id: *id })?;
-                let Term { ttl_s, renewals, .. } = lease.term;
+                let LeaseTiming { ttl_s, renewals, .. } = lease.timing;
                 state.change(renewed(*id, ttl_s, renewals + 1));
                 let revision = state.revision;
                 Ok(StoreResponse::LeaseKeepAlive { revision, ttl_s })
@@ -504,8 +508,13 @@ impl Store {
         }
     }
 
-    fn transact(&self, state: &mut Back<'_>, txns: &[Txn], room: &mut usize) -> Result<TxnResponse, StoreError> {
-        let outcome = txn::evaluate(state, txns, room)?;
+    fn transact(
+        &self,
+        state: &mut BackBuffer<'_>,
+        txns: &[Txn],
+        budget: &mut usize,
+    ) -> Result<TxnResponse, StoreError> {
+        let outcome = txn::evaluate(state, txns, budget)?;
         self.commit(state, &outcome.events);
         Ok(outcome.response)
     }
@@ -523,17 +532,23 @@ impl Store {
         txn
     }
 
-    /// Before a change is visible, history and rings have it: who reads an older revision finds what was replaced.
-    fn commit(&self, state: &mut Back<'_>, events: &[Arc<Event>]) {
+    /// Applies events. The history and the rings get them first, so that a read at an older revision always finds the
+    /// replaced versions.
+    fn commit(&self, state: &mut BackBuffer<'_>, events: &[Arc<Event>]) {
         self.history.push(events);
         self.rings.push(events);
         events.iter().for_each(|event| state.change(Change::of(event)));
     }
 
-    /// Ends a lease; with `renewals`, only if it has just those.
-    fn lease_end(&self, state: &mut Back<'_>, id: i64, renewals: Option<u64>) -> Result<StoreResponse, StoreError> {
+    /// Revokes a lease. If `renewals` is given, fails unless it matches the lease's renewal counter.
+    fn lease_end(
+        &self,
+        state: &mut BackBuffer<'_>,
+        id: i64,
+        renewals: Option<u64>,
+    ) -> Result<StoreResponse, StoreError> {
         let lease = state.leases.get(&id).ok_or(StoreError::LeaseNotFound { id })?;
-        if renewals.is_some_and(|renewals| renewals != lease.term.renewals) {
+        if renewals.is_some_and(|renewals| renewals != lease.timing.renewals) {
             return Err(StoreError::LeaseRenewed { id });
         }
         let events = txn::delete_keys(state, lease.keys.iter().cloned());
@@ -546,7 +561,7 @@ impl Store {
     }
 }
 
-fn compact(state: &mut Back<'_>, revision: u64) -> Result<StoreResponse, StoreError> {
+fn compact(state: &mut BackBuffer<'_>, revision: u64) -> Result<StoreResponse, StoreError> {
     let (current, compacted) = (state.revision, state.compacted);
     if revision > current {
         return Err(StoreError::FutureRevision { revision, current });
@@ -558,10 +573,10 @@ fn compact(state: &mut Back<'_>, revision: u64) -> Result<StoreResponse, StoreEr
     Ok(StoreResponse::Compact { revision: current })
 }
 
-fn lease_grant(state: &mut Back<'_>, at: LogPosition, id: i64, ttl_s: i64) -> Result<StoreResponse, StoreError> {
+fn lease_grant(state: &mut BackBuffer<'_>, at: LogPosition, id: i64, ttl_s: i64) -> Result<StoreResponse, StoreError> {
     let mut chosen = id;
     if id == 0 {
-        // The log index is the same on all replicas and was never used before, but by a client's own choice.
+        // The log index is the same on all replicas, and can only collide with an ID that a client chose.
         chosen = i64::try_from(at.index).unwrap_or(i64::MAX).max(1);
         while state.leases.contains_key(&chosen) {
             chosen = chosen.checked_add(1).unwrap_or(1);
@@ -569,7 +584,7 @@ fn lease_grant(state: &mut Back<'_>, at: LogPosition, id: i64, ttl_s: i64) -> Re
     } else if state.leases.contains_key(&id) {
         return Err(StoreError::LeaseExists { id });
     }
-    // No lease of this id ever had as many: each grant and each keep-alive is an entry of its own.
+    // No earlier lease with this ID reached this counter, because each grant and keep-alive is a separate log entry.
     state.change(renewed(chosen, ttl_s, at.index));
     Ok(StoreResponse::LeaseGrant {
         revision: state.revision,
@@ -578,25 +593,25 @@ fn lease_grant(state: &mut Back<'_>, at: LogPosition, id: i64, ttl_s: i64) -> Re
     })
 }
 
-/// The time of a lease begins now.
+/// Returns the change that restarts a lease's TTL.
 fn renewed(id: i64, ttl_s: i64, renewals: u64) -> Change {
-    let term = Term {
+    let timing = LeaseTiming {
         ttl_s,
         renewals,
         checkpoint_ms: 0,
-        learnt: Instant::now(),
+        applied_at: Instant::now(),
     };
-    Change::Lease(id, term)
+    Change::Lease(id, timing)
 }
 
-/// What was seen in one look at the state.
+/// Result of scanning under one read guard.
 struct Chunk {
     revision: u64,
-    /// Whether the state was at that revision: nothing needs to be undone.
+    /// True if `revision` was the current revision, so the history is not needed.
     newest: bool,
     kvs: Vec<KeyValue>,
     count: u64,
-    /// Where to go on; `None` at the end.
+    /// Key to continue from, or `None` at the end of the range.
     next: Option<Bytes>,
 }
 
@@ -615,23 +630,24 @@ impl Application for Store {
     }
 
     fn apply(&self, at: LogPosition, payload: &[u8]) -> Bytes {
-        if !self.begun.swap(true, Ordering::AcqRel) {
+        if !self.initialized.swap(true, Ordering::AcqRel) {
             self.history.begin();
         }
-        let answer = match StoreCommand::decode(payload) {
+        let result = match StoreCommand::decode(payload) {
             Ok(command) => {
-                let answer = self.state.write(|state| self.execute(state, at, &command));
-                if let (StoreCommand::Compact { revision }, Ok(_)) = (command, &answer) {
-                    // Only now that readers know of it. As in etcd, a watch may begin with the changes of that revision.
+                let result = self.state.write(|state| self.execute(state, at, &command));
+                if let (StoreCommand::Compact { revision }, Ok(_)) = (command, &result) {
+                    // Compact the history only after readers can see the compaction. As in etcd, a watch may start at
+                    // the compacted revision itself.
                     self.history.compact(revision - 1);
                 }
-                answer
+                result
             }
             Err(error) => Err(StoreError::BadCommand {
                 reason: error.to_string(),
             }),
         };
-        encode_response(&answer)
+        encode_response(&result)
     }
 
     fn applied(&self, _index: u64) {
@@ -651,30 +667,30 @@ impl Application for Store {
         self.erases_history.store(true, Ordering::Release);
     }
 
-    fn image(&self) -> Box<dyn ApplicationImage> {
-        Box::new(Image::of(&self.state.read(), self.history.marker()))
+    fn image(&self) -> Box<dyn ApplicationSnapshot> {
+        Box::new(StoreSnapshot::of(&self.state.read(), self.history.marker()))
     }
 
     fn restore(&self, index: u64, input: &mut dyn Read) -> std::io::Result<()> {
-        let (mut restored, hash) = image::read(input)?;
+        let (mut restored, hash) = snapshot::read(input)?;
         let revision = restored.revision;
-        self.begun.store(true, Ordering::Release);
+        self.initialized.store(true, Ordering::Release);
         self.history.rebase(revision, hash);
-        // All that may have taken seconds, in which nobody could renew them here.
+        // The restore may have taken seconds, during which leases could not be renewed on this replica.
         for lease in restored.leases.values_mut() {
-            lease.term.learnt = Instant::now();
+            lease.timing.applied_at = Instant::now();
         }
         let before = self.state.replace(restored);
         {
             let mut restores = self.restores.lock();
             *restores = (restores.0 + 1, revision);
         }
-        // In this order: who saw the new revision beside the old rings would take it that nothing happened in between.
+        // The order matters: a watcher that saw the new revision with the old rings would miss the events in between.
         self.rings.reset(revision);
         self.published.send_replace(revision);
         self.rings.wake(revision);
         drop(before);
-        tracing::info!(index, revision, "the store was restored from an image");
+        tracing::info!(index, revision, "restored the store from a snapshot");
         Ok(())
     }
 }

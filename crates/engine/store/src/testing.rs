@@ -1,4 +1,4 @@
-//! Consensus of one, for tests: applies at once what is proposed. Never part of the product.
+//! Single-node `Consensus` for tests, which applies proposals immediately. Not part of the product.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,7 +15,7 @@ use revoada_core::dedupe::{Dedupe, Lookup};
 use crate::client::StoreClient;
 use crate::store::{Store, StoreOptions};
 
-/// A leader that needs nobody.
+/// A fake consensus that is always the leader.
 pub struct SingleNode {
     application: Arc<dyn Application>,
     index: Mutex<u64>,
@@ -25,7 +25,7 @@ pub struct SingleNode {
 }
 
 impl SingleNode {
-    /// Drives `application`, at term 1.
+    /// Creates a node that drives `application`, starting at term 1.
     pub fn new(application: Arc<dyn Application>) -> Arc<Self> {
         Arc::new(Self {
             application,
@@ -36,27 +36,27 @@ impl SingleNode {
         })
     }
 
-    /// From now on entries are of this term.
+    /// Sets the term of subsequent entries.
     pub fn set_term(&self, term: u64) {
         self.term.store(term, Ordering::SeqCst);
     }
 
-    /// From now on every proposal and every read fails with this, until `None`.
+    /// Makes all subsequent proposals and reads fail with `failure`. `None` clears it.
     pub fn fail_with(&self, failure: Option<ProposeError>) {
         *self.failure.lock() = failure;
     }
 }
 
 impl SingleNode {
-    /// One more entry, answered by `answer`.
-    fn append(&self, answer: impl FnOnce(LogPosition) -> Bytes) -> Applied {
+    /// Appends an entry whose response is computed by `respond`.
+    fn append(&self, respond: impl FnOnce(LogPosition) -> Bytes) -> Applied {
         let term = self.term.load(Ordering::SeqCst);
         let mut index = self.index.lock();
         *index += 1;
         let at = LogPosition { index: *index, term };
         Applied {
             index: at.index,
-            response: answer(at),
+            response: respond(at),
         }
     }
 
@@ -137,13 +137,13 @@ impl Consensus for SingleNode {
     }
 }
 
-/// An empty store without history on disk (only the newest revision can be read, watches reach as far back as
-/// the rings) behind a consensus of one.
+/// Returns a client of an empty single-node store without on-disk history. Only the latest revision is readable, and
+/// watches reach back only as far as the rings.
 pub fn client() -> StoreClient {
     client_with(StoreOptions::default())
 }
 
-/// The same with options.
+/// Like [`client`], with custom options.
 pub fn client_with(options: StoreOptions) -> StoreClient {
     let store = Store::open(options);
     StoreClient::new(store.clone(), SingleNode::new(store))

@@ -1,4 +1,4 @@
-//! Evaluates a transaction against the state without changing it.
+//! Transaction evaluation: runs compares and operations against the state without modifying it.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -11,44 +11,45 @@ use crate::command::{
 };
 use crate::model::{Event, EventKind, KeyRange, RangeRequest, RangeResponse};
 use crate::response::{OpResult, StoreError, TxnResponse};
-use crate::state::{State, Stored, range_of};
+use crate::state::{State, StoredValue, range_of};
 
-/// What a transaction would do.
+/// The response and events of an evaluated transaction.
 #[derive(Debug)]
 pub(crate) struct Outcome {
     pub response: TxnResponse,
-    /// The changes, all of revision `response.revision`; empty if nothing was written.
+    /// The changes, all at `response.revision`. Empty if nothing was written.
     pub events: Vec<Arc<Event>>,
 }
 
-/// Most bytes of versions in the answer to one entry of the log. It has to fit a message between members, and snapshots.
-pub const ANSWER_BYTES_MAX: usize = 48 << 20;
+/// Maximum size of the key-value pairs in the response to one log entry. A response must fit in a message between
+/// members, and is stored in snapshots.
+pub const RESPONSE_BYTES_MAX: usize = 48 << 20;
 
-/// Evaluates the first of `txns`, with those within it, and takes the bytes of its answer from `room`. An error means that
-/// nothing of it may be done.
-pub(crate) fn evaluate(state: &State, txns: &[Txn], room: &mut usize) -> Result<Outcome, StoreError> {
+/// Evaluates the first of `txns` with its nested transactions, and deducts the response size from `budget`. On an
+/// error, no part of the transaction may be applied.
+pub(crate) fn evaluate(state: &State, txns: &[Txn], budget: &mut usize) -> Result<Outcome, StoreError> {
     validate_tree(txns, TXN_OPS_HARD_MAX)?;
     let held: Vec<bool> = txns
         .iter()
         .map(|txn| txn.compares.iter().all(|compare| holds(state, compare)))
         .collect();
     let succeeded = held[0];
-    let ops = taken(txns, &held);
+    let ops = selected_ops(txns, &held);
     if txns.len() > 1 {
         validate_branch(ops.iter().copied())?;
     }
     check(state, &ops)?;
-    let mut draft = Draft::over(state);
-    let (mut results, mut left) = (Vec::with_capacity(ops.len()), *room);
-    for (place, op) in ops.iter().enumerate() {
-        draft.is_last = place + 1 == ops.len();
+    let mut draft = Overlay::over(state);
+    let (mut results, mut left) = (Vec::with_capacity(ops.len()), *budget);
+    for (index, op) in ops.iter().enumerate() {
+        draft.is_last = index + 1 == ops.len();
         let result = draft.step(op, &held)?;
         left = left
             .checked_sub(result.bytes())
-            .ok_or(StoreError::AnswerTooLarge { bytes_max: *room })?;
+            .ok_or(StoreError::AnswerTooLarge { bytes_max: *budget })?;
         results.push(result);
     }
-    *room = left;
+    *budget = left;
     let revision = draft.revision();
     Ok(Outcome {
         response: TxnResponse {
@@ -60,13 +61,13 @@ pub(crate) fn evaluate(state: &State, txns: &[Txn], room: &mut usize) -> Result<
     })
 }
 
-/// The steps of the branches that are taken, in the order in which they are done.
-fn taken<'a>(txns: &'a [Txn], held: &[bool]) -> Vec<&'a Op> {
-    let branch = |place: usize| {
-        if held[place] {
-            &txns[place].success
+/// Returns the operations of the selected branches, in execution order.
+fn selected_ops<'a>(txns: &'a [Txn], held: &[bool]) -> Vec<&'a Op> {
+    let branch = |index: usize| {
+        if held[index] {
+            &txns[index].success
         } else {
-            &txns[place].failure
+            &txns[index].failure
         }
     };
     let mut ahead: Vec<&Op> = branch(0).iter().rev().collect();
@@ -80,9 +81,9 @@ fn taken<'a>(txns: &'a [Txn], held: &[bool]) -> Vec<&'a Op> {
     ops
 }
 
-/// The deletion of some keys as one revision.
+/// Returns the events that delete `keys` in one revision.
 pub(crate) fn delete_keys(state: &State, keys: impl IntoIterator<Item = Bytes>) -> Vec<Arc<Event>> {
-    let mut draft = Draft::over(state);
+    let mut draft = Overlay::over(state);
     for key in keys {
         draft.delete(&KeyRange::key(key));
     }
@@ -97,7 +98,7 @@ fn holds(state: &State, compare: &Compare) -> bool {
     keys.all(|(_, stored)| holds_for(Some(stored), compare))
 }
 
-fn holds_for(stored: Option<&Stored>, compare: &Compare) -> bool {
+fn holds_for(stored: Option<&StoredValue>, compare: &Compare) -> bool {
     let order = match &compare.target {
         CompareTarget::Version(version) => stored.map_or(0, |stored| stored.version).cmp(version),
         CompareTarget::Create(revision) => stored.map_or(0, |stored| stored.create).cmp(revision),
@@ -116,7 +117,7 @@ fn holds_for(stored: Option<&Stored>, compare: &Compare) -> bool {
     }
 }
 
-/// All that can be refused depends on replicated state alone, so that replicas refuse alike.
+/// Checks leases and read revisions. Uses only replicated state, so that all replicas reject the same transactions.
 fn check(state: &State, ops: &[&Op]) -> Result<(), StoreError> {
     for op in ops {
         match op {
@@ -148,16 +149,16 @@ fn check(state: &State, ops: &[&Op]) -> Result<(), StoreError> {
     Ok(())
 }
 
-/// The state with the transaction's own writes laid over it.
-struct Draft<'a> {
+/// The state overlaid with the transaction's own writes.
+struct Overlay<'a> {
     state: &'a State,
-    writes: BTreeMap<Bytes, Option<Stored>>,
+    writes: BTreeMap<Bytes, Option<StoredValue>>,
     events: Vec<Arc<Event>>,
-    /// No step follows that would read what this one writes. Most transactions have one step.
+    /// True for the last operation, whose writes need not be recorded in the overlay. Most transactions have only one.
     is_last: bool,
 }
 
-impl<'a> Draft<'a> {
+impl<'a> Overlay<'a> {
     fn over(state: &'a State) -> Self {
         Self {
             state,
@@ -167,7 +168,7 @@ impl<'a> Draft<'a> {
         }
     }
 
-    fn write(&mut self, key: &Bytes, stored: Option<Stored>) {
+    fn write(&mut self, key: &Bytes, stored: Option<StoredValue>) {
         if !self.is_last {
             self.writes.insert(key.clone(), stored);
         }
@@ -177,7 +178,7 @@ impl<'a> Draft<'a> {
         self.state.revision + u64::from(!self.events.is_empty())
     }
 
-    fn get(&self, key: &Bytes) -> Option<&Stored> {
+    fn get(&self, key: &Bytes) -> Option<&StoredValue> {
         match self.writes.get(key) {
             Some(written) => written.as_ref(),
             None => self.state.kv.get(key).map(|stored| &**stored),
@@ -185,7 +186,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Calls `visit` with each key of `range`, in order.
-    fn visit(&self, range: &KeyRange, mut visit: impl FnMut(&Bytes, &Stored)) {
+    fn visit(&self, range: &KeyRange, mut visit: impl FnMut(&Bytes, &StoredValue)) {
         let mut below = self.state.range(range).peekable();
         let mut above = range_of(&self.writes, range).peekable();
         loop {
@@ -246,7 +247,7 @@ impl<'a> Draft<'a> {
             }
             Op::Range(request) => match request.revision {
                 Some(revision) if revision < self.state.revision => Ok(OpResult::Deferred(request.clone())),
-                Some(_) => Ok(OpResult::Range(Draft::over(self.state).range(request))),
+                Some(_) => Ok(OpResult::Range(Overlay::over(self.state).range(request))),
                 None => Ok(OpResult::Range(self.range(request))),
             },
         }
@@ -270,14 +271,14 @@ impl<'a> Draft<'a> {
             })?,
         };
         let before = self.get(key);
-        let stored = Stored {
+        let stored = StoredValue {
             value: value.clone(),
             create: before.map_or(revision, |before| before.create),
             modified: revision,
             version: before.map_or(1, |before| before.version + 1),
             lease,
         };
-        let prev = before.map(Stored::previous);
+        let prev = before.map(StoredValue::previous);
         let returned = if prev_kv {
             before.map(|before| before.key_value(key, false))
         } else {
@@ -338,7 +339,7 @@ impl<'a> Draft<'a> {
     }
 }
 
-/// The most keys to return.
+/// Returns the maximum number of keys in the response.
 pub(crate) fn limit_of(request: &RangeRequest) -> usize {
     if request.limit == 0 { usize::MAX } else { request.limit }
 }

@@ -1,4 +1,4 @@
-//! Watching a range: from the rings, and from the history when behind them.
+//! Watch on a key range. Events come from the in-memory rings, or from the on-disk history for a watcher that lags.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,35 +9,35 @@ use crate::model::{Event, KeyRange};
 use crate::ring::Selection;
 use crate::store::Store;
 
-/// About as many events are given at once.
+/// Approximate maximum number of events in a batch.
 const BATCH_EVENTS: usize = 1024;
-/// About as many rows of the history are looked at in one go.
+/// Approximate maximum number of history rows scanned in one read.
 const HISTORY_ROWS: usize = 4096;
 
-/// What happened since the last batch.
+/// The events since the previous batch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// The events in order, each revision whole. Empty for mere progress.
+    /// Events in order; a revision is never split across batches. Empty for a progress notification.
     pub events: Vec<Arc<Event>>,
-    /// Everything up to and with this revision was seen.
+    /// All events up to and including this revision have been delivered.
     pub revision: u64,
 }
 
-/// Why a watch can't begin or go on: read the state anew and watch from there.
+/// Error that rejects or ends a watch. The client must list again and watch from the new revision.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WatchError {
-    /// Events that the watcher hasn't seen are gone.
-    #[error("the events asked for are gone, the oldest readable revision is {oldest}")]
+    /// Events that the watcher has not received are no longer available.
+    #[error("the requested events have been compacted; the oldest readable revision is {oldest}")]
     Compacted {
-        /// The oldest revision to watch from.
+        /// The oldest revision that a watch can start from.
         oldest: u64,
     },
-    /// The store ends.
+    /// The store is shutting down.
     #[error("the store was closed")]
     Closed,
 }
 
-/// A cursor over the events of a range. Holds no buffer; dropping it costs nothing.
+/// A cursor over the events of a range. Holds no buffer and is cheap to drop.
 pub struct Watcher {
     store: Arc<Store>,
     range: KeyRange,
@@ -50,7 +50,7 @@ pub struct Watcher {
 enum Step {
     Batch(WatchBatch),
     Idle,
-    /// Behind the rings: the history must be read up to this revision.
+    /// The rings have evicted the next events, so the history must be read up to this revision.
     Behind(u64),
 }
 
@@ -79,12 +79,12 @@ impl Watcher {
         })
     }
 
-    /// The revision up to which everything was seen.
+    /// Returns the revision up to which all events have been delivered.
     pub fn position(&self) -> u64 {
         self.position
     }
 
-    /// Waits for events. Safe to cancel: what wasn't returned comes again.
+    /// Waits for the next batch of events. Cancel safe: undelivered events are returned by the next call.
     pub async fn next(&mut self) -> Result<WatchBatch, WatchError> {
         loop {
             self.wake.borrow_and_update();
@@ -100,8 +100,8 @@ impl Watcher {
         }
     }
 
-    /// Waits for events for at most `wait`, then gives a batch without events whose revision says how far the
-    /// watch has come: the stuff of bookmarks.
+    /// Waits up to `wait` for events. On timeout, returns the watch's progress, usually as an empty batch, for
+    /// bookmarks.
     pub async fn next_within(&mut self, wait: Duration) -> Result<WatchBatch, WatchError> {
         match tokio::time::timeout(wait, self.next()).await {
             Ok(batch) => batch,
@@ -109,8 +109,8 @@ impl Watcher {
         }
     }
 
-    /// Goes one batch further, but not beyond `revision`, and never waits for changes: for those who keep several watchers
-    /// in step. [`Watcher::position`] says whether more is left.
+    /// Advances by one batch, up to `revision`, without waiting for new events. Use this to keep several watchers at
+    /// the same revision; [`Watcher::position`] shows whether more events remain.
     pub async fn advance(&mut self, revision: u64) -> Result<Option<WatchBatch>, WatchError> {
         match self.step(revision)? {
             Step::Batch(batch) => Ok(Some(batch)),
@@ -119,7 +119,7 @@ impl Watcher {
         }
     }
 
-    /// What is there now, without waiting: events, or none and the revision that was reached.
+    /// Returns the events that are available now, or an empty batch with the watcher's position.
     pub fn progress(&mut self) -> Result<WatchBatch, WatchError> {
         match self.step(u64::MAX)? {
             Step::Batch(batch) => Ok(batch),
@@ -175,7 +175,7 @@ impl Watcher {
                 }))
             }
             Ok(Err(error)) => {
-                tracing::debug!(%error, position = after, "a watch ends");
+                tracing::debug!(%error, position = after, "failed to read events from the history; ending the watch");
                 Err(WatchError::Compacted {
                     oldest: self.store.compacted(),
                 })

@@ -1,4 +1,4 @@
-//! Dropping old versions for good, a bounded step at a time.
+//! Physical compaction of the history: deletes old versions from disk in bounded steps.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -6,16 +6,16 @@ use std::time::Duration;
 use fjall::Readable;
 
 use super::HistoryError;
-use super::disk::{Disk, ROWS_PER_BATCH};
+use super::disk::{HistoryDb, ROWS_PER_BATCH};
 use super::rows::{self, IndexKind, Reference};
 
 const RECLAIM_TRIES: usize = 4;
 const RECLAIM_PAUSE: Duration = Duration::from_millis(50);
 
-/// How far a compaction has come.
+/// Progress of a compaction.
 #[derive(Debug)]
 pub(super) struct Compaction {
-    /// The oldest revision that stays readable.
+    /// The oldest revision that remains readable.
     pub revision: u64,
     phase: Phase,
     dropped: usize,
@@ -24,9 +24,9 @@ pub(super) struct Compaction {
 
 #[derive(Debug)]
 enum Phase {
-    /// Index rows, from this row on.
+    /// Scanning index rows, starting at this row key.
     Index(Vec<u8>),
-    /// Event rows, from this row on.
+    /// Deleting event rows, starting at this row key.
     Events(Vec<u8>),
 }
 
@@ -47,8 +47,8 @@ impl Compaction {
         }
     }
 
-    /// Does one step; true if that was the last.
-    pub fn step(&mut self, disk: &Disk) -> Result<bool, HistoryError> {
+    /// Runs one step. Returns true if the compaction is complete.
+    pub fn step(&mut self, disk: &HistoryDb) -> Result<bool, HistoryError> {
         match &self.phase {
             Phase::Index(from) => {
                 let from = from.clone();
@@ -62,7 +62,7 @@ impl Compaction {
         }
     }
 
-    fn step_index(&mut self, disk: &Disk, from: Vec<u8>) -> Result<(), HistoryError> {
+    fn step_index(&mut self, disk: &HistoryDb, from: Vec<u8>) -> Result<(), HistoryError> {
         let snapshot = disk.snapshot();
         let mut batch = disk.db.batch();
         let mut versions = Versions::default();
@@ -70,7 +70,7 @@ impl Compaction {
             let (row, value) = guard.into_inner_if(|key| key.last() == Some(&b'r'))?;
             let index = rows::parse_index_key(&row).ok_or_else(|| HistoryError::broken("an index row is malformed"))?;
             if index.key != versions.key && !versions.rows.is_empty() {
-                self.sift(disk, &snapshot, &mut batch, &versions)?;
+                self.compact_key(disk, &snapshot, &mut batch, &versions)?;
                 versions.rows.clear();
                 if seen >= ROWS_PER_BATCH {
                     self.phase = Phase::Index(rows::index_prefix(&index.key));
@@ -78,22 +78,24 @@ impl Compaction {
                 }
             }
             let reference = match &value {
-                Some(value) => Some(Reference::parse(value).ok_or_else(|| HistoryError::broken("a reference"))?),
+                Some(value) => {
+                    Some(Reference::parse(value).ok_or_else(|| HistoryError::broken("a reference is malformed"))?)
+                }
                 None => None,
             };
             versions.key = index.key;
             versions.rows.push((index.revision, index.kind, reference));
         }
-        self.sift(disk, &snapshot, &mut batch, &versions)?;
+        self.compact_key(disk, &snapshot, &mut batch, &versions)?;
         self.phase = Phase::Events(rows::event_span(0, u64::MAX).0);
         Ok(batch.commit()?)
     }
 
-    /// Of the versions up to the compacted revision, only the newest can still be seen, and only if the key
-    /// was written again since: else it is in memory.
-    fn sift(
+    /// Deletes a key's versions up to the compacted revision. The newest of them is kept only if the key has been
+    /// written since; otherwise that version is in memory.
+    fn compact_key(
         &mut self,
-        disk: &Disk,
+        disk: &HistoryDb,
         snapshot: &fjall::Snapshot,
         batch: &mut fjall::OwnedWriteBatch,
         versions: &Versions,
@@ -120,7 +122,7 @@ impl Compaction {
                 && !has_base
                 && let Some(reference) = reference
             {
-                let base = rows::encode_base(&disk.made_by(snapshot, newest, reference.sub)?);
+                let base = rows::encode_base(&disk.version_at(snapshot, newest, reference.sub)?);
                 batch.insert(&disk.table, rows::index_key(key, newest, IndexKind::Base), base);
             }
             batch.remove(&disk.table, rows::index_key(key, *revision, *kind));
@@ -131,7 +133,7 @@ impl Compaction {
         Ok(())
     }
 
-    fn step_events(&mut self, disk: &Disk, from: Vec<u8>) -> Result<bool, HistoryError> {
+    fn step_events(&mut self, disk: &HistoryDb, from: Vec<u8>) -> Result<bool, HistoryError> {
         let end = rows::event_span(0, self.revision).1;
         let mut batch = disk.db.batch();
         let mut next = from.clone();
@@ -148,10 +150,10 @@ impl Compaction {
         Ok(taken < ROWS_PER_BATCH)
     }
 
-    /// Gives the space back once the deletions of this and earlier compactions outweigh what is left; before that they
-    /// wait for the table's own merging. That may have tables in hand, which are left out: hence some more tries where far
-    /// more than half has to go.
-    pub fn reclaim(&self, disk: &Disk) -> Result<(), HistoryError> {
+    /// Reclaims disk space once the versions deleted by this and earlier compactions outnumber the remaining ones.
+    /// Until then, fjall's background compaction is relied on. A merge skips the tables that fjall is working on, so it
+    /// is retried when far more than half of the data should go.
+    pub fn reclaim(&self, disk: &HistoryDb) -> Result<(), HistoryError> {
         let dropped = disk.dropped.fetch_add(self.dropped, Ordering::Relaxed) + self.dropped;
         if dropped <= self.kept || dropped <= ROWS_PER_BATCH {
             return Ok(());

@@ -1,4 +1,4 @@
-//! The history's table on disk: opening, writing, adopting after a restart.
+//! The history's on-disk database (fjall, an LSM tree): opening, writing, and reuse after a restart.
 
 use std::panic::AssertUnwindSafe;
 use std::path::Path;
@@ -10,57 +10,57 @@ use fjall::config::{BlockSizePolicy, FilterPolicy};
 use fjall::{CompressionType, Database, Keyspace, KeyspaceCreateOptions, PersistMode, Readable, Snapshot};
 
 use super::rows::{self, Change, IndexKind, META_FLOOR, META_MARKS, Reference};
-use super::{HistoryError, ImageHash};
-use crate::model::{Event, Previous};
+use super::{HistoryError, SnapshotHash};
+use crate::model::{Event, PreviousVersion};
 
-/// Blocks kept in memory. Reads of the history are rare and the page cache is behind it.
+/// Size of the block cache. It is small because history reads are rare and also hit the page cache.
 const CACHE_BYTES: u64 = 1024 * 1024;
 const BLOCK_BYTES: u32 = 16 * 1024;
 const MEMTABLE_BYTES: u64 = 2 * 1024 * 1024;
 const EVENTS_MEMTABLE_BYTES: u64 = 8 * 1024 * 1024;
 const JOURNAL_BYTES_MAX: u64 = 64 * 1024 * 1024;
 const FILES_CACHED: usize = 16;
-/// Rows that are deleted in one batch.
+/// Number of rows deleted in one batch.
 pub(super) const ROWS_PER_BATCH: usize = 1024;
-/// Snapshots that are remembered: the newest may have been lost with its file.
+/// Number of snapshot marks kept. Older ones are needed if the newest snapshot file is lost.
 const MARKS_MAX: usize = 4;
 
-/// A table of rows, see [`rows`].
-pub(super) struct Disk {
+/// The history database. See [`rows`] for its layout.
+pub(super) struct HistoryDb {
     pub db: Database,
-    /// All rows but those of events.
+    /// Index and metadata rows.
     pub table: Keyspace,
-    /// Rows of events. They are most of the bytes and come in order: kept apart, their files never have to be merged with
-    /// each other.
+    /// Event rows. They make up most of the data and are written in key order, so in a separate keyspace their files
+    /// never need merging.
     pub events: Keyspace,
-    /// Versions that were deleted since the files were last merged.
+    /// Number of versions deleted since the files were last merged.
     pub dropped: AtomicUsize,
 }
 
-impl Disk {
-    /// Opens the table, and makes an empty one if what is there can't be read. `None` if that fails too, or if
-    /// another process uses it.
+impl HistoryDb {
+    /// Opens the database, and recreates it if it is unreadable. Returns `None` if that also fails, or if another
+    /// process holds the lock.
     pub fn open(path: &Path) -> Option<Self> {
         match Self::try_open(path) {
             Ok(disk) => return Some(disk),
             Err(OpenError::Locked) => {
-                tracing::error!(path = %path.display(), "the history is in use by another process; going on without");
+                tracing::error!(path = %path.display(), "MVCC history is locked by another process; going on without history");
                 return None;
             }
             Err(OpenError::Broken(reason)) => {
-                tracing::warn!(path = %path.display(), reason, "the history can't be read and is discarded");
+                tracing::warn!(path = %path.display(), reason, "failed to open the MVCC history; discarding it");
             }
         }
         if let Err(error) = std::fs::remove_dir_all(path)
             && error.kind() != std::io::ErrorKind::NotFound
         {
-            tracing::error!(path = %path.display(), %error, "the broken history can't be removed; going on without");
+            tracing::error!(path = %path.display(), %error, "failed to remove the corrupt MVCC history; going on without history");
             return None;
         }
         match Self::try_open(path) {
             Ok(disk) => Some(disk),
             Err(error) => {
-                tracing::error!(path = %path.display(), ?error, "no history can be made; going on without");
+                tracing::error!(path = %path.display(), ?error, "failed to create the MVCC history; going on without history");
                 None
             }
         }
@@ -68,7 +68,7 @@ impl Disk {
 
     fn try_open(path: &Path) -> Result<Self, OpenError> {
         std::fs::create_dir_all(path).map_err(|error| OpenError::Broken(error.to_string()))?;
-        // What a damaged file makes the library panic with is to be survived like any other damage.
+        // Treat a panic of fjall on a corrupt file like any other corruption.
         let opened = std::panic::catch_unwind(AssertUnwindSafe(|| {
             let db = Database::builder(path)
                 .cache_size(CACHE_BYTES)
@@ -78,7 +78,7 @@ impl Disk {
                 .journal_compression(CompressionType::None)
                 .worker_threads(1)
                 .open()?;
-            // Filters are of no use to reads by range.
+            // Bloom filters do not help range reads.
             let options = || {
                 KeyspaceCreateOptions::default()
                     .max_memtable_size(MEMTABLE_BYTES)
@@ -96,12 +96,12 @@ impl Disk {
         }));
         match opened {
             Ok(Ok(disk)) if ["history", "events"].iter().any(|name| disk.db.keyspace_exists(name)) => {
-                Err(OpenError::Broken("it has an older layout".to_owned()))
+                Err(OpenError::Broken("the database has an obsolete layout".to_owned()))
             }
             Ok(Ok(disk)) => Ok(disk),
             Ok(Err(fjall::Error::Locked)) => Err(OpenError::Locked),
             Ok(Err(error)) => Err(OpenError::Broken(error.to_string())),
-            Err(_) => Err(OpenError::Broken("opening it panicked".to_owned())),
+            Err(_) => Err(OpenError::Broken("panic while opening the database".to_owned())),
         }
     }
 
@@ -109,9 +109,9 @@ impl Disk {
         self.db.snapshot()
     }
 
-    /// The version that an event made.
-    pub fn made_by(&self, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<Previous, HistoryError> {
-        let missing = || HistoryError::broken("a reference leads to no event");
+    /// Returns the version that the event at `revision` and `sub` created.
+    pub fn version_at(&self, snapshot: &Snapshot, revision: u64, sub: u32) -> Result<PreviousVersion, HistoryError> {
+        let missing = || HistoryError::broken("a reference points to a missing event");
         let row = snapshot
             .range(&self.events, rows::event_key(revision, sub)..)
             .next()
@@ -120,29 +120,29 @@ impl Disk {
         let found = rows::changes(&row)
             .flatten()
             .find(|change| (change.revision, change.sub) == (revision, sub));
-        Ok(found.ok_or_else(missing)?.made())
+        Ok(found.ok_or_else(missing)?.to_version())
     }
 
-    /// Bytes on disk.
+    /// Returns the size on disk, in bytes.
     pub fn bytes(&self) -> u64 {
         self.table.disk_space() + self.events.disk_space()
     }
 
-    /// Puts what is in memory into files.
+    /// Flushes the memtables to disk.
     pub fn flush(&self) -> Result<(), HistoryError> {
         self.table.rotate_memtable_and_wait()?;
         Ok(self.events.rotate_memtable_and_wait()?)
     }
 
-    /// Writes the files anew, without what was deleted.
+    /// Rewrites the files without deleted rows (an LSM major compaction).
     pub fn merge(&self) -> Result<(), HistoryError> {
         self.dropped.store(0, Ordering::Relaxed);
         self.table.major_compact()?;
         Ok(self.events.major_compact()?)
     }
 
-    /// Writes whole revisions. Versions that were replaced and are older than `floor` are written as well, as
-    /// nothing else has them any more.
+    /// Writes the events of complete revisions. Also writes replaced versions at or before `floor`, since no other copy
+    /// of them remains.
     pub fn write(&self, events: &[Arc<Event>], floor: u64) -> Result<(), HistoryError> {
         let (mut batch, mut index) = (self.db.batch(), Vec::with_capacity(events.len()));
         let changes: Vec<Change> = events.iter().map(|event| Change::of(event)).collect();
@@ -162,18 +162,18 @@ impl Disk {
                 batch.insert(&self.table, row, rows::encode_base(prev));
             }
         }
-        // In order, each row's way into the table is still in the processor's cache.
+        // Sorted inserts keep the memtable's search path in the CPU cache.
         index.sort_unstable_by(|one, other| one.0.cmp(&other.0));
         for (row, reference) in index {
             batch.insert(&self.table, row, reference.encode());
         }
         batch.commit()?;
-        // Into the page cache: survives this process, not the machine, which is all that is asked of it.
+        // Write to the page cache without fsync. The history needs to survive a process crash, but not a host crash.
         Ok(self.db.persist(PersistMode::Buffer)?)
     }
 
-    /// Notes that everything up to `revision` is here and belongs to the snapshot with that hash.
-    pub fn mark(&self, revision: u64, hash: ImageHash) -> Result<(), HistoryError> {
+    /// Records that the history is complete up to `revision` and leads to the snapshot with `hash`.
+    pub fn mark(&self, revision: u64, hash: SnapshotHash) -> Result<(), HistoryError> {
         self.db.persist(PersistMode::SyncAll)?;
         let mut marks = self.marks()?;
         marks.retain(|mark| *mark != (revision, hash));
@@ -182,13 +182,13 @@ impl Disk {
         self.write_marks(&marks[excess..])
     }
 
-    fn marks(&self) -> Result<Vec<(u64, ImageHash)>, HistoryError> {
+    fn marks(&self) -> Result<Vec<(u64, SnapshotHash)>, HistoryError> {
         let Some(row) = self.table.get(META_MARKS)? else {
             return Ok(Vec::new());
         };
         let (marks, rest) = row.as_chunks::<40>();
         if !rest.is_empty() {
-            return Err(HistoryError::broken("the marks are malformed"));
+            return Err(HistoryError::broken("the snapshot marks are malformed"));
         }
         let parse = |mark: &[u8; 40]| {
             let mut rest = mark.as_slice();
@@ -200,7 +200,7 @@ impl Disk {
         Ok(marks.iter().map(parse).collect())
     }
 
-    fn write_marks(&self, marks: &[(u64, ImageHash)]) -> Result<(), HistoryError> {
+    fn write_marks(&self, marks: &[(u64, SnapshotHash)]) -> Result<(), HistoryError> {
         let mut row = Vec::with_capacity(marks.len() * 40);
         for (revision, hash) in marks {
             row.put_u64(*revision);
@@ -214,14 +214,14 @@ impl Disk {
         Ok(self.table.insert(META_FLOOR, floor.to_be_bytes())?)
     }
 
-    /// Forgets everything; the history begins after `floor`.
+    /// Deletes all rows and restarts the history after `floor`.
     pub fn clear(&self, floor: u64) -> Result<(), HistoryError> {
         self.table.clear()?;
         self.events.clear()?;
         self.set_floor(floor)
     }
 
-    /// Whether there are no events.
+    /// Returns true if there are no events.
     pub fn is_empty(&self) -> Result<bool, HistoryError> {
         let (start, end) = rows::event_span(0, u64::MAX);
         Ok(self
@@ -233,16 +233,17 @@ impl Disk {
             .is_none())
     }
 
-    /// Takes over what an earlier process left, if it is the history of the snapshot at `revision` with `hash`.
-    /// What came after the snapshot is dropped: the log brings it again. Gives the start of the history.
-    pub fn adopt(&self, revision: u64, hash: ImageHash) -> Result<Option<u64>, HistoryError> {
+    /// Reuses the history from an earlier process if it leads to the snapshot at `revision` with `hash`, and returns
+    /// its floor. Events after the snapshot are deleted, because replaying the Raft log recreates them.
+    pub fn adopt(&self, revision: u64, hash: SnapshotHash) -> Result<Option<u64>, HistoryError> {
         if !self.marks()?.contains(&(revision, hash)) {
             return Ok(None);
         }
         let Some(floor) = self.table.get(META_FLOOR)? else {
             return Ok(None);
         };
-        let floor = <[u8; 8]>::try_from(floor.as_ref()).map_err(|_| HistoryError::broken("its start is malformed"))?;
+        let floor =
+            <[u8; 8]>::try_from(floor.as_ref()).map_err(|_| HistoryError::broken("the start revision is malformed"))?;
         let floor = u64::from_be_bytes(floor);
         if floor > revision {
             return Ok(None);
@@ -257,7 +258,7 @@ impl Disk {
         Ok(Some(floor))
     }
 
-    /// Drops all that came after `revision`.
+    /// Deletes everything after `revision`.
     fn truncate(&self, revision: u64) -> Result<(), HistoryError> {
         let ((start, end), snapshot) = (rows::event_span(revision, u64::MAX), self.snapshot());
         for guard in snapshot.range(&self.events, start..end) {
@@ -294,9 +295,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_that_reaches_past_the_snapshot_is_cut_there() {
+    fn adopt_truncates_a_row_that_extends_past_the_snapshot() {
         let dir = tempfile::tempdir().unwrap();
-        let disk = Disk::open(dir.path()).unwrap();
+        let disk = HistoryDb::open(dir.path()).unwrap();
         let event = |revision: u64| {
             Arc::new(Event {
                 kind: crate::model::EventKind::Put,
@@ -316,7 +317,7 @@ mod tests {
         assert_eq!(disk.adopt(10, [0; 32]), Ok(Some(0)));
         assert!(
             (2..20)
-                .filter(|revision| disk.made_by(&disk.snapshot(), *revision, 0).is_ok())
+                .filter(|revision| disk.version_at(&disk.snapshot(), *revision, 0).is_ok())
                 .eq(2..=10)
         );
     }

@@ -1,8 +1,8 @@
-//! Versions and events within the compaction window, on disk, never waited for.
+//! MVCC history: old versions and events within the compaction window, written to disk asynchronously.
 //!
-//! Invariants: the history is complete after its start ("floor"), or it says that it has nothing. `apply` only
-//! queues; one thread writes, so that a slow or broken disk costs old revisions and nothing else. A reader takes
-//! the queue first and then a view of the disk, so that a change is seen in at least one of them.
+//! The history is either complete after its start revision (the floor) or unavailable. `apply` only queues events and
+//! one background thread writes them, so a slow or failed disk loses old revisions and nothing else. A reader copies
+//! the queue before it takes a database snapshot, so every change is in at least one of the two.
 
 mod compact;
 mod disk;
@@ -20,39 +20,39 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::compact::Compaction;
-use self::disk::Disk;
+use self::disk::HistoryDb;
 use crate::model::Event;
 
-/// BLAKE3 of a written image.
-pub(crate) type ImageHash = [u8; 32];
+/// BLAKE3 hash of an encoded store snapshot.
+pub(crate) type SnapshotHash = [u8; 32];
 
-/// Most changes that wait for the disk, and most bytes in them.
+/// Maximum number of events, and of their bytes, in the write queue.
 const QUEUE_EVENTS_MAX: usize = 32_768;
 const QUEUE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Changes written in one batch.
+/// Number of events written in one batch.
 const BATCH_EVENTS: usize = 1024;
-/// How long changes are gathered after a batch that was not full. Readers find them in the queue meanwhile.
-const GATHER: Duration = Duration::from_millis(20);
-/// How long `apply` waits for a full queue before it gives the history up.
+/// Time to accumulate events after a partial batch. Meanwhile, readers find them in the queue.
+const BATCH_DELAY: Duration = Duration::from_millis(20);
+/// Time that `apply` waits on a full queue before it discards the history.
 const QUEUE_WAIT: Duration = Duration::from_secs(1);
-/// How long a disk that doesn't answer holds up a restore or the end of the process.
+/// Maximum time for which an unresponsive disk delays a restore or shutdown.
 const DISK_WAIT: Duration = Duration::from_secs(10);
-/// A floor that says: nothing can be read.
-const NOTHING: u64 = u64::MAX;
+/// Floor value that marks the history as unavailable.
+const UNAVAILABLE: u64 = u64::MAX;
 
-/// Why the history can't answer.
+/// Error reading or writing the history.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HistoryError {
-    /// It begins later, or isn't there at all.
-    #[error("the history begins at revision {oldest}")]
+    /// The history starts after the requested revision, or is unavailable.
+    #[error("the history starts at revision {oldest}")]
     Gone {
-        /// The oldest readable revision; `u64::MAX` for none.
+        /// The oldest readable revision, or `u64::MAX` if there is none.
         oldest: u64,
     },
-    /// The disk or its format.
-    #[error("the history is broken: {reason}")]
+    /// An I/O error or corrupt data.
+    #[error("history database error: {reason}")]
     Broken {
-        /// What is wrong.
+        /// Description of the failure.
         reason: String,
     },
 }
@@ -74,13 +74,13 @@ impl From<fjall::Error> for HistoryError {
 }
 
 enum Job {
-    Mark { revision: u64, hash: ImageHash },
+    Mark { revision: u64, hash: SnapshotHash },
     Compact(Compaction),
     Defragment,
 }
 
 impl Job {
-    /// Changes up to this revision are written before it.
+    /// Returns the revision up to which events must be written before this job runs.
     fn revision(&self) -> u64 {
         match self {
             Self::Mark { revision, .. } => *revision,
@@ -95,9 +95,9 @@ struct Queue {
     pending: VecDeque<Arc<Event>>,
     bytes: usize,
     jobs: VecDeque<Job>,
-    /// All rows must go before anything else is written; the history then begins after this revision.
+    /// If set, all rows must be deleted before the next write, and the history restarts after this revision.
     clear: Option<u64>,
-    /// Whether the work that was begun last is a job.
+    /// True if the most recently started work is a job rather than a batch of events.
     at_job: bool,
     busy: bool,
     stop: bool,
@@ -106,42 +106,43 @@ struct Queue {
 
 struct Shared {
     path: Option<PathBuf>,
-    disk: RwLock<Option<Arc<Disk>>>,
+    disk: RwLock<Option<Arc<HistoryDb>>>,
     queue: Mutex<Queue>,
     queued: Condvar,
     done: Condvar,
     /// Held while rows are written or replaced.
     writing: Mutex<()>,
     floor: AtomicU64,
-    /// Odd while rows are being replaced; a read is good if it was the same even number before and after.
+    /// Seqlock counter, odd while rows are being replaced. A read is valid if it saw the same even value before and
+    /// after.
     generation: AtomicU64,
 }
 
-/// A handle on the history and its writer thread, which ends with it.
+/// Handle to the history. Dropping it stops the writer thread.
 pub(crate) struct History {
     shared: Arc<Shared>,
     writer: Option<JoinHandle<()>>,
 }
 
-struct Reading {
-    disk: Arc<Disk>,
+struct ReadView {
+    disk: Arc<HistoryDb>,
     snapshot: fjall::Snapshot,
     pending: Vec<Arc<Event>>,
     generation: u64,
 }
 
 impl History {
-    /// Opens the history in `path`, or none. What an earlier process left can't be read until
-    /// [`History::rebase`] or [`History::begin`] has said what it belongs to.
+    /// Opens the history in `path`; with `None`, there is no history. Existing data is unreadable until
+    /// [`History::rebase`] or [`History::begin`] has adopted or discarded it.
     pub fn open(path: Option<&Path>) -> Self {
         let shared = Arc::new(Shared {
-            disk: RwLock::new(path.and_then(Disk::open).map(Arc::new)),
+            disk: RwLock::new(path.and_then(HistoryDb::open).map(Arc::new)),
             path: path.map(Path::to_owned),
             queue: Mutex::default(),
             queued: Condvar::new(),
             done: Condvar::new(),
             writing: Mutex::new(()),
-            floor: AtomicU64::new(NOTHING),
+            floor: AtomicU64::new(UNAVAILABLE),
             generation: AtomicU64::new(0),
         });
         let mut writer = None;
@@ -154,7 +155,7 @@ impl History {
             {
                 Ok(handle) => writer = Some(handle),
                 Err(error) => {
-                    tracing::error!(%error, "no thread for the history; going on without");
+                    tracing::error!(%error, "failed to spawn the MVCC history writer; going on without history");
                     *shared.disk.write() = None;
                 }
             }
@@ -162,12 +163,12 @@ impl History {
         Self { shared, writer }
     }
 
-    /// The oldest readable revision; `u64::MAX` if none is.
+    /// Returns the oldest readable revision, or `u64::MAX` if there is none.
     pub fn floor(&self) -> u64 {
         self.shared.floor.load(Ordering::Acquire)
     }
 
-    /// Bytes on disk.
+    /// Returns the size on disk, in bytes.
     pub fn bytes(&self) -> u64 {
         self.shared.disk.read().as_ref().map_or(0, |disk| disk.bytes())
     }
@@ -176,21 +177,21 @@ impl History {
     pub fn begin(&self) {
         self.replace(false, |disk| {
             if !disk.is_empty()? {
-                tracing::info!("the log is replayed from its beginning: the old history is dropped");
+                tracing::info!("replaying the Raft log from the start; discarding the old MVCC history");
             }
             disk.clear(0)?;
             Ok(0)
         });
     }
 
-    /// The store was restored from the image with `hash`, at `revision`: keeps the history that led to it, if it
-    /// is here, and begins anew if not.
-    pub fn rebase(&self, revision: u64, hash: ImageHash) {
+    /// Handles a restore from the snapshot with `hash` at `revision`. Keeps the existing history if it leads up to that
+    /// snapshot, and starts a new one otherwise.
+    pub fn rebase(&self, revision: u64, hash: SnapshotHash) {
         self.replace(false, |disk| match disk.adopt(revision, hash) {
             Ok(Some(floor)) => Ok(floor),
             adopted => {
                 if let Err(error) = adopted {
-                    tracing::warn!(%error, "the history is discarded");
+                    tracing::warn!(%error, "failed to reuse the existing MVCC history; discarding it");
                 }
                 disk.clear(revision)?;
                 disk.mark(revision, hash)?;
@@ -199,22 +200,23 @@ impl History {
         });
     }
 
-    /// Removes the files and begins anew after `revision`. Deleted rows would stay in the table's journal.
+    /// Removes the database files and restarts the history after `revision`. Deleting only the rows would leave their
+    /// data in the journal.
     pub fn erase(&self, revision: u64) {
         self.replace(true, |disk| disk.clear(revision).map(|()| revision));
     }
 
-    /// Lets `put` replace the rows; in new files if `removes_files`, or if it fails in the old ones.
-    fn replace(&self, removes_files: bool, put: impl Fn(&Disk) -> Result<u64, HistoryError>) {
+    /// Replaces the rows by calling `put`. Recreates the database if `removes_files` is set or `put` fails.
+    fn replace(&self, removes_files: bool, put: impl Fn(&HistoryDb) -> Result<u64, HistoryError>) {
         let shared = &*self.shared;
         {
             let mut queue = shared.queue.lock();
             shared.generation.fetch_add(1, Ordering::AcqRel);
-            queue.forget();
+            queue.reset();
         }
-        shared.floor.store(NOTHING, Ordering::Release);
+        shared.floor.store(UNAVAILABLE, Ordering::Release);
         let Some(writing) = shared.writing.try_lock_for(DISK_WAIT) else {
-            shared.lose(&HistoryError::broken("the disk doesn't answer"));
+            shared.disable(&HistoryError::broken("timed out waiting for the disk"));
             shared.generation.fetch_add(1, Ordering::AcqRel);
             return;
         };
@@ -223,34 +225,34 @@ impl History {
         if !matches!(floor, Some(Ok(_)))
             && let Some(path) = shared.path.as_ref().filter(|_| self.writer.is_some())
         {
-            // A broken table doesn't mend: make a new one.
+            // A corrupt database cannot be repaired, so recreate it.
             *shared.disk.write() = None;
-            // A reader's handle keeps the old table's threads running, which would write among the new files.
+            // A reader's handle keeps the old database's threads running, and they would write into the new directory.
             let deadline = Instant::now() + DISK_WAIT;
             while disk.as_ref().is_some_and(|disk| Arc::strong_count(disk) > 1) && Instant::now() < deadline {
-                std::thread::sleep(GATHER);
+                std::thread::sleep(BATCH_DELAY);
             }
             let was_open = disk.take().is_some();
             if let Some(Err(error)) = &floor {
-                tracing::warn!(%error, "the history is broken and made anew");
+                tracing::warn!(%error, "failed to reset the MVCC history; recreating its database");
             }
             if was_open {
                 let _ = std::fs::remove_dir_all(path);
             }
-            let made = Disk::open(path).map(Arc::new);
+            let made = HistoryDb::open(path).map(Arc::new);
             floor = made.as_ref().map(|disk| put(disk));
             *shared.disk.write() = made;
         }
         match floor {
             Some(Ok(floor)) => shared.floor.store(floor, Ordering::Release),
-            Some(Err(error)) => shared.lose(&error),
+            Some(Err(error)) => shared.disable(&error),
             None => {}
         }
         shared.generation.fetch_add(1, Ordering::AcqRel);
         drop(writing);
     }
 
-    /// Queues the changes of one revision. Waits a bounded time if the disk is slow, then drops the history.
+    /// Queues the events of one revision. If the queue stays full for a bounded time, discards the history.
     pub fn push(&self, events: &[Arc<Event>]) {
         let shared = &*self.shared;
         let Some(last) = events.last() else { return };
@@ -269,11 +271,11 @@ impl History {
         if queue.is_full() {
             tracing::warn!(
                 revision = last.mod_revision,
-                "the disk doesn't keep up: older revisions are no longer readable on this replica"
+                "MVCC history write queue is full because the disk is too slow; older revisions are no longer readable on this replica"
             );
-            queue.forget();
+            queue.reset();
             queue.clear = Some(last.mod_revision);
-            shared.floor.store(NOTHING, Ordering::Release);
+            shared.floor.store(UNAVAILABLE, Ordering::Release);
             shared.generation.fetch_add(2, Ordering::AcqRel);
         } else {
             queue.pending.extend(events.iter().cloned());
@@ -284,18 +286,18 @@ impl History {
         }
     }
 
-    /// A handle for images, which outlive borrows of the store.
-    pub fn marker(&self) -> Marker {
-        Marker {
+    /// Returns a handle for snapshots, which outlive borrows of the store.
+    pub fn marker(&self) -> SnapshotMarker {
+        SnapshotMarker {
             shared: self.shared.clone(),
         }
     }
 
-    /// Makes revisions older than `revision` unreadable, and drops them in the background.
+    /// Makes revisions before `revision` unreadable, and deletes them in the background.
     pub fn compact(&self, revision: u64) {
         let shared = &*self.shared;
         let floor = shared.floor.load(Ordering::Acquire);
-        if floor == NOTHING || revision <= floor {
+        if floor == UNAVAILABLE || revision <= floor {
             return;
         }
         shared.floor.store(revision, Ordering::Release);
@@ -307,7 +309,7 @@ impl History {
         shared.queued.notify_one();
     }
 
-    /// Gives the space of what was dropped back, in the background.
+    /// Reclaims the disk space of deleted rows in the background.
     pub fn defragment(&self) {
         let mut queue = self.shared.queue.lock();
         if !matches!(queue.jobs.back(), Some(Job::Defragment)) {
@@ -316,15 +318,16 @@ impl History {
         self.shared.queued.notify_one();
     }
 
-    /// Waits until all that was queued is on disk; false after `deadline`.
-    pub fn settled(&self, deadline: Duration) -> bool {
+    /// Blocks until everything queued is written to disk. Returns false on timeout.
+    pub fn wait_for_history(&self, deadline: Duration) -> bool {
         self.wait_while(deadline, |queue| {
             queue.busy || !queue.pending.is_empty() || !queue.jobs.is_empty() || queue.clear.is_some()
         })
     }
 
-    /// Waits until no compaction or defragmentation is left, whatever is written meanwhile; false after `deadline`.
-    pub fn tidied(&self, deadline: Duration) -> bool {
+    /// Blocks until no compaction or defragmentation is pending, regardless of concurrent writes. Returns false on
+    /// timeout.
+    pub fn wait_for_compaction(&self, deadline: Duration) -> bool {
         self.wait_while(deadline, |queue| queue.at_job || !queue.jobs.is_empty())
     }
 
@@ -347,11 +350,11 @@ impl History {
         true
     }
 
-    fn begin_read(&self, wanted: impl Fn(&Event) -> bool) -> Result<Reading, HistoryError> {
+    fn begin_read(&self, wanted: impl Fn(&Event) -> bool) -> Result<ReadView, HistoryError> {
         let shared = &*self.shared;
         let generation = shared.generation.load(Ordering::Acquire);
-        if generation % 2 == 1 || self.floor() == NOTHING {
-            return Err(HistoryError::Gone { oldest: NOTHING });
+        if generation % 2 == 1 || self.floor() == UNAVAILABLE {
+            return Err(HistoryError::Gone { oldest: UNAVAILABLE });
         }
         let pending = shared
             .queue
@@ -365,9 +368,9 @@ impl History {
             .disk
             .read()
             .clone()
-            .ok_or(HistoryError::Gone { oldest: NOTHING })?;
+            .ok_or(HistoryError::Gone { oldest: UNAVAILABLE })?;
         let snapshot = disk.snapshot();
-        Ok(Reading {
+        Ok(ReadView {
             disk,
             snapshot,
             pending,
@@ -375,7 +378,8 @@ impl History {
         })
     }
 
-    /// To be called after the view was taken: what is readable now was so in the view.
+    /// Checks that `revision` is readable. Call this after taking the read view: a revision that is readable now was
+    /// also readable in the view.
     fn check_start(&self, revision: u64) -> Result<(), HistoryError> {
         match self.floor() {
             floor if revision < floor => Err(HistoryError::Gone { oldest: floor }),
@@ -400,30 +404,30 @@ impl Drop for History {
         self.shared.queued.notify_one();
         while !queue.stopped && !writer.is_finished() {
             if self.shared.done.wait_until(&mut queue, deadline).timed_out() {
-                tracing::error!("the disk of the history doesn't answer; it is left behind unfinished");
+                tracing::error!("timed out flushing the MVCC history at shutdown; leaving it incomplete");
                 return;
             }
         }
         drop(queue);
         if writer.join().is_err() {
-            tracing::error!("the history's thread panicked");
+            tracing::error!("MVCC history writer thread panicked");
         }
     }
 }
 
-/// Lets a written image be known to the history.
-pub(crate) struct Marker {
+/// Records in the history that a snapshot was written.
+pub(crate) struct SnapshotMarker {
     shared: Arc<Shared>,
 }
 
-impl Marker {
-    pub fn mark(&self, revision: u64, hash: ImageHash) {
+impl SnapshotMarker {
+    pub fn mark(&self, revision: u64, hash: SnapshotHash) {
         self.shared.mark(revision, hash);
     }
 }
 
 impl Queue {
-    fn forget(&mut self) {
+    fn reset(&mut self) {
         self.pending.clear();
         self.bytes = 0;
         self.jobs.clear();
@@ -434,7 +438,8 @@ impl Queue {
         self.pending.len() >= QUEUE_EVENTS_MAX || self.bytes >= QUEUE_BYTES_MAX
     }
 
-    /// The next job, if it is its turn. Jobs and changes take turns: writes that never pause hold up no compaction.
+    /// Pops the next job if it is due. Jobs alternate with event batches, so continuous writes cannot starve a
+    /// compaction.
     fn job(&mut self) -> Option<Job> {
         let next = self.pending.front();
         let is_due = |job: &Job| next.is_none_or(|next| !self.at_job && next.mod_revision > job.revision());
@@ -442,7 +447,7 @@ impl Queue {
         self.jobs.pop_front_if(|_| self.at_job)
     }
 
-    /// The next changes, up to the end of a revision.
+    /// Returns the next batch of events, which ends at a revision boundary.
     fn batch(&self) -> Vec<Arc<Event>> {
         let whole = |at: &usize| {
             let revision = |at: usize| self.pending.get(at).map(|event| event.mod_revision);
@@ -456,30 +461,30 @@ impl Queue {
 }
 
 impl Shared {
-    fn mark(&self, revision: u64, hash: ImageHash) {
+    fn mark(&self, revision: u64, hash: SnapshotHash) {
         let floor = self.floor.load(Ordering::Acquire);
-        if floor == NOTHING || floor > revision {
+        if floor == UNAVAILABLE || floor > revision {
             return;
         }
         self.queue.lock().jobs.push_back(Job::Mark { revision, hash });
         self.queued.notify_one();
     }
 
-    fn lose(&self, error: &HistoryError) {
+    fn disable(&self, error: &HistoryError) {
         let path = self.path.as_deref().unwrap_or(Path::new(""));
-        tracing::error!(path = %path.display(), %error, "the history is lost: only the newest revision is readable");
-        self.floor.store(NOTHING, Ordering::Release);
+        tracing::error!(path = %path.display(), %error, "failed to write the MVCC history; only the latest revision is readable on this replica");
+        self.floor.store(UNAVAILABLE, Ordering::Release);
         *self.disk.write() = None;
         let mut queue = self.queue.lock();
-        queue.forget();
+        queue.reset();
         drop(queue);
         self.done.notify_all();
     }
 
-    fn write(&self, disk: &Disk, batch: &[Arc<Event>], generation: u64) -> Result<(), HistoryError> {
+    fn write(&self, disk: &HistoryDb, batch: &[Arc<Event>], generation: u64) -> Result<(), HistoryError> {
         disk.write(batch, self.floor.load(Ordering::Acquire))?;
         let mut queue = self.queue.lock();
-        // Whoever emptied the queue meanwhile changed the generation while holding its lock.
+        // A thread that cleared the queue in the meantime also changed the generation, under the queue's lock.
         if self.generation.load(Ordering::Acquire) == generation {
             let written = batch.len().min(queue.pending.len());
             queue.pending.drain(..written);
@@ -488,8 +493,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Goes on writing changes while another thread does what takes long: a queue that ran full would cost the history.
-    fn beside(&self, disk: &Disk, long: impl FnOnce() -> Result<(), HistoryError> + Send) -> Result<(), HistoryError> {
+    /// Runs `long` on another thread and keeps writing events meanwhile, because a full queue would discard the
+    /// history.
+    fn write_during(
+        &self,
+        disk: &HistoryDb,
+        long: impl FnOnce() -> Result<(), HistoryError> + Send,
+    ) -> Result<(), HistoryError> {
         std::thread::scope(|scope| {
             let long = scope.spawn(long);
             while !long.is_finished() {
@@ -509,19 +519,19 @@ impl Shared {
                     self.done.notify_all();
                 }
                 if batch.len() < BATCH_EVENTS {
-                    std::thread::sleep(GATHER);
+                    std::thread::sleep(BATCH_DELAY);
                 }
             }
             long.join()
-                .unwrap_or_else(|_| Err(HistoryError::broken("merging its files panicked")))
+                .unwrap_or_else(|_| Err(HistoryError::broken("panic while merging database files")))
         })
     }
 
-    /// One piece of work; true if there was any.
+    /// Does one unit of work. Returns false if there was none.
     fn work(&self) -> Result<bool, HistoryError> {
         let _writing = self.writing.lock();
         let Some(disk) = self.disk.read().clone() else {
-            self.queue.lock().forget();
+            self.queue.lock().reset();
             return Ok(false);
         };
         let (clear, batch, job, generation, stopping) = {
@@ -554,17 +564,17 @@ impl Shared {
                 disk.mark(revision, hash)?;
                 Ok(true)
             }
-            // What is left out now goes with the next compaction.
+            // The next compaction covers the skipped work.
             Some(Job::Compact(_) | Job::Defragment) if stopping => Ok(true),
             Some(Job::Defragment) => {
                 disk.flush()?;
-                self.beside(&disk, || disk.merge())?;
+                self.write_during(&disk, || disk.merge())?;
                 Ok(true)
             }
             Some(Job::Compact(mut compaction)) => {
                 disk.set_floor(compaction.revision)?;
                 if compaction.step(&disk)? {
-                    self.beside(&disk, || compaction.reclaim(&disk))?;
+                    self.write_during(&disk, || compaction.reclaim(&disk))?;
                 } else {
                     let mut queue = self.queue.lock();
                     if self.generation.load(Ordering::Acquire) == generation {
@@ -579,17 +589,17 @@ impl Shared {
 
 fn write_loop(shared: &Shared) {
     loop {
-        // The table's library may panic on what it finds on disk; that must not stop the log from being applied.
+        // fjall may panic on corrupt files. That must not stop the Raft log from being applied.
         let worked = std::panic::catch_unwind(AssertUnwindSafe(|| shared.work()));
-        match worked.unwrap_or_else(|_| Err(HistoryError::broken("writing it panicked"))) {
+        match worked.unwrap_or_else(|_| Err(HistoryError::broken("panic while writing the database"))) {
             Ok(true) => {
                 shared.done.notify_all();
                 let mut queue = shared.queue.lock();
                 if queue.pending.len() < BATCH_EVENTS && queue.jobs.is_empty() && !queue.stop && !queue.is_full() {
-                    shared.queued.wait_for(&mut queue, GATHER);
+                    shared.queued.wait_for(&mut queue, BATCH_DELAY);
                 }
             }
-            Err(error) => shared.lose(&error),
+            Err(error) => shared.disable(&error),
             Ok(false) => {
                 let mut queue = shared.queue.lock();
                 queue.busy = false;

@@ -1,4 +1,4 @@
-//! Reading old versions and old events.
+//! History reads: key versions at an old revision, and events for lagging watchers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,25 +6,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 use fjall::{Readable, Snapshot};
 
-use super::disk::Disk;
+use super::disk::HistoryDb;
 use super::rows::{self, Change, IndexKind, Reference};
 use super::{History, HistoryError};
-use crate::model::{Event, EventKind, KeyRange, KeyValue, Previous};
+use crate::model::{Event, EventKind, KeyRange, KeyValue, PreviousVersion};
 
-/// About so many bytes of events are read from the disk in one go.
+/// Approximate maximum number of event bytes read from disk in one call.
 const EVENTS_BYTES: usize = 4 << 20;
 
-/// Where the version of a key at some revision is.
+/// Location of a key's version at some revision.
 enum Source {
     Deleted,
-    Memory(Previous),
+    Memory(PreviousVersion),
     Base,
     Event { sub: u32 },
 }
 
 impl History {
-    /// The keys of `range` that existed at `revision`, with the versions of the first `values_max` of them,
-    /// among the keys of which the history has versions at all; `skip` leaves keys out.
+    /// Returns the keys of `range` that existed at `revision` and have versions in the history, except those that
+    /// `skip` matches. Only the first `values_max` come with their key-value pair.
     pub fn versions_at(
         &self,
         range: &KeyRange,
@@ -83,8 +83,10 @@ impl History {
             if found.len() < values_max {
                 let prev = match source {
                     Source::Memory(prev) => prev,
-                    Source::Base => base(disk, snapshot, &key, at)?.ok_or_else(|| HistoryError::broken("no base"))?,
-                    Source::Event { sub } => disk.made_by(snapshot, at, sub)?,
+                    Source::Base => {
+                        base(disk, snapshot, &key, at)?.ok_or_else(|| HistoryError::broken("a base row is missing"))?
+                    }
+                    Source::Event { sub } => disk.version_at(snapshot, at, sub)?,
                     Source::Deleted => continue,
                 };
                 version = Some(prev.of(key.clone()));
@@ -95,8 +97,9 @@ impl History {
         Ok(found)
     }
 
-    /// Events of `range` with revisions in `(after, upto]`, oldest first, and the revision up to which they are
-    /// complete: less than `upto` once about `seen_max` events were looked at. Never splits a revision.
+    /// Returns the events of `range` with revisions in `(after, upto]`, oldest first, and the revision up to which they
+    /// are complete. That revision is less than `upto` if the scan stopped after about `seen_max` events. Never splits
+    /// a revision.
     pub fn events(
         &self,
         range: &KeyRange,
@@ -140,8 +143,8 @@ impl History {
     }
 }
 
-fn as_previous(event: &Event) -> Previous {
-    Previous {
+fn as_previous(event: &Event) -> PreviousVersion {
+    PreviousVersion {
         value: event.value.clone(),
         create_revision: event.create_revision,
         mod_revision: event.mod_revision,
@@ -150,7 +153,12 @@ fn as_previous(event: &Event) -> Previous {
     }
 }
 
-fn base(disk: &Disk, snapshot: &Snapshot, key: &[u8], revision: u64) -> Result<Option<Previous>, HistoryError> {
+fn base(
+    disk: &HistoryDb,
+    snapshot: &Snapshot,
+    key: &[u8],
+    revision: u64,
+) -> Result<Option<PreviousVersion>, HistoryError> {
     let row = snapshot.get(&disk.table, rows::index_key(key, revision, IndexKind::Base))?;
     match row {
         None => Ok(None),
@@ -160,7 +168,7 @@ fn base(disk: &Disk, snapshot: &Snapshot, key: &[u8], revision: u64) -> Result<O
     }
 }
 
-fn event(disk: &Disk, snapshot: &Snapshot, row: Change) -> Result<Event, HistoryError> {
+fn event(disk: &HistoryDb, snapshot: &Snapshot, row: Change) -> Result<Event, HistoryError> {
     let prev = match row.prev {
         0 => None,
         at => Some(match base(disk, snapshot, row.key, at)? {
@@ -169,7 +177,7 @@ fn event(disk: &Disk, snapshot: &Snapshot, row: Change) -> Result<Event, History
                 let reference = snapshot.get(&disk.table, rows::index_key(row.key, at, IndexKind::Reference))?;
                 let reference = reference.as_deref().and_then(Reference::parse);
                 let reference = reference.ok_or_else(|| HistoryError::broken("a replaced version is missing"))?;
-                disk.made_by(snapshot, at, reference.sub)?
+                disk.version_at(snapshot, at, reference.sub)?
             }
         }),
     };

@@ -1,28 +1,28 @@
-//! The rows of the history and their encoding.
+//! Row layout and encoding of the history database.
 //!
 //! | row | key | value |
 //! |---|---|---|
-//! | events | `e` revision sub, of the last | changes that follow each other, with their keys and new values |
-//! | reference | `k` key revision `r` | whether it deletes, and the `sub` of the event that has the value |
-//! | base | `k` key revision `b` | a version older than the history's start, kept because it was replaced since |
-//! | meta | `m` name | start of the history, marks of snapshots |
+//! | events | `e`, revision and sub-revision of the last event | consecutive events, with their keys and new values |
+//! | reference | `k`, key, revision, `r` | a delete flag, and the sub-revision of the event that has the value |
+//! | base | `k`, key, revision, `b` | a version from before the history's start, kept because it has been replaced since |
+//! | meta | `m`, name | the history's start revision, or its snapshot marks |
 //!
-//! Numbers are big endian. Keys are escaped so that rows sort as keys do.
+//! Integers are big-endian. Keys are escaped so that rows sort in key order.
 
 use bytes::{Buf, BufMut, Bytes};
 
 use super::HistoryError;
-use crate::model::{Event, EventKind, KeyRange, Previous};
+use crate::model::{Event, EventKind, KeyRange, PreviousVersion};
 
 pub(super) const META_FLOOR: &[u8] = b"mfloor";
 pub(super) const META_MARKS: &[u8] = b"mmarks";
-/// A row takes no further event once it has so many bytes. The table's work is by the row, whatever its size.
+/// Size at which an event row is full. Events share rows because the database's cost is per row, not per byte.
 const EVENTS_ROW_BYTES: usize = 16 * 1024;
-/// Bytes of an event before its key.
+/// Size of an event's header, which precedes its key.
 const EVENT_HEAD_BYTES: usize = 53;
 const TERMINATOR: [u8; 2] = [0, 1];
 
-/// What an index row stands for.
+/// Type of an index row.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum IndexKind {
     Base,
@@ -44,7 +44,7 @@ pub(super) struct Reference {
     pub delete: bool,
 }
 
-/// An event as written; the replaced version is looked up.
+/// An event as stored on disk. The version that it replaced is looked up separately.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Change<'a> {
     pub revision: u64,
@@ -67,7 +67,7 @@ pub(super) fn event_key(revision: u64, sub: u32) -> Vec<u8> {
     out
 }
 
-/// Bounds of the rows whose last event has a revision in `(after, upto]`.
+/// Returns the key bounds of the rows whose last event has a revision in `(after, upto]`.
 pub(super) fn event_span(after: u64, upto: u64) -> (Vec<u8>, Vec<u8>) {
     let end = match upto.checked_add(1) {
         Some(end) => event_key(end, 0),
@@ -79,7 +79,7 @@ pub(super) fn event_span(after: u64, upto: u64) -> (Vec<u8>, Vec<u8>) {
     }
 }
 
-/// The part of index rows that all versions of `key` share.
+/// Returns the common prefix of the index rows of `key`.
 pub(super) fn index_prefix(key: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(key.len() + 16);
     out.push(b'k');
@@ -103,7 +103,7 @@ pub(super) fn index_key(key: &[u8], revision: u64, kind: IndexKind) -> Vec<u8> {
     out
 }
 
-/// Bounds of the index rows of `range`.
+/// Returns the key bounds of the index rows of `range`.
 pub(super) fn index_span(range: &KeyRange) -> (Vec<u8>, Vec<u8>) {
     let start = index_prefix(&range.start);
     let end = range.end.as_ref().map_or_else(|| vec![b'l'], |end| index_prefix(end));
@@ -164,7 +164,7 @@ impl Reference {
     }
 }
 
-/// Keys and values of the rows that hold `changes`.
+/// Encodes `changes` as event rows, each a pair of key and value.
 pub(super) fn event_rows(mut changes: &[Change<'_>]) -> impl Iterator<Item = (Vec<u8>, Vec<u8>)> {
     std::iter::from_fn(move || {
         let mut bytes = 0;
@@ -179,7 +179,7 @@ pub(super) fn event_rows(mut changes: &[Change<'_>]) -> impl Iterator<Item = (Ve
     })
 }
 
-/// The events in a row. An error is the last item.
+/// Decodes the events in a row. The iterator ends after an error.
 pub(super) fn changes(mut row: &[u8]) -> impl Iterator<Item = Result<Change<'_>, HistoryError>> {
     std::iter::from_fn(move || {
         (!row.is_empty()).then(|| {
@@ -220,7 +220,7 @@ impl<'a> Change<'a> {
         out.extend_from_slice(self.value);
     }
 
-    /// The first one, and what follows it.
+    /// Decodes the first event in `row`, and returns it with the remaining bytes.
     fn parse(mut row: &'a [u8]) -> Option<(Self, &'a [u8])> {
         let mut head = row.split_off(..EVENT_HEAD_BYTES)?;
         let change = Self {
@@ -237,9 +237,9 @@ impl<'a> Change<'a> {
         Some((change, row))
     }
 
-    /// The version that it made.
-    pub fn made(&self) -> Previous {
-        Previous {
+    /// Returns the version that this event created.
+    pub fn to_version(&self) -> PreviousVersion {
+        PreviousVersion {
             value: Bytes::copy_from_slice(self.value),
             create_revision: self.create,
             mod_revision: self.revision,
@@ -249,7 +249,7 @@ impl<'a> Change<'a> {
     }
 }
 
-pub(super) fn encode_base(prev: &Previous) -> Vec<u8> {
+pub(super) fn encode_base(prev: &PreviousVersion) -> Vec<u8> {
     let mut out = Vec::with_capacity(24 + prev.value.len());
     out.put_u64(prev.create_revision);
     out.put_u64(prev.version);
@@ -258,12 +258,12 @@ pub(super) fn encode_base(prev: &Previous) -> Vec<u8> {
     out
 }
 
-pub(super) fn parse_base(mut row: &[u8], mod_revision: u64) -> Option<Previous> {
+pub(super) fn parse_base(mut row: &[u8], mod_revision: u64) -> Option<PreviousVersion> {
     if row.len() < 24 {
         return None;
     }
     let (create_revision, version, lease) = (row.get_u64(), row.get_u64(), row.get_i64());
-    Some(Previous {
+    Some(PreviousVersion {
         value: Bytes::copy_from_slice(row),
         create_revision,
         mod_revision,
@@ -280,7 +280,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn index_rows_sort_as_keys_and_revisions(
+        fn index_rows_sort_by_key_then_revision(
             a in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(255), any::<u8>()], 0..6),
             b in proptest::collection::vec(prop_oneof![Just(0u8), Just(1), Just(255), any::<u8>()], 0..6),
             (x, y) in (any::<u64>(), any::<u64>()),
@@ -293,11 +293,11 @@ mod tests {
         }
 
         #[test]
-        fn events_come_out_of_their_rows_as_they_went_in(lengths in proptest::collection::vec(0..20_000_usize, 0..12)) {
+        fn event_rows_round_trip(lengths in proptest::collection::vec(0..20_000_usize, 0..12)) {
             let bytes = [7; 20_000];
-            let change = |(place, length): (usize, &usize)| Change {
-                revision: place as u64 / 3,
-                sub: place as u32 % 3,
+            let change = |(index, length): (usize, &usize)| Change {
+                revision: index as u64 / 3,
+                sub: index as u32 % 3,
                 delete: length % 2 == 0,
                 key: &bytes[..length % 9],
                 value: &bytes[..*length],
@@ -317,7 +317,7 @@ mod tests {
         }
 
         #[test]
-        fn rows_of_any_bytes_never_panic(row in proptest::collection::vec(any::<u8>(), 0..128)) {
+        fn parsing_arbitrary_rows_never_panics(row in proptest::collection::vec(any::<u8>(), 0..128)) {
             let _ = (parse_index_key(&row), changes(&row).count());
             let _ = (parse_base(&row, 1), Reference::parse(&row));
         }

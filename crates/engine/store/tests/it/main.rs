@@ -1,4 +1,4 @@
-//! The store as its users see it, against a naive model.
+//! Integration tests of the store's public API.
 
 mod model;
 mod restart;

@@ -1,4 +1,4 @@
-//! Any sequence of commands gives what a naive model gives, at every revision.
+//! Model-based tests: after any sequence of commands, the store matches a naive MVCC model at every revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -35,7 +35,7 @@ pub fn steps() -> impl Strategy<Value = Vec<Step>> {
 }
 
 pub fn key(k: u8) -> Bytes {
-    // Keys that are prefixes of others, with zero bytes, and of several rings.
+    // The keys include prefixes of other keys and zero bytes, and span several rings.
     let name = match k % 4 {
         0 => format!("/registry/core/pods/{k}"),
         1 => format!("/registry/core/pods/{}\0", k - 1),
@@ -45,7 +45,7 @@ pub fn key(k: u8) -> Bytes {
     name.into()
 }
 
-/// Every version of every key.
+/// Naive model that keeps every version of every key.
 #[derive(Default, Clone)]
 struct Model {
     versions: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
@@ -112,7 +112,7 @@ fn value(v: u8) -> Bytes {
     Bytes::from(vec![v; 1 + usize::from(v % 5)])
 }
 
-/// The command of a step and what it does to the model.
+/// Applies a step to the model and returns the equivalent store command.
 fn command(step: &Step, model: &mut Model) -> Option<StoreCommand> {
     let txn = |success| Txn {
         success,
@@ -247,7 +247,7 @@ fn check_watches(store: &std::sync::Arc<Store>, model: &Model) -> Result<(), Tes
     Ok(())
 }
 
-pub fn image(store: &Store) -> Vec<u8> {
+pub fn snapshot_bytes(store: &Store) -> Vec<u8> {
     let mut bytes = Vec::new();
     store.image().write(&mut bytes).unwrap();
     bytes
@@ -276,8 +276,8 @@ fn run(steps: &[Step], ring_events_max: usize) -> Result<(), TestCaseError> {
     for (number, step) in steps.iter().enumerate() {
         match step {
             Step::Restart => {
-                // The newest image, and the log after it.
-                let before = (image(&store), store.hash_kv());
+                // Restore the latest snapshot and replay the log after it.
+                let before = (snapshot_bytes(&store), store.hash_kv());
                 drop(store);
                 store = Store::open(options());
                 let first = match &snapshot {
@@ -290,13 +290,13 @@ fn run(steps: &[Step], ring_events_max: usize) -> Result<(), TestCaseError> {
                 for (at, command) in log.iter().enumerate().skip(first) {
                     apply(&store, at as u64 + 1, command);
                 }
-                prop_assert_eq!(&image(&store), &before.0);
+                prop_assert_eq!(&snapshot_bytes(&store), &before.0);
                 prop_assert_eq!(store.hash_kv(), before.1);
                 if number % 2 == 0 {
                     snapshot = Some((log.len(), before.0));
                 }
             }
-            Step::Settle => prop_assert!(store.settled(SECOND)),
+            Step::Settle => prop_assert!(store.wait_for_history(SECOND)),
             _ => {
                 if let Some(command) = command(step, &mut model) {
                     log.push(command.clone());
@@ -306,10 +306,10 @@ fn run(steps: &[Step], ring_events_max: usize) -> Result<(), TestCaseError> {
             }
         }
     }
-    prop_assert_eq!(image(&store), image(&twin));
+    prop_assert_eq!(snapshot_bytes(&store), snapshot_bytes(&twin));
     check_ranges(&store, &model)?;
     check_watches(&store, &model)?;
-    prop_assert!(store.settled(SECOND));
+    prop_assert!(store.wait_for_history(SECOND));
     check_ranges(&store, &model)?;
     check_watches(&store, &model)
 }
@@ -318,12 +318,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn as_the_model_with_large_rings(steps in steps()) {
+    fn store_matches_the_model_with_large_rings(steps in steps()) {
         run(&steps, 1000)?;
     }
 
     #[test]
-    fn as_the_model_with_tiny_rings(steps in steps()) {
+    fn store_matches_the_model_with_tiny_rings(steps in steps()) {
         run(&steps, 1)?;
     }
 }

@@ -1,4 +1,4 @@
-//! Images, restarts, and a history that is damaged, foreign or not there.
+//! Tests of snapshots and restarts, with a history that is intact, corrupt, unrelated or missing.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use engenho_store::*;
 use proptest::prelude::*;
 use revoada_core::consensus::Application;
 
-use crate::model::{SECOND, apply, image};
+use crate::model::{SECOND, apply, snapshot_bytes};
 
 fn open(dir: &Path) -> Arc<Store> {
     Store::open(StoreOptions::with_history(dir))
@@ -21,7 +21,7 @@ fn put(store: &Store, index: u64, key: &str, value: &str) {
     apply(store, index, &StoreCommand::Txn(txn));
 }
 
-/// Writes `a` so often that the store is at revision `upto`.
+/// Writes the key `a` until the store reaches revision `upto`.
 fn fill(store: &Store, upto: u64) {
     for revision in store.revision() + 1..=upto {
         put(store, revision - 1, "a", &revision.to_string());
@@ -44,11 +44,11 @@ async fn watched_from(store: &Arc<Store>, from: u64) -> Result<Vec<u64>, WatchEr
 }
 
 #[tokio::test]
-async fn a_restart_keeps_the_history_of_its_own_image() {
+async fn restart_keeps_the_history_that_matches_the_snapshot() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     fill(&store, 10);
-    let bytes = image(&store);
+    let bytes = snapshot_bytes(&store);
     fill(&store, 20);
     drop(store);
 
@@ -65,16 +65,16 @@ async fn a_restart_keeps_the_history_of_its_own_image() {
 }
 
 #[tokio::test]
-async fn a_foreign_image_drops_the_history() {
+async fn restoring_another_replicas_snapshot_discards_the_history() {
     let (mine, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
     let elsewhere = open(other.path());
     put(&elsewhere, 1, "b", "else");
     fill(&elsewhere, 8);
-    let bytes = image(&elsewhere);
+    let bytes = snapshot_bytes(&elsewhere);
 
     let store = open(mine.path());
     fill(&store, 20);
-    drop(image(&store));
+    drop(snapshot_bytes(&store));
     store.restore(7, &mut &bytes[..]).unwrap();
     assert_eq!((store.revision(), store.compacted()), (8, 8));
     assert!(matches!(
@@ -95,14 +95,14 @@ async fn a_foreign_image_drops_the_history() {
 }
 
 #[test]
-fn a_history_compacted_beyond_the_image_is_made_anew() {
+fn history_compacted_past_the_snapshot_is_rebuilt() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     fill(&store, 10);
-    let bytes = image(&store);
+    let bytes = snapshot_bytes(&store);
     fill(&store, 20);
     apply(&store, 20, &StoreCommand::Compact { revision: 15 });
-    assert!(store.settled(SECOND));
+    assert!(store.wait_for_history(SECOND));
     drop(store);
 
     let store = open(dir.path());
@@ -122,14 +122,14 @@ fn a_history_compacted_beyond_the_image_is_made_anew() {
 }
 
 #[test]
-fn damage_costs_the_history_and_nothing_else() {
+fn corrupt_history_loses_only_old_revisions() {
     for damage in 0..3u64 {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("history");
         let store = open(&path);
         fill(&store, 1000);
-        let bytes = image(&store);
-        assert!(store.settled(SECOND));
+        let bytes = snapshot_bytes(&store);
+        assert!(store.wait_for_history(SECOND));
         drop(store);
         damage_files(&path, damage);
         let store = open(&path);
@@ -137,12 +137,12 @@ fn damage_costs_the_history_and_nothing_else() {
         assert_eq!(store.revision(), 1000);
         fill(&store, 1010);
         assert_eq!(value_at(&store, 1005).unwrap(), "1005");
-        assert!(store.settled(SECOND));
+        assert!(store.wait_for_history(SECOND));
         assert_eq!(value_at(&store, 1005).unwrap(), "1005");
     }
 }
 
-/// Makes files short, or of other bytes, or both in turn.
+/// Corrupts every file. `how` selects emptying, overwriting with garbage, or truncating.
 fn damage_files(dir: &Path, how: u64) {
     for entry in std::fs::read_dir(dir).unwrap().map(Result::unwrap) {
         if entry.file_type().unwrap().is_dir() {
@@ -160,7 +160,7 @@ fn damage_files(dir: &Path, how: u64) {
 }
 
 #[tokio::test]
-async fn without_a_usable_folder_only_old_revisions_are_missing() {
+async fn unusable_history_directory_loses_only_old_revisions() {
     let dir = tempfile::tempdir().unwrap();
     let blocked = dir.path().join("file");
     std::fs::write(&blocked, "not a folder").unwrap();
@@ -174,18 +174,18 @@ async fn without_a_usable_folder_only_old_revisions_are_missing() {
             value_at(&store, 19),
             Err(StoreError::Compacted { compacted: 20, .. })
         ));
-        // What the ring still has can be watched.
+        // Events that are still in the ring can be watched.
         assert_eq!(watched_from(&store, 17).await.unwrap(), [18, 19, 20]);
         apply(&store, 20, &StoreCommand::Compact { revision: 10 });
-        assert!(store.settled(SECOND));
+        assert!(store.wait_for_history(SECOND));
     }
 }
 
 #[test]
-fn compaction_gives_disk_space_back() {
+fn compaction_reclaims_disk_space() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
-    // Bytes that don't compress.
+    // Incompressible data.
     let noise: String = (0..3000u32)
         .map(|i| char::from(b'!' + (i.wrapping_mul(2_654_435_761) >> 26) as u8))
         .collect();
@@ -197,10 +197,10 @@ fn compaction_gives_disk_space_back() {
             &format!("{}{index}", &noise[(index % 97) as usize..]),
         );
     }
-    assert!(store.settled(SECOND));
+    assert!(store.wait_for_history(SECOND));
     apply(&store, 4001, &StoreCommand::Compact { revision: 3990 });
-    assert!(store.settled(SECOND));
-    // Of 12 MB written, 50 versions at most and 11 events of 3 kB are left.
+    assert!(store.wait_for_history(SECOND));
+    // Of the 12 MB written, at most 50 versions and 11 events of 3 kB each remain.
     let left = store.stats().history_bytes;
     assert!(left < 400_000, "{left} bytes are left");
     let read = store.range(&RangeRequest::new(KeyRange::all()).at(3990)).unwrap();
@@ -213,7 +213,7 @@ fn compaction_gives_disk_space_back() {
 }
 
 #[test]
-fn an_image_with_leases_restores_whole() {
+fn snapshot_restores_leases_and_their_keys() {
     let store = Store::open(StoreOptions::default());
     apply(&store, 1, &StoreCommand::LeaseGrant { id: 5, ttl_s: 30 });
     let leased = Op::Put {
@@ -232,13 +232,13 @@ fn an_image_with_leases_restores_whole() {
         }),
     );
     apply(&store, 3, &StoreCommand::LeaseKeepAlive { id: 5 });
-    let bytes = image(&store);
+    let bytes = snapshot_bytes(&store);
     let other = Store::open(StoreOptions::default());
-    // The reader takes the image and leaves what follows.
+    // The restore consumes the snapshot and no bytes after it.
     let mut stream = std::io::Cursor::new([&bytes[..], b"more"].concat());
     other.restore(3, &mut stream).unwrap();
     assert_eq!(stream.position(), bytes.len() as u64);
-    // Their ages are each replica's own.
+    // Lease ages are local to each replica, so they are not compared.
     let leases = |store: &Store| {
         Vec::from_iter(
             store
@@ -260,11 +260,11 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_damaged_image_is_refused_and_changes_nothing(at in any::<prop::sample::Index>(), bit in 0..8u8, cut in any::<bool>()) {
+    fn corrupt_snapshot_is_rejected_and_changes_nothing(at in any::<prop::sample::Index>(), bit in 0..8u8, cut in any::<bool>()) {
         let source = Store::open(StoreOptions::default());
         fill(&source, 5);
         put(&source, 5, "b", "x");
-        let mut bytes = image(&source);
+        let mut bytes = snapshot_bytes(&source);
         let at = at.index(bytes.len());
         if cut { bytes.truncate(at) } else { bytes[at] ^= 1 << bit }
         let store = Store::open(StoreOptions::default());
@@ -275,7 +275,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_in_the_log_are_refused(payload in proptest::collection::vec(any::<u8>(), 0..64)) {
+    fn applying_arbitrary_bytes_never_panics(payload in proptest::collection::vec(any::<u8>(), 0..64)) {
         let store = Store::open(StoreOptions::default());
         store.apply(revoada_core::consensus::LogPosition { index: 1, term: 1 }, &payload);
         prop_assert!(store.revision() <= 2);

@@ -1,4 +1,4 @@
-//! Watchers that lag, that are ended, and that share the store with writers and readers.
+//! Watch tests: lagging watchers, compaction, restores, and concurrent readers and writers.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -7,7 +7,7 @@ use std::time::Duration;
 use engenho_store::*;
 use revoada_core::consensus::{Application, LogPosition};
 
-use crate::model::{SECOND, apply, image};
+use crate::model::{SECOND, apply, snapshot_bytes};
 
 fn tiny(dir: &std::path::Path) -> StoreOptions {
     StoreOptions {
@@ -24,7 +24,7 @@ fn put(key: impl Into<bytes::Bytes>, value: impl Into<bytes::Bytes>) -> StoreCom
 }
 
 #[tokio::test]
-async fn a_batch_is_seen_whole_and_after_it_was_applied() {
+async fn watcher_sees_a_batch_of_entries_only_after_it_is_applied() {
     let store = Store::open(StoreOptions::default());
     let mut watcher = store.watch(KeyRange::prefix("/registry/core/pods/"), 1).unwrap();
     for index in 1..=3u64 {
@@ -42,7 +42,7 @@ async fn a_batch_is_seen_whole_and_after_it_was_applied() {
     let batch = watcher.next_within(SECOND).await.unwrap();
     assert_eq!((batch.events.len(), batch.revision), (3, 4));
 
-    // Other resources don't wake it, but it learns how far the store is.
+    // A write to another resource does not wake the watcher, but advances its progress.
     apply(&store, 4, &put("/registry/core/nodes/n", "x"));
     let batch = watcher.next_within(Duration::from_millis(20)).await.unwrap();
     assert_eq!(
@@ -55,7 +55,7 @@ async fn a_batch_is_seen_whole_and_after_it_was_applied() {
 }
 
 #[tokio::test]
-async fn a_waiting_watcher_is_woken() {
+async fn write_wakes_a_waiting_watcher() {
     let store = Store::open(StoreOptions::default());
     for range in [KeyRange::key("k"), KeyRange::all()] {
         let mut watcher = store.watch(range, store.revision()).unwrap();
@@ -69,7 +69,7 @@ async fn a_waiting_watcher_is_woken() {
 }
 
 #[tokio::test]
-async fn a_lagging_watcher_catches_up_from_the_history_or_is_told() {
+async fn lagging_watcher_catches_up_from_history_or_gets_compacted() {
     let dir = tempfile::tempdir().unwrap();
     let store = Store::open(tiny(dir.path()));
     apply(&store, 1, &put("k", "0"));
@@ -101,12 +101,12 @@ async fn a_lagging_watcher_catches_up_from_the_history_or_is_told() {
 }
 
 #[tokio::test]
-async fn a_restored_image_ends_watches_that_it_does_not_cover() {
+async fn snapshot_restore_ends_watches_at_other_revisions() {
     let source = Store::open(StoreOptions::default());
     for index in 1..=9 {
         apply(&source, index, &put("k", "s"));
     }
-    let bytes = image(&source);
+    let bytes = snapshot_bytes(&source);
 
     let store = Store::open(StoreOptions::default());
     apply(&store, 1, &put("k", "1"));
@@ -120,12 +120,12 @@ async fn a_restored_image_ends_watches_that_it_does_not_cover() {
     apply(&store, 10, &put("k", "new"));
     assert_eq!(at.next_within(SECOND).await.unwrap().revision, 11);
 
-    // An older state than a watcher has seen.
+    // Restore a state that is older than the watcher's position.
     store.restore(9, &mut &bytes[..]).unwrap();
     assert_eq!(at.next_within(SECOND).await, Err(WatchError::Compacted { oldest: 10 }));
 }
 
-/// Tokens move from key to key; whatever is read or watched, there is always the same number of them.
+/// Transactions move tokens between keys. Every read and every watch batch must see the same number of tokens.
 #[test]
 fn readers_and_watchers_see_whole_revisions_under_writes() {
     const TOKENS: u64 = 6000;
@@ -191,7 +191,7 @@ fn readers_and_watchers_see_whole_revisions_under_writes() {
         }
         done.store(true, Ordering::Relaxed);
     });
-    assert!(store.settled(SECOND));
+    assert!(store.wait_for_history(SECOND));
     let read = store
         .range(&RangeRequest::new(KeyRange::all()).at(start + MOVES - 300))
         .unwrap();
@@ -246,7 +246,7 @@ fn watch_moves(store: &Arc<Store>, mut watcher: Watcher, range: KeyRange, until:
             Err(WatchError::Compacted { oldest }) => oldest,
             Err(error) => panic!("{error}"),
         };
-        // What it missed is gone: it goes on where it can, as a client does after reading anew.
+        // The missed events were compacted. Resume from the oldest revision, as a client does after a relist.
         next = oldest.max(next - 1) + 1;
         if let Ok(anew) = store.watch(range.clone(), next - 1) {
             watcher = anew;

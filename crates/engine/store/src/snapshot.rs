@@ -1,45 +1,46 @@
-//! The image of the whole state: deterministic bytes, read and written as a stream.
+//! Store snapshots: a deterministic, streamed encoding of the whole state.
 //!
-//! Frames of at most 64 KiB, each after its length (u32); a frame of length 0, then BLAKE3 of all that was in
-//! the frames. Inside: a header, the leases by id, the keys in order. Numbers are big endian.
+//! A snapshot is a sequence of frames of at most 64 KiB, each prefixed with its length (u32), then a frame of length 0
+//! and the BLAKE3 hash of the frames' contents. The contents are a header, the leases in ID order, and the keys in
+//! order. Integers are big-endian.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{Error, ErrorKind, Read, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use revoada_core::consensus::ApplicationImage;
+use revoada_core::consensus::ApplicationSnapshot;
 use tokio::time::Instant;
 
 use crate::command::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use crate::history::{ImageHash, Marker};
-use crate::state::{Lease, State, Stored, Term};
+use crate::history::{SnapshotHash, SnapshotMarker};
+use crate::state::{Lease, LeaseTiming, State, StoredValue};
 
 const MAGIC: &[u8; 8] = b"engstore";
-/// The first had no checkpoints of leases.
+/// Format version. Version 1 has no lease checkpoints.
 const VERSION: u16 = 2;
 const FRAME_BYTES: usize = 64 * 1024;
-/// A spliced revision may make a value longer than a client can.
+/// Maximum size of a stored value. A spliced revision can take a value beyond the limit for clients.
 const STORED_BYTES_MAX: usize = VALUE_BYTES_MAX + 32;
 
-/// A consistent copy of the state; values are shared with it.
-pub(crate) struct Image {
+/// A consistent copy of the state. Values are shared, not copied.
+pub(crate) struct StoreSnapshot {
     revision: u64,
     compacted: u64,
     leases: Vec<(i64, i64, u64, u64)>,
-    kv: Vec<(Bytes, Arc<Stored>)>,
-    marker: Marker,
+    kv: Vec<(Bytes, Arc<StoredValue>)>,
+    marker: SnapshotMarker,
 }
 
-impl Image {
-    pub fn of(state: &State, marker: Marker) -> Self {
+impl StoreSnapshot {
+    pub fn of(state: &State, marker: SnapshotMarker) -> Self {
         Self {
             revision: state.revision,
             compacted: state.compacted,
             leases: state
                 .leases
                 .iter()
-                .map(|(id, Lease { term, .. })| (*id, term.ttl_s, term.renewals, term.checkpoint_ms))
+                .map(|(id, Lease { timing, .. })| (*id, timing.ttl_s, timing.renewals, timing.checkpoint_ms))
                 .collect(),
             kv: state
                 .kv
@@ -50,13 +51,13 @@ impl Image {
         }
     }
 
-    /// The hash that writing would give.
-    pub fn hash(&self) -> ImageHash {
-        // A sink takes everything.
+    /// Returns the hash of the encoded snapshot without writing it.
+    pub fn hash(&self) -> SnapshotHash {
+        // Writing to a sink cannot fail.
         self.write_frames(&mut std::io::sink()).unwrap_or_default()
     }
 
-    fn write_frames(&self, out: &mut dyn Write) -> std::io::Result<ImageHash> {
+    fn write_frames(&self, out: &mut dyn Write) -> std::io::Result<SnapshotHash> {
         let mut frames = FrameWriter::new(out);
         frames.put(MAGIC)?;
         frames.put(&VERSION.to_be_bytes())?;
@@ -77,7 +78,7 @@ impl Image {
     }
 }
 
-impl ApplicationImage for Image {
+impl ApplicationSnapshot for StoreSnapshot {
     fn write(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
         #[cfg(feature = "mutations")]
         if sim_mutation::is("snapshot-forgets") {
@@ -93,7 +94,7 @@ impl ApplicationImage for Image {
     }
 }
 
-fn put_version(out: &mut FrameWriter<'_>, key: &[u8], stored: &Stored) -> std::io::Result<()> {
+fn put_version(out: &mut FrameWriter<'_>, key: &[u8], stored: &StoredValue) -> std::io::Result<()> {
     out.put(&(key.len() as u32).to_be_bytes())?;
     out.put(&(stored.value.len() as u32).to_be_bytes())?;
     for number in [stored.create, stored.modified, stored.version] {
@@ -104,37 +105,39 @@ fn put_version(out: &mut FrameWriter<'_>, key: &[u8], stored: &Stored) -> std::i
     out.put(&stored.value)
 }
 
-/// Reads an image to its end and no further. Gives the state and the hash of the image.
-pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> {
+/// Reads a snapshot, consuming no input beyond its end. Returns the state and the snapshot's hash.
+pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, SnapshotHash)> {
     let mut frames = FrameReader::new(input);
     let mut magic = [0; 10];
     frames.read_exact(&mut magic)?;
     if magic[..8] != MAGIC[..] {
-        return Err(invalid("not an image of a store"));
+        return Err(invalid("not a store snapshot"));
     }
     let version = u16::from_be_bytes([magic[8], magic[9]]);
     if !(1..=VERSION).contains(&version) {
-        return Err(invalid("an image of another version of engenho"));
+        return Err(invalid(
+            "unsupported format version, written by another version of engenho",
+        ));
     }
     let (revision, compacted) = (frames.u64()?, frames.u64()?);
     let (leases_count, kv_count) = (frames.u64()?, frames.u64()?);
     if revision == 0 || compacted > revision {
-        return Err(invalid("its revisions contradict each other"));
+        return Err(invalid("inconsistent revisions in the header"));
     }
     let mut leases = BTreeMap::new();
     for _ in 0..leases_count {
         let (id, ttl_s, renewals) = (frames.i64()?, frames.i64()?, frames.u64()?);
         if id == 0 || leases.last_key_value().is_some_and(|(last, _)| *last >= id) {
-            return Err(invalid("its leases are out of order"));
+            return Err(invalid("leases are out of order"));
         }
-        let term = Term {
+        let timing = LeaseTiming {
             ttl_s,
             renewals,
             checkpoint_ms: if version > 1 { frames.u64()? } else { 0 },
-            learnt: Instant::now(),
+            applied_at: Instant::now(),
         };
         let keys = BTreeSet::new();
-        leases.insert(id, Lease { term, keys });
+        leases.insert(id, Lease { timing, keys });
     }
     let mut state = State {
         kv: BTreeMap::new(),
@@ -144,17 +147,17 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
         bytes: 0,
     };
     // Sorted input lets the map be built in one pass, which is several times faster than inserting.
-    let mut sorted: Vec<(Bytes, Arc<Stored>)> = Vec::new();
+    let mut sorted: Vec<(Bytes, Arc<StoredValue>)> = Vec::new();
     for _ in 0..kv_count {
         let (key, stored) = read_version(&mut frames, revision)?;
         if sorted.last().is_some_and(|(last, _)| *last >= key) {
-            return Err(invalid("its keys are out of order"));
+            return Err(invalid("keys are out of order"));
         }
         if stored.lease != 0 {
             let lease = state
                 .leases
                 .get_mut(&stored.lease)
-                .ok_or_else(|| invalid("a key has an unknown lease"))?;
+                .ok_or_else(|| invalid("a key is attached to an unknown lease"))?;
             lease.keys.insert(key.clone());
         }
         state.bytes += (key.len() + stored.value.len()) as u64;
@@ -164,19 +167,19 @@ pub(crate) fn read(input: &mut dyn Read) -> std::io::Result<(State, ImageHash)> 
     Ok((state, frames.finish()?))
 }
 
-fn read_version(frames: &mut FrameReader<'_>, revision: u64) -> std::io::Result<(Bytes, Stored)> {
+fn read_version(frames: &mut FrameReader<'_>, revision: u64) -> std::io::Result<(Bytes, StoredValue)> {
     let (key_bytes, value_bytes) = (frames.u32()? as usize, frames.u32()? as usize);
     if key_bytes == 0 || key_bytes > KEY_BYTES_MAX || value_bytes > STORED_BYTES_MAX {
-        return Err(invalid("a key or value has an impossible length"));
+        return Err(invalid("invalid key or value length"));
     }
     let (create, modified, version, lease) = (frames.u64()?, frames.u64()?, frames.u64()?, frames.i64()?);
     if create == 0 || create > modified || modified > revision || version == 0 {
-        return Err(invalid("a key's revisions contradict each other"));
+        return Err(invalid("a key has inconsistent revisions"));
     }
     let (key, value) = (frames.take_bytes(key_bytes)?, frames.take_bytes(value_bytes)?);
     Ok((
         key,
-        Stored {
+        StoredValue {
             value,
             create,
             modified,
@@ -187,7 +190,10 @@ fn read_version(frames: &mut FrameReader<'_>, revision: u64) -> std::io::Result<
 }
 
 fn invalid(what: &str) -> Error {
-    Error::new(ErrorKind::InvalidData, format!("the image can't be restored: {what}"))
+    Error::new(
+        ErrorKind::InvalidData,
+        format!("failed to restore the store snapshot: {what}"),
+    )
 }
 
 struct FrameWriter<'a> {
@@ -227,7 +233,7 @@ impl<'a> FrameWriter<'a> {
         Ok(())
     }
 
-    fn finish(mut self) -> std::io::Result<ImageHash> {
+    fn finish(mut self) -> std::io::Result<SnapshotHash> {
         self.flush()?;
         let hash = *self.hasher.finalize().as_bytes();
         self.out.write_all(&0u32.to_be_bytes())?;
@@ -253,7 +259,7 @@ impl<'a> FrameReader<'a> {
         }
     }
 
-    /// Reads the next frame; false at the end.
+    /// Reads the next frame. Returns false after the last one.
     fn advance(&mut self) -> std::io::Result<bool> {
         let mut length = [0; 4];
         self.input.read_exact(&mut length)?;
@@ -284,25 +290,25 @@ impl<'a> FrameReader<'a> {
         Ok(self.u64()?.cast_signed())
     }
 
-    /// Reads so many bytes, with memory for what really comes.
+    /// Reads `length` bytes. The buffer grows as data arrives, so a corrupt length cannot force a large allocation.
     fn take_bytes(&mut self, length: usize) -> std::io::Result<Bytes> {
         let mut bytes = Vec::with_capacity(length.min(FRAME_BYTES));
         self.take(length as u64).read_to_end(&mut bytes)?;
         if bytes.len() < length {
-            return Err(invalid("it ends too early"));
+            return Err(invalid("unexpected end of data"));
         }
         bytes.shrink_to_fit();
         Ok(bytes.into())
     }
 
-    fn finish(mut self) -> std::io::Result<ImageHash> {
+    fn finish(mut self) -> std::io::Result<SnapshotHash> {
         if self.at < self.frame.len() || self.advance()? {
-            return Err(invalid("it has more than it says"));
+            return Err(invalid("unexpected data after the last key"));
         }
         let mut hash = [0; 32];
         self.input.read_exact(&mut hash)?;
         if hash != *self.hasher.finalize().as_bytes() {
-            return Err(invalid("its hash is wrong"));
+            return Err(invalid("hash mismatch"));
         }
         Ok(hash)
     }
@@ -314,7 +320,7 @@ impl Read for FrameReader<'_> {
             return Ok(0);
         }
         if self.at == self.frame.len() && !self.advance()? {
-            return Err(invalid("it ends too early"));
+            return Err(invalid("unexpected end of data"));
         }
         let count = into.len().min(self.frame.len() - self.at);
         into[..count].copy_from_slice(&self.frame[self.at..self.at + count]);

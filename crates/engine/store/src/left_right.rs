@@ -1,8 +1,9 @@
-//! The state twice, so that a reader never waits: Ramalhete and Correia, "Left-Right: A Concurrency Control Technique with
-//! Wait-Free Population Oblivious Reads" (2015).
+//! Left-right double buffer of the state, so that readers never block. See Ramalhete and Correia, "Left-Right: A
+//! Concurrency Control Technique with Wait-Free Population Oblivious Reads" (2015).
 //!
-//! Readers use the front. The writer changes the back, makes it the front, waits for the last readers of the other side and
-//! changes that alike. Between two writes the sides are equal. They share keys and versions; only the trees are there twice.
+//! Readers use the front buffer. The writer modifies the back buffer, swaps the two, waits for the readers of the old
+//! front to finish, and replays its changes there. Between writes the buffers are equal. Keys and values are shared;
+//! only the trees are duplicated.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,20 +13,20 @@ use parking_lot::{Mutex, RwLock, RwLockReadGuard};
 use crate::state::{Change, State};
 
 #[derive(Default)]
-pub(crate) struct Sides {
-    /// The locks count readers. The front's is never asked for by the writer.
-    sides: [RwLock<State>; 2],
+pub(crate) struct LeftRight {
+    /// The locks serve as reader counts. The writer never locks the front buffer.
+    buffers: [RwLock<State>; 2],
     front: AtomicUsize,
     writer: Mutex<()>,
 }
 
-/// The state as the writer has it: with changes that no reader sees yet.
-pub(crate) struct Back<'a> {
+/// The writer's view of the state, including changes that readers cannot see yet.
+pub(crate) struct BackBuffer<'a> {
     state: &'a mut State,
     changes: Vec<Change>,
 }
 
-impl Deref for Back<'_> {
+impl Deref for BackBuffer<'_> {
     type Target = State;
 
     fn deref(&self) -> &State {
@@ -33,21 +34,21 @@ impl Deref for Back<'_> {
     }
 }
 
-impl Back<'_> {
+impl BackBuffer<'_> {
     pub fn change(&mut self, change: Change) {
         self.state.change(change.clone());
         self.changes.push(change);
     }
 }
 
-impl Sides {
-    /// The state after the last write that became visible. Who holds it holds up the writer, and no reader.
+impl LeftRight {
+    /// Returns the state after the last published write. Holding the guard blocks the writer, but no other reader.
     pub fn read(&self) -> RwLockReadGuard<'_, State> {
-        // It goes round only if the sides were exchanged meanwhile.
+        // Retries only if the buffers were swapped concurrently.
         loop {
             let front = self.front.load(Ordering::SeqCst);
-            // A side that has become the back may be ahead of what the next reader is shown.
-            if let Some(state) = self.sides[front].try_read()
+            // A buffer that has become the back may be ahead of the state that the next reader sees.
+            if let Some(state) = self.buffers[front].try_read()
                 && self.front.load(Ordering::SeqCst) == front
             {
                 return state;
@@ -55,32 +56,32 @@ impl Sides {
         }
     }
 
-    /// Readers see all that `work` changes at once, before this returns.
-    pub fn write<T>(&self, work: impl FnOnce(&mut Back<'_>) -> T) -> T {
+    /// Runs `work` and publishes all its changes atomically before returning.
+    pub fn write<T>(&self, work: impl FnOnce(&mut BackBuffer<'_>) -> T) -> T {
         let _writer = self.writer.lock();
         let front = self.front.load(Ordering::SeqCst);
         let (done, changes) = {
-            let mut back = Back {
-                state: &mut self.sides[1 - front].write(),
+            let mut back = BackBuffer {
+                state: &mut self.buffers[1 - front].write(),
                 changes: Vec::new(),
             };
             (work(&mut back), back.changes)
         };
         if !changes.is_empty() {
             self.front.store(1 - front, Ordering::SeqCst);
-            let mut behind = self.sides[front].write();
+            let mut behind = self.buffers[front].write();
             changes.into_iter().for_each(|change| behind.change(change));
         }
         done
     }
 
-    /// Puts another state in place. Gives back what there was, which takes long to drop.
+    /// Replaces the state. Returns the old buffers, which are slow to drop.
     pub fn replace(&self, state: State) -> [State; 2] {
         let _writer = self.writer.lock();
         let (front, copy) = (self.front.load(Ordering::SeqCst), state.clone());
-        let one = std::mem::replace(&mut *self.sides[1 - front].write(), state);
+        let one = std::mem::replace(&mut *self.buffers[1 - front].write(), state);
         self.front.store(1 - front, Ordering::SeqCst);
-        [one, std::mem::replace(&mut *self.sides[front].write(), copy)]
+        [one, std::mem::replace(&mut *self.buffers[front].write(), copy)]
     }
 }
 
@@ -89,10 +90,10 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::state::Stored;
+    use crate::state::StoredValue;
 
     fn put(key: &'static str, revision: u64) -> Change {
-        let stored = Stored {
+        let stored = StoredValue {
             value: "".into(),
             create: 2,
             modified: revision,
@@ -103,35 +104,35 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_waits_neither_for_a_write_nor_for_a_writer_that_waits() {
-        let sides = Sides::default();
-        let slow = sides.read();
+    fn readers_are_not_blocked_by_an_active_or_waiting_writer() {
+        let buffers = LeftRight::default();
+        let slow = buffers.read();
         std::thread::scope(|scope| {
             scope.spawn(|| {
-                sides.write(|back| {
+                buffers.write(|back| {
                     back.change(put("a", 2));
-                    assert_eq!((back.revision, sides.read().revision), (2, 1));
+                    assert_eq!((back.revision, buffers.read().revision), (2, 1));
                 });
             });
-            while sides.read().revision != 2 {
+            while buffers.read().revision != 2 {
                 std::thread::yield_now();
             }
             assert_eq!((slow.revision, slow.kv.len()), (1, 0));
             drop(slow);
         });
-        assert_eq!(sides.sides[0].read().kv, sides.sides[1].read().kv);
+        assert_eq!(buffers.buffers[0].read().kv, buffers.buffers[1].read().kv);
     }
 
     #[test]
-    fn readers_see_whole_writes_and_never_go_back() {
+    fn reads_are_atomic_and_monotonic() {
         const LAST: u64 = 20_000;
-        let sides = Sides::default();
+        let buffers = LeftRight::default();
         std::thread::scope(|scope| {
             for _ in 0..3 {
                 scope.spawn(|| {
                     let mut seen = 1;
                     while seen < LAST {
-                        let state = sides.read();
+                        let state = buffers.read();
                         assert!(state.revision >= seen);
                         assert_eq!(state.kv.len(), if state.revision == 1 { 0 } else { 2 });
                         assert!(state.kv.values().all(|stored| stored.modified == state.revision));
@@ -142,10 +143,10 @@ mod tests {
                 });
             }
             for revision in 2..=LAST {
-                sides.write(|back| ["a", "b"].map(|key| back.change(put(key, revision))));
+                buffers.write(|back| ["a", "b"].map(|key| back.change(put(key, revision))));
                 if revision % 100 == 0 {
-                    let same = sides.read().clone();
-                    sides.replace(same);
+                    let same = buffers.read().clone();
+                    buffers.replace(same);
                 }
             }
         });
