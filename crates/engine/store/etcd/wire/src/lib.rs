@@ -1,26 +1,26 @@
-//! Messages, clients and servers of etcd's API, version 3, generated from `proto/etcd/v3`.
+//! Protobuf messages, gRPC clients and gRPC servers of the etcd v3 API, generated from `proto/etcd/v3`.
 
 mod codec;
 
-/// All of it as a `FileDescriptorSet`, for reflection.
+/// The encoded `FileDescriptorSet` of the API, for gRPC reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Versions of keys, and their changes.
+/// MVCC key-value pairs and events.
 pub mod mvccpb {
     tonic::include_proto!("mvccpb");
 }
 
-/// Keys, watches, leases, members, maintenance.
+/// The KV, Watch, Lease, Cluster, Maintenance and Auth services.
 pub mod etcdserverpb {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// Locks.
+/// The Lock service.
 pub mod v3lockpb {
     tonic::include_proto!("v3lockpb");
 }
 
-/// Elections.
+/// The Election service.
 pub mod v3electionpb {
     tonic::include_proto!("v3electionpb");
 }
