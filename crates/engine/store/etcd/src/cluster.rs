@@ -1,62 +1,62 @@
-//! The services Cluster and Auth: who has a replica, and that nobody has a password.
+//! etcd's Cluster and Auth services: the member list, and an auth status that is always disabled.
 
 use revoada_core::{ClusterId, MemberId};
 use tonic::{Request, Response};
 
 use crate::replica::Replica;
-use crate::{Answer, pb};
+use crate::{RpcResult, pb};
 
 /// A member that has a replica.
 #[derive(Debug, Clone)]
 pub struct ClusterMember {
-    /// Its key. Clients see the first eight bytes.
+    /// Member ID. etcd clients see its first eight bytes.
     pub id: MemberId,
-    /// Its name.
+    /// Member name.
     pub name: String,
-    /// Where other members reach it.
+    /// URLs at which other members reach this member.
     pub peer_urls: Vec<String>,
-    /// Where clients do, if they can over the network.
+    /// URLs for etcd clients. Empty if the member does not serve them over the network.
     pub client_urls: Vec<String>,
-    /// Whether it votes; else it is what etcd calls a learner.
+    /// True for a voter. Other members are reported as learners.
     pub votes: bool,
 }
 
-/// What the service asks about the cluster around it.
+/// Cluster membership and leadership transfer, as the etcd services need them.
 #[async_trait::async_trait]
 pub trait Cluster: Send + Sync + 'static {
-    /// The cluster's id.
+    /// Returns the cluster ID.
     fn id(&self) -> ClusterId;
 
-    /// This member's.
+    /// Returns this member's ID.
     fn me(&self) -> MemberId;
 
-    /// All that have a replica.
+    /// Returns all members that have a replica.
     fn members(&self) -> Vec<ClusterMember>;
 
-    /// Has this member, which leads, hand over to a voter. The error is for people.
+    /// Transfers leadership from this member to the voter `to`. The error is a human-readable message.
     async fn move_leader(&self, to: MemberId) -> Result<(), String>;
 }
 
-/// An id in etcd's 64 bits. In hexadecimal digits it begins as `engenho status` shows it.
-pub(crate) fn short(id: &[u8; 32]) -> u64 {
+/// Truncates an ID to etcd's 64 bits. In hexadecimal, the result starts like the ID in `engenho status`.
+pub(crate) fn truncate_id(id: &[u8; 32]) -> u64 {
     u64::from_be_bytes(std::array::from_fn(|at| id[at]))
 }
 
 impl Replica {
-    /// This member's id for clients.
+    /// Returns this member's etcd member ID.
     pub fn id(&self) -> u64 {
-        short(self.cluster.me().as_bytes())
+        truncate_id(self.cluster.me().as_bytes())
     }
 }
 
 #[tonic::async_trait]
 impl pb::cluster_server::Cluster for Replica {
-    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> Answer<pb::MemberListResponse> {
+    async fn member_list(&self, request: Request<pb::MemberListRequest>) -> RpcResult<pb::MemberListResponse> {
         if request.get_ref().linearizable {
             self.linearize().await?;
         }
         let members = self.cluster.members().into_iter().map(|member| pb::Member {
-            id: short(member.id.as_bytes()),
+            id: truncate_id(member.id.as_bytes()),
             name: member.name,
             peer_urls: member.peer_urls,
             client_urls: member.client_urls,
@@ -71,11 +71,11 @@ impl pb::cluster_server::Cluster for Replica {
 
 #[tonic::async_trait]
 impl pb::auth_server::Auth for Replica {
-    async fn auth_disable(&self, _: Request<pb::AuthDisableRequest>) -> Answer<pb::AuthDisableResponse> {
+    async fn auth_disable(&self, _: Request<pb::AuthDisableRequest>) -> RpcResult<pb::AuthDisableResponse> {
         Ok(Response::new(pb::AuthDisableResponse { header: self.header() }))
     }
 
-    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> Answer<pb::AuthStatusResponse> {
+    async fn auth_status(&self, _: Request<pb::AuthStatusRequest>) -> RpcResult<pb::AuthStatusResponse> {
         Ok(Response::new(pb::AuthStatusResponse {
             header: self.header(),
             enabled: false,
@@ -83,14 +83,14 @@ impl pb::auth_server::Auth for Replica {
         }))
     }
 
-    async fn user_list(&self, _: Request<pb::AuthUserListRequest>) -> Answer<pb::AuthUserListResponse> {
+    async fn user_list(&self, _: Request<pb::AuthUserListRequest>) -> RpcResult<pb::AuthUserListResponse> {
         Ok(Response::new(pb::AuthUserListResponse {
             header: self.header(),
             users: Vec::new(),
         }))
     }
 
-    async fn role_list(&self, _: Request<pb::AuthRoleListRequest>) -> Answer<pb::AuthRoleListResponse> {
+    async fn role_list(&self, _: Request<pb::AuthRoleListRequest>) -> RpcResult<pb::AuthRoleListResponse> {
         Ok(Response::new(pb::AuthRoleListResponse {
             header: self.header(),
             roles: Vec::new(),

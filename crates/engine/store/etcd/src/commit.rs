@@ -1,7 +1,7 @@
-//! Group commit: transactions that wait while others are on their way share the next entry of the log.
+//! Group commit: transactions that arrive while earlier ones are in flight share the next Raft log entry.
 //!
-//! A lone writer waits for nobody. Among many, one proposal, one message to each follower and one row in the table of
-//! retries serve hundreds.
+//! A single writer is not delayed. Under load, hundreds of transactions share one proposal, one message to each
+//! follower, and one row in the deduplication table.
 
 use engenho_store::{NestedTxn, Op, StoreCommand, StoreResponse, TxnResponse};
 use futures_util::StreamExt;
@@ -11,30 +11,30 @@ use tonic::Status;
 use crate::replica::{DEADLINE, Replica};
 use crate::status;
 
-/// Entries on their way at once: while one is written, the next is sent.
+/// Maximum number of log entries in flight. The second is sent while the first is being written.
 const ENTRIES_MAX: usize = 2;
-/// An entry takes no further transaction once it has so many, or so many bytes.
+/// Number of transactions, and of bytes, at which a log entry is full.
 const ENTRY_TXNS: usize = 512;
 const ENTRY_BYTES: usize = 256 * 1024;
-/// Most transactions that wait, and most bytes of them.
+/// Maximum number of queued transactions, and their maximum total size.
 const WAITING_MAX: usize = 32_768;
 const WAITING_BYTES_MAX: usize = 512 << 20;
 
-pub(crate) struct Write {
+pub(crate) struct QueuedWrite {
     txn: NestedTxn,
     bytes: usize,
-    answer: oneshot::Sender<Result<TxnResponse, Status>>,
+    reply: oneshot::Sender<Result<TxnResponse, Status>>,
 }
 
-/// Where writes wait.
-pub(crate) struct Queue {
-    writes: mpsc::Sender<Write>,
+/// Queue of writes that have not been proposed yet.
+pub(crate) struct CommitQueue {
+    writes: mpsc::Sender<QueuedWrite>,
     bytes: Semaphore,
 }
 
-impl Queue {
-    /// The queue, and its other end for [`Replica::commit_all`].
-    pub fn new() -> (Self, mpsc::Receiver<Write>) {
+impl CommitQueue {
+    /// Creates the queue, and the receiver to pass to [`Replica::commit_all`].
+    pub fn new() -> (Self, mpsc::Receiver<QueuedWrite>) {
         let (writes, waiting) = mpsc::channel(WAITING_MAX);
         (
             Self {
@@ -45,32 +45,32 @@ impl Queue {
         )
     }
 
-    /// Commits a transaction of about `bytes`.
+    /// Commits a transaction whose approximate size is `bytes`.
     pub async fn commit(&self, txn: NestedTxn, bytes: usize) -> Result<TxnResponse, Status> {
-        let room = self.bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
-        room.map_err(|_| status::TOO_MANY_REQUESTS)?.forget();
-        let (answer, answered) = oneshot::channel();
-        if let Err(refused) = self.writes.try_send(Write { txn, bytes, answer }) {
+        let budget = self.bytes.try_acquire_many(u32::try_from(bytes).unwrap_or(u32::MAX));
+        budget.map_err(|_| status::TOO_MANY_REQUESTS)?.forget();
+        let (reply, receiver) = oneshot::channel();
+        if let Err(refused) = self.writes.try_send(QueuedWrite { txn, bytes, reply }) {
             self.bytes.add_permits(bytes);
             return Err(Status::from(match refused {
                 mpsc::error::TrySendError::Full(_) => status::TOO_MANY_REQUESTS,
                 mpsc::error::TrySendError::Closed(_) => status::STOPPED,
             }));
         }
-        let answered = tokio::time::timeout(DEADLINE, answered)
+        let receiver = tokio::time::timeout(DEADLINE, receiver)
             .await
             .map_err(|_| status::TIMEOUT)?;
-        answered.map_err(|_| status::STOPPED)?
+        receiver.map_err(|_| status::STOPPED)?
     }
 }
 
 impl Replica {
-    /// Commits what waits, until it is dropped.
-    pub async fn commit_all(self, waiting: mpsc::Receiver<Write>) {
-        let room = &self.queue.bytes;
+    /// Commits queued writes until the future is dropped.
+    pub async fn commit_all(self, waiting: mpsc::Receiver<QueuedWrite>) {
+        let budget = &self.queue.bytes;
         let entries = futures_util::stream::unfold(waiting, |mut waiting| async move {
             let first = waiting.recv().await?;
-            // Calls that have arrived with it are still being read.
+            // Yield so that requests that arrived together with this one can join the batch.
             tokio::task::yield_now().await;
             let (mut bytes, mut writes) = (first.bytes, vec![first]);
             while bytes < ENTRY_BYTES
@@ -80,7 +80,7 @@ impl Replica {
                 bytes += next.bytes;
                 writes.push(next);
             }
-            room.add_permits(bytes);
+            budget.add_permits(bytes);
             Some((writes, waiting))
         });
         entries
@@ -88,9 +88,9 @@ impl Replica {
             .await;
     }
 
-    async fn commit_entry(&self, mut writes: Vec<Write>) {
-        writes.retain(|write| !write.answer.is_closed());
-        let grows = |write: &Write| {
+    async fn commit_entry(&self, mut writes: Vec<QueuedWrite>) {
+        writes.retain(|write| !write.reply.is_closed());
+        let grows = |write: &QueuedWrite| {
             write
                 .txn
                 .ops()
@@ -105,20 +105,20 @@ impl Replica {
             && let Err(refusal) = self.check_quota(growth as u64).await
         {
             for write in writes.extract_if(.., |write| grows(write)) {
-                let _ = write.answer.send(Err(refusal.clone()));
+                let _ = write.reply.send(Err(refusal.clone()));
             }
         }
         if writes.is_empty() {
             return;
         }
-        let (txns, answers): (Vec<_>, Vec<_>) = writes.into_iter().map(|write| (write.txn, write.answer)).unzip();
+        let (txns, replies): (Vec<_>, Vec<_>) = writes.into_iter().map(|write| (write.txn, write.reply)).unzip();
         let results = self
             .propose_batch(txns)
             .await
-            .unwrap_or_else(|failure| vec![Err(failure); answers.len()]);
-        for (answer, result) in answers.into_iter().zip(results) {
-            // Its client may have left.
-            let _ = answer.send(result);
+            .unwrap_or_else(|failure| vec![Err(failure); replies.len()]);
+        for (reply, result) in replies.into_iter().zip(results) {
+            // The client may have disconnected.
+            let _ = reply.send(result);
         }
     }
 

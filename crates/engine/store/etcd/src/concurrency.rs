@@ -1,7 +1,8 @@
-//! The services Lock and Election.
+//! etcd's Lock and Election services.
 //!
-//! Both are a queue: each contender has the key `NAME/LEASE`, and it is the turn of the one that was created first. These
-//! are the keys that etcd's client library makes, so those who use the service and those who do it themselves take turns.
+//! Both are a queue: each contender creates the key `NAME/LEASE`, and the key with the lowest create revision wins.
+//! etcd's client-side `concurrency` package uses the same keys, so its users and the users of these services exclude
+//! each other.
 
 use bytes::Bytes;
 use engenho_etcd_wire::{mvccpb, v3electionpb as election, v3lockpb as lock};
@@ -12,9 +13,9 @@ use tonic::{Request, Response, Status};
 use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::request_op::Request as Step;
 use crate::replica::Replica;
-use crate::{Answer, Answers, pb, request, status};
+use crate::{RpcResult, RpcStream, pb, request, status};
 
-/// Time to live of the lease of a contender that names none, seconds.
+/// TTL, in seconds, of the lease that is granted to a contender without one.
 const SESSION_TTL_S: i64 = 60;
 
 fn queue_of(name: &[u8]) -> KeyRange {
@@ -41,25 +42,25 @@ fn revision_of(header: Option<pb::ResponseHeader>) -> u64 {
     header.map_or(0, |header| header.revision.cast_unsigned())
 }
 
-/// A place in a queue, which is given up if its client leaves before its turn.
-struct Place(Option<(Replica, election::LeaderKey)>);
+/// Guard that deletes a contender's key if its client disconnects before acquiring the lock or leadership.
+struct ContenderGuard(Option<(Replica, election::LeaderKey)>);
 
-impl Drop for Place {
+impl Drop for ContenderGuard {
     fn drop(&mut self) {
-        if let (Some((replica, place)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
-            // One write with a deadline. If it fails, the key goes with its lease.
-            runtime.spawn(async move { replica.if_held(&place, delete(place.key.clone())).await });
+        if let (Some((replica, contender)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
+            // One attempt, with a timeout. If it fails, the key is deleted when its lease expires.
+            runtime.spawn(async move { replica.if_held(&contender, delete(contender.key.clone())).await });
         }
     }
 }
 
 impl Replica {
-    /// Does `step` if the key still is the one that was created then.
-    async fn if_held(&self, place: &election::LeaderKey, step: Step) -> Result<pb::TxnResponse, Status> {
+    /// Runs `step` if the contender's key still has its original create revision.
+    async fn if_held(&self, contender: &election::LeaderKey, step: Step) -> Result<pb::TxnResponse, Status> {
         let compare = vec![pb::Compare {
-            key: place.key.clone(),
+            key: contender.key.clone(),
             target: pb::compare::CompareTarget::Create.into(),
-            target_union: Some(pb::compare::TargetUnion::CreateRevision(place.rev)),
+            target_union: Some(pb::compare::TargetUnion::CreateRevision(contender.rev)),
             ..Default::default()
         }];
         self.transact(&pb::TxnRequest {
@@ -69,7 +70,7 @@ impl Replica {
         .await
     }
 
-    /// The first two of a queue in that order, among those that were created up to a revision (0: all).
+    /// Returns the first two contenders in `order` of create revision, up to `max_create_revision` (0 for no limit).
     async fn contenders(
         &self,
         name: &[u8],
@@ -92,12 +93,12 @@ impl Replica {
     /// Waits until `range` may have changed after `revision`.
     async fn changed(&self, range: KeyRange, revision: u64) {
         if let Ok(mut watcher) = self.store().watch(range, revision) {
-            // Events that are gone are a reason to look again, too.
+            // A compaction error also makes the caller check again.
             let _ = watcher.next().await;
         }
     }
 
-    /// Joins a queue and waits for the turn.
+    /// Joins a queue and waits until this contender is first.
     async fn contend(&self, name: Bytes, lease: i64, value: Bytes) -> Result<election::CampaignResponse, Status> {
         let expired = || Status::unknown("mutex: session is expired");
         let lease = if lease == 0 {
@@ -106,7 +107,7 @@ impl Replica {
             lease
         };
         let key = Bytes::from([&name, format!("/{lease:x}").as_bytes()].concat());
-        // A task, so that there is a place to give up however early the client leaves.
+        // Create the key in a task, so that the guard exists however early the client disconnects.
         let (replica, own) = (
             self.clone(),
             election::LeaderKey {
@@ -125,16 +126,16 @@ impl Replica {
                 .create_revision
                 .cast_signed();
             let own = election::LeaderKey { rev, ..own };
-            Ok::<_, Status>((Place(Some((replica, own.clone()))), own))
+            Ok::<_, Status>((ContenderGuard(Some((replica, own.clone()))), own))
         });
-        let (mut place, own) = joining.await.map_err(|_| status::STOPPED)??;
+        let (mut contender, own) = joining.await.map_err(|_| status::STOPPED)??;
         loop {
             let queue = self.contenders(&own.name, SortOrder::Descend, own.rev).await?;
             if queue.kvs.first().is_none_or(|last| last.key != own.key) {
                 return Err(expired());
             }
             let Some(ahead) = queue.kvs.get(1) else {
-                place.0 = None;
+                contender.0 = None;
                 return Ok(election::CampaignResponse {
                     header: queue.header,
                     leader: Some(own),
@@ -148,8 +149,9 @@ impl Replica {
         }
     }
 
-    /// What the leader after `last` proclaims: the same one's next value, or the first of the next.
-    async fn proclaimed(
+    /// Waits for the next leader value after `last`: the same leader's next proclamation, or the next leader's first
+    /// value.
+    async fn next_proclamation(
         &self,
         name: &[u8],
         last: Option<&mvccpb::KeyValue>,
@@ -189,16 +191,16 @@ impl Replica {
 
 #[tonic::async_trait]
 impl lock::lock_server::Lock for Replica {
-    async fn lock(&self, request: Request<lock::LockRequest>) -> Answer<lock::LockResponse> {
-        let asked = request.into_inner();
-        let won = self.contend(asked.name, asked.lease, Bytes::new()).await?;
+    async fn lock(&self, request: Request<lock::LockRequest>) -> RpcResult<lock::LockResponse> {
+        let req = request.into_inner();
+        let won = self.contend(req.name, req.lease, Bytes::new()).await?;
         Ok(Response::new(lock::LockResponse {
             header: won.header,
             key: won.leader.unwrap_or_default().key,
         }))
     }
 
-    async fn unlock(&self, request: Request<lock::UnlockRequest>) -> Answer<lock::UnlockResponse> {
+    async fn unlock(&self, request: Request<lock::UnlockRequest>) -> RpcResult<lock::UnlockResponse> {
         let (header, _) = self.step(delete(request.into_inner().key)).await?;
         Ok(Response::new(lock::UnlockResponse { header }))
     }
@@ -210,20 +212,18 @@ fn named(leader: Option<election::LeaderKey>) -> Result<election::LeaderKey, Sta
 
 #[tonic::async_trait]
 impl election::election_server::Election for Replica {
-    type ObserveStream = Answers<election::LeaderResponse>;
+    type ObserveStream = RpcStream<election::LeaderResponse>;
 
-    async fn campaign(&self, request: Request<election::CampaignRequest>) -> Answer<election::CampaignResponse> {
-        let asked = request.into_inner();
-        self.contend(asked.name, asked.lease, asked.value)
-            .await
-            .map(Response::new)
+    async fn campaign(&self, request: Request<election::CampaignRequest>) -> RpcResult<election::CampaignResponse> {
+        let req = request.into_inner();
+        self.contend(req.name, req.lease, req.value).await.map(Response::new)
     }
 
-    async fn proclaim(&self, request: Request<election::ProclaimRequest>) -> Answer<election::ProclaimResponse> {
-        let asked = request.into_inner();
-        let leader = named(asked.leader)?;
+    async fn proclaim(&self, request: Request<election::ProclaimRequest>) -> RpcResult<election::ProclaimResponse> {
+        let req = request.into_inner();
+        let leader = named(req.leader)?;
         let done = self
-            .if_held(&leader, put(leader.key.clone(), asked.value, leader.lease))
+            .if_held(&leader, put(leader.key.clone(), req.value, leader.lease))
             .await?;
         if !done.succeeded {
             return Err(Status::unknown("election: not leader"));
@@ -231,7 +231,7 @@ impl election::election_server::Election for Replica {
         Ok(Response::new(election::ProclaimResponse { header: done.header }))
     }
 
-    async fn leader(&self, request: Request<election::LeaderRequest>) -> Answer<election::LeaderResponse> {
+    async fn leader(&self, request: Request<election::LeaderRequest>) -> RpcResult<election::LeaderResponse> {
         let queue = self.contenders(&request.get_ref().name, SortOrder::Ascend, 0).await?;
         let first = queue
             .kvs
@@ -244,16 +244,16 @@ impl election::election_server::Election for Replica {
         }))
     }
 
-    async fn observe(&self, request: Request<election::LeaderRequest>) -> Answer<Self::ObserveStream> {
+    async fn observe(&self, request: Request<election::LeaderRequest>) -> RpcResult<Self::ObserveStream> {
         let begun = (self.clone(), request.into_inner().name, None);
-        let answers = futures_util::stream::try_unfold(begun, |(replica, name, last)| async move {
-            let next = replica.proclaimed(&name, last.as_ref()).await?;
+        let responses = futures_util::stream::try_unfold(begun, |(replica, name, last)| async move {
+            let next = replica.next_proclamation(&name, last.as_ref()).await?;
             Ok(Some((next.clone(), (replica, name, next.kv))))
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 
-    async fn resign(&self, request: Request<election::ResignRequest>) -> Answer<election::ResignResponse> {
+    async fn resign(&self, request: Request<election::ResignRequest>) -> RpcResult<election::ResignResponse> {
         let leader = named(request.into_inner().leader)?;
         let done = self.if_held(&leader, delete(leader.key.clone())).await?;
         Ok(Response::new(election::ResignResponse { header: done.header }))

@@ -1,6 +1,6 @@
-//! The service KV: ranges, writes, transactions, compaction.
+//! etcd's KV service: Range, Put, DeleteRange, Txn and Compact.
 
-use engenho_store::{ANSWER_BYTES_MAX, Op, OpResult, RangeRequest, Store, StoreCommand, StoreError, TxnResponse};
+use engenho_store::{Op, OpResult, RESPONSE_BYTES_MAX, RangeRequest, Store, StoreCommand, StoreError, TxnResponse};
 use prost::Message;
 use tonic::Status;
 use tonic::body::Body;
@@ -8,37 +8,39 @@ use tonic::body::Body;
 use crate::pb::request_op::Request as Step;
 use crate::pb::response_op::Response as Done;
 use crate::replica::Replica;
-use crate::unary::{self, Answering};
+use crate::unary::{self, ResponseFuture};
 use crate::{pb, request, response, status};
 
-/// Most bytes of a request that writes; etcd's default.
+/// Maximum size of a write request; the default of etcd's `--max-request-bytes`.
 pub(crate) const REQUEST_BYTES_MAX: usize = 3 * 512 * 1024;
 
-/// Whether a read is one look into memory.
-fn is_short(read: &RangeRequest) -> bool {
+/// Returns true if a read is a single in-memory lookup.
+fn is_point_read(read: &RangeRequest) -> bool {
     read.revision.is_none() && read.range.single().is_some()
 }
 
-/// Whether it reads, and all its reads may be stale.
-fn is_serializable(asked: &pb::TxnRequest) -> bool {
-    let mut ops = asked.success.iter().chain(&asked.failure).peekable();
+/// Returns true if a transaction has operations and all of them are serializable (possibly stale) reads.
+fn is_serializable(req: &pb::TxnRequest) -> bool {
+    let mut ops = req.success.iter().chain(&req.failure).peekable();
     ops.peek().is_some() && ops.all(|op| matches!(&op.request, Some(Step::RequestRange(range)) if range.serializable))
 }
 
-/// Reads the older revisions that a transaction asked for.
+/// Runs a transaction's deferred reads at older revisions.
 fn complete(store: &Store, mut done: TxnResponse) -> Result<TxnResponse, Status> {
-    let (wrote, mut room) = (done.results.iter().any(response::wrote), ANSWER_BYTES_MAX);
+    let (wrote, mut budget) = (done.results.iter().any(response::wrote), RESPONSE_BYTES_MAX);
     let failed = |error: StoreError| match wrote {
-        // None of etcd's errors: clients take those for a transaction that did nothing.
-        true => Status::data_loss(format!("engenho: the transaction was done, but {error}")),
+        // Avoid etcd's own errors here, because clients would assume that the transaction had no effect.
+        true => Status::data_loss(format!(
+            "engenho: the transaction was committed, but one of its reads failed: {error}"
+        )),
         false => status::of_store(error),
     };
     for result in &mut done.results {
         if let OpResult::Deferred(read) = result {
             *result = OpResult::Range(store.range(read).map_err(failed)?);
-            room = room.checked_sub(result.bytes()).ok_or_else(|| {
+            budget = budget.checked_sub(result.bytes()).ok_or_else(|| {
                 failed(StoreError::AnswerTooLarge {
-                    bytes_max: ANSWER_BYTES_MAX,
+                    bytes_max: RESPONSE_BYTES_MAX,
                 })
             })?;
         }
@@ -47,41 +49,41 @@ fn complete(store: &Store, mut done: TxnResponse) -> Result<TxnResponse, Status>
 }
 
 impl Replica {
-    pub async fn read(&self, asked: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
-        let read = request::range(&asked)?;
-        if !asked.serializable {
+    pub async fn read(&self, req: pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
+        let read = request::range(&req)?;
+        if !req.serializable {
             self.linearize().await?;
         }
-        let is_short = is_short(&read);
+        let is_point_read = is_point_read(&read);
         let work = move |store: &Store| {
             let found = store.range(&read).map_err(status::of_store)?;
-            // The header says where the store is, whichever revision was read.
+            // The header has the store's current revision, whichever revision was read.
             let revision = if read.revision.is_some() {
                 store.revision()
             } else {
                 found.revision
             };
-            Ok((revision, response::range(&asked, found, None)))
+            Ok((revision, response::range(&req, found, None)))
         };
-        let (revision, answer) = if is_short {
+        let (revision, reply) = if is_point_read {
             work(self.store())
         } else {
             self.blocking(work).await
         }?;
         Ok(pb::RangeResponse {
             header: self.header_at(revision),
-            ..answer
+            ..reply
         })
     }
 
-    pub async fn transact(&self, asked: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
-        let txn = request::txn(asked, self.options.registry_writes)?;
-        let bytes = asked.encoded_len();
+    pub async fn transact(&self, req: &pb::TxnRequest) -> Result<pb::TxnResponse, Status> {
+        let txn = request::txn(req, self.options.registry_writes)?;
+        let bytes = req.encoded_len();
         if bytes > REQUEST_BYTES_MAX {
             return Err(status::TOO_LARGE.into());
         }
         let mut done = if txn.ops().all(|op| matches!(op, Op::Range(_) | Op::Txn(_))) {
-            if !is_serializable(asked) {
+            if !is_serializable(req) {
                 self.linearize().await?;
             }
             self.blocking(move |store| store.evaluate(&txn).map_err(status::of_store))
@@ -97,19 +99,19 @@ impl Replica {
             done = self.blocking(move |store| complete(store, done)).await?;
         }
         let header = self.header_at(done.revision);
-        response::txn(asked, done, header)
+        response::txn(req, done, header)
     }
 
-    /// Does one step by itself.
+    /// Runs a single operation as a transaction.
     pub async fn step(&self, step: Step) -> Result<(Option<pb::ResponseHeader>, Option<Done>), Status> {
         let mut done = self.transact(&request::single(step)).await?;
         Ok((done.header, done.responses.pop().and_then(|op| op.response)))
     }
 
-    /// Not by [`Replica::step`]: this keeps far less while it waits.
-    fn put(self, asked: pb::PutRequest) -> impl Future<Output = Result<pb::PutResponse, Status>> {
-        let bytes = asked.encoded_len();
-        let txn = request::put(asked, self.options.registry_writes);
+    /// Handles a Put. Avoids [`Replica::step`], so that the future holds far less memory while it waits.
+    fn put(self, req: pb::PutRequest) -> impl Future<Output = Result<pb::PutResponse, Status>> {
+        let bytes = req.encoded_len();
+        let txn = request::put(req, self.options.registry_writes);
         async move {
             let txn = txn?;
             if bytes > REQUEST_BYTES_MAX {
@@ -126,31 +128,31 @@ impl Replica {
         }
     }
 
-    async fn delete_range(self, asked: pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, Status> {
-        match self.step(Step::RequestDeleteRange(asked)).await? {
+    async fn delete_range(self, req: pb::DeleteRangeRequest) -> Result<pb::DeleteRangeResponse, Status> {
+        match self.step(Step::RequestDeleteRange(req)).await? {
             (header, Some(Done::ResponseDeleteRange(done))) => Ok(pb::DeleteRangeResponse { header, ..done }),
             _ => Err(status::mismatch()),
         }
     }
 
-    async fn compact(self, asked: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
-        let revision = request::revision(asked.revision).ok_or(status::COMPACTED)?;
+    async fn compact(self, req: pb::CompactionRequest) -> Result<pb::CompactionResponse, Status> {
+        let revision = request::revision(req.revision).ok_or(status::COMPACTED)?;
         self.propose(StoreCommand::Compact { revision }).await?;
         self.linearize().await?;
-        if asked.physical {
-            self.tidied().await?;
+        if req.physical {
+            self.wait_for_compaction().await?;
         }
         Ok(pb::CompactionResponse { header: self.header() })
     }
 
-    /// Answers a method of the service, if there is one of that name.
-    pub fn kv(self, method: &str, body: Body) -> Option<Answering> {
+    /// Dispatches a KV method. Returns `None` for an unknown method.
+    pub fn kv(self, method: &str, body: Body) -> Option<ResponseFuture> {
         Some(match method {
-            "Range" => unary::call(body, |asked| async move { self.read(asked).await }),
-            "Put" => unary::call(body, |asked| self.put(asked)),
-            "DeleteRange" => unary::call(body, |asked| self.delete_range(asked)),
-            "Txn" => unary::call(body, |asked| async move { self.transact(&asked).await }),
-            "Compact" => unary::call(body, |asked| self.compact(asked)),
+            "Range" => unary::call(body, |req| async move { self.read(req).await }),
+            "Put" => unary::call(body, |req| self.put(req)),
+            "DeleteRange" => unary::call(body, |req| self.delete_range(req)),
+            "Txn" => unary::call(body, |req| async move { self.transact(&req).await }),
+            "Compact" => unary::call(body, |req| self.compact(req)),
             _ => return None,
         })
     }

@@ -1,15 +1,15 @@
-//! The service Lease. Keep-alives go through the log, so every replica knows what is left of a lease.
+//! etcd's Lease service. Keep-alives go through the Raft log, so every replica can report a lease's remaining TTL.
 
 use engenho_store::{StoreCommand, StoreResponse};
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::replica::Replica;
-use crate::{Answer, Answers, pb, status};
+use crate::{RpcResult, RpcStream, pb, status};
 
-/// Shortest time to live, seconds: longer than an election. etcd's default.
+/// Minimum TTL in seconds, as with etcd's defaults. It is longer than a leader election.
 const TTL_S_MIN: i64 = 2;
-/// Keep-alives of one stream that are on their way at once.
+/// Maximum number of keep-alives in flight per stream.
 const KEEP_ALIVES_MAX: usize = 64;
 
 impl Replica {
@@ -35,7 +35,7 @@ impl Replica {
         let (header, ttl) = match self.propose(StoreCommand::LeaseKeepAlive { id }).await {
             Ok(StoreResponse::LeaseKeepAlive { revision, ttl_s }) => (self.header_at(revision), ttl_s),
             Ok(_) => return Err(status::mismatch()),
-            // The stream goes on for the client's other leases.
+            // Report a TTL of 0 and keep the stream open for the client's other leases.
             Err(gone) if gone.code() == Code::NotFound => (self.header(), 0),
             Err(failure) => return Err(failure),
         };
@@ -45,14 +45,14 @@ impl Replica {
 
 #[tonic::async_trait]
 impl pb::lease_server::Lease for Replica {
-    type LeaseKeepAliveStream = Answers<pb::LeaseKeepAliveResponse>;
+    type LeaseKeepAliveStream = RpcStream<pb::LeaseKeepAliveResponse>;
 
-    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> Answer<pb::LeaseGrantResponse> {
+    async fn lease_grant(&self, request: Request<pb::LeaseGrantRequest>) -> RpcResult<pb::LeaseGrantResponse> {
         let pb::LeaseGrantRequest { id, ttl } = request.into_inner();
         self.grant(id, ttl).await.map(Response::new)
     }
 
-    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> Answer<pb::LeaseRevokeResponse> {
+    async fn lease_revoke(&self, request: Request<pb::LeaseRevokeRequest>) -> RpcResult<pb::LeaseRevokeResponse> {
         let id = request.get_ref().id;
         let StoreResponse::LeaseRevoke { revision, .. } = self.propose(StoreCommand::LeaseRevoke { id }).await? else {
             return Err(status::mismatch());
@@ -66,11 +66,11 @@ impl pb::lease_server::Lease for Replica {
     async fn lease_keep_alive(
         &self,
         request: Request<Streaming<pb::LeaseKeepAliveRequest>>,
-    ) -> Answer<Self::LeaseKeepAliveStream> {
+    ) -> RpcResult<Self::LeaseKeepAliveStream> {
         let replica = self.clone();
-        // Tasks, so that a client that does not read its answers keeps no proposal from ending.
-        let kept = request.into_inner().map_ok(move |asked| {
-            let keeping = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(replica.clone().keep_alive(asked.id)));
+        // Spawn tasks, so that proposals finish even if the client does not read its responses.
+        let kept = request.into_inner().map_ok(move |req| {
+            let keeping = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(replica.clone().keep_alive(req.id)));
             async move { keeping.await.map_err(|_| status::STOPPED)? }
         });
         Ok(Response::new(kept.try_buffered(KEEP_ALIVES_MAX).boxed()))
@@ -79,7 +79,7 @@ impl pb::lease_server::Lease for Replica {
     async fn lease_time_to_live(
         &self,
         request: Request<pb::LeaseTimeToLiveRequest>,
-    ) -> Answer<pb::LeaseTimeToLiveResponse> {
+    ) -> RpcResult<pb::LeaseTimeToLiveResponse> {
         let pb::LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         self.linearize().await?;
         let lease = self.store().lease(id);
@@ -92,7 +92,7 @@ impl pb::lease_server::Lease for Replica {
         }))
     }
 
-    async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> Answer<pb::LeaseLeasesResponse> {
+    async fn lease_leases(&self, _: Request<pb::LeaseLeasesRequest>) -> RpcResult<pb::LeaseLeasesResponse> {
         self.linearize().await?;
         let mut leases = self.store().leases();
         leases.sort_by_key(engenho_store::LeaseInfo::remaining);

@@ -1,17 +1,19 @@
-//! The store, served as [etcd v3](https://etcd.io/docs/v3.5/learning/api/): same messages, guarantees and errors.
+//! [etcd v3](https://etcd.io/docs/v3.5/learning/api/) gRPC API on top of the store, with etcd's messages, guarantees
+//! and errors.
 //!
-//! [`Etcd`] is one replica's service, as a `tower::Service` of HTTP/2 requests. Who may connect, and over what, is decided
-//! by whoever serves it. docs/ETCD.md lists where it differs from etcd.
+//! [`Etcd`] is one replica's server, as a `tower::Service` of HTTP/2 requests. The caller provides the transport and
+//! authenticates clients. docs/ETCD.md lists the differences from etcd.
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `connection` | HTTP/2 |
-//! | `service` | routes, and what is refused |
-//! | `unary` | the frames of the calls that come most often |
-//! | `replica` | what all services share |
-//! | `request`, `response`, `status` | etcd's messages and errors as the store's, and back; pure |
-//! | `commit` | writes that wait share one entry of the log |
-//! | `kv`, `watch`, `lease`, `maintenance`, `cluster`, `concurrency` | the services |
+//! | `connection` | HTTP/2 server |
+//! | `service` | routing, unsupported methods, health endpoints |
+//! | `metrics` | the `/metrics` endpoint |
+//! | `unary` | gRPC framing of KV calls |
+//! | `replica` | state shared by all services |
+//! | `request`, `response`, `status` | pure conversions between etcd's messages and errors and the store's |
+//! | `commit` | group commit of writes |
+//! | `kv`, `watch`, `lease`, `maintenance`, `cluster`, `concurrency` | the gRPC services |
 
 mod cluster;
 mod commit;
@@ -20,6 +22,7 @@ mod connection;
 mod kv;
 mod lease;
 mod maintenance;
+mod metrics;
 mod replica;
 mod request;
 mod response;
@@ -33,7 +36,7 @@ use engenho_etcd_wire::etcdserverpb as pb;
 pub use replica::EtcdOptions;
 pub use service::Etcd;
 
-/// What a method answers.
-type Answer<T> = Result<tonic::Response<T>, tonic::Status>;
-/// Answers that keep coming.
-type Answers<T> = futures_util::stream::BoxStream<'static, Result<T, tonic::Status>>;
+/// Result of a gRPC method.
+type RpcResult<T> = Result<tonic::Response<T>, tonic::Status>;
+/// Response stream of a streaming gRPC method.
+type RpcStream<T> = futures_util::stream::BoxStream<'static, Result<T, tonic::Status>>;

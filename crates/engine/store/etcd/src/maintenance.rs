@@ -1,4 +1,4 @@
-//! The service Maintenance, and the quota.
+//! etcd's Maintenance service (status, alarms, defragmentation, hashes, leader transfer), and the storage quota.
 
 use std::time::Duration;
 
@@ -6,18 +6,18 @@ use engenho_store::{KeyRange, Op, RangeRequest, Store, StoreCommand, Txn};
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::short;
+use crate::cluster::truncate_id;
 use crate::pb::alarm_request::AlarmAction;
 use crate::replica::Replica;
-use crate::{Answer, pb, request, response, status};
+use crate::{RpcResult, pb, request, response, status};
 
-/// The release of etcd whose behaviour is served. kube-apiserver asks watches for their progress from 3.5.13 on.
+/// The etcd version that is reported and emulated. kube-apiserver requests watch progress only from 3.5.13 on.
 pub(crate) const VERSION: &str = "3.5.21";
-/// Below this each alarm NOSPACE is a key, named after the member that it is about: so all replicas know of it, for good.
+/// Key prefix of NOSPACE alarms, followed by the member ID. Storing alarms as keys makes them replicated and durable.
 const ALARMS: &str = "/registry/etcd.engenho.io/alarms/";
-/// How long the disk may take to drop what was compacted.
-const TIDY_DEADLINE: Duration = Duration::from_secs(300);
-/// Keys that are hashed in one go.
+/// Timeout for a physical compaction or a defragmentation.
+const COMPACTION_DEADLINE: Duration = Duration::from_secs(300);
+/// Number of keys read per page while hashing.
 const HASH_KEYS: usize = 4096;
 
 fn no_space(member_id: u64) -> pb::AlarmMember {
@@ -27,7 +27,7 @@ fn no_space(member_id: u64) -> pb::AlarmMember {
     }
 }
 
-/// Of all keys as they were at a revision: the first four bytes of BLAKE3 over their messages.
+/// Hashes all keys at `revision`. Returns the first four bytes of the BLAKE3 hash of their protobuf encodings.
 fn hash_at(store: &Store, revision: u64) -> Result<u32, Status> {
     let mut hasher = blake3::Hasher::new();
     let mut page = RangeRequest::new(KeyRange::all()).at(revision).limit(HASH_KEYS);
@@ -43,13 +43,13 @@ fn hash_at(store: &Store, revision: u64) -> Result<u32, Status> {
         }
         match next {
             Some(next) => page.range.start = next,
-            None => return Ok((short(hasher.finalize().as_bytes()) >> 32) as u32),
+            None => return Ok((truncate_id(hasher.finalize().as_bytes()) >> 32) as u32),
         }
     }
 }
 
 impl Replica {
-    /// The members about which the alarm is raised.
+    /// Returns the IDs of the members with an active NOSPACE alarm.
     fn alarmed(&self) -> Result<Vec<u64>, Status> {
         let read = self
             .store()
@@ -70,7 +70,7 @@ impl Replica {
         self.linearize().await
     }
 
-    /// Refuses while the alarm is raised, and raises it if so many bytes more would not fit.
+    /// Fails while a NOSPACE alarm is active. Raises the alarm if `growth_bytes` more would exceed the quota.
     pub async fn check_quota(&self, growth_bytes: u64) -> Result<(), Status> {
         if self.alarmed()?.is_empty() {
             let (bytes, quota_bytes) = (self.store().bytes(), self.options.quota_bytes);
@@ -80,17 +80,17 @@ impl Replica {
             tracing::warn!(
                 bytes,
                 quota_bytes,
-                "the store is full for clients of etcd: delete, compact, defragment, and disarm the alarm"
+                "etcd API storage quota exceeded; raising the NOSPACE alarm. Delete keys, compact, defragment, then disarm the alarm"
             );
             self.set_alarm(self.id(), true).await?;
         }
         Err(status::NO_SPACE.into())
     }
 
-    /// Waits until the disk is done with compactions and defragmentations.
-    pub async fn tidied(&self) -> Result<(), Status> {
+    /// Waits until compactions and defragmentations have finished on disk.
+    pub async fn wait_for_compaction(&self) -> Result<(), Status> {
         self.blocking(|store| {
-            if store.tidied(TIDY_DEADLINE) {
+            if store.wait_for_compaction(COMPACTION_DEADLINE) {
                 Ok(())
             } else {
                 Err(status::TIMEOUT.into())
@@ -102,20 +102,18 @@ impl Replica {
 
 #[tonic::async_trait]
 impl pb::maintenance_server::Maintenance for Replica {
-    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> Answer<pb::AlarmResponse> {
-        let asked = request.into_inner();
+    async fn alarm(&self, request: Request<pb::AlarmRequest>) -> RpcResult<pb::AlarmResponse> {
+        let req = request.into_inner();
         self.linearize().await?;
         let raised = self.alarmed()?;
-        let members = match (asked.action(), asked.alarm()) {
+        let members = match (req.action(), req.alarm()) {
             (AlarmAction::Get, pb::AlarmType::None | pb::AlarmType::Nospace) => raised,
             (AlarmAction::Activate, pb::AlarmType::Corrupt) => {
-                return Err(Status::unimplemented("engenho: the only alarm is NOSPACE"));
+                return Err(Status::unimplemented("engenho: only the NOSPACE alarm is supported"));
             }
-            (action, pb::AlarmType::Nospace)
-                if action == AlarmAction::Activate || raised.contains(&asked.member_id) =>
-            {
-                self.set_alarm(asked.member_id, action == AlarmAction::Activate).await?;
-                vec![asked.member_id]
+            (action, pb::AlarmType::Nospace) if action == AlarmAction::Activate || raised.contains(&req.member_id) => {
+                self.set_alarm(req.member_id, action == AlarmAction::Activate).await?;
+                vec![req.member_id]
             }
             _ => Vec::new(),
         };
@@ -125,7 +123,7 @@ impl pb::maintenance_server::Maintenance for Replica {
         }))
     }
 
-    async fn status(&self, _: Request<pb::StatusRequest>) -> Answer<pb::StatusResponse> {
+    async fn status(&self, _: Request<pb::StatusRequest>) -> RpcResult<pb::StatusResponse> {
         let consensus = self.client.consensus.status();
         let leader = consensus.leader.filter(|_| consensus.quorum);
         let mut errors: Vec<String> = self
@@ -141,7 +139,7 @@ impl pb::maintenance_server::Maintenance for Replica {
             db_size: bytes,
             db_size_in_use: bytes,
             db_size_quota: self.options.quota_bytes.cast_signed(),
-            leader: leader.map_or(0, |leader| short(leader.as_bytes())),
+            leader: leader.map_or(0, |leader| truncate_id(leader.as_bytes())),
             raft_index: consensus.applied,
             raft_applied_index: consensus.applied,
             raft_term: consensus.term,
@@ -154,19 +152,19 @@ impl pb::maintenance_server::Maintenance for Replica {
         }))
     }
 
-    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> Answer<pb::DefragmentResponse> {
+    async fn defragment(&self, _: Request<pb::DefragmentRequest>) -> RpcResult<pb::DefragmentResponse> {
         self.store().defragment();
-        self.tidied().await?;
+        self.wait_for_compaction().await?;
         Ok(Response::new(pb::DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, _: Request<pb::HashRequest>) -> Answer<pb::HashResponse> {
+    async fn hash(&self, _: Request<pb::HashRequest>) -> RpcResult<pb::HashResponse> {
         let pb::HashKvResponse { header, hash, .. } =
             self.hash_kv(Request::new(Default::default())).await?.into_inner();
         Ok(Response::new(pb::HashResponse { header, hash }))
     }
 
-    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> Answer<pb::HashKvResponse> {
+    async fn hash_kv(&self, request: Request<pb::HashKvRequest>) -> RpcResult<pb::HashKvResponse> {
         let (now, compaction) = (self.store().revision(), self.store().compaction());
         let revision = request::revision(request.get_ref().revision).unwrap_or(now);
         Ok(Response::new(pb::HashKvResponse {
@@ -177,7 +175,7 @@ impl pb::maintenance_server::Maintenance for Replica {
         }))
     }
 
-    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> Answer<pb::MoveLeaderResponse> {
+    async fn move_leader(&self, request: Request<pb::MoveLeaderRequest>) -> RpcResult<pb::MoveLeaderResponse> {
         if !self.client.consensus.status().is_leader {
             return Err(status::NOT_LEADER.into());
         }
@@ -187,7 +185,7 @@ impl pb::maintenance_server::Maintenance for Replica {
                 .cluster
                 .members()
                 .into_iter()
-                .find(|member| member.votes && short(member.id.as_bytes()) == wanted);
+                .find(|member| member.votes && truncate_id(member.id.as_bytes()) == wanted);
             let moved = self.cluster.move_leader(heir.ok_or(status::BAD_TRANSFEREE)?.id).await;
             moved.map_err(|reason| Status::unavailable(format!("engenho: {reason}")))?;
         }

@@ -1,4 +1,4 @@
-//! What all services of one replica share.
+//! Options and per-replica state shared by all etcd services.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use tokio::time::Instant;
 use tonic::Status;
 
 use crate::cluster::Cluster;
-use crate::commit::Queue;
+use crate::commit::CommitQueue;
 use crate::{pb, status};
 
-/// How long a request waits for consensus; etcd's own with its default election timeout.
+/// Timeout for a request to wait on Raft; the same as etcd's with its default election timeout.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(7);
-/// How old the term in a header may be. Looking it up costs more than a read.
+/// Maximum age of the cached Raft term in response headers. Looking the term up costs more than a read.
 const TERM_AGE_MAX: Duration = Duration::from_millis(20);
-/// Most threads that read ranges or wait for the disk.
+/// Maximum number of blocking threads for range reads and disk waits.
 const THREADS_MAX: usize = 64;
 
-/// Settings of the service. All members should have the same.
+/// Options of the etcd API. They should be the same on all members.
 #[derive(Debug, Clone)]
 pub struct EtcdOptions {
-    /// Whether keys below `/registry/`, this cluster's Kubernetes objects, may be changed.
+    /// If true, clients may modify keys under `/registry/`, which hold this cluster's Kubernetes objects.
     pub registry_writes: bool,
-    /// Bytes of keys, values and history from which on the alarm NOSPACE is raised.
+    /// Total size of keys, values and history above which the NOSPACE alarm is raised.
     pub quota_bytes: u64,
-    /// How often a watch without events is told how far it is, if it asked for that.
+    /// Interval between progress notifications on an idle watch with `progress_notify`.
     pub progress_interval: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Default for EtcdOptions {
     }
 }
 
-/// Implements all services; cheap to clone.
+/// Implements all etcd services. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Replica(Arc<Shared>);
 
@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     pub client: StoreClient,
     pub cluster: Arc<dyn Cluster>,
     pub options: EtcdOptions,
-    pub queue: Queue,
+    pub queue: CommitQueue,
     term: Mutex<(u64, Instant)>,
     threads: Arc<Semaphore>,
 }
@@ -64,7 +64,7 @@ impl std::ops::Deref for Replica {
 }
 
 impl Replica {
-    pub fn new(client: StoreClient, cluster: Arc<dyn Cluster>, options: EtcdOptions, queue: Queue) -> Self {
+    pub fn new(client: StoreClient, cluster: Arc<dyn Cluster>, options: EtcdOptions, queue: CommitQueue) -> Self {
         let term = Mutex::new((client.consensus.status().term, Instant::now()));
         Self(Arc::new(Shared {
             client,
@@ -80,14 +80,14 @@ impl Replica {
         &self.client.store
     }
 
-    /// The header of an answer that is of `revision`.
+    /// Returns a response header with `revision`.
     pub fn header_at(&self, revision: u64) -> Option<pb::ResponseHeader> {
         let mut term = self.term.lock();
         if term.1.elapsed() > TERM_AGE_MAX {
             *term = (self.client.consensus.status().term, Instant::now());
         }
         Some(pb::ResponseHeader {
-            cluster_id: crate::cluster::short(self.cluster.id().as_bytes()),
+            cluster_id: crate::cluster::truncate_id(self.cluster.id().as_bytes()),
             member_id: self.id(),
             revision: revision.cast_signed(),
             raft_term: term.0,
@@ -98,7 +98,7 @@ impl Replica {
         self.header_at(self.store().revision())
     }
 
-    /// Returns once this replica has all that was committed before the call.
+    /// Waits until this replica has applied everything that was committed before the call (Raft read index).
     pub async fn linearize(&self) -> Result<(), Status> {
         self.client
             .linearizable(DEADLINE)
@@ -114,8 +114,7 @@ impl Replica {
             .map_err(status::of_write)
     }
 
-    /// Waits until a write that the leader has answered is here, too: whoever made it expects to see it in what is read or
-    /// watched next.
+    /// Waits until this replica has applied `revision`, so that a client's next read or watch sees its own write.
     pub async fn applied(&self, revision: u64) -> Result<(), Status> {
         if self.store().wait_revision(revision, DEADLINE).await {
             Ok(())
@@ -124,7 +123,7 @@ impl Replica {
         }
     }
 
-    /// Does what may take long or wait for the disk, without holding up heartbeats.
+    /// Runs slow or disk-bound work on a blocking thread, so that it does not delay Raft heartbeats.
     pub async fn blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Store) -> Result<T, Status> + Send + 'static,

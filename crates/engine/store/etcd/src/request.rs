@@ -1,4 +1,4 @@
-//! etcd's requests as the store's. Pure.
+//! Pure conversion of etcd requests into store requests.
 
 use bytes::Bytes;
 use engenho_store::{Compare, CompareResult, CompareTarget, KeyRange, NestedTxn, Op, RangeRequest, Txn};
@@ -9,32 +9,34 @@ use crate::pb::range_request::{SortOrder, SortTarget};
 use crate::pb::request_op::Request;
 use crate::{pb, status};
 
-/// Most compares or steps of a transaction, those around it included; etcd's default.
+/// Maximum number of compares or operations in a transaction, including the enclosing ones; etcd's default.
 const OPS_MAX: usize = 128;
-/// Most bytes of a key that is looked for: one more than any key has, and far less than the history's rows can.
+/// Maximum size of a range bound: one byte more than the longest key, and far below the history's limit for row keys.
 const KEY_BYTES_MAX: usize = 16 * 1024 + 1;
-/// The keys of this cluster's own Kubernetes objects.
+/// Key range of this cluster's own Kubernetes objects.
 const REGISTRY: &[u8] = b"/registry/";
 const AFTER_REGISTRY: &[u8] = b"/registry0";
 
-/// A bound of a range that is no longer than it has to be to stand to every key as it stood.
-pub(crate) fn cut(bound: &Bytes) -> Bytes {
+/// Truncates a range bound without changing how it compares with any valid key.
+pub(crate) fn truncate_bound(bound: &Bytes) -> Bytes {
     bound.slice(..bound.len().min(KEY_BYTES_MAX))
 }
 
-/// The keys that `key` and `range_end` name: one key without an end, all from it on with an end of one zero byte.
+/// Converts etcd's `key` and `range_end` into a range. An empty end means the single key, and `\0` means no upper
+/// bound.
 pub(crate) fn span(key: &Bytes, end: &Bytes) -> KeyRange {
     match end.as_ref() {
-        [] => KeyRange::key(cut(key)),
+        [] => KeyRange::key(truncate_bound(key)),
         [0] => KeyRange {
-            start: cut(key),
+            start: truncate_bound(key),
             end: None,
         },
-        _ => KeyRange::span(cut(key), cut(end)),
+        _ => KeyRange::span(truncate_bound(key), truncate_bound(end)),
     }
 }
 
-/// The store refuses a range that ends before it begins, etcd finds nothing in it: as in that of the empty key.
+/// Validates and converts a range. An inverted range, which is empty in etcd but an error in the store, becomes the
+/// range of the empty key.
 fn keys(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
     if key.is_empty() {
         return Err(status::EMPTY_KEY.into());
@@ -43,13 +45,13 @@ fn keys(key: &Bytes, end: &Bytes) -> Result<KeyRange, Status> {
     Ok(if range.is_empty() { KeyRange::key("") } else { range })
 }
 
-/// A revision, if one is meant.
+/// Returns the revision, or `None` if `number` is 0 or negative, which etcd treats as unset.
 pub(crate) fn revision(number: i64) -> Option<u64> {
     u64::try_from(number).ok().filter(|number| *number > 0)
 }
 
-/// Whether the answer is something else than the first keys of the range in their order.
-pub(crate) fn is_arranged(request: &pb::RangeRequest) -> bool {
+/// Returns true if the request has revision filters or a sort order other than ascending by key.
+pub(crate) fn is_sorted_or_filtered(request: &pb::RangeRequest) -> bool {
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,
@@ -59,14 +61,14 @@ pub(crate) fn is_arranged(request: &pb::RangeRequest) -> bool {
     bounds != [0; 4] || request.sort_target() != SortTarget::Key || request.sort_order() == SortOrder::Descend
 }
 
-/// What has to be read; [`crate::response::range`] makes the answer of it.
+/// Converts a Range request into a store read. [`crate::response::range`] builds the response from the result.
 pub(crate) fn range(request: &pb::RangeRequest) -> Result<RangeRequest, Status> {
     if SortOrder::try_from(request.sort_order).is_err() || SortTarget::try_from(request.sort_target).is_err() {
         return Err(status::INVALID_SORT.into());
     }
     Ok(RangeRequest {
         range: keys(&request.key, &request.range_end)?,
-        limit: if is_arranged(request) {
+        limit: if is_sorted_or_filtered(request) {
             0
         } else {
             usize::try_from(request.limit).unwrap_or(0)
@@ -93,7 +95,8 @@ fn compare(compare: &pb::Compare) -> Result<Compare, Status> {
         (Target::Value, Some(TargetUnion::Value(value))) => (0, value.clone()),
         _ => (0, Bytes::new()),
     };
-    // Counts and revisions are above every negative number, and below what that is without its sign.
+    // The store compares unsigned numbers. A negative operand is below every version and revision but casts to a number
+    // above them, so swap the operator.
     if number < 0 && compare.target() != Target::Lease {
         result = match result {
             CompareResult::Greater => CompareResult::Less,
@@ -115,7 +118,7 @@ fn compare(compare: &pb::Compare) -> Result<Compare, Status> {
     })
 }
 
-/// A transaction of one step.
+/// Wraps one operation in a transaction.
 pub(crate) fn single(step: Request) -> pb::TxnRequest {
     pb::TxnRequest {
         success: vec![pb::RequestOp { request: Some(step) }],
@@ -123,9 +126,9 @@ pub(crate) fn single(step: Request) -> pb::TxnRequest {
     }
 }
 
-/// The transaction that `request` asks for, checked as far as that needs no state.
+/// Converts a Txn request and runs the stateless checks.
 pub(crate) fn txn(request: &pb::TxnRequest, registry_writes: bool) -> Result<NestedTxn, Status> {
-    let mut tree = Tree {
+    let mut tree = TxnBuilder {
         txns: Vec::with_capacity(1),
         registry_writes,
     };
@@ -135,7 +138,7 @@ pub(crate) fn txn(request: &pb::TxnRequest, registry_writes: bool) -> Result<Nes
     Ok(txn)
 }
 
-/// What [`txn`] makes of a transaction of this one write.
+/// Converts a Put request into the same transaction that [`txn`] would produce for it.
 pub(crate) fn put(request: pb::PutRequest, registry_writes: bool) -> Result<NestedTxn, Status> {
     let txn = NestedTxn(vec![Txn {
         success: vec![write(request, registry_writes)?],
@@ -181,13 +184,14 @@ fn write(request: pb::PutRequest, registry_writes: bool) -> Result<Op, Status> {
     })
 }
 
-struct Tree {
+struct TxnBuilder {
     txns: Vec<Txn>,
     registry_writes: bool,
 }
 
-impl Tree {
-    /// Gives its place. Each level takes at least one of `ops_max`, which bounds the recursion.
+impl TxnBuilder {
+    /// Adds a transaction and returns its index. Each nesting level uses at least one of `ops_max`, which bounds the
+    /// recursion.
     fn add(&mut self, request: &pb::TxnRequest, ops_max: usize) -> Result<usize, Status> {
         let ops = request
             .compare
@@ -195,17 +199,17 @@ impl Tree {
             .max(request.success.len())
             .max(request.failure.len());
         let ops_left = ops_max.checked_sub(ops).ok_or(status::TOO_MANY_OPS)?;
-        let place = self.txns.len();
+        let index = self.txns.len();
         self.txns.push(Txn::default());
         let mut branch = |ops: &[pb::RequestOp]| -> Result<Vec<Op>, Status> {
             ops.iter().map(|op| self.step(op, ops_left)).collect()
         };
-        self.txns[place] = Txn {
+        self.txns[index] = Txn {
             compares: request.compare.iter().map(compare).collect::<Result<_, _>>()?,
             success: branch(&request.success)?,
             failure: branch(&request.failure)?,
         };
-        Ok(place)
+        Ok(index)
     }
 
     fn step(&mut self, op: &pb::RequestOp, ops_max: usize) -> Result<Op, Status> {
@@ -217,7 +221,8 @@ impl Tree {
         }
     }
 
-    /// A range around the cluster's own objects becomes a transaction of two deletions, one on each side of them.
+    /// Converts a DeleteRange. A range that encloses the read-only `/registry/` becomes a nested transaction of two
+    /// deletes, one on each side of it.
     fn delete(&mut self, request: &pb::DeleteRangeRequest) -> Result<Op, Status> {
         let delete = |range| Op::DeleteRange {
             range,

@@ -1,4 +1,4 @@
-//! The store's answers as etcd's. Pure.
+//! Pure conversion of store responses into etcd responses.
 
 use bytes::Bytes;
 use engenho_etcd_wire::mvccpb;
@@ -33,39 +33,39 @@ pub(crate) fn event(event: &Event, prev_kv: bool) -> mvccpb::Event {
     }
 }
 
-/// Filters, sorts and cuts what [`request::range`] had read. As in etcd, the count is of the range before all that.
+/// Filters, sorts and limits the result of a [`request::range`] read. As in etcd, `count` covers the unfiltered range.
 pub(crate) fn range(
-    asked: &pb::RangeRequest,
+    req: &pb::RangeRequest,
     read: RangeResponse,
     header: Option<pb::ResponseHeader>,
 ) -> pb::RangeResponse {
     let mut kvs: Vec<_> = read.kvs.into_iter().map(key_value).collect();
     let mut more = read.more;
-    if request::is_arranged(asked) {
+    if request::is_sorted_or_filtered(req) {
         let within = |revision: i64, min: i64, max: i64| revision >= min && (max == 0 || revision <= max);
         kvs.retain(|kv| {
-            within(kv.mod_revision, asked.min_mod_revision, asked.max_mod_revision)
-                && within(kv.create_revision, asked.min_create_revision, asked.max_create_revision)
+            within(kv.mod_revision, req.min_mod_revision, req.max_mod_revision)
+                && within(kv.create_revision, req.min_create_revision, req.max_create_revision)
         });
         kvs.sort_by(|one, other| {
-            let order = match asked.sort_target() {
+            let order = match req.sort_target() {
                 SortTarget::Key => one.key.cmp(&other.key),
                 SortTarget::Version => one.version.cmp(&other.version),
                 SortTarget::Create => one.create_revision.cmp(&other.create_revision),
                 SortTarget::Mod => one.mod_revision.cmp(&other.mod_revision),
                 SortTarget::Value => one.value.cmp(&other.value),
             };
-            if asked.sort_order() == SortOrder::Descend {
+            if req.sort_order() == SortOrder::Descend {
                 order.reverse()
             } else {
                 order
             }
         });
-        if let Ok(limit @ 1..) = usize::try_from(asked.limit) {
+        if let Ok(limit @ 1..) = usize::try_from(req.limit) {
             more = kvs.len() > limit;
             kvs.truncate(limit);
         }
-        if asked.keys_only {
+        if req.keys_only {
             kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         }
     }
@@ -77,7 +77,7 @@ pub(crate) fn range(
     }
 }
 
-/// Whether a transaction changed anything.
+/// Returns true if an operation modified any key.
 pub(crate) fn wrote(result: &OpResult) -> bool {
     matches!(
         result,
@@ -85,32 +85,32 @@ pub(crate) fn wrote(result: &OpResult) -> bool {
     )
 }
 
-/// The answer to what [`request::txn`] had made of `asked`.
+/// Builds the response to `req` from the result of the transaction that [`request::txn`] produced.
 pub(crate) fn txn(
-    asked: &pb::TxnRequest,
+    req: &pb::TxnRequest,
     done: TxnResponse,
     header: Option<pb::ResponseHeader>,
 ) -> Result<pb::TxnResponse, Status> {
-    let mut results = Results {
+    let mut results = ResultCursor {
         revision: done.revision - u64::from(done.results.iter().any(wrote)),
         last_revision: done.revision,
         left: done.results.into_iter(),
     };
     Ok(pb::TxnResponse {
         header,
-        ..results.branch(asked, done.succeeded)?
+        ..results.branch(req, done.succeeded)?
     })
 }
 
-/// The results of steps in the order in which they were done.
-struct Results {
+/// Cursor over a transaction's operation results, in execution order.
+struct ResultCursor {
     left: std::vec::IntoIter<OpResult>,
-    /// As the step that was taken last saw it.
+    /// The revision as of the most recently consumed result.
     revision: u64,
     last_revision: u64,
 }
 
-impl Results {
+impl ResultCursor {
     fn take(&mut self) -> Result<OpResult, Status> {
         let result = self.left.next().ok_or_else(status::mismatch)?;
         if wrote(&result) {
@@ -126,8 +126,8 @@ impl Results {
         })
     }
 
-    fn branch(&mut self, asked: &pb::TxnRequest, succeeded: bool) -> Result<pb::TxnResponse, Status> {
-        let ops = if succeeded { &asked.success } else { &asked.failure };
+    fn branch(&mut self, req: &pb::TxnRequest, succeeded: bool) -> Result<pb::TxnResponse, Status> {
+        let ops = if succeeded { &req.success } else { &req.failure };
         let responses = ops.iter().map(|op| {
             Ok(pb::ResponseOp {
                 response: Some(self.step(op)?),
@@ -142,11 +142,11 @@ impl Results {
 
     fn step(&mut self, op: &pb::RequestOp) -> Result<Response, Status> {
         Ok(match (&op.request, self.take()?) {
-            (Some(Request::RequestRange(asked)), OpResult::Range(read)) => {
-                Response::ResponseRange(range(asked, read, self.header()))
+            (Some(Request::RequestRange(req)), OpResult::Range(read)) => {
+                Response::ResponseRange(range(req, read, self.header()))
             }
-            (Some(Request::RequestTxn(asked)), OpResult::Txn { succeeded }) => {
-                Response::ResponseTxn(self.branch(asked, succeeded)?)
+            (Some(Request::RequestTxn(req)), OpResult::Txn { succeeded }) => {
+                Response::ResponseTxn(self.branch(req, succeeded)?)
             }
             (_, OpResult::Put { prev, .. }) => Response::ResponsePut(pb::PutResponse {
                 header: self.header(),

@@ -1,4 +1,4 @@
-//! Leads each request to its service, or refuses it with the way that there is instead.
+//! Request routing: gRPC services, HTTP health endpoints, and errors for unsupported etcd methods.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,14 +19,14 @@ use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 use tower::Service;
 
 use crate::cluster::Cluster;
-use crate::commit::Queue;
+use crate::commit::CommitQueue;
 use crate::maintenance::VERSION;
 use crate::replica::{EtcdOptions, Replica};
-use crate::unary::Answering;
-use crate::{Answer, Answers, pb, status};
+use crate::unary::ResponseFuture;
+use crate::{RpcResult, RpcStream, pb, status};
 
 pub(crate) const KV: &str = "/etcdserverpb.KV";
-/// How often health is looked at for those who watch it.
+/// Polling interval for gRPC health watches.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// All gRPC services of one replica. Cheap to clone.
@@ -34,16 +34,17 @@ const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 pub struct Etcd(Replica);
 
 impl Etcd {
-    /// The service, and the work that commits its writes: that has to run as long as the service is used, and never ends.
+    /// Creates the service and its group commit loop. The loop never completes, and must run as long as the service is
+    /// in use.
     pub fn new(client: StoreClient, cluster: Arc<dyn Cluster>, options: EtcdOptions) -> (Self, BoxFuture<'static, ()>) {
-        let (queue, waiting) = Queue::new();
+        let (queue, waiting) = CommitQueue::new();
         let replica = Replica::new(client, cluster, options, queue);
         (Self(replica.clone()), replica.commit_all(waiting).boxed())
     }
 }
 
-/// The answer to a method of etcd that has no meaning here.
-fn refusal(method: &str) -> Option<Status> {
+/// Returns the error for an unsupported etcd method, with the alternative where there is one.
+fn unsupported(method: &str) -> Option<Status> {
     let instead = match method {
         "Authenticate" => return Some(status::AUTH_NOT_ENABLED.into()),
         "AuthEnable" => return Some(status::NO_ROOT_USER.into()),
@@ -53,59 +54,61 @@ fn refusal(method: &str) -> Option<Status> {
         "RoleGet" | "RoleDelete" | "RoleGrantPermission" | "RoleRevokePermission" => {
             return Some(status::ROLE_NOT_FOUND.into());
         }
-        "UserAdd" | "RoleAdd" => "there are no users and roles: clients show a certificate of the group system:masters",
+        "UserAdd" | "RoleAdd" => {
+            "etcd users and roles are not supported: authenticate with a client certificate in the group system:masters"
+        }
         "MemberAdd" => "members are added with `engenho ticket` and `engenho join TICKET`",
         "MemberRemove" => "members are removed with `engenho leave` or `engenho expel MEMBER`",
-        "MemberPromote" => "members are promoted by themselves, or with `engenho promote MEMBER`",
-        "MemberUpdate" => "members tell each other their addresses: see `engenho up --advertise`",
-        "Downgrade" => "the store has no versions of etcd to go back to",
+        "MemberPromote" => "members are promoted automatically, or with `engenho promote MEMBER`",
+        "MemberUpdate" => "members announce their addresses automatically: see `engenho up --advertise`",
+        "Downgrade" => "downgrade is not supported: the store does not use etcd's storage versions",
         "Snapshot" => {
-            "the store is no bbolt file: copy keys with `etcdctl make-mirror`, or back up a stopped member's data directory"
+            "the store is not a bbolt file: copy keys with `etcdctl make-mirror`, or back up a stopped member's data directory"
         }
         _ => return None,
     };
     Some(Status::unimplemented(format!("engenho: {instead}")))
 }
 
-fn refuse(status: Status) -> Answering {
+fn reject(status: Status) -> ResponseFuture {
     std::future::ready(Ok(status.into_http())).boxed()
 }
 
 impl Service<Request<Body>> for Etcd {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answering;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answering {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         let (service, method) = request.uri().path().rsplit_once('/').unwrap_or_default();
-        if let Some(refusal) = refusal(method) {
-            return refuse(refusal);
+        if let Some(unsupported) = unsupported(method) {
+            return reject(unsupported);
         }
         if request.headers().get("hasleader").is_some_and(|value| value == "true")
             && !self.0.client.consensus.status().quorum
         {
-            return refuse(status::NO_LEADER.into());
+            return reject(status::NO_LEADER.into());
         }
         if request.method() != http::Method::POST {
-            return std::future::ready(Ok(self.0.page(request.uri().path()))).boxed();
+            return std::future::ready(Ok(self.0.http_endpoint(request.uri().path()))).boxed();
         }
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(engenho_etcd_wire::DESCRIPTORS)
                 .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
         };
-        let broken = |error: tonic_reflection::server::Error| refuse(Status::internal(error.to_string()));
-        // Each of these takes messages of at most 4 MiB, and is always ready.
+        let broken = |error: tonic_reflection::server::Error| reject(Status::internal(error.to_string()));
+        // Each of these servers accepts messages of up to 4 MiB and is always ready.
         let replica = self.0.clone();
         match service {
             KV => {
                 let (head, body) = request.into_parts();
-                let answering = replica.kv(&head.uri.path()[KV.len() + 1..], body);
-                answering.unwrap_or_else(|| refuse(Status::unimplemented("engenho: KV has no such method")))
+                let pending = replica.kv(&head.uri.path()[KV.len() + 1..], body);
+                pending.unwrap_or_else(|| reject(Status::unimplemented("engenho: unknown method of the KV service")))
             }
             "/etcdserverpb.Watch" => pb::watch_server::WatchServer::new(replica).call(request),
             "/etcdserverpb.Lease" => pb::lease_server::LeaseServer::new(replica).call(request),
@@ -121,16 +124,16 @@ impl Service<Request<Body>> for Etcd {
             "/grpc.reflection.v1alpha.ServerReflection" => reflection()
                 .build_v1alpha()
                 .map_or_else(broken, |mut server| server.call(request)),
-            _ => refuse(Status::unimplemented(
-                "engenho: there is no such service in etcd's API, version 3",
+            _ => reject(Status::unimplemented(
+                "engenho: unknown service; only the etcd v3 API is served",
             )),
         }
     }
 }
 
 impl Replica {
-    /// What probes ask for in plain HTTP.
-    fn page(&self, path: &str) -> Response<Body> {
+    /// Serves the plain HTTP endpoints for probes, metrics and the version.
+    fn http_endpoint(&self, path: &str) -> Response<Body> {
         let has_quorum = self.client.consensus.status().quorum;
         let (status, text) = match path {
             "/health" | "/readyz" if !has_quorum => (
@@ -139,7 +142,10 @@ impl Replica {
             ),
             "/health" => (StatusCode::OK, r#"{"health":"true","reason":""}"#.to_owned()),
             "/livez" | "/readyz" => (StatusCode::OK, "ok\n".to_owned()),
-            "/metrics" => (StatusCode::OK, self.metrics(has_quorum)),
+            "/metrics" => match self.metrics(has_quorum) {
+                Ok(text) => (StatusCode::OK, text),
+                Err(error) => (StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+            },
             "/version" => (
                 StatusCode::OK,
                 format!(r#"{{"etcdserver":"{VERSION}","etcdcluster":"3.5.0"}}"#),
@@ -149,28 +155,6 @@ impl Replica {
         let mut response = Response::new(Body::new(text));
         *response.status_mut() = status;
         response
-    }
-
-    /// The few of etcd's own that its tools and alerts look for at this port.
-    fn metrics(&self, has_leader: bool) -> String {
-        let stats = self.store().stats();
-        let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-        let resident = status
-            .lines()
-            .find_map(|line| line.strip_prefix("VmRSS:")?.strip_suffix("kB"));
-        let resident_kib: u64 = resident.and_then(|kib| kib.trim().parse().ok()).unwrap_or_default();
-        let gauges = [
-            ("etcd_server_has_leader", u64::from(has_leader)),
-            ("etcd_server_quota_backend_bytes", self.options.quota_bytes),
-            ("etcd_mvcc_db_total_size_in_bytes", self.store().bytes()),
-            ("etcd_debugging_mvcc_keys_total", stats.keys as u64),
-            ("etcd_debugging_mvcc_current_revision", stats.revision),
-            ("etcd_debugging_mvcc_compact_revision", stats.compacted),
-            ("process_resident_memory_bytes", resident_kib << 10),
-        ];
-        gauges
-            .map(|(name, value)| format!("# TYPE {name} gauge\n{name} {value}\n"))
-            .concat()
     }
 
     fn health(&self) -> HealthCheckResponse {
@@ -185,15 +169,15 @@ impl Replica {
 
 #[tonic::async_trait]
 impl Health for Replica {
-    type WatchStream = Answers<HealthCheckResponse>;
+    type WatchStream = RpcStream<HealthCheckResponse>;
 
-    async fn check(&self, _: tonic::Request<HealthCheckRequest>) -> Answer<HealthCheckResponse> {
+    async fn check(&self, _: tonic::Request<HealthCheckRequest>) -> RpcResult<HealthCheckResponse> {
         Ok(tonic::Response::new(self.health()))
     }
 
-    async fn watch(&self, _: tonic::Request<HealthCheckRequest>) -> Answer<Self::WatchStream> {
-        let changes = futures_util::stream::unfold((self.clone(), None), |(replica, told)| async move {
-            while told == Some(replica.health()) {
+    async fn watch(&self, _: tonic::Request<HealthCheckRequest>) -> RpcResult<Self::WatchStream> {
+        let changes = futures_util::stream::unfold((self.clone(), None), |(replica, last_sent)| async move {
+            while last_sent == Some(replica.health()) {
                 tokio::time::sleep(HEALTH_INTERVAL).await;
             }
             let now = replica.health();

@@ -1,8 +1,8 @@
-//! Calls of one request and one answer, as [gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md)
-//! has them.
+//! Unary gRPC framing ([gRPC over HTTP/2](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md)) for the KV
+//! service.
 //!
-//! For the service KV. A call in tonic's server keeps kilobytes while it waits for the log, and a thousand of them push each
-//! other out of the processor's cache.
+//! A call in tonic's server holds kilobytes while it waits for Raft, so a thousand concurrent calls evict each other
+//! from the CPU cache.
 
 use std::convert::Infallible;
 
@@ -18,39 +18,39 @@ use tonic::body::Body;
 
 use crate::status;
 
-/// A message comes after a byte that says whether it is packed, and four of its length.
+/// Size of the message prefix: a compressed flag and a 4-byte length.
 const HEAD_BYTES: usize = 5;
-/// Most bytes of a request, as the other services have it.
+/// Maximum size of a request, the same as in the other services.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// A longer answer is encoded on another thread: the other calls of its connection would have to wait.
+/// Larger responses are encoded on a blocking thread, so that they do not stall the connection's other calls.
 const INLINE_BYTES_MAX: usize = 1 << 20;
 
-/// The future of any answer.
-pub(crate) type Answering = BoxFuture<'static, Result<Response<Body>, Infallible>>;
+/// Future of the HTTP response to any call.
+pub(crate) type ResponseFuture = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 
-/// Reads the request, has `method` answer it, and makes the response.
-pub(crate) fn call<Q, A, F>(body: Body, method: impl FnOnce(Q) -> F + Send + 'static) -> Answering
+/// Decodes the request, calls `method`, and encodes its response.
+pub(crate) fn call<Q, A, F>(body: Body, method: impl FnOnce(Q) -> F + Send + 'static) -> ResponseFuture
 where
     Q: Message + Default,
     A: Message + 'static,
     F: Future<Output = Result<A, Status>> + Send,
 {
-    let answer = async move {
-        let asked = Q::decode(message(body).await?).map_err(|error| Status::internal(error.to_string()))?;
-        let answer = method(asked).await?;
-        let length = answer.encoded_len();
+    let reply = async move {
+        let req = Q::decode(message(body).await?).map_err(|error| Status::internal(error.to_string()))?;
+        let reply = method(req).await?;
+        let length = reply.encoded_len();
         if length <= INLINE_BYTES_MAX {
-            return respond(&answer, length);
+            return respond(&reply, length);
         }
-        let responding = tokio::task::spawn_blocking(move || respond(&answer, length));
+        let responding = tokio::task::spawn_blocking(move || respond(&reply, length));
         responding.await.map_err(|_| status::STOPPED)?
     };
-    Box::pin(futures_util::FutureExt::map(answer, |answer| {
-        Ok(answer.unwrap_or_else(Status::into_http))
+    Box::pin(futures_util::FutureExt::map(reply, |reply| {
+        Ok(reply.unwrap_or_else(Status::into_http))
     }))
 }
 
-/// The one message of a body. One that comes in one piece is not copied.
+/// Reads the single message in a body. A message that arrives in one frame is not copied.
 async fn message(mut body: Body) -> Result<Bytes, Status> {
     let mut all = Bytes::new();
     while let Some(frame) = body.frame().await {
@@ -70,16 +70,18 @@ async fn message(mut body: Body) -> Result<Bytes, Status> {
     match (all.try_get_u8(), all.try_get_u32()) {
         (Ok(0), Ok(length)) if length as usize == all.len() => Ok(all),
         (Ok(1), _) => Err(Status::unimplemented("engenho: requests must not be compressed")),
-        _ => Err(Status::internal("engenho: the request is not one whole message")),
+        _ => Err(Status::internal(
+            "engenho: the request body must be exactly one gRPC message",
+        )),
     }
 }
 
-fn respond(answer: &impl Message, length: usize) -> Result<Response<Body>, Status> {
-    let announced = u32::try_from(length).map_err(|_| Status::resource_exhausted("the answer has over 4 GiB"))?;
+fn respond(reply: &impl Message, length: usize) -> Result<Response<Body>, Status> {
+    let announced = u32::try_from(length).map_err(|_| Status::resource_exhausted("the response exceeds 4 GiB"))?;
     let mut data = Vec::with_capacity(HEAD_BYTES + length);
     data.put_u8(0);
     data.put_u32(announced);
-    answer
+    reply
         .encode(&mut data)
         .map_err(|error| Status::internal(error.to_string()))?;
     let one = |name, value| {
@@ -112,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_is_one_whole_message_however_it_is_cut() {
+    fn body_must_be_exactly_one_message_in_any_framing() {
         for piece in 1..9 {
             assert_eq!(read(b"\0\0\0\0\x03abc", piece), Ok("abc".into()));
             assert_eq!(read(b"\0\0\0\0\0", piece), Ok("".into()));

@@ -1,8 +1,8 @@
-//! The service Watch.
+//! etcd's Watch service.
 //!
-//! A stream works in rounds: each takes the store's revision and brings every watch one batch nearer to it. Nothing is read
-//! ahead of the client, so a slow one costs no memory; and after a round in which all arrived, that revision is the
-//! stream's progress.
+//! A stream works in rounds. Each round reads the store's revision and advances every watch by one batch towards it.
+//! Nothing is read ahead of the client, so a slow client uses no extra memory. Once all watches have reached that
+//! revision, it can be reported as the stream's progress.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,68 +19,68 @@ use crate::kv::REQUEST_BYTES_MAX;
 use crate::pb::watch_create_request::FilterType;
 use crate::pb::watch_request::RequestUnion;
 use crate::replica::Replica;
-use crate::{Answer, Answers, pb, request, response, status};
+use crate::{RpcResult, RpcStream, pb, request, response, status};
 
-/// The id in answers that are about no watch, or about all.
+/// Watch ID of responses that concern no watch, or all watches.
 const NO_WATCH: i64 = -1;
-/// Most watches of one stream.
+/// Maximum number of watches per stream.
 const WATCHES_MAX: usize = 100_000;
-/// Most requests that are taken between two rounds.
+/// Maximum number of client requests handled between two rounds.
 const REQUESTS_MAX: usize = 256;
-/// How often time is looked at.
+/// Interval of the checks for progress notifications and for a lost leader.
 const TICK: Duration = Duration::from_secs(1);
-/// How long there may be no leader before a stream ends whose client requires one.
+/// Time without a leader after which a stream with the `hasleader` requirement is closed.
 const LEADERLESS_MAX: Duration = Duration::from_secs(3);
 
 struct Watch {
     watcher: Watcher,
-    asked: pb::WatchCreateRequest,
-    /// When its client heard of it last.
-    told: Instant,
+    req: pb::WatchCreateRequest,
+    /// Time of the last response for this watch.
+    last_sent: Instant,
 }
 
-struct Stream {
+struct WatchSession {
     replica: Replica,
-    /// `None` once the client has no more; its watches go on.
+    /// `None` once the client has closed its side of the stream. Its watches continue.
     requests: Option<Streaming<pb::WatchRequest>>,
     published: watch::Receiver<u64>,
     watches: BTreeMap<i64, Watch>,
     next_id: i64,
-    /// Where this round leads, and the watches that have not had their turn in it.
+    /// Target revision of this round, and the watches that have not been advanced in it yet.
     revision: u64,
-    turns: Vec<i64>,
+    pending: Vec<i64>,
     wants_progress: bool,
-    /// When a leader was seen last, if the client requires one.
-    led: Option<Instant>,
+    /// Time at which a leader was last seen, if the client requires one.
+    leader_seen: Option<Instant>,
     tick: Interval,
     ready: VecDeque<pb::WatchResponse>,
 }
 
 #[tonic::async_trait]
 impl pb::watch_server::Watch for Replica {
-    type WatchStream = Answers<pb::WatchResponse>;
+    type WatchStream = RpcStream<pb::WatchResponse>;
 
-    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<Streaming<pb::WatchRequest>>) -> RpcResult<Self::WatchStream> {
         let requires_leader = request.metadata().get("hasleader").is_some_and(|value| value == "true");
         let mut tick = tokio::time::interval(TICK.min(self.options.progress_interval));
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let stream = Stream {
+        let stream = WatchSession {
             replica: self.clone(),
             requests: Some(request.into_inner()),
             published: self.store().subscribe(),
             watches: BTreeMap::new(),
             next_id: 0,
             revision: 0,
-            turns: Vec::new(),
+            pending: Vec::new(),
             wants_progress: false,
-            led: requires_leader.then(Instant::now),
+            leader_seen: requires_leader.then(Instant::now),
             tick,
             ready: VecDeque::new(),
         };
-        let answers = futures_util::stream::try_unfold(Box::new(stream), |mut stream| async move {
+        let responses = futures_util::stream::try_unfold(Box::new(stream), |mut stream| async move {
             Ok(Some((stream.next().await?, stream)))
         });
-        Ok(Response::new(answers.boxed()))
+        Ok(Response::new(responses.boxed()))
     }
 }
 
@@ -91,58 +91,58 @@ async fn next_of(requests: &mut Option<Streaming<pb::WatchRequest>>) -> Result<O
     }
 }
 
-impl Stream {
+impl WatchSession {
     async fn next(&mut self) -> Result<pb::WatchResponse, Status> {
         loop {
-            if let Some(answer) = self.ready.pop_front() {
-                return Ok(answer);
+            if let Some(response) = self.ready.pop_front() {
+                return Ok(response);
             }
-            if let Some(id) = self.turns.pop() {
-                self.turn(id).await?;
+            if let Some(id) = self.pending.pop() {
+                self.advance_watch(id).await?;
                 tokio::task::consume_budget().await;
                 continue;
             }
             let positions = || self.watches.values().map(|watch| watch.watcher.position());
-            // A client resumes all its watches after that revision, also one that was to begin later.
+            // A client resumes all its watches after the reported revision, so none may be ahead of it either.
             if self.wants_progress && positions().all(|position| position == self.revision) {
                 self.wants_progress = false;
-                return Ok(self.answer(NO_WATCH, self.revision));
+                return Ok(self.response(NO_WATCH, self.revision));
             }
             let is_behind = positions().any(|position| position < self.revision);
             self.wait(is_behind).await?;
             self.revision = *self.published.borrow_and_update();
-            self.turns.extend(self.watches.keys().rev());
+            self.pending.extend(self.watches.keys().rev());
         }
     }
 
-    /// Waits for a reason for another round, and takes what the client has asked.
+    /// Waits until another round is needed, and handles the client's pending requests.
     async fn wait(&mut self, is_behind: bool) -> Result<(), Status> {
         tokio::select! {
             biased;
             _ = self.tick.tick() => self.check_leader()?,
-            asked = next_of(&mut self.requests) => self.take(asked?),
+            req = next_of(&mut self.requests) => self.handle_request(req?),
             () = std::future::ready(()), if is_behind => return Ok(()),
             changed = self.published.changed() => return changed.map_err(|_| status::STOPPED.into()),
         }
         for _ in 0..REQUESTS_MAX {
-            let Some(asked) = next_of(&mut self.requests).now_or_never() else {
+            let Some(req) = next_of(&mut self.requests).now_or_never() else {
                 break;
             };
-            self.take(asked?);
+            self.handle_request(req?);
         }
         Ok(())
     }
 
     fn check_leader(&mut self) -> Result<(), Status> {
-        match &mut self.led {
-            Some(led) if self.replica.client.consensus.status().quorum => *led = Instant::now(),
-            Some(led) if led.elapsed() > LEADERLESS_MAX => return Err(status::NO_LEADER.into()),
+        match &mut self.leader_seen {
+            Some(leader_seen) if self.replica.client.consensus.status().quorum => *leader_seen = Instant::now(),
+            Some(leader_seen) if leader_seen.elapsed() > LEADERLESS_MAX => return Err(status::NO_LEADER.into()),
             _ => {}
         }
         Ok(())
     }
 
-    fn answer(&self, watch_id: i64, revision: u64) -> pb::WatchResponse {
+    fn response(&self, watch_id: i64, revision: u64) -> pb::WatchResponse {
         pb::WatchResponse {
             header: self.replica.header_at(revision),
             watch_id,
@@ -150,38 +150,38 @@ impl Stream {
         }
     }
 
-    fn take(&mut self, asked: Option<pb::WatchRequest>) {
-        match asked.map(|asked| asked.request_union) {
+    fn handle_request(&mut self, req: Option<pb::WatchRequest>) {
+        match req.map(|req| req.request_union) {
             None => self.requests = None,
-            Some(Some(RequestUnion::CreateRequest(asked))) => self.create(asked),
-            Some(Some(RequestUnion::CancelRequest(asked))) if self.watches.contains_key(&asked.watch_id) => {
-                self.cancel(asked.watch_id, 0)
+            Some(Some(RequestUnion::CreateRequest(req))) => self.create(req),
+            Some(Some(RequestUnion::CancelRequest(req))) if self.watches.contains_key(&req.watch_id) => {
+                self.cancel(req.watch_id, 0)
             }
             Some(Some(RequestUnion::ProgressRequest(_))) => self.wants_progress = true,
             Some(_) => {}
         }
     }
 
-    fn create(&mut self, mut asked: pb::WatchCreateRequest) {
+    fn create(&mut self, mut req: pb::WatchCreateRequest) {
         let store = self.replica.store().clone();
-        // Copies: these share the buffer of all that the client has sent.
-        let [key, end] = [&mut asked.key, &mut asked.range_end]
-            .map(|bound| Bytes::copy_from_slice(&request::cut(&std::mem::take(bound))));
-        asked.filters = [FilterType::Noput, FilterType::Nodelete]
+        // Copy the bounds, which would otherwise retain the whole receive buffer.
+        let [key, end] = [&mut req.key, &mut req.range_end]
+            .map(|bound| Bytes::copy_from_slice(&request::truncate_bound(&std::mem::take(bound))));
+        req.filters = [FilterType::Noput, FilterType::Nodelete]
             .map(i32::from)
             .into_iter()
-            .filter(|filter| asked.filters.contains(filter))
+            .filter(|filter| req.filters.contains(filter))
             .collect();
         let (now, range) = (store.revision(), request::span(&key, &end));
         let mut created = pb::WatchResponse {
             created: true,
-            ..self.answer(NO_WATCH, now)
+            ..self.response(NO_WATCH, now)
         };
         let refusal = if range.is_empty() {
             Some("mvcc: watcher range is empty")
-        } else if asked.watch_id != 0 && self.watches.contains_key(&asked.watch_id) {
+        } else if req.watch_id != 0 && self.watches.contains_key(&req.watch_id) {
             Some("mvcc: duplicate watch ID provided on the WatchStream")
-        } else if asked.start_revision < 0 {
+        } else if req.start_revision < 0 {
             Some("etcdserver: mvcc: required revision has been compacted")
         } else {
             (self.watches.len() >= WATCHES_MAX).then_some("engenho: too many watches on one stream: open another")
@@ -193,7 +193,7 @@ impl Stream {
                 ..created
             });
         }
-        let mut id = asked.watch_id;
+        let mut id = req.watch_id;
         if id == 0 {
             while self.watches.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -203,15 +203,15 @@ impl Stream {
         }
         created.watch_id = id;
         self.ready.push_back(created);
-        let first = request::revision(asked.start_revision).unwrap_or(now + 1);
-        // Memory may reach further back than the compaction; then replicas would answer differently.
+        let first = request::revision(req.start_revision).unwrap_or(now + 1);
+        // The rings may hold events from before the compaction. Serving those would make replicas respond differently.
         match store.watch(range, first - 1) {
             Ok(watcher) if first >= store.compaction() => drop(self.watches.insert(
                 id,
                 Watch {
                     watcher,
-                    asked,
-                    told: Instant::now(),
+                    req,
+                    last_sent: Instant::now(),
                 },
             )),
             _ => self.cancel(id, store.watchable()),
@@ -220,15 +220,15 @@ impl Stream {
 
     fn cancel(&mut self, id: i64, compact_revision: u64) {
         self.watches.remove(&id);
-        let answer = self.answer(id, self.replica.store().revision());
+        let response = self.response(id, self.replica.store().revision());
         self.ready.push_back(pb::WatchResponse {
             canceled: true,
             compact_revision: compact_revision.cast_signed(),
-            ..answer
+            ..response
         });
     }
 
-    async fn turn(&mut self, id: i64) -> Result<(), Status> {
+    async fn advance_watch(&mut self, id: i64) -> Result<(), Status> {
         let Some(watch) = self.watches.get_mut(&id) else {
             return Ok(());
         };
@@ -240,43 +240,44 @@ impl Stream {
             }
             Err(closed) => return Err(status::of_watch(closed)),
         };
-        let mut answers = batch.map(|batch| answers_of(&watch.asked, &batch)).unwrap_or_default();
-        if answers.is_empty()
-            && watch.asked.progress_notify
+        let mut responses = batch.map(|batch| responses_of(&watch.req, &batch)).unwrap_or_default();
+        if responses.is_empty()
+            && watch.req.progress_notify
             && watch.watcher.position() == self.revision
-            && watch.told.elapsed() >= self.replica.options.progress_interval
+            && watch.last_sent.elapsed() >= self.replica.options.progress_interval
         {
-            answers.push(pb::WatchResponse::default());
+            responses.push(pb::WatchResponse::default());
         }
-        for answer in answers {
-            watch.told = Instant::now();
+        for response in responses {
+            watch.last_sent = Instant::now();
             self.ready.push_back(pb::WatchResponse {
                 header: self.replica.header_at(self.revision),
                 watch_id: id,
-                ..answer
+                ..response
             });
         }
         Ok(())
     }
 }
 
-/// The events that a watch wants, in answers of a bounded size. A revision is divided only if the client takes fragments.
-fn answers_of(asked: &pb::WatchCreateRequest, batch: &WatchBatch) -> Vec<pb::WatchResponse> {
-    let mut answers = Vec::new();
+/// Filters a batch's events and splits them into responses of bounded size. A revision is split only if the watch set
+/// `fragment`.
+fn responses_of(req: &pb::WatchCreateRequest, batch: &WatchBatch) -> Vec<pb::WatchResponse> {
+    let mut responses = Vec::new();
     let (mut events, mut bytes, mut revision) = (Vec::new(), 0, 0);
     for event in &batch.events {
         let filter = match event.kind {
             EventKind::Put => FilterType::Noput,
             EventKind::Delete => FilterType::Nodelete,
         };
-        if asked.filters.contains(&filter.into()) {
+        if req.filters.contains(&filter.into()) {
             continue;
         }
         let fragment = std::mem::replace(&mut revision, event.mod_revision) == event.mod_revision;
-        let event = response::event(event, asked.prev_kv);
+        let event = response::event(event, req.prev_kv);
         let length = event.encoded_len();
-        if bytes > 0 && bytes + length > REQUEST_BYTES_MAX && (asked.fragment || !fragment) {
-            answers.push(pb::WatchResponse {
+        if bytes > 0 && bytes + length > REQUEST_BYTES_MAX && (req.fragment || !fragment) {
+            responses.push(pb::WatchResponse {
                 events: std::mem::take(&mut events),
                 fragment,
                 ..Default::default()
@@ -287,10 +288,10 @@ fn answers_of(asked: &pb::WatchCreateRequest, batch: &WatchBatch) -> Vec<pb::Wat
         events.push(event);
     }
     if !events.is_empty() {
-        answers.push(pb::WatchResponse {
+        responses.push(pb::WatchResponse {
             events,
             ..Default::default()
         });
     }
-    answers
+    responses
 }

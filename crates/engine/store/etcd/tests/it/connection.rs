@@ -1,4 +1,4 @@
-//! HTTP/2 itself, as a client of the library `h2` sees it.
+//! Tests of the HTTP/2 server with a raw `h2` client.
 
 use bytes::{BufMut, Bytes};
 use engenho_etcd::EtcdOptions;
@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::{DEADLINE, World};
+use crate::{DEADLINE, Fixture};
 
 struct Client {
     requests: SendRequest<Bytes>,
@@ -20,11 +20,11 @@ struct Client {
 }
 
 impl Client {
-    async fn of(world: &World) -> Self {
+    async fn of(fixture: &Fixture) -> Self {
         let (near, far) = tokio::io::duplex(1 << 20);
         let stop = CancellationToken::new();
-        let served = tokio::spawn(world.etcd.clone().serve(far, stop.clone()));
-        // One stream that is not read holds up no other.
+        let served = tokio::spawn(fixture.etcd.clone().serve(far, stop.clone()));
+        // A large connection window keeps an unread stream from blocking the others.
         let mut builder = h2::client::Builder::new();
         let (requests, connection) = builder
             .initial_connection_window_size(1 << 30)
@@ -42,10 +42,10 @@ impl Client {
         requests.send_request(request.body(()).unwrap(), false).unwrap()
     }
 
-    async fn call<A: Message + Default>(&self, method: &str, asked: &impl Message) -> A {
+    async fn call<A: Message + Default>(&self, method: &str, req: &impl Message) -> A {
         let (response, mut stream) = self.open(Method::POST, &format!("/etcdserverpb.KV/{method}")).await;
-        // In two frames, as tonic does.
-        stream.send_data(framed(asked), false).unwrap();
+        // Send the request in two frames, as tonic does.
+        stream.send_data(framed(req), false).unwrap();
         stream.send_data(Bytes::new(), true).unwrap();
         let mut body = response.await.unwrap().into_body();
         let all = read(&mut body, usize::MAX).await;
@@ -61,7 +61,7 @@ fn framed(message: &impl Message) -> Bytes {
     bytes.into()
 }
 
-/// Until the end, or until there are so many bytes.
+/// Reads until the end of the body, or until at least `enough` bytes have arrived.
 async fn read(body: &mut RecvStream, enough: usize) -> Vec<u8> {
     let mut all = Vec::new();
     while all.len() < enough
@@ -83,9 +83,9 @@ fn put(key: impl Into<Bytes>, bytes: usize) -> pb::PutRequest {
 }
 
 #[tokio::test]
-async fn thousands_of_calls_and_messages_larger_than_any_window() {
-    let world = World::new(EtcdOptions::default());
-    let client = Client::of(&world).await;
+async fn connection_handles_thousands_of_calls_and_messages_larger_than_the_window() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let client = Client::of(&fixture).await;
     let bytes = |number| if number % 2_000 == 0 { 1 << 20 } else { 10 };
     let puts: Vec<_> = (0..9_000)
         .map(|number| put(format!("k{number:04}"), bytes(number)))
@@ -104,11 +104,11 @@ async fn thousands_of_calls_and_messages_larger_than_any_window() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_watch_that_is_not_read_holds_up_nothing_and_loses_nothing() {
+async fn unread_watch_blocks_no_calls_and_loses_no_events() {
     const PUTS: usize = 40;
     const BYTES: usize = 100_000;
-    let world = World::new(EtcdOptions::default());
-    let client = Client::of(&world).await;
+    let fixture = Fixture::new(EtcdOptions::default());
+    let client = Client::of(&fixture).await;
     let (response, mut stream) = client.open(Method::POST, "/etcdserverpb.Watch/Watch").await;
     let create = pb::WatchCreateRequest {
         key: "k".into(),
@@ -127,9 +127,9 @@ async fn a_watch_that_is_not_read_holds_up_nothing_and_loses_nothing() {
 }
 
 #[tokio::test]
-async fn calls_that_are_given_up_or_refused_leave_the_connection_working() {
-    let world = World::new(EtcdOptions::default());
-    let client = Client::of(&world).await;
+async fn connection_survives_cancelled_and_rejected_calls() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let client = Client::of(&fixture).await;
     for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Watch/Watch"] {
         let (_response, mut stream) = client.open(Method::POST, path).await;
         stream.send_data(framed(&put("k", 10)).slice(..7), false).unwrap();
@@ -143,7 +143,10 @@ async fn calls_that_are_given_up_or_refused_leave_the_connection_working() {
         .await
         .unwrap();
     assert_eq!(refused.headers()["grpc-status"], "12");
-    assert!(refused.body().is_end_stream(), "gRPC wants such an answer in one frame");
+    assert!(
+        refused.body().is_end_stream(),
+        "gRPC requires a trailers-only response to be a single frame"
+    );
     for (method, text) in [(Method::GET, "ok\n"), (Method::HEAD, "")] {
         let (response, mut stream) = client.open(method, "/livez").await;
         stream.send_data(Bytes::new(), true).unwrap();
@@ -151,20 +154,20 @@ async fn calls_that_are_given_up_or_refused_leave_the_connection_working() {
         assert_eq!(response.status(), StatusCode::OK);
         assert_eq!(read(&mut response.into_body(), usize::MAX).await, text.as_bytes());
     }
-    assert_eq!(world.client.store.get(b"k"), None);
+    assert_eq!(fixture.client.store.get(b"k"), None);
     assert!(!client.served.is_finished());
     client.stop.cancel();
     client.served.await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_client_is_dropped_and_an_idle_one_is_not() {
-    let world = World::new(EtcdOptions::default());
-    let idle = Client::of(&world).await;
+async fn unresponsive_client_times_out_but_idle_client_does_not() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let idle = Client::of(&fixture).await;
     for said in [&b""[..], b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0"] {
         let (mut near, far) = tokio::io::duplex(4096);
         near.write_all(said).await.unwrap();
-        let ended = world.etcd.clone().serve(far, CancellationToken::new()).await;
+        let ended = fixture.etcd.clone().serve(far, CancellationToken::new()).await;
         assert_eq!(ended.unwrap_err().kind(), std::io::ErrorKind::TimedOut);
     }
     assert!(!idle.served.is_finished());

@@ -1,4 +1,4 @@
-//! The services over one store in this process. Keys and transactions are compared with etcd itself by the tests of the binary.
+//! In-process tests of the etcd services. The binary's differential tests compare the KV service with a real etcd.
 
 mod connection;
 
@@ -20,10 +20,10 @@ use tonic::{Code, Status, Streaming};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-struct Alone;
+struct SingleMember;
 
 #[async_trait::async_trait]
-impl Cluster for Alone {
+impl Cluster for SingleMember {
     fn id(&self) -> ClusterId {
         ClusterId([1; 32])
     }
@@ -37,23 +37,23 @@ impl Cluster for Alone {
     }
 
     async fn move_leader(&self, _: MemberId) -> Result<(), String> {
-        Err("it is alone".to_owned())
+        Err("the cluster has only one member".to_owned())
     }
 }
 
-struct World {
+struct Fixture {
     etcd: Etcd,
     client: StoreClient,
     _dir: tempfile::TempDir,
 }
 
-struct Watching(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
+struct WatchSession(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>);
 
-impl Watching {
-    async fn ask(&mut self, asked: RequestUnion) -> pb::WatchResponse {
+impl WatchSession {
+    async fn ask(&mut self, req: RequestUnion) -> pb::WatchResponse {
         self.0
             .send(pb::WatchRequest {
-                request_union: Some(asked),
+                request_union: Some(req),
             })
             .await
             .unwrap();
@@ -69,14 +69,14 @@ impl Watching {
     }
 }
 
-impl World {
+impl Fixture {
     fn new(options: EtcdOptions) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let client = testing::client_with(StoreOptions {
             ring_events_max: 4,
             ..StoreOptions::with_history(dir.path())
         });
-        let (etcd, commits) = Etcd::new(client.clone(), Arc::new(Alone), options);
+        let (etcd, commits) = Etcd::new(client.clone(), Arc::new(SingleMember), options);
         tokio::spawn(commits);
         Self {
             etcd,
@@ -123,15 +123,15 @@ impl World {
             .unwrap();
     }
 
-    async fn watch(&self, asked: pb::WatchCreateRequest) -> Watching {
+    async fn watch(&self, req: pb::WatchCreateRequest) -> WatchSession {
         let (requests, sent) = mpsc::channel(4);
         let answers = pb::watch_client::WatchClient::new(self.etcd.clone())
             .watch(ReceiverStream::new(sent))
             .await
             .unwrap();
-        let mut watching = Watching(requests, answers.into_inner());
-        assert!(watching.ask(RequestUnion::CreateRequest(asked)).await.created);
-        watching
+        let mut session = WatchSession(requests, answers.into_inner());
+        assert!(session.ask(RequestUnion::CreateRequest(req)).await.created);
+        session
     }
 }
 
@@ -145,18 +145,18 @@ fn all_from(start_revision: i64) -> pb::WatchCreateRequest {
 }
 
 #[tokio::test]
-async fn writes_that_wait_share_an_entry_and_have_revisions_of_their_own() {
-    let world = World::new(EtcdOptions::default());
-    let mut revisions = futures_util::future::try_join_all((0..200).map(|_| world.put("k", 1)))
+async fn concurrent_writes_share_log_entries_and_get_distinct_revisions() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let mut revisions = futures_util::future::try_join_all((0..200).map(|_| fixture.put("k", 1)))
         .await
         .unwrap();
     revisions.sort_unstable();
     assert_eq!(revisions, (2..202).collect::<Vec<_>>());
-    assert!(world.client.consensus.status().applied < 20);
+    assert!(fixture.client.consensus.status().applied < 20);
 }
 
 #[test]
-fn transactions_that_make_no_tree_are_refused() {
+fn nested_txns_must_form_a_tree() {
     let naming = |inner: &&[usize]| Txn {
         success: inner.iter().copied().map(Op::Txn).collect(),
         ..Txn::default()
@@ -169,10 +169,10 @@ fn transactions_that_make_no_tree_are_refused() {
 }
 
 #[tokio::test]
-async fn objects_of_the_cluster_are_read_only() {
-    let world = World::new(EtcdOptions::default());
+async fn registry_keys_are_read_only_by_default() {
+    let fixture = Fixture::new(EtcdOptions::default());
     let success = ["/a", "/registry/core/pods/p", "/z"].map(|key| Op::put(key, "")).into();
-    world
+    fixture
         .client
         .txn(
             Txn {
@@ -185,7 +185,7 @@ async fn objects_of_the_cluster_are_read_only() {
         .await
         .unwrap();
     assert_eq!(
-        world.put("/registry/x", 1).await.unwrap_err().code(),
+        fixture.put("/registry/x", 1).await.unwrap_err().code(),
         Code::PermissionDenied
     );
     for (key, end) in [
@@ -194,13 +194,19 @@ async fn objects_of_the_cluster_are_read_only() {
         ("/a", "/registry/d"),
         ("/registry/a", "\0"),
     ] {
-        assert_eq!(world.delete(key, end).await.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(
+            fixture.delete(key, end).await.unwrap_err().code(),
+            Code::PermissionDenied
+        );
     }
     assert_eq!(
-        (world.delete("\0", "\0").await.unwrap(), world.client.store.stats().keys),
+        (
+            fixture.delete("\0", "\0").await.unwrap(),
+            fixture.client.store.stats().keys
+        ),
         (2, 1)
     );
-    World::new(EtcdOptions {
+    Fixture::new(EtcdOptions {
         registry_writes: true,
         ..EtcdOptions::default()
     })
@@ -210,21 +216,21 @@ async fn objects_of_the_cluster_are_read_only() {
 }
 
 #[tokio::test]
-async fn a_full_store_takes_deletions_and_goes_on_when_it_is_disarmed() {
-    let world = World::new(EtcdOptions {
+async fn nospace_alarm_allows_deletes_and_blocks_puts_until_disarmed() {
+    let fixture = Fixture::new(EtcdOptions {
         quota_bytes: 1 << 20,
         ..EtcdOptions::default()
     });
-    let revision = world.put("a", 600_000).await.unwrap();
+    let revision = fixture.put("a", 600_000).await.unwrap();
     assert_eq!(
-        world.put("b", 600_000).await.unwrap_err().message(),
+        fixture.put("b", 600_000).await.unwrap_err().message(),
         "etcdserver: mvcc: database space exceeded"
     );
-    world.delete("a", "").await.unwrap();
-    world.compact(revision + 2).await;
-    let mut maintenance = MaintenanceClient::new(world.etcd.clone());
+    fixture.delete("a", "").await.unwrap();
+    fixture.compact(revision + 2).await;
+    let mut maintenance = MaintenanceClient::new(fixture.etcd.clone());
     maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
-    assert_eq!(world.put("b", 1).await.unwrap_err().code(), Code::ResourceExhausted);
+    assert_eq!(fixture.put("b", 1).await.unwrap_err().code(), Code::ResourceExhausted);
     let pb::AlarmMember { member_id, alarm } = maintenance
         .alarm(pb::AlarmRequest::default())
         .await
@@ -239,24 +245,24 @@ async fn a_full_store_takes_deletions_and_goes_on_when_it_is_disarmed() {
         })
         .await
         .unwrap();
-    world.put("b", 600_000).await.unwrap();
+    fixture.put("b", 600_000).await.unwrap();
 }
 
 #[tokio::test]
-async fn a_watch_begins_at_the_compaction_and_tells_progress_after_its_events() {
-    let world = World::new(EtcdOptions {
+async fn watch_starts_at_the_compacted_revision_and_reports_progress_after_events() {
+    let fixture = Fixture::new(EtcdOptions {
         progress_interval: Duration::from_millis(50),
         ..EtcdOptions::default()
     });
     for _ in 0..30 {
-        world.put("k", 1).await.unwrap();
+        fixture.put("k", 1).await.unwrap();
     }
-    world.compact(10).await;
-    let late = world.watch(all_from(9)).await.next().await;
+    fixture.compact(10).await;
+    let late = fixture.watch(all_from(9)).await.next().await;
     assert_eq!((late.canceled, late.compact_revision), (true, 10));
 
-    let mut watching = world.watch(all_from(10)).await;
-    let events = watching
+    let mut session = fixture.watch(all_from(10)).await;
+    let events = session
         .ask(RequestUnion::ProgressRequest(pb::WatchProgressRequest {}))
         .await
         .events;
@@ -266,17 +272,17 @@ async fn a_watch_begins_at_the_compaction_and_tells_progress_after_its_events() 
             .map(|event| event.kv.unwrap().mod_revision)
             .eq(10..=31)
     );
-    let progress = watching.next().await;
+    let progress = session.next().await;
     assert_eq!((progress.watch_id, progress.header.unwrap().revision), (-1, 31));
     assert!(
-        watching
+        session
             .ask(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }))
             .await
             .canceled
     );
 
     let no_puts = vec![pb::watch_create_request::FilterType::Noput.into()];
-    let quiet = world
+    let quiet = fixture
         .watch(pb::WatchCreateRequest {
             progress_notify: true,
             filters: no_puts,
@@ -293,14 +299,14 @@ async fn a_watch_begins_at_the_compaction_and_tells_progress_after_its_events() 
 }
 
 #[tokio::test]
-async fn a_revision_is_divided_only_for_those_who_take_fragments() {
-    let world = World::new(EtcdOptions::default());
+async fn watch_splits_a_revision_only_with_fragment() {
+    let fixture = Fixture::new(EtcdOptions::default());
     for key in ["a", "b"] {
-        world.put(key, 1 << 20).await.unwrap();
+        fixture.put(key, 1 << 20).await.unwrap();
     }
-    world.delete("a", "c").await.unwrap();
+    fixture.delete("a", "c").await.unwrap();
     for (fragment, answers) in [(false, vec![(2, false)]), (true, vec![(1, true), (1, false)])] {
-        let mut watching = world
+        let mut session = fixture
             .watch(pb::WatchCreateRequest {
                 fragment,
                 prev_kv: true,
@@ -308,23 +314,23 @@ async fn a_revision_is_divided_only_for_those_who_take_fragments() {
             })
             .await;
         for expected in answers {
-            let answer = watching.next().await;
+            let answer = session.next().await;
             assert_eq!((answer.events.len(), answer.fragment), expected);
         }
     }
 }
 
 #[tokio::test]
-async fn a_lock_goes_to_the_next_who_still_waits() {
-    let world = World::new(EtcdOptions::default());
-    let (mut leases, mut queue) = (LeaseClient::new(world.etcd.clone()), world.watch(all_from(0)).await);
+async fn lock_skips_contenders_that_disconnected() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let (mut leases, mut queue) = (LeaseClient::new(fixture.etcd.clone()), fixture.watch(all_from(0)).await);
     let mut contenders = Vec::new();
     for lease in 1..=3 {
         leases
             .lease_grant(pb::LeaseGrantRequest { id: lease, ttl: 60 })
             .await
             .unwrap();
-        let mut locks = lock::lock_client::LockClient::new(world.etcd.clone());
+        let mut locks = lock::lock_client::LockClient::new(fixture.etcd.clone());
         contenders.push(tokio::spawn(async move {
             locks
                 .lock(lock::LockRequest {
@@ -347,9 +353,9 @@ async fn a_lock_goes_to_the_next_who_still_waits() {
 }
 
 #[tokio::test]
-async fn observers_hear_all_that_leaders_proclaim() {
-    let world = World::new(EtcdOptions::default());
-    let mut elections = election::election_client::ElectionClient::new(world.etcd.clone());
+async fn election_observer_receives_every_proclaimed_value() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    let mut elections = election::election_client::ElectionClient::new(fixture.etcd.clone());
     let campaign = |value: &'static str| election::CampaignRequest {
         name: "e".into(),
         lease: 0,
@@ -384,11 +390,11 @@ async fn observers_hear_all_that_leaders_proclaim() {
 }
 
 #[tokio::test]
-async fn a_transaction_that_would_answer_too_much_does_nothing() {
-    let world = World::new(EtcdOptions::default());
-    world.put("k", 1 << 20).await.unwrap();
+async fn txn_with_an_oversized_response_has_no_effect() {
+    let fixture = Fixture::new(EtcdOptions::default());
+    fixture.put("k", 1 << 20).await.unwrap();
     let success = std::iter::repeat_n(Op::get("k"), 60).chain([Op::delete("k")]).collect();
-    let refused = world
+    let refused = fixture
         .client
         .txn(
             Txn {
@@ -400,19 +406,19 @@ async fn a_transaction_that_would_answer_too_much_does_nothing() {
         )
         .await
         .unwrap_err();
-    assert!(refused.to_string().contains("the answer would have") && world.client.store.get(b"k").is_some());
+    assert!(refused.to_string().contains("the response would exceed") && fixture.client.store.get(b"k").is_some());
 }
 
 #[tokio::test]
-async fn reflection_names_the_services() {
+async fn reflection_lists_the_services() {
     use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
     use tonic_reflection::pb::v1::{ServerReflectionRequest, server_reflection_client::ServerReflectionClient};
-    let asked = ServerReflectionRequest {
+    let req = ServerReflectionRequest {
         host: String::new(),
         message_request: Some(MessageRequest::ListServices(String::new())),
     };
-    let mut client = ServerReflectionClient::new(World::new(EtcdOptions::default()).etcd);
-    let answers = client.server_reflection_info(tokio_stream::once(asked)).await;
+    let mut client = ServerReflectionClient::new(Fixture::new(EtcdOptions::default()).etcd);
+    let answers = client.server_reflection_info(tokio_stream::once(req)).await;
     let listed = format!("{:?}", answers.unwrap().into_inner().message().await.unwrap());
     for service in ["etcdserverpb.KV", "v3lockpb.Lock", "grpc.health.v1.Health"] {
         assert!(listed.contains(service), "{listed}");
