@@ -1,4 +1,4 @@
-//! Verification of servers against a CA bundle, as Go's `crypto/x509` does it.
+//! Server certificate verification against a CA bundle, compatible with Go's `crypto/x509`.
 
 use std::sync::Arc;
 
@@ -9,8 +9,8 @@ use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, DigitallySignedStruct, Error, SignatureScheme};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-/// Trusts the authorities of a bundle, and a server that shows a certificate which is itself in the bundle: self-signed
-/// ones are often made as authorities.
+/// Trusts certificates issued by the bundle's CAs, and also a server certificate that is itself in the bundle.
+/// Self-signed server certificates are often marked as CAs, which webpki rejects.
 #[derive(Debug)]
 pub struct BundleVerifier {
     webpki: Arc<WebPkiServerVerifier>,
@@ -18,7 +18,7 @@ pub struct BundleVerifier {
 }
 
 impl BundleVerifier {
-    /// Extends `webpki`, which trusts `certificates` as roots.
+    /// Wraps `webpki`, which must have `certificates` as its roots.
     pub fn new(webpki: Arc<WebPkiServerVerifier>, certificates: Vec<CertificateDer<'static>>) -> Self {
         Self { webpki, certificates }
     }
@@ -33,10 +33,10 @@ impl ServerCertVerifier for BundleVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let judged = self
+        let result = self
             .webpki
             .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
-        match judged {
+        match result {
             Err(Error::InvalidCertificate(CertificateError::Other(_) | CertificateError::UnknownIssuer))
                 if self.certificates.iter().any(|one| one == end_entity) =>
             {
@@ -44,7 +44,7 @@ impl ServerCertVerifier for BundleVerifier {
                 verify_server_name(&ParsedCertificate::try_from(end_entity)?, server_name)?;
                 Ok(ServerCertVerified::assertion())
             }
-            judged => judged,
+            result => result,
         }
     }
 

@@ -1,4 +1,4 @@
-//! The cluster's X.509 authority.
+//! The cluster's X.509 certificate authority (CA).
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,88 +14,92 @@ use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
+use crate::csr::Usage;
 use crate::der;
 use crate::leaf::{IssuedCertificate, LeafError, validity};
 use crate::names::{ClientSubject, NameError, ServingNames};
-use crate::request::Usage;
 use crate::serial::Serial;
 use crate::trust::allows_intermediates;
 
-/// For how long an authority is valid.
+/// Validity period of a CA certificate.
 pub const CA_LIFETIME: Duration = Duration::from_secs(10 * 365 * 86_400);
-/// For how long serving certificates are valid, unless told otherwise.
+/// Default validity period of serving certificates.
 pub const SERVING_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-/// For how long client certificates are valid, unless told otherwise.
+/// Default validity period of client certificates.
 pub const CLIENT_LIFETIME: Duration = Duration::from_secs(90 * 86_400);
-/// How far certificates are dated back, for peers whose clocks are behind; a tenth of their life if that is less.
+/// Time by which certificates are backdated to tolerate clock skew, capped at a tenth of their validity period.
 pub const BACKDATE: Duration = Duration::from_secs(5 * 60);
-/// 2025-08-27, the release of Kubernetes 1.34, in Unix milliseconds. A clock before it has not been set.
+/// 2025-08-27, the release date of Kubernetes 1.34, in Unix milliseconds. An earlier clock is considered unset.
 pub const CLOCK_MIN_MS: u64 = 1_756_252_800_000;
 
-/// Why the authority is unusable, or didn't sign.
+/// Error loading a CA or issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CaError {
-    /// Keys or certificates could not be made.
-    #[error("the cluster authority could not make a certificate: {0}")]
+    /// Generating or signing a key or certificate failed.
+    #[error("failed to generate a certificate: {0}")]
     Make(#[source] rcgen::Error),
-    /// The system gave no randomness.
-    #[error("the operating system gave no random bytes for a certificate's serial number")]
+    /// The operating system's random number generator failed.
+    #[error("failed to get random bytes from the operating system for a certificate serial number")]
     Random,
-    /// What was issued isn't usable.
+    /// The certificate or its key is invalid.
     #[error(transparent)]
     Leaf(#[from] LeafError),
-    /// A name doesn't belong into a certificate.
+    /// A subject or subject alternative name is invalid.
     #[error(transparent)]
     Name(#[from] NameError),
-    /// The stored authority is unusable.
-    #[error("the cluster authority cannot be read: {reason}")]
+    /// The stored CA is invalid.
+    #[error("failed to load the cluster CA: {reason}")]
     Read {
-        /// What is wrong.
+        /// Description of the failure.
         reason: String,
     },
-    /// The authority is not valid now.
+    /// The current time is outside the CA's validity period.
     #[error(
-        "the cluster authority is not valid now (it is from {not_before_ms} to {not_after_ms}, now is {now_ms}, Unix milliseconds); set this machine's clock"
+        "the cluster CA has expired or is not yet valid (valid from {not_before_ms} to {not_after_ms}, current time {now_ms}, in Unix milliseconds); set this machine's clock"
     )]
     NotValidNow {
-        /// From when it is.
+        /// Start of the validity period.
         not_before_ms: u64,
-        /// Until when it is.
+        /// End of the validity period.
         not_after_ms: u64,
-        /// What time it is here.
+        /// Current time on this machine.
         now_ms: u64,
     },
-    /// A moment is out of range.
-    #[error("{ms} is no moment that a certificate can hold (Unix milliseconds)")]
+    /// A timestamp is out of range for X.509.
+    #[error("timestamp {ms} (Unix milliseconds) is out of range for a certificate")]
     Time {
-        /// The moment.
+        /// The timestamp, in Unix milliseconds.
         ms: u64,
     },
-    /// A certificate signing request is damaged or its signature is wrong.
-    #[error("the certificate signing request is not valid: {0}")]
+    /// The CSR is malformed or has an invalid signature.
+    #[error("invalid certificate signing request: {0}")]
     Request(#[source] rcgen::Error),
-    /// A request asks for a subject it may not have.
-    #[error("the certificate signing request is for {requested:?}, and its sender may only be {allowed:?}")]
+    /// The CSR has a subject that the requester is not allowed.
+    #[error(
+        "the certificate signing request has the common name {requested:?}, but the requester is only allowed {allowed:?}"
+    )]
     Subject {
-        /// The common name in the request.
+        /// The common name in the CSR.
         requested: String,
-        /// The one that is allowed.
+        /// The allowed common name.
         allowed: String,
     },
-    /// A request asks for no name that its sender may have.
-    #[error("the certificate signing request asks for no name or address that its sender has; refused: {refused}")]
+    /// The CSR has no subject alternative name that the requester is allowed.
+    #[error(
+        "the certificate signing request has no DNS name or IP address that the requester is allowed; rejected: {refused}"
+    )]
     NoNames {
-        /// What was refused, for people.
+        /// The rejected names, comma-separated.
         refused: String,
     },
 }
 
-/// The cluster's authority: certificate and key. Cheap to clone.
+/// A CA certificate with its private key. Cheap to clone.
 #[derive(Clone)]
 pub struct ClusterCa {
     certificate: CertificateDer<'static>,
     key: Arc<KeyPair>,
-    /// Key of the member that serial numbers name.
+    /// Public key of the member to record in serial numbers.
     requester: Option<[u8; 32]>,
     not_before_ms: u64,
     not_after_ms: u64,
@@ -110,8 +114,8 @@ impl fmt::Debug for ClusterCa {
     }
 }
 
-/// What a leaf will say, but for its key.
-pub(crate) struct Leaf<'a> {
+/// Template of a leaf certificate: everything except its public key.
+pub(crate) struct LeafTemplate<'a> {
     pub(crate) subject: &'a ClientSubject,
     pub(crate) names: &'a ServingNames,
     pub(crate) usage: Usage,
@@ -119,13 +123,13 @@ pub(crate) struct Leaf<'a> {
 }
 
 impl ClusterCa {
-    /// Makes an authority: ECDSA P-256, ten years, `CN=engenho-ca@<seconds>, OU=<cluster>`.
+    /// Generates a CA: ECDSA P-256, valid for ten years, with the subject `CN=engenho-ca@<seconds>, OU=<cluster>`.
     pub fn generate(cluster: &str, now_ms: u64) -> Result<Self, CaError> {
         Self::named("engenho-ca", cluster, now_ms)
     }
 
-    /// Makes the authority of those who pass requests on for others (`--requestheader-client-ca-file`). It must sign
-    /// nobody else: whom it signed may say who sends a request.
+    /// Generates the front-proxy CA (`--requestheader-client-ca-file`). It must sign only front-proxy clients, because
+    /// their certificates allow asserting any user in request headers.
     pub fn generate_front_proxy(cluster: &str, now_ms: u64) -> Result<Self, CaError> {
         Self::named("engenho-front-proxy-ca", cluster, now_ms)
     }
@@ -135,26 +139,27 @@ impl ClusterCa {
         Self::new(params.self_signed(&key).map_err(CaError::Make)?.into(), key)
     }
 
-    /// Makes the CA that replaces this one. The second value is the new CA's certificate signed by this one, PEM: a server
-    /// that sends it is still trusted by clients that know only this CA. A CA with a path length of 0 cannot sign one.
+    /// Generates the CA that replaces this one. Also returns the new CA's certificate cross-signed by this one, in PEM:
+    /// a server that sends it is still trusted by clients that have only this CA. A CA with a path length of 0 cannot
+    /// cross-sign.
     pub fn successor(&self, cluster: &str, now_ms: u64) -> Result<(Self, Option<String>), CaError> {
         let (key, mut params) = (new_key()?, Self::ca_params("engenho-ca", cluster, now_ms)?);
         let certificate = params.self_signed(&key).map_err(CaError::Make)?;
         let mut cross_signed = None;
         if allows_intermediates(&self.certificate) {
-            params.not_after = moment(self.not_after_ms)?;
+            params.not_after = to_date_time(self.not_after_ms)?;
             params.use_authority_key_identifier_extension = true;
             let issuer = Issuer::from_ca_cert_der(&self.certificate, &*self.key).map_err(CaError::Make)?;
             let signed = params.signed_by(&key, &issuer).map_err(CaError::Make)?;
-            cross_signed = Some(crate::leaf::pem("CERTIFICATE", signed.der()));
+            cross_signed = Some(crate::leaf::encode_pem("CERTIFICATE", signed.der()));
         }
         Ok((Self::new(certificate.into(), key)?, cross_signed))
     }
 
     fn ca_params(name: &str, cluster: &str, now_ms: u64) -> Result<CertificateParams, CaError> {
         let mut params = params(now_ms, CA_LIFETIME, u64::MAX, None)?;
-        // A founder's clock may be ahead, and be corrected later.
-        params.not_before = params.not_before.min(moment(CLOCK_MIN_MS)?);
+        // The founding member's clock may be ahead and get corrected later.
+        params.not_before = params.not_before.min(to_date_time(CLOCK_MIN_MS)?);
         params
             .distinguished_name
             .push(DnType::CommonName, format!("{name}@{}", now_ms / 1000));
@@ -173,15 +178,15 @@ impl ClusterCa {
     fn new(certificate: CertificateDer<'static>, key: KeyPair) -> Result<Self, CaError> {
         let read = |reason: String| CaError::Read { reason };
         if !key.is_compatible(&PKCS_ECDSA_P256_SHA256) {
-            return Err(read("its key is not ECDSA P-256".into()));
+            return Err(read("the private key is not ECDSA P-256".into()));
         }
         let (not_before_ms, not_after_ms) = validity(&certificate)?;
         let (_, parsed) = X509Certificate::from_der(&certificate).map_err(|e| read(e.to_string()))?;
         if !parsed.is_ca() {
-            return Err(read("its certificate is not one of an authority".into()));
+            return Err(read("the certificate is not a CA certificate".into()));
         }
         if *parsed.public_key().subject_public_key.data != *key.der_bytes() {
-            return Err(read("its key is not the certificate's".into()));
+            return Err(read("the private key does not match the certificate".into()));
         }
         Ok(Self {
             certificate,
@@ -192,7 +197,7 @@ impl ClusterCa {
         })
     }
 
-    /// Reads what [`ClusterCa::to_pem`] wrote.
+    /// Parses the output of [`ClusterCa::to_pem`].
     pub fn from_pem(pem: &str) -> Result<Self, CaError> {
         let certificate =
             CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| CaError::Read { reason: e.to_string() })?;
@@ -203,37 +208,37 @@ impl ClusterCa {
         Self::new(certificate, key)
     }
 
-    /// Certificate and key in one text. Secret: store it with [`crate::write_private`].
+    /// Returns the certificate and private key in PEM. The result is secret: store it with [`crate::write_private`].
     pub fn to_pem(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(self.certificate_pem());
         let key = Zeroizing::new(self.key.serialize_der());
-        let key = Zeroizing::new(crate::leaf::pem("PRIVATE KEY", &key));
+        let key = Zeroizing::new(crate::leaf::encode_pem("PRIVATE KEY", &key));
         text.push_str(&key);
         text
     }
 
-    /// The certificate, PEM: what clients trust.
+    /// Returns the CA certificate in PEM, for clients to trust.
     pub fn certificate_pem(&self) -> String {
-        crate::leaf::pem("CERTIFICATE", &self.certificate)
+        crate::leaf::encode_pem("CERTIFICATE", &self.certificate)
     }
 
-    /// The certificate, DER.
+    /// Returns the CA certificate in DER.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
-    /// Until when it is valid, milliseconds since the Unix epoch.
+    /// Returns the expiry time, in Unix milliseconds.
     pub fn not_after_ms(&self) -> u64 {
         self.not_after_ms
     }
 
-    /// Signs a message with the authority's key: ECDSA over P-256 with SHA-256, DER. For certificates that are made
-    /// elsewhere.
+    /// Signs a message with the CA's key (ECDSA P-256 with SHA-256, DER), for certificates that are built outside this
+    /// crate.
     pub fn sign_message(&self, message: &[u8]) -> Result<Vec<u8>, CaError> {
         rcgen::SigningKey::sign(self.key.as_ref(), message).map_err(CaError::Make)
     }
 
-    /// Returns the same authority, for certificates whose [`Serial`] names the member with this key.
+    /// Returns a copy of this CA that records `member`, a public key, in the [`Serial`] of the certificates it issues.
     #[must_use]
     pub fn on_behalf_of(&self, member: &[u8; 32]) -> Self {
         Self {
@@ -252,7 +257,7 @@ impl ClusterCa {
     ) -> Result<IssuedCertificate, CaError> {
         let subject = ClientSubject::new(common_name, [] as [&str; 0]);
         self.issue(
-            &Leaf {
+            &LeafTemplate {
                 subject: &subject,
                 names,
                 usage: Usage::Serving,
@@ -270,7 +275,7 @@ impl ClusterCa {
         now_ms: u64,
     ) -> Result<IssuedCertificate, CaError> {
         self.issue(
-            &Leaf {
+            &LeafTemplate {
                 subject,
                 names: &ServingNames::new(),
                 usage: Usage::Client,
@@ -280,16 +285,16 @@ impl ClusterCa {
         )
     }
 
-    fn issue(&self, leaf: &Leaf<'_>, now_ms: u64) -> Result<IssuedCertificate, CaError> {
+    fn issue(&self, leaf: &LeafTemplate<'_>, now_ms: u64) -> Result<IssuedCertificate, CaError> {
         let key = new_key()?;
         let certificate = self.sign(leaf, &key, now_ms)?;
         Ok(IssuedCertificate::of(certificate, &key)?)
     }
 
-    /// Signs a leaf for a public key. It never outlives the authority.
+    /// Signs a leaf certificate for a public key. The certificate expires no later than the CA.
     pub(crate) fn sign(
         &self,
-        leaf: &Leaf<'_>,
+        leaf: &LeafTemplate<'_>,
         key: &impl PublicKeyData,
         now_ms: u64,
     ) -> Result<CertificateDer<'static>, CaError> {
@@ -326,19 +331,20 @@ impl ClusterCa {
     }
 }
 
-/// A new ECDSA P-256 key.
+/// Generates an ECDSA P-256 key.
 pub(crate) fn new_key() -> Result<KeyPair, CaError> {
     KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(CaError::Make)
 }
 
-fn moment(ms: u64) -> Result<OffsetDateTime, CaError> {
+/// Converts Unix milliseconds to the `time` crate's type, which rcgen's API requires.
+fn to_date_time(ms: u64) -> Result<OffsetDateTime, CaError> {
     i64::try_from(ms / 1000)
         .ok()
         .and_then(|s| OffsetDateTime::from_unix_timestamp(s).ok())
         .ok_or(CaError::Time { ms })
 }
 
-/// Validity and serial number, nothing else.
+/// Returns certificate parameters with only the validity period and serial number set.
 fn params(
     now_ms: u64,
     lifetime: Duration,
@@ -348,10 +354,10 @@ fn params(
     let backdate = BACKDATE.min(lifetime / 10);
     let ms = |d: Duration| u64::try_from(d.as_millis()).unwrap_or(u64::MAX);
     let mut params = CertificateParams::default();
-    params.not_before = moment(now_ms.saturating_sub(ms(backdate)))?;
-    // Certificates count whole seconds: don't lose the last one.
+    params.not_before = to_date_time(now_ms.saturating_sub(ms(backdate)))?;
+    // X.509 times are whole seconds, so round up.
     let not_after = now_ms.saturating_add(ms(lifetime)).saturating_add(999);
-    params.not_after = moment(not_after.min(not_after_max_ms))?;
+    params.not_after = to_date_time(not_after.min(not_after_max_ms))?;
     params.distinguished_name = DistinguishedName::new();
     params.serial_number = Some(SerialNumber::from_slice(&Serial::generate(requester)?.0));
     Ok(params)

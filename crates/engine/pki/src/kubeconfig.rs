@@ -1,93 +1,98 @@
-//! Client configuration files (kubeconfig, `v1` Config): made new, or merged into one that exists.
+//! Kubeconfig files (`v1` Config): generating one, or merging into an existing one.
+//!
+//! YAML is read and written as kubectl does it: YAML 1.1, with sorted keys.
 
 use std::path::{Path, PathBuf};
 
 use data_encoding::BASE64;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
-use serde_yaml_ng::{Mapping, Value};
+use serde_json::{Map, Value};
 use zeroize::Zeroizing;
 
 use crate::leaf::{IssuedCertificate, signed_by};
-use crate::private::write_private;
+use crate::private_file::write_private;
 
-/// Longest file that is merged into, bytes.
+/// Maximum size of an existing kubeconfig to merge into, in bytes.
 pub const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Why a kubeconfig could not be made or merged.
+/// Error generating or merging a kubeconfig.
 #[derive(Debug, thiserror::Error)]
 pub enum KubeconfigError {
-    /// The existing text is no kubeconfig.
-    #[error("the existing kubeconfig cannot be read, so nothing is merged into it: {reason}")]
+    /// The existing file is not a valid kubeconfig.
+    #[error("failed to parse the existing kubeconfig, so it was left unchanged: {reason}")]
     Parse {
-        /// What is wrong.
+        /// Description of the failure.
         reason: String,
     },
-    /// An entry of the same name belongs to something else.
+    /// An entry with the same name belongs to another cluster or user.
     #[error(
         "the kubeconfig already has {section} {name:?} of another cluster or user; rename or remove it, or write to another file"
     )]
     Conflict {
         /// `cluster`, `user` or `context`.
         section: &'static str,
-        /// Its name.
+        /// Name of the entry.
         name: String,
     },
-    /// It cannot be written as YAML.
-    #[error("the kubeconfig cannot be encoded: {0}")]
-    Encode(#[source] serde_yaml_ng::Error),
-    /// The file cannot be read or written.
-    #[error("{path}: the kubeconfig cannot be {action}: {source}", path = path.display())]
+    /// Reading or writing the file failed.
+    #[error("failed to {action} kubeconfig {path}: {source}", path = path.display())]
     File {
-        /// Which file.
+        /// Path of the file.
         path: PathBuf,
-        /// `read` or `written`.
+        /// `read` or `write`.
         action: &'static str,
-        /// Why.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },
 }
 
-/// Access to one cluster as one user: what is written into a kubeconfig.
+/// The cluster, user and context entries that give one user access to one cluster.
 #[derive(Debug, Clone)]
 pub struct Kubeconfig {
-    /// Name of the cluster's entry.
+    /// Name of the cluster entry.
     pub cluster: String,
-    /// Name of the user's entry.
+    /// Name of the user entry.
     pub user: String,
-    /// Name of the context that joins them.
+    /// Name of the context entry.
     pub context: String,
-    /// `https://host:port`.
+    /// URL of the API server: `https://host:port`.
     pub server: String,
-    /// Certificate of the cluster's authority, PEM.
+    /// The cluster's CA certificate, in PEM.
     pub authority_pem: String,
-    /// The client's certificate and key.
+    /// The client certificate and its private key.
     pub client: IssuedCertificate,
     /// Default namespace, if not `default`.
     pub namespace: Option<String>,
 }
+
+type Mapping = Map<String, Value>;
 
 fn text(value: &str) -> Value {
     Value::String(value.to_owned())
 }
 
 fn mapping<const N: usize>(entries: [(&str, Value); N]) -> Mapping {
-    entries.into_iter().map(|(key, value)| (text(key), value)).collect()
+    entries
+        .into_iter()
+        .map(|(key, value)| (key.to_owned(), value))
+        .collect()
 }
 
 impl Kubeconfig {
-    /// A file with nothing else in it. Secret.
+    /// Returns a kubeconfig with only these entries. The result is secret.
     pub fn render(&self) -> Result<Zeroizing<String>, KubeconfigError> {
         self.merge("")
     }
 
-    /// `existing` with this access added and made current. Everything else in it stays, comments excepted. An entry
-    /// of the same name is replaced if it is for this cluster's authority, and refused otherwise. Secret.
+    /// Returns `existing` with these entries added and their context made current. Everything else is preserved, except
+    /// comments and formatting. An entry with the same name is replaced if it belongs to this cluster's CA, and is an
+    /// error otherwise. The result is secret.
     pub fn merge(&self, existing: &str) -> Result<Zeroizing<String>, KubeconfigError> {
         let mut root = parse(existing)?;
         for (key, value) in [("apiVersion", "v1"), ("kind", "Config")] {
-            root.entry(text(key)).or_insert_with(|| text(value));
+            root.entry(key).or_insert_with(|| text(value));
         }
         let cluster = mapping([
             (
@@ -108,7 +113,7 @@ impl Kubeconfig {
         ]);
         let mut context = mapping([("cluster", text(&self.cluster)), ("user", text(&self.user))]);
         if let Some(namespace) = &self.namespace {
-            context.insert(text("namespace"), text(namespace));
+            context.insert("namespace".to_owned(), text(namespace));
         }
         let authority = CertificateDer::from_pem_slice(self.authority_pem.as_bytes()).ok();
         put(&mut root, "clusters", "cluster", &self.cluster, cluster, |old| {
@@ -122,20 +127,18 @@ impl Kubeconfig {
             let names = |key: &str, name: &str| old.get(key).and_then(Value::as_str) == Some(name);
             names("cluster", &self.cluster) && names("user", &self.user)
         })?;
-        root.insert(text("current-context"), text(&self.context));
-        root.entry(text("preferences"))
-            .or_insert_with(|| Value::Mapping(Mapping::new()));
-        serde_yaml_ng::to_string(&Value::Mapping(root))
-            .map(Zeroizing::new)
-            .map_err(KubeconfigError::Encode)
+        root.insert("current-context".to_owned(), text(&self.context));
+        root.entry("preferences")
+            .or_insert_with(|| Value::Object(Mapping::new()));
+        Ok(Zeroizing::new(engenho_yaml::encode(&Value::Object(root))))
     }
 
-    /// Writes a file with nothing else in it, mode 0600.
+    /// Writes a kubeconfig with only these entries, with mode 0600.
     pub fn write(&self, path: &Path) -> Result<(), KubeconfigError> {
         store(path, &self.render()?)
     }
 
-    /// Merges into a file, which may be absent; mode 0600 afterwards.
+    /// Merges these entries into a file, which is created if missing, and sets its mode to 0600.
     pub fn merge_file(&self, path: &Path) -> Result<(), KubeconfigError> {
         let existing = match read_bounded(path) {
             Ok(text) => Zeroizing::new(text),
@@ -160,7 +163,7 @@ fn read_bounded(path: &Path) -> std::io::Result<String> {
     if text.len() > FILE_BYTES_MAX {
         return Err(std::io::Error::new(
             std::io::ErrorKind::FileTooLarge,
-            format!("it is longer than {FILE_BYTES_MAX} bytes"),
+            format!("the file is larger than {FILE_BYTES_MAX} bytes"),
         ));
     }
     Ok(text)
@@ -169,7 +172,7 @@ fn read_bounded(path: &Path) -> std::io::Result<String> {
 fn store(path: &Path, content: &str) -> Result<(), KubeconfigError> {
     write_private(path, content.as_bytes()).map_err(|source| KubeconfigError::File {
         path: path.to_owned(),
-        action: "written",
+        action: "write",
         source,
     })
 }
@@ -179,26 +182,53 @@ fn parse(existing: &str) -> Result<Mapping, KubeconfigError> {
     if existing.trim().is_empty() {
         return Ok(Mapping::new());
     }
-    let value: Value = serde_yaml_ng::from_str(existing).map_err(|e| parse(e.to_string()))?;
-    let root = match value {
-        Value::Mapping(root) => root,
+    // The decoder would silently drop further documents and duplicate keys from the rewritten file.
+    if has_several_documents(existing) {
+        return Err(parse("the file has more than one YAML document".into()));
+    }
+    let decoded = engenho_yaml::decode(existing.as_bytes()).map_err(|e| parse(e.to_string()))?;
+    if let Some(duplicates) = decoded.strict_error() {
+        return Err(parse(duplicates));
+    }
+    let root = match decoded.value {
+        Value::Object(root) => root,
         Value::Null => Mapping::new(),
-        _ => return Err(parse("it is not a mapping".into())),
+        _ => return Err(parse("the document is not a mapping".into())),
     };
     match root.get("kind").and_then(Value::as_str) {
         None | Some("Config") => Ok(root),
-        Some(other) => Err(parse(format!("its kind is {other:?}, not \"Config\""))),
+        Some(other) => Err(parse(format!("kind is {other:?}, not \"Config\""))),
     }
 }
 
-/// The certificate that stands base64-encoded in an entry.
+/// Returns true if a YAML text has a `---` marker after its first content, or content after a `...` marker.
+fn has_several_documents(yaml: &str) -> bool {
+    let is_marker = |line: &str, marker: &str| {
+        line.strip_prefix(marker)
+            .is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t']))
+    };
+    let is_content = |line: &str| {
+        let trimmed = line.trim_start();
+        !trimmed.is_empty() && !trimmed.starts_with('#') && !line.starts_with('%')
+    };
+    let lines: Vec<&str> = yaml
+        .trim_start_matches('\u{feff}')
+        .lines()
+        .filter(|line| is_content(line))
+        .collect();
+    lines
+        .windows(2)
+        .any(|pair| is_marker(pair[0], "...") || is_marker(pair[1], "---"))
+}
+
+/// Decodes the base64-encoded PEM certificate in an entry's field.
 fn certificate(entry: &Mapping, key: &str) -> Option<CertificateDer<'static>> {
     let encoded = entry.get(key)?.as_str()?;
     let pem = BASE64.decode(encoded.trim().as_bytes()).ok()?;
     CertificateDer::from_pem_slice(&pem).ok()
 }
 
-/// Puts a named entry into a section. What an `ours` entry of that name has beyond ours is kept.
+/// Adds a named entry to a section, or updates the existing one if `ours` accepts it. An update keeps extra fields.
 fn put(
     root: &mut Mapping,
     section: &'static str,
@@ -207,25 +237,25 @@ fn put(
     content: Mapping,
     ours: impl Fn(&Mapping) -> bool,
 ) -> Result<(), KubeconfigError> {
-    let list = root.entry(text(section)).or_insert_with(|| Value::Sequence(Vec::new()));
+    let list = root.entry(section).or_insert_with(|| Value::Array(Vec::new()));
     if list.is_null() {
-        *list = Value::Sequence(Vec::new());
+        *list = Value::Array(Vec::new());
     }
-    let Value::Sequence(list) = list else {
+    let Value::Array(list) = list else {
         return Err(KubeconfigError::Parse {
             reason: format!("{section} is not a list"),
         });
     };
     let same = |entry: &&mut Value| entry.get("name").and_then(Value::as_str) == Some(name);
     let Some(entry) = list.iter_mut().find(same) else {
-        list.push(Value::Mapping(mapping([
+        list.push(Value::Object(mapping([
             ("name", text(name)),
-            (item, Value::Mapping(content)),
+            (item, Value::Object(content)),
         ])));
         return Ok(());
     };
     match entry.get_mut(item) {
-        Some(Value::Mapping(old)) if ours(old) => {
+        Some(Value::Object(old)) if ours(old) => {
             for (key, value) in content {
                 old.insert(key, value);
             }

@@ -1,8 +1,9 @@
-//! A certificate with its key, as it is stored and served.
+//! Leaf certificates with their private keys, and their PEM encoding.
 
 use std::fmt;
 use std::sync::Arc;
 
+use pem::{EncodeConfig, LineEnding, Pem};
 use rcgen::KeyPair;
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
@@ -10,28 +11,28 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
-/// Why a certificate with its key is unusable.
+/// Error loading a certificate or its private key.
 #[derive(Debug, thiserror::Error)]
 pub enum LeafError {
-    /// It is not PEM, or parts are missing.
-    #[error("the {part} cannot be read from PEM: {reason}")]
+    /// The PEM is invalid or lacks a section.
+    #[error("failed to read the {part} from PEM: {reason}")]
     Pem {
         /// `certificate` or `private key`.
         part: &'static str,
-        /// What is wrong.
+        /// Description of the failure.
         reason: String,
     },
-    /// It is no X.509 certificate.
-    #[error("the certificate cannot be read: {reason}")]
+    /// The certificate is not valid X.509.
+    #[error("failed to parse the certificate: {reason}")]
     Certificate {
-        /// What is wrong.
+        /// Description of the failure.
         reason: String,
     },
-    /// The key isn't the certificate's, or of no known kind.
-    #[error("the private key does not fit the certificate: {0}")]
+    /// The private key does not match the certificate, or has an unsupported type.
+    #[error("the private key does not match the certificate: {0}")]
     Key(#[source] rustls::Error),
-    /// Making or encoding a key failed.
-    #[error("a private key cannot be made: {0}")]
+    /// Generating or encoding a private key failed.
+    #[error("failed to generate a private key: {0}")]
     Generate(#[source] rcgen::Error),
 }
 
@@ -39,9 +40,9 @@ pub enum LeafError {
 #[derive(Clone)]
 pub struct IssuedCertificate {
     certificate: CertificateDer<'static>,
-    /// Sent after the certificate in a handshake.
+    /// Intermediate certificates, sent after the leaf in a TLS handshake.
     intermediates: Vec<CertificateDer<'static>>,
-    /// PKCS #8.
+    /// The private key in PKCS #8 DER.
     key: Zeroizing<Vec<u8>>,
     not_before_ms: u64,
     not_after_ms: u64,
@@ -56,7 +57,7 @@ impl fmt::Debug for IssuedCertificate {
     }
 }
 
-/// First and last moment of a certificate, milliseconds since the Unix epoch.
+/// Returns a certificate's `notBefore` and `notAfter`, in Unix milliseconds.
 pub(crate) fn validity(certificate: &[u8]) -> Result<(u64, u64), LeafError> {
     let (_, parsed) =
         X509Certificate::from_der(certificate).map_err(|e| LeafError::Certificate { reason: e.to_string() })?;
@@ -66,7 +67,7 @@ pub(crate) fn validity(certificate: &[u8]) -> Result<(u64, u64), LeafError> {
 }
 
 impl IssuedCertificate {
-    /// A certificate with the key (PKCS #8 DER) it was issued for.
+    /// Pairs a certificate with its private key (PKCS #8 DER). Fails if they do not match.
     pub fn new(certificate: CertificateDer<'static>, key: Zeroizing<Vec<u8>>) -> Result<Self, LeafError> {
         let (not_before_ms, not_after_ms) = validity(&certificate)?;
         let this = Self {
@@ -84,7 +85,7 @@ impl IssuedCertificate {
         Self::new(certificate, Zeroizing::new(key.serialize_der()))
     }
 
-    /// Reads what [`IssuedCertificate::to_pem`] wrote.
+    /// Parses the output of [`IssuedCertificate::to_pem`].
     pub fn from_pem(pem: &str) -> Result<Self, LeafError> {
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|e| LeafError::Pem {
             part: "certificate",
@@ -97,34 +98,34 @@ impl IssuedCertificate {
         Self::new(certificate, Zeroizing::new(key.secret_pkcs8_der().to_vec()))
     }
 
-    /// Certificate and key in one text. Secret: store it with [`crate::write_private`].
+    /// Returns the certificate and private key in PEM. The result is secret: store it with [`crate::write_private`].
     pub fn to_pem(&self) -> Zeroizing<String> {
         let mut text = Zeroizing::new(self.certificate_pem());
         text.push_str(&self.key_pem());
         text
     }
 
-    /// The certificate, PEM.
+    /// Returns the certificate in PEM.
     pub fn certificate_pem(&self) -> String {
-        pem("CERTIFICATE", &self.certificate)
+        encode_pem("CERTIFICATE", &self.certificate)
     }
 
-    /// The key, PKCS #8 in PEM. Secret.
+    /// Returns the private key in PKCS #8 PEM. The result is secret.
     pub fn key_pem(&self) -> Zeroizing<String> {
-        Zeroizing::new(pem("PRIVATE KEY", &self.key))
+        Zeroizing::new(encode_pem("PRIVATE KEY", &self.key))
     }
 
-    /// The certificate, DER.
+    /// Returns the certificate in DER.
     pub fn certificate(&self) -> &CertificateDer<'static> {
         &self.certificate
     }
 
-    /// The key, as TLS clients take it.
+    /// Returns the private key in the form that rustls takes.
     pub fn private_key(&self) -> PrivateKeyDer<'static> {
         PrivateKeyDer::Pkcs8(PrivatePkcs8KeyDer::from(self.key.to_vec()))
     }
 
-    /// Returns the same, with those certificates of a PEM text as its chain that outlive it.
+    /// Sets the intermediates to the certificates in `pem`, stopping at the first one that expires before the leaf.
     #[must_use]
     pub fn with_intermediates(mut self, pem: &str) -> Self {
         let outlives = |one: &CertificateDer<'_>| validity(one).is_ok_and(|(_, end_ms)| end_ms >= self.not_after_ms);
@@ -133,7 +134,7 @@ impl IssuedCertificate {
         self
     }
 
-    /// What a TLS server or client shows. Fails if the key isn't the certificate's.
+    /// Returns the chain and signing key for a TLS handshake. Fails if the key does not match the certificate.
     pub fn certified_key(&self) -> Result<Arc<CertifiedKey>, LeafError> {
         let key = rustls::crypto::ring::sign::any_supported_type(&self.private_key()).map_err(LeafError::Key)?;
         let certified = CertifiedKey::new(
@@ -148,33 +149,34 @@ impl IssuedCertificate {
         Ok(Arc::new(certified))
     }
 
-    /// From when it is valid, milliseconds since the Unix epoch.
+    /// Returns the start of the validity period, in Unix milliseconds.
     pub fn not_before_ms(&self) -> u64 {
         self.not_before_ms
     }
 
-    /// Until when it is valid, milliseconds since the Unix epoch.
+    /// Returns the expiry time, in Unix milliseconds.
     pub fn not_after_ms(&self) -> u64 {
         self.not_after_ms
     }
 
-    /// Whether it is time for a new one: [`crate::renewal_due`].
+    /// Returns true if the certificate is due for renewal. See [`crate::renewal_due`].
     pub fn renewal_due(&self, jitter_ms: u64, now_ms: u64) -> bool {
         crate::rotate::renewal_due(self.not_before_ms, self.not_after_ms, jitter_ms, now_ms)
     }
 
-    /// Whether it is good for every one of `names`; if not, a new one is needed before its time.
+    /// Returns true if the certificate is valid for all of `names`. Otherwise it must be reissued early.
     pub fn serves(&self, names: &crate::ServingNames) -> bool {
-        crate::request::names_of(&self.certificate).is_ok_and(|own| own.covers(names))
+        crate::csr::names_of(&self.certificate).is_ok_and(|own| own.covers(names))
     }
 
-    /// Whether `ca` signed it; if not (the authority was replaced), a new one is needed.
+    /// Returns true if this CA signed the certificate. Otherwise the CA was replaced and the certificate must be
+    /// reissued.
     pub fn is_from(&self, ca_certificate: &CertificateDer<'_>) -> bool {
         signed_by(&self.certificate, ca_certificate)
     }
 }
 
-/// Whether one certificate signed another.
+/// Returns true if `ca_certificate` issued and signed `certificate`.
 pub(crate) fn signed_by(certificate: &[u8], ca_certificate: &[u8]) -> bool {
     let (Ok((_, leaf)), Ok((_, ca))) = (
         X509Certificate::from_der(certificate),
@@ -185,17 +187,11 @@ pub(crate) fn signed_by(certificate: &[u8], ca_certificate: &[u8]) -> bool {
     leaf.issuer().as_raw() == ca.subject().as_raw() && leaf.verify_signature(Some(ca.public_key())).is_ok()
 }
 
-/// PEM (RFC 7468) of one section.
-pub(crate) fn pem(label: &str, der: &[u8]) -> String {
-    let encoded = data_encoding::BASE64.encode(der);
-    let mut out = format!("-----BEGIN {label}-----\n");
-    let mut rest = encoded.as_str();
-    while !rest.is_empty() {
-        let (line, more) = rest.split_at(rest.len().min(64));
-        out.push_str(line);
-        out.push('\n');
-        rest = more;
-    }
-    out.push_str(&format!("-----END {label}-----\n"));
-    out
+/// Encodes one PEM block (RFC 7468), with LF line endings.
+pub(crate) fn encode_pem(label: &str, der: &[u8]) -> String {
+    let block = Pem::new(label, der);
+    let text = pem::encode_config(&block, EncodeConfig::new().set_line_ending(LineEnding::LF));
+    // The block has its own copy of `der`, which may be a private key.
+    drop(Zeroizing::new(block.into_contents()));
+    text
 }

@@ -1,33 +1,36 @@
-//! Cluster certificate authority, serving and client certificates, kubeconfigs, sealing of secrets.
+//! Cluster PKI: the CA, serving and client certificates, kubeconfigs, and encryption at rest.
 //!
-//! - [`ClusterCa`]: the X.509 authority that Kubernetes clients trust; issues leaves and signs requests.
-//! - [`rotate`]: when to renew, and holders that TLS servers read, so that a renewal needs no restart.
-//! - [`kubeconfig`]: what clients are given.
-//! - [`SecretSealer`]: encryption of values before they enter the log.
+//! - [`ClusterCa`]: the X.509 CA that Kubernetes clients trust. Issues certificates and signs CSRs.
+//! - [`rotate`]: certificate renewal times, and replacing a serving certificate without a restart.
+//! - [`kubeconfig`]: generating and merging kubeconfig files.
+//! - [`SecretEncryptor`]: encryption of values before they are written to the Raft log.
 
-mod any_server;
 mod bundle;
 pub mod ca;
+mod compat;
+pub mod csr;
 pub mod der;
+pub mod encryption;
+mod insecure;
 pub mod kubeconfig;
 pub mod leaf;
 pub mod names;
-pub mod private;
-pub mod request;
+pub mod private_file;
 pub mod rotate;
-pub mod sealer;
 mod serial;
 mod trust;
 
-pub use any_server::AnyServer;
 pub use bundle::BundleVerifier;
 pub use ca::{CLOCK_MIN_MS, CaError, ClusterCa};
+#[allow(deprecated)]
+pub use compat::{AnyServer, SealerError, SealingKey, SealingKeys, SecretSealer, private, request, sealer};
+pub use csr::{CertificateRequest, RequestPolicy, SignedCertificate, Usage};
+pub use encryption::{CipherError, EncryptionKey, EncryptionKeys, KeysError, SecretEncryptor};
+pub use insecure::InsecureVerifier;
 pub use kubeconfig::{Kubeconfig, KubeconfigError};
 pub use leaf::{IssuedCertificate, LeafError};
 pub use names::{ClientSubject, NameError, ServingNames, first_service_address};
-pub use private::write_private;
-pub use request::{CertificateRequest, RequestPolicy, SignedCertificate, Usage};
+pub use private_file::write_private;
 pub use rotate::{ServingCertificate, renewal_due, renewal_due_at_ms};
-pub use sealer::{KeysError, SealerError, SealingKey, SealingKeys, SecretSealer};
 pub use serial::Serial;
 pub use trust::TrustBundle;

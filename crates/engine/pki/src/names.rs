@@ -1,51 +1,55 @@
-//! What certificates are about: names and addresses of a server, user and groups of a client.
+//! Certificate identities: subject alternative names (SANs) of servers, and the user and groups of clients.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Longest user or group name in a certificate, bytes.
+use ipnet::IpNet;
+
+/// Maximum length of a user or group name in a certificate, in bytes.
 pub const NAME_BYTES_MAX: usize = 256;
-/// Most groups in a certificate.
+/// Maximum number of groups in a certificate.
 pub const GROUPS_MAX: usize = 64;
-/// Most names and addresses in a serving certificate.
+/// Maximum number of SANs in a serving certificate.
 pub const SERVING_NAMES_MAX: usize = 256;
 
-/// Why a name cannot stand in a certificate.
+/// Error for a name that is not valid in a certificate.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
-    /// No DNS name.
+    /// Invalid DNS name.
     #[error("{name:?} is not a DNS name; use labels of letters, digits, '-' and '_', joined by dots")]
     Dns {
-        /// What was given.
+        /// The rejected input.
         name: String,
     },
-    /// A user or group name is empty or too long.
-    #[error("a {what} name in a certificate has 1 to {NAME_BYTES_MAX} bytes and no NUL; {name:?} hasn't")]
+    /// A user or group name is empty, is too long, or contains a NUL byte.
+    #[error(
+        "invalid {what} name {name:?} for a certificate: must be 1 to {NAME_BYTES_MAX} bytes long and contain no NUL"
+    )]
     Text {
         /// `user` or `group`.
         what: &'static str,
-        /// What was given.
+        /// The rejected input.
         name: String,
     },
-    /// Too many of something.
+    /// Too many groups or SANs.
     #[error("a certificate holds at most {max} {what}; {count} were given")]
     TooMany {
-        /// Of what.
+        /// The kind of item.
         what: &'static str,
-        /// How many.
+        /// Number of items given.
         count: usize,
-        /// How many are allowed.
+        /// Maximum number of items.
         max: usize,
     },
-    /// No range of addresses.
-    #[error("{cidr:?} is not a range of addresses; write it like 10.96.0.0/12")]
+    /// Invalid Service CIDR.
+    #[error("{cidr:?} is not a valid Service CIDR; use a form such as 10.96.0.0/12")]
     Cidr {
-        /// What was given.
+        /// The rejected input.
         cidr: String,
     },
 }
 
-/// Names and addresses that a serving certificate is valid for.
+/// The SANs of a serving certificate: DNS names and IP addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ServingNames {
     /// Lower-case DNS names.
@@ -54,13 +58,13 @@ pub struct ServingNames {
 }
 
 impl ServingNames {
-    /// No names.
+    /// Creates an empty set.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The names under which every API server is reached: `localhost` and loopback addresses, and the names and
-    /// addresses of the Service `kubernetes` in `cluster_domain` (usually `cluster.local`).
+    /// Returns the SANs that every API server needs: `localhost`, the loopback addresses, and the names and addresses
+    /// of the `kubernetes` Service in `cluster_domain` (usually `cluster.local`).
     pub fn api_server(cluster_domain: &str, service_addresses: &[IpAddr]) -> Result<Self, NameError> {
         let mut names = Self::new();
         for name in [
@@ -98,14 +102,14 @@ impl ServingNames {
         Ok(())
     }
 
-    /// Adds an address. Wildcards (`0.0.0.0`, `::`) are nobody's address and are left out.
+    /// Adds an IP address. The unspecified addresses (`0.0.0.0`, `::`) are ignored.
     pub fn add_ip(&mut self, ip: IpAddr) {
         if !ip.is_unspecified() {
             self.ips.insert(ip.to_canonical());
         }
     }
 
-    /// Adds what a user writes as a host: an address or a DNS name.
+    /// Adds a host, which is either an IP address or a DNS name.
     pub fn add_host(&mut self, host: &str) -> Result<(), NameError> {
         match host.trim_start_matches('[').trim_end_matches(']').parse() {
             Ok(ip) => {
@@ -116,27 +120,27 @@ impl ServingNames {
         }
     }
 
-    /// DNS names, in order.
+    /// Returns the DNS names, sorted.
     pub fn dns(&self) -> impl Iterator<Item = &str> {
         self.dns.iter().map(String::as_str)
     }
 
-    /// Addresses, in order.
+    /// Returns the IP addresses, sorted.
     pub fn ips(&self) -> impl Iterator<Item = IpAddr> {
         self.ips.iter().copied()
     }
 
-    /// Whether there are none.
+    /// Returns true if the set is empty.
     pub fn is_empty(&self) -> bool {
         self.dns.is_empty() && self.ips.is_empty()
     }
 
-    /// Whether all of `other` is here: a certificate for these names serves those.
+    /// Returns true if this set contains all of `other`.
     pub fn covers(&self, other: &Self) -> bool {
         other.dns.is_subset(&self.dns) && other.ips.is_subset(&self.ips)
     }
 
-    /// What is here and in `other`, and what is here only.
+    /// Returns the intersection with `other`, and the names that are not in `other`.
     pub(crate) fn split(&self, other: &Self) -> (Self, Self) {
         let both = Self {
             dns: self.dns.intersection(&other.dns).cloned().collect(),
@@ -171,17 +175,17 @@ impl ServingNames {
     }
 }
 
-/// Whom a client certificate names.
+/// The subject of a client certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClientSubject {
-    /// The user: common name.
+    /// User name, stored as the common name (CN).
     pub user: String,
-    /// The groups: an organisation each.
+    /// Groups, each stored as an organisation (O).
     pub groups: Vec<String>,
 }
 
 impl ClientSubject {
-    /// A user in groups.
+    /// Creates a subject from a user and its groups.
     pub fn new(user: impl Into<String>, groups: impl IntoIterator<Item = impl Into<String>>) -> Self {
         Self {
             user: user.into(),
@@ -189,22 +193,22 @@ impl ClientSubject {
         }
     }
 
-    /// The administrator, who may do everything.
+    /// Returns the subject of the cluster administrator, who is in `system:masters`.
     pub fn admin() -> Self {
         Self::new("kubernetes-admin", ["system:masters"])
     }
 
-    /// The API server, when it passes requests on to others.
+    /// Returns the API server's subject as a front proxy for aggregated API servers.
     pub fn front_proxy() -> Self {
         Self::new("front-proxy-client", [] as [&str; 0])
     }
 
-    /// The API server, when it asks a kubelet.
+    /// Returns the API server's subject as a client of kubelets.
     pub fn kubelet_client() -> Self {
         Self::new("kube-apiserver-kubelet-client", ["system:masters"])
     }
 
-    /// The kubelet of a node.
+    /// Returns the subject of a node's kubelet.
     pub fn node(name: &str) -> Self {
         Self::new(format!("system:node:{name}"), ["system:nodes"])
     }
@@ -234,24 +238,18 @@ impl ClientSubject {
     }
 }
 
-/// The first address of a service range, which the Service `kubernetes` has: 10.96.0.1 of 10.96.0.0/12. Of two
-/// ranges with a comma between them the first counts.
+/// Returns the first address of a Service CIDR, which is the cluster IP of the `kubernetes` Service: 10.96.0.1 for
+/// 10.96.0.0/12. Of two comma-separated CIDRs (dual-stack), the first is used.
 pub fn first_service_address(cidr: &str) -> Result<IpAddr, NameError> {
     let wrong = || NameError::Cidr { cidr: cidr.to_owned() };
     let first = cidr.split(',').next().unwrap_or_default();
     let (address, prefix) = first.split_once('/').ok_or_else(wrong)?;
     let address: IpAddr = address.parse().map_err(|_| wrong())?;
-    let prefix: u32 = prefix.parse().map_err(|_| wrong())?;
-    match address {
+    let prefix: u8 = prefix.parse().map_err(|_| wrong())?;
+    match IpNet::new(address, prefix).map_err(|_| wrong())?.network() {
         // The range must have a second address.
-        IpAddr::V4(v4) if prefix < 32 => {
-            let mask = u32::MAX.checked_shl(32 - prefix).unwrap_or(0);
-            Ok(IpAddr::V4(Ipv4Addr::from((u32::from(v4) & mask) + 1)))
-        }
-        IpAddr::V6(v6) if prefix < 128 => {
-            let mask = u128::MAX.checked_shl(128 - prefix).unwrap_or(0);
-            Ok(IpAddr::V6(Ipv6Addr::from((u128::from(v6) & mask) + 1)))
-        }
+        IpAddr::V4(network) if prefix < 32 => Ok(IpAddr::V4(Ipv4Addr::from_bits(network.to_bits() + 1))),
+        IpAddr::V6(network) if prefix < 128 => Ok(IpAddr::V6(Ipv6Addr::from_bits(network.to_bits() + 1))),
         _ => Err(wrong()),
     }
 }

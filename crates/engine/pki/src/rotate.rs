@@ -1,4 +1,4 @@
-//! Rotation without a restart: when a certificate is due, and holders that TLS servers read at each handshake.
+//! Certificate rotation without a restart: renewal times, and a replaceable serving certificate for TLS servers.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,8 +9,8 @@ use rustls::sign::CertifiedKey;
 
 use crate::leaf::{IssuedCertificate, LeafError};
 
-/// When a certificate is due for renewal, milliseconds since the Unix epoch: after two thirds of its life, earlier
-/// by `jitter_ms` so that a fleet doesn't ask at once. The jitter is cut to a tenth of the life.
+/// Returns the renewal time of a certificate, in Unix milliseconds: two thirds into its validity period, minus
+/// `jitter_ms` so that members do not all renew at once. The jitter is capped at a tenth of the period.
 pub fn renewal_due_at_ms(not_before_ms: u64, not_after_ms: u64, jitter_ms: u64) -> u64 {
     let life = not_after_ms.saturating_sub(not_before_ms);
     let two_thirds = life - life / 3;
@@ -19,14 +19,14 @@ pub fn renewal_due_at_ms(not_before_ms: u64, not_after_ms: u64, jitter_ms: u64) 
         .saturating_sub(jitter_ms.min(life / 10))
 }
 
-/// Whether a certificate is due for renewal. One that isn't valid yet is due too: the clock was wrong when it was
-/// issued, or is wrong now.
+/// Returns true if a certificate is due for renewal. A certificate that is not yet valid is also due, because the clock
+/// is wrong now or was wrong when it was issued.
 pub fn renewal_due(not_before_ms: u64, not_after_ms: u64, jitter_ms: u64, now_ms: u64) -> bool {
     now_ms < not_before_ms || now_ms >= renewal_due_at_ms(not_before_ms, not_after_ms, jitter_ms)
 }
 
-/// The serving certificate of a TLS server. Replace it at any time: handshakes from then on use the new one,
-/// connections that are open stay.
+/// The replaceable serving certificate of a TLS server. New handshakes use the current certificate, and open
+/// connections are unaffected by a replacement.
 pub struct ServingCertificate {
     current: RwLock<Arc<CertifiedKey>>,
 }
@@ -38,21 +38,21 @@ impl fmt::Debug for ServingCertificate {
 }
 
 impl ServingCertificate {
-    /// Serves `certificate`.
+    /// Creates a resolver that serves `certificate`.
     pub fn new(certificate: &IssuedCertificate) -> Result<Self, LeafError> {
         Ok(Self {
             current: RwLock::new(certificate.certified_key()?),
         })
     }
 
-    /// Serves `certificate` from now on. On an error the old one stays.
+    /// Replaces the certificate. On an error, the old one stays in use.
     pub fn replace(&self, certificate: &IssuedCertificate) -> Result<(), LeafError> {
         let new = certificate.certified_key()?;
         *self.current.write() = new;
         Ok(())
     }
 
-    /// What is served now.
+    /// Returns the current certificate and key.
     pub fn current(&self) -> Arc<CertifiedKey> {
         self.current.read().clone()
     }

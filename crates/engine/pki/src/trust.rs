@@ -1,4 +1,4 @@
-//! The cluster's trust bundle: the CA that signs, then the other one of a rotation.
+//! The cluster's CA bundle: the signing CA first, then the other CA during a rotation.
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject;
@@ -6,12 +6,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::leaf::{signed_by, validity};
 
-/// Certificates of CAs.
+/// An ordered list of CA certificates.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TrustBundle(Vec<CertificateDer<'static>>);
 
 impl TrustBundle {
-    /// Reads the certificates in a PEM text, and skips everything else.
+    /// Parses the certificates in a PEM text, and skips everything else.
     pub fn from_pem(pem: &str) -> Self {
         Self(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().collect())
     }
@@ -26,12 +26,12 @@ impl TrustBundle {
         self.0.iter().any(|ca| signed_by(certificate, ca))
     }
 
-    /// Returns when the first CA expires, in milliseconds since the Unix epoch.
+    /// Returns the expiry time of the first CA, in Unix milliseconds.
     pub fn not_after_ms(&self) -> Option<u64> {
         Some(validity(self.0.first()?).ok()?.1)
     }
 
-    /// Returns whether the first CA can sign its successor.
+    /// Returns true if the first CA can cross-sign its successor.
     pub fn can_cross_sign(&self) -> bool {
         self.0.first().is_some_and(|ca| allows_intermediates(ca))
     }

@@ -1,4 +1,4 @@
-//! The authority and its leaves, judged by an independent verifier.
+//! Tests of the CA and the certificates it issues, checked with an independent verifier.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub const NOW: u64 = 1_750_000_000_000;
 const DAY: u64 = 86_400_000;
 
 pub fn ca() -> ClusterCa {
-    ClusterCa::generate("cluster-1", NOW).expect("an authority")
+    ClusterCa::generate("cluster-1", NOW).expect("a CA")
 }
 
 fn names(list: &[&str]) -> ServingNames {
@@ -66,7 +66,7 @@ fn subject(leaf: &IssuedCertificate) -> (String, Vec<String>) {
 }
 
 #[test]
-fn serving_certificates_serve_every_name_and_no_other() {
+fn serving_certificate_is_valid_for_exactly_its_sans() {
     let ca = ca();
     let service = first_service_address("10.96.0.0/12").expect("a range");
     let mut all = ServingNames::api_server("cluster.local", &[service]).expect("names");
@@ -93,10 +93,13 @@ fn serving_certificates_serve_every_name_and_no_other() {
     }
     assert!(!serves(&ca, &leaf, "kubernetes.example.com", NOW));
     assert!(!serves(&ca, &leaf, "10.96.0.2", NOW));
-    assert!(!is_client(&ca, &leaf, NOW), "a serving certificate is no client's");
+    assert!(
+        !is_client(&ca, &leaf, NOW),
+        "a serving certificate must not authenticate a client"
+    );
     assert!(leaf.serves(&all));
     assert!(!leaf.serves(&names(&["other"])));
-    // A clock 5 minutes behind still accepts it, one behind by more doesn't; it ends as it should.
+    // The certificate tolerates a clock that is up to 5 minutes behind, and expires on time.
     let skew = BACKDATE.as_millis() as u64;
     assert!(serves(&ca, &leaf, "localhost", NOW - skew));
     assert!(!serves(&ca, &leaf, "localhost", NOW - skew - 1000));
@@ -107,7 +110,7 @@ fn serving_certificates_serve_every_name_and_no_other() {
 }
 
 #[test]
-fn client_certificates_name_a_user_and_all_groups() {
+fn client_certificate_has_the_user_and_all_groups() {
     let ca = ca();
     for groups in [
         vec![],
@@ -140,7 +143,7 @@ fn client_certificates_name_a_user_and_all_groups() {
 }
 
 #[test]
-fn wrong_names_are_refused() {
+fn invalid_names_are_rejected() {
     let ca = ca();
     for user in ["", "a\0b", &"u".repeat(257)] {
         let result = ca.issue_client(&ClientSubject::new(user, ["g"]), CLIENT_LIFETIME, NOW);
@@ -158,10 +161,10 @@ fn wrong_names_are_refused() {
 }
 
 #[test]
-fn an_authority_survives_its_text_and_refuses_others() {
+fn ca_round_trips_through_pem_and_rejects_invalid_pem() {
     let ca = ca();
     let text = ca.to_pem();
-    let again = ClusterCa::from_pem(&text).expect("the same authority");
+    let again = ClusterCa::from_pem(&text).expect("the same CA");
     assert_eq!(again.certificate(), ca.certificate());
     assert_eq!(ca.not_after_ms(), NOW + 3650 * DAY);
     let leaf = again
@@ -189,7 +192,7 @@ fn an_authority_survives_its_text_and_refuses_others() {
 }
 
 #[test]
-fn a_leaf_never_outlives_the_authority_nor_is_from_an_expired_one() {
+fn leaf_validity_is_bounded_by_the_ca() {
     let ca = ca();
     let end = ca.not_after_ms();
     let late = ca
@@ -203,7 +206,7 @@ fn a_leaf_never_outlives_the_authority_nor_is_from_an_expired_one() {
 }
 
 #[test]
-fn requests_are_signed_as_far_as_allowed() {
+fn csr_is_signed_within_the_policy() {
     let ca = ca();
     let policy = RequestPolicy {
         subject: ClientSubject::new("engenho", [] as [&str; 0]),
@@ -222,7 +225,7 @@ fn requests_are_signed_as_far_as_allowed() {
     for refused in ["evil.example", "10.0.0.6", "localhost"] {
         assert!(!serves(&ca, &leaf, refused, NOW), "{refused}");
     }
-    // Signed twice, it has two serial numbers.
+    // Signing the same CSR twice yields different serial numbers.
     let again = ca.sign_request(&der, &policy, NOW).expect("a certificate");
     let serial = |c: &[u8]| {
         X509Certificate::from_der(c)
@@ -242,9 +245,12 @@ fn requests_are_signed_as_far_as_allowed() {
         Err(CaError::Subject { .. })
     ));
     let other = CertificateRequest::generate("engenho", &names(&["worker-1"])).expect("a request");
-    assert!(other.complete(signed.certificate).is_err(), "for another key");
+    assert!(
+        other.complete(signed.certificate).is_err(),
+        "the certificate is for another key"
+    );
 
-    // A client certificate gets the subject of the policy, whatever is asked.
+    // A client certificate gets the policy's subject, regardless of the CSR.
     let node = RequestPolicy {
         subject: ClientSubject::new("system:node:w", ["system:nodes", "extra"]),
         names: ServingNames::new(),
@@ -253,13 +259,13 @@ fn requests_are_signed_as_far_as_allowed() {
     };
     let request = CertificateRequest::generate("system:node:w", &ServingNames::new()).expect("a request");
     let signed = ca.sign_request(request.der(), &node, NOW).expect("a certificate");
-    let leaf = request.complete(signed.certificate).expect("it fits");
+    let leaf = request.complete(signed.certificate).expect("the key matches");
     assert_eq!(subject(&leaf).1, ["system:nodes", "extra"]);
     assert!(is_client(&ca, &leaf, NOW));
 }
 
 #[test]
-fn a_changed_request_is_refused() {
+fn tampered_csr_is_rejected() {
     let ca = ca();
     let policy = RequestPolicy {
         subject: ClientSubject::new("engenho", [] as [&str; 0]),
@@ -280,7 +286,7 @@ fn a_changed_request_is_refused() {
     for at in 0..der.len() {
         let mut changed = der.to_vec();
         changed[at] ^= 0x01;
-        // The encoding of the signature itself has spare bits. What it covers must be as it was.
+        // The signature's own encoding has unused bits. The signed content must be unchanged.
         if let Ok(signed) = ca.sign_request(&changed, &policy, NOW) {
             assert!(signed.refused.is_empty());
             assert_eq!(public_key(&signed.certificate), key, "byte {at}");
@@ -295,7 +301,7 @@ fn a_changed_request_is_refused() {
 }
 
 #[test]
-fn service_ranges_have_a_first_address() {
+fn first_service_address_follows_the_network_address() {
     for (cidr, first) in [
         ("10.96.0.0/12", "10.96.0.1"),
         ("10.96.3.7/12", "10.96.0.1"),
@@ -320,7 +326,7 @@ fn service_ranges_have_a_first_address() {
 }
 
 #[test]
-fn private_files_are_replaced_whole_and_keep_links() {
+fn write_private_replaces_atomically_and_follows_symlinks() {
     use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("key.pem");
@@ -335,7 +341,7 @@ fn private_files_are_replaced_whole_and_keep_links() {
     assert_eq!(
         std::fs::read_dir(dir.path()).expect("listed").count(),
         2,
-        "nothing is left over"
+        "no temporary file remains"
     );
     assert!(write_private(&dir.path().join("no/dir"), b"x").is_err());
 }

@@ -1,11 +1,11 @@
-//! Kubeconfigs made new and merged.
+//! Tests of generating and merging kubeconfigs.
 
 use std::time::Duration;
 
 use data_encoding::BASE64;
 use engenho_pki::{ClientSubject, ClusterCa, IssuedCertificate, Kubeconfig, KubeconfigError};
 use proptest::prelude::*;
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 use crate::certificates::{NOW, ca};
 
@@ -27,16 +27,16 @@ fn client(ca: &ClusterCa) -> IssuedCertificate {
 }
 
 fn yaml(text: &str) -> Value {
-    serde_yaml_ng::from_str(text).expect("YAML")
+    engenho_yaml::decode(text.as_bytes()).expect("YAML").value
 }
 
 fn entry<'v>(root: &'v Value, section: &str, name: &str) -> Vec<&'v Value> {
-    let list = root[section].as_sequence().expect("a list");
+    let list = root[section].as_array().expect("a list");
     list.iter().filter(|e| e["name"] == name).collect()
 }
 
 #[test]
-fn a_new_file_has_everything_embedded() {
+fn rendered_kubeconfig_embeds_certificates_and_key() {
     let ca = ca();
     let mut access = access(&ca, "https://127.0.0.1:6443");
     access.namespace = Some("team".into());
@@ -81,13 +81,13 @@ extensions: []
 "#;
 
 #[test]
-fn merging_keeps_what_is_there_and_replaces_what_is_ours() {
+fn merge_keeps_other_entries_and_updates_own() {
     let ca = ca();
     let merged = access(&ca, "https://one:6443").merge(FOREIGN).expect("merged");
     let (before, after) = (yaml(FOREIGN), yaml(&merged));
     for section in ["clusters", "users", "contexts"] {
         assert_eq!(entry(&after, section, "work"), entry(&before, section, "work"));
-        assert_eq!(after[section].as_sequence().map(Vec::len), Some(2));
+        assert_eq!(after[section].as_array().map(Vec::len), Some(2));
     }
     assert_eq!(after["preferences"], before["preferences"]);
     assert_eq!(after["extensions"], before["extensions"]);
@@ -104,7 +104,7 @@ fn merging_keeps_what_is_there_and_replaces_what_is_ours() {
     assert_eq!(clusters[0]["cluster"]["server"], "https://two:6443");
     assert_eq!(
         clusters[0]["cluster"]["proxy-url"], "http://p",
-        "what a user added stays"
+        "fields added by the user are kept"
     );
     let certificate = BASE64.encode(again.client.certificate_pem().as_bytes());
     assert_eq!(
@@ -114,7 +114,17 @@ fn merging_keeps_what_is_there_and_replaces_what_is_ours() {
 }
 
 #[test]
-fn entries_of_others_are_never_overwritten() {
+fn merge_keeps_the_meaning_that_scalars_have_for_kubectl() {
+    let existing = "extensions: ['yes', '0755', yes, 0755]\n";
+    let merged = access(&ca(), "https://one:6443").merge(existing).expect("merged");
+    assert_eq!(
+        yaml(&merged)["extensions"],
+        serde_json::json!(["yes", "0755", true, 493])
+    );
+}
+
+#[test]
+fn merge_rejects_conflicting_entries() {
     let ours = access(&ca(), "https://one:6443");
     let theirs = access(&ca(), "https://other:6443").render().expect("rendered");
     let section = |existing: &str| match ours.merge(existing) {
@@ -131,7 +141,7 @@ fn entries_of_others_are_never_overwritten() {
 }
 
 #[test]
-fn what_is_no_kubeconfig_is_left_alone() {
+fn merge_rejects_invalid_kubeconfigs() {
     let ours = access(&ca(), "https://one:6443");
     for text in [
         "- a\n",
@@ -140,19 +150,28 @@ fn what_is_no_kubeconfig_is_left_alone() {
         "a: [",
         "clusters: {a: b}\n",
         "\u{0}",
+        "kind: Config\n---\nusers: []\n",
+        "kind: Config\n...\nusers: []\n",
+        "users: []\nusers: []\n",
     ] {
         assert!(
             matches!(ours.merge(text), Err(KubeconfigError::Parse { .. })),
             "{text:?}"
         );
     }
-    for text in ["", "  \n", "# nothing\n", "clusters: null\nusers:\n"] {
+    for text in [
+        "",
+        "  \n",
+        "# nothing\n",
+        "clusters: null\nusers:\n",
+        "# one\n---\nkind: Config\n...\n",
+    ] {
         assert!(ours.merge(text).is_ok(), "{text:?}");
     }
 }
 
 #[test]
-fn files_are_merged_in_place_and_stay_private() {
+fn merge_file_updates_in_place_with_mode_0600() {
     use std::os::unix::fs::PermissionsExt;
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("config");
@@ -174,9 +193,9 @@ fn files_are_merged_in_place_and_stay_private() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// Whatever other entries there are, they come out as they went in, and merging twice changes nothing.
+    /// Unrelated entries are preserved, and merging is idempotent.
     #[test]
-    fn merging_preserves_others(
+    fn merge_preserves_arbitrary_entries(
         names in proptest::collection::btree_set("[a-z0-9:@/. -]{1,12}", 0..5),
         server in "[ -~]{0,20}", extra in "\\PC{0,20}", number: i64,
     ) {
@@ -188,12 +207,12 @@ proptest! {
         let existing = serde_json::json!({
             "clusters": section("cluster"), "users": section("user"), "contexts": section("context"),
         });
-        let existing = serde_yaml_ng::to_string(&existing).expect("YAML");
+        let existing = engenho_yaml::encode(&existing);
         let merged = ours.merge(&existing).expect("merged");
         let (before, after) = (yaml(&existing), yaml(&merged));
         for section in ["clusters", "users", "contexts"] {
-            let before = before[section].as_sequence().expect("a list");
-            let after = after[section].as_sequence().expect("a list");
+            let before = before[section].as_array().expect("a list");
+            let after = after[section].as_array().expect("a list");
             prop_assert_eq!(&after[..before.len()], &before[..]);
             prop_assert_eq!(after.len(), before.len() + 1);
         }

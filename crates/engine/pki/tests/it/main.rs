@@ -1,6 +1,6 @@
-//! Certificates, kubeconfigs and sealing, used as the binary uses them.
+//! Integration tests of certificates, kubeconfigs and encryption at rest.
 
 mod certificates;
+mod encryption;
 mod kubeconfigs;
 mod rotation;
-mod sealing;

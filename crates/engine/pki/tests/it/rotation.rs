@@ -1,4 +1,4 @@
-//! A TLS server that lives longer than its certificates.
+//! Tests of certificate renewal and of rotation in a running TLS server.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -15,7 +15,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 proptest! {
     #[test]
-    fn renewal_falls_into_the_last_half_of_a_life(
+    fn renewal_is_due_in_the_second_half_of_the_validity_period(
         start in 0u64..u64::MAX / 2, life in 0u64..u64::MAX / 4, jitter: u64, at in 0u64..u64::MAX / 2,
     ) {
         let due = renewal_due_at_ms(start, start + life, jitter);
@@ -62,14 +62,14 @@ async fn echo(listener: TcpListener, acceptor: TlsAcceptor) {
     }
 }
 
-struct World {
+struct Fixture {
     ca: ClusterCa,
     serving: Arc<ServingCertificate>,
     address: std::net::SocketAddr,
 }
 
-async fn world(lifetime: Duration) -> World {
-    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("an authority");
+async fn fixture(lifetime: Duration) -> Fixture {
+    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("a CA");
     let serving = Arc::new(ServingCertificate::new(&leaf(&ca, lifetime)).expect("usable"));
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
@@ -81,10 +81,10 @@ async fn world(lifetime: Duration) -> World {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("an address");
     tokio::spawn(echo(listener, TlsAcceptor::from(Arc::new(config))));
-    World { ca, serving, address }
+    Fixture { ca, serving, address }
 }
 
-impl World {
+impl Fixture {
     async fn connect(&self) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.certificate().clone()).expect("a root");
@@ -96,12 +96,12 @@ impl World {
         let stream = TcpStream::connect(self.address).await?;
         let name = ServerName::try_from("kubernetes.default.svc").expect("a name");
         let mut tls = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
-        say(&mut tls).await?;
+        ping(&mut tls).await?;
         Ok(tls)
     }
 }
 
-async fn say(tls: &mut TlsStream<TcpStream>) -> std::io::Result<()> {
+async fn ping(tls: &mut TlsStream<TcpStream>) -> std::io::Result<()> {
     tls.write_all(b"ping").await?;
     let mut answer = [0u8; 4];
     let read = tokio::time::timeout(Duration::from_secs(5), tls.read_exact(&mut answer));
@@ -110,44 +110,44 @@ async fn say(tls: &mut TlsStream<TcpStream>) -> std::io::Result<()> {
     Ok(())
 }
 
-fn shown(tls: &TlsStream<TcpStream>) -> Vec<u8> {
+fn peer_certificate(tls: &TlsStream<TcpStream>) -> Vec<u8> {
     tls.get_ref().1.peer_certificates().expect("a chain")[0].to_vec()
 }
 
 #[tokio::test]
-async fn a_server_outlives_its_certificates() {
+async fn server_keeps_serving_across_certificate_rotations() {
     let lifetime = Duration::from_secs(3);
-    let world = world(lifetime).await;
-    let first = leaf(&world.ca, lifetime);
-    world.serving.replace(&first).expect("usable");
-    let mut open = world.connect().await.expect("connects");
-    assert_eq!(shown(&open), first.certificate().to_vec());
+    let fixture = fixture(lifetime).await;
+    let first = leaf(&fixture.ca, lifetime);
+    fixture.serving.replace(&first).expect("usable");
+    let mut open = fixture.connect().await.expect("connects");
+    assert_eq!(peer_certificate(&open), first.certificate().to_vec());
 
-    // What the member's rotation does, until the first certificate is over.
+    // Rotate as a member does, until the first certificate has expired.
     let mut current = first.clone();
     let mut rotations = 0;
     let deadline = Instant::now() + Duration::from_secs(20);
     while now_ms() <= first.not_after_ms() {
-        assert!(Instant::now() < deadline, "the first certificate never ended");
+        assert!(Instant::now() < deadline, "the first certificate never expired");
         if current.renewal_due(0, now_ms()) {
-            current = leaf(&world.ca, lifetime);
-            world.serving.replace(&current).expect("usable");
+            current = leaf(&fixture.ca, lifetime);
+            fixture.serving.replace(&current).expect("usable");
             rotations += 1;
         }
-        let new = world.connect().await.expect("a new connection is served at any time");
-        assert_eq!(shown(&new), current.certificate().to_vec());
-        say(&mut open).await.expect("the open connection stays");
+        let new = fixture.connect().await.expect("a new connection is served at any time");
+        assert_eq!(peer_certificate(&new), current.certificate().to_vec());
+        ping(&mut open).await.expect("the open connection stays");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(rotations >= 1);
-    say(&mut open)
+    ping(&mut open)
         .await
         .expect("the open connection outlives its certificate");
 }
 
 #[test]
-fn a_certificate_with_a_wrong_key_never_replaces_a_good_one() {
-    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("an authority");
+fn certificate_with_a_mismatched_key_is_rejected() {
+    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("a CA");
     let (one, two) = (leaf(&ca, Duration::from_secs(60)), leaf(&ca, Duration::from_secs(60)));
     let mixed = format!("{}{}", one.certificate_pem(), *two.key_pem());
     assert!(IssuedCertificate::from_pem(&mixed).is_err());

@@ -1,5 +1,5 @@
-//! Certificates for members that don't hold the authority's key: the member makes a key and a request (PKCS #10),
-//! a replica signs what the member is allowed to be.
+//! Certificate signing requests (CSRs, PKCS #10) of members that do not hold the CA key. The member generates a key and
+//! a CSR, and a replica signs it for the names that the member is allowed.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -13,14 +13,14 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use zeroize::Zeroizing;
 
-use crate::ca::{CaError, ClusterCa, Leaf, new_key};
+use crate::ca::{CaError, ClusterCa, LeafTemplate, new_key};
 use crate::leaf::{IssuedCertificate, LeafError};
 use crate::names::{ClientSubject, ServingNames};
 
-/// Longest request that is read, bytes.
+/// Maximum size of a CSR, in bytes.
 pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
 
-/// What a certificate is for.
+/// Extended key usage of a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Usage {
     /// TLS server.
@@ -29,7 +29,7 @@ pub enum Usage {
     Client,
 }
 
-/// A new key and a request for a certificate of it.
+/// A new private key and a CSR for it.
 pub struct CertificateRequest {
     key: KeyPair,
     request: Vec<u8>,
@@ -42,7 +42,7 @@ impl fmt::Debug for CertificateRequest {
 }
 
 impl CertificateRequest {
-    /// Makes a key and a request for `common_name` that serves `names`.
+    /// Generates a key and a CSR with `common_name` and the SANs `names`.
     pub fn generate(common_name: &str, names: &ServingNames) -> Result<Self, CaError> {
         names.check()?;
         let key = new_key()?;
@@ -59,42 +59,42 @@ impl CertificateRequest {
         })
     }
 
-    /// The request, DER: what is sent.
+    /// Returns the CSR in DER.
     pub fn der(&self) -> &[u8] {
         &self.request
     }
 
-    /// Joins the signed certificate with the key. Fails if it is for another key.
+    /// Pairs the signed certificate with the private key. Fails if the certificate is for another key.
     pub fn complete(self, certificate: CertificateDer<'static>) -> Result<IssuedCertificate, LeafError> {
         IssuedCertificate::new(certificate, Zeroizing::new(self.key.serialize_der()))
     }
 }
 
-/// What the sender of a request may have.
+/// Limits on the certificate that is issued for a CSR.
 #[derive(Debug, Clone)]
 pub struct RequestPolicy {
-    /// The subject that the certificate gets. The request's common name must be its user, or absent.
+    /// Subject of the issued certificate. The CSR's common name must be this user, or absent.
     pub subject: ClientSubject,
-    /// Names and addresses it may serve.
+    /// Allowed SANs.
     pub names: ServingNames,
-    /// What the certificate is for.
+    /// Extended key usage of the issued certificate.
     pub usage: Usage,
-    /// For how long.
+    /// Validity period of the issued certificate.
     pub lifetime: Duration,
 }
 
-/// A signed request.
+/// Result of signing a CSR.
 #[derive(Debug, Clone)]
 pub struct SignedCertificate {
-    /// The certificate.
+    /// The issued certificate.
     pub certificate: CertificateDer<'static>,
-    /// Names that were asked for and refused, for people; worth a warning.
+    /// Requested SANs that the policy rejected. Callers should log them as a warning.
     pub refused: Vec<String>,
 }
 
 impl ClusterCa {
-    /// Signs a request (DER), restricted to what the policy allows: names outside it are left out. Extensions and
-    /// the validity that a request asks for are never copied.
+    /// Signs a CSR (DER) within the limits of `policy`, omitting SANs that the policy does not allow. Other requested
+    /// extensions and the requested validity are never copied.
     pub fn sign_request(
         &self,
         request: &[u8],
@@ -114,7 +114,7 @@ impl ClusterCa {
             Some(DnValue::Utf8String(text)) => text,
             Some(DnValue::PrintableString(text)) => text.as_str(),
             Some(DnValue::Ia5String(text)) => text.as_str(),
-            Some(_) => "(not a common string)",
+            Some(_) => "(unsupported string type)",
         };
         if !requested.is_empty() && requested != policy.subject.user {
             return Err(CaError::Subject {
@@ -123,15 +123,15 @@ impl ClusterCa {
             });
         }
         let mut refused = Vec::new();
-        let mut asked = ServingNames::new();
+        let mut wanted = ServingNames::new();
         for san in &parsed.params.subject_alt_names {
             match san {
-                SanType::DnsName(name) if asked.add_dns(name.as_str()).is_ok() => {}
-                SanType::IpAddress(ip) => asked.add_ip(*ip),
+                SanType::DnsName(name) if wanted.add_dns(name.as_str()).is_ok() => {}
+                SanType::IpAddress(ip) => wanted.add_ip(*ip),
                 other => refused.push(format!("{other:?}")),
             }
         }
-        let (names, rest) = asked.split(&policy.names);
+        let (names, rest) = wanted.split(&policy.names);
         refused.extend(rest.dns().map(str::to_owned));
         refused.extend(rest.ips().map(|ip| ip.to_string()));
         if policy.usage == Usage::Serving && names.is_empty() {
@@ -139,7 +139,7 @@ impl ClusterCa {
                 refused: refused.join(", "),
             });
         }
-        let leaf = Leaf {
+        let leaf = LeafTemplate {
             subject: &policy.subject,
             names: &names,
             usage: policy.usage,
@@ -152,7 +152,7 @@ impl ClusterCa {
     }
 }
 
-/// The names and addresses of a certificate.
+/// Returns the DNS and IP SANs of a certificate.
 pub(crate) fn names_of(certificate: &[u8]) -> Result<ServingNames, LeafError> {
     let malformed = |reason: String| LeafError::Certificate { reason };
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|e| malformed(e.to_string()))?;
@@ -167,7 +167,7 @@ pub(crate) fn names_of(certificate: &[u8]) -> Result<ServingNames, LeafError> {
                 let ip = <[u8; 4]>::try_from(*bytes)
                     .map(IpAddr::from)
                     .or_else(|_| <[u8; 16]>::try_from(*bytes).map(IpAddr::from))
-                    .map_err(|_| malformed("an address has a wrong length".into()))?;
+                    .map_err(|_| malformed("an IP address SAN has an invalid length".into()))?;
                 names.add_ip(ip);
             }
             _ => {}

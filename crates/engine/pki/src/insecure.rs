@@ -1,4 +1,4 @@
-//! TLS to servers that nobody has to know: who they are is not looked at.
+//! TLS without server certificate verification (`insecure-skip-tls-verify`).
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signat
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 
-/// Takes any certificate whose key the server holds.
+/// Accepts any server certificate, as long as the server proves that it holds the key.
 #[derive(Debug)]
-pub struct AnyServer(Arc<CryptoProvider>);
+pub struct InsecureVerifier(Arc<CryptoProvider>);
 
-impl AnyServer {
-    /// Checks signatures with this provider.
+impl InsecureVerifier {
+    /// Creates a verifier that checks handshake signatures with `provider`.
     pub fn new(provider: Arc<CryptoProvider>) -> Self {
         Self(provider)
     }
 }
 
-impl ServerCertVerifier for AnyServer {
+impl ServerCertVerifier for InsecureVerifier {
     fn verify_server_cert(
         &self,
         _end_entity: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Files that only their owner may read, replaced whole or not at all.
+//! Atomic writes of files that only their owner can read (mode 0600).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -6,11 +6,11 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Distinguishes files that one process writes at once.
+/// Counter that keeps the temporary files of concurrent writes apart.
 static WRITES: AtomicU64 = AtomicU64::new(0);
 
-/// Writes `content` to `path` with mode 0600: a new file beside it is written, synced and renamed over it, so that
-/// a crash leaves the old content or the new. A symbolic link is followed. The directory must exist.
+/// Atomically writes `content` to `path` with mode 0600. A temporary file is written, synced and renamed over the
+/// target, so a crash leaves either the old or the new content. Follows symbolic links. The directory must exist.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let target = match fs::canonicalize(path) {
         Ok(target) => target,
@@ -19,7 +19,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     };
     let name = target
         .file_name()
-        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path names no file"))?;
+        .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the path has no file name"))?;
     let directory = match target.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
         _ => PathBuf::from("."),
@@ -28,7 +28,7 @@ pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     let number = WRITES.fetch_add(1, Ordering::Relaxed);
     temporary.push(format!(".{}-{number}.tmp", std::process::id()));
     let temporary = directory.join(temporary);
-    // Left by a process of the same id that died here.
+    // Remove a leftover from a crashed process that had the same PID.
     match fs::remove_file(&temporary) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
