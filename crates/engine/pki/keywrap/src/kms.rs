@@ -17,19 +17,19 @@ pub(crate) mod v2 {
     tonic::include_proto!("v2");
 }
 
-/// Deadline of one call.
+/// Timeout of one gRPC call.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
-/// How long a plugin that starts beside engenho may take to become healthy.
-const PATIENCE: Duration = Duration::from_secs(5);
-const PAUSE: Duration = Duration::from_millis(200);
-/// Bound of a response, above upstream's bounds on its fields.
+/// Time to wait for a plugin to become healthy, since it may start at the same time as engenho.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Maximum size of a response. Larger than upstream's limits on its fields.
 const RESPONSE_BYTES_MAX: usize = 64 * 1024;
 
-/// A plugin that has reported good health.
+/// Connection to a plugin that has reported itself healthy.
 pub(crate) struct Plugin {
     client: KeyManagementServiceClient<Channel>,
     socket: PathBuf,
-    /// The key that it encrypts with.
+    /// ID of the plugin's current key encryption key.
     pub key_id: String,
 }
 
@@ -48,16 +48,16 @@ impl Plugin {
             let fault = match client.status(StatusRequest {}).await.map(tonic::Response::into_inner) {
                 Ok(status) if status.healthz == "ok" => break status,
                 Ok(status) => format!("is not healthy: {}", status.healthz),
-                Err(status) => format!("does not answer Status of KMS v2: {}", status.message()),
+                Err(status) => format!("failed the KMS v2 Status call: {}", status.message()),
             };
-            if started.elapsed() >= PATIENCE {
+            if started.elapsed() >= STARTUP_TIMEOUT {
                 bail!("the KMS plugin at {} {fault}", socket.display());
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         };
         ensure!(
             matches!(status.version.as_str(), "v2" | "v2beta1") && !status.key_id.is_empty(),
-            "the KMS plugin at {} reports version {:?} and key {:?}: it must be a plugin for KMS v2",
+            "the KMS plugin at {} reports version {:?} and key {:?}: a KMS v2 plugin is required",
             socket.display(),
             status.version,
             status.key_id

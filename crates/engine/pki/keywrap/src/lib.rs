@@ -1,6 +1,7 @@
-//! Envelope encryption of a key file. A random data key encrypts the file, and a [`Provider`] encrypts the data key.
+//! Envelope encryption of a key file. A random data encryption key (DEK) encrypts the file, and a [`Provider`] wraps
+//! the DEK with its key encryption key (KEK).
 //!
-//! The provider is asked when the file is opened and when its own key changes, never when the file is written.
+//! The provider is called when the file is opened and when the KEK changes, never when the file is written.
 
 mod kms;
 mod provider;
@@ -12,7 +13,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
 use data_encoding::BASE64;
-use engenho_pki::{SealingKey, SealingKeys, SecretSealer};
+use engenho_pki::{EncryptionKey, EncryptionKeys, SecretEncryptor};
+use futures_util::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -21,7 +23,7 @@ pub use self::provider::Provider;
 /// Associated data of an encrypted file.
 const CONTENT: &[u8] = b"key file";
 
-/// A data key as a provider has encrypted it. Binary values are base64.
+/// A data key, wrapped by a provider. Binary values are base64-encoded.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 struct WrappedKey {
@@ -40,7 +42,7 @@ pub struct Envelope {
 }
 
 impl Envelope {
-    /// Returns `None` if the file is not an encrypted one.
+    /// Parses an encrypted file. Returns `None` if the file is not one.
     pub fn parse(file: &[u8]) -> Option<Self> {
         serde_json::from_slice(file).ok()
     }
@@ -50,23 +52,27 @@ impl Envelope {
         &self.wrapped_key.provider
     }
 
-    /// Decrypts the file with `provider`, which may be its own under another path. Returns its content and its data key.
-    pub async fn open(&self, provider: &Provider) -> Result<(Zeroizing<Vec<u8>>, DataKey)> {
-        let secret = provider.decrypt(&self.wrapped_key).await?;
-        let secret = <[u8; 32]>::try_from(&secret[..]).map_err(|_| anyhow!("{provider} returned no data key"))?;
-        let key = DataKey {
-            secret: Zeroizing::new(secret),
-            wrapped: self.wrapped_key.clone(),
-        };
-        let content = cipher(&key.secret)?.open(CONTENT, &BASE64.decode(self.content.as_bytes())?);
-        Ok((
-            Zeroizing::new(content.context("the data key does not open the file")?),
-            key,
-        ))
+    /// Decrypts the file, and returns its content and data key. `provider` may be the file's own provider at another
+    /// path.
+    pub fn open<'a>(&'a self, provider: &'a Provider) -> BoxFuture<'a, Result<(Zeroizing<Vec<u8>>, DataKey)>> {
+        Box::pin(async move {
+            let secret = provider.decrypt(&self.wrapped_key).await?;
+            let secret = <[u8; 32]>::try_from(&secret[..])
+                .map_err(|_| anyhow!("{provider} returned a data key that is not 32 bytes long"))?;
+            let key = DataKey {
+                secret: Zeroizing::new(secret),
+                wrapped: self.wrapped_key.clone(),
+            };
+            let content = cipher(&key.secret)?.decrypt(CONTENT, &BASE64.decode(self.content.as_bytes())?);
+            Ok((
+                Zeroizing::new(content.context("failed to decrypt the file with its data key")?),
+                key,
+            ))
+        })
     }
 }
 
-/// The key that encrypts a file.
+/// The data encryption key (DEK) of a file.
 #[derive(Clone)]
 pub struct DataKey {
     secret: Zeroizing<[u8; 32]>,
@@ -74,43 +80,45 @@ pub struct DataKey {
 }
 
 impl DataKey {
-    /// Makes a key, and checks that the provider decrypts what it has encrypted.
-    pub async fn generate(provider: &Provider) -> Result<Self> {
-        let mut secret = Zeroizing::new([0; 32]);
-        getrandom::fill(&mut secret[..]).map_err(|error| anyhow!("failed to get random bytes: {error}"))?;
-        let wrapped = provider.encrypt(&secret).await?;
-        anyhow::ensure!(
-            provider.decrypt(&wrapped).await?[..] == secret[..],
-            "{provider} does not decrypt what it has encrypted"
-        );
-        Ok(Self { secret, wrapped })
+    /// Generates and wraps a key, and verifies that the provider can unwrap it again.
+    pub fn generate(provider: &Provider) -> BoxFuture<'_, Result<Self>> {
+        Box::pin(async move {
+            let mut secret = Zeroizing::new([0; 32]);
+            getrandom::fill(&mut secret[..]).map_err(|error| anyhow!("failed to get random bytes: {error}"))?;
+            let wrapped = provider.encrypt(&secret).await?;
+            anyhow::ensure!(
+                provider.decrypt(&wrapped).await?[..] == secret[..],
+                "{provider} returned a different data key from the one it encrypted"
+            );
+            Ok(Self { secret, wrapped })
+        })
     }
 
-    /// Returns the provider that has encrypted this key.
+    /// Returns the provider that wrapped this key.
     pub fn provider(&self) -> &Provider {
         &self.wrapped.provider
     }
 
-    /// Returns whether that provider has another key now.
-    pub async fn is_stale(&self) -> Result<bool> {
-        Ok(self.provider().key_id().await? != self.wrapped.key_id)
+    /// Returns true if the provider's KEK has changed since it wrapped this key.
+    pub fn is_stale(&self) -> BoxFuture<'_, Result<bool>> {
+        Box::pin(async move { Ok(self.provider().key_id().await? != self.wrapped.key_id) })
     }
 
-    /// Returns the encrypted file with this content.
+    /// Encrypts `content` and returns the complete file.
     pub fn wrap(&self, content: &[u8]) -> Result<Vec<u8>> {
         let envelope = Envelope {
             wrapped_key: self.wrapped.clone(),
-            content: BASE64.encode(&cipher(&self.secret)?.seal(CONTENT, content)?),
+            content: BASE64.encode(&cipher(&self.secret)?.encrypt(CONTENT, content)?),
         };
         Ok(serde_json::to_vec(&envelope)?)
     }
 }
 
-/// Returns a cipher for one message: its salt is drawn here.
-fn cipher(secret: &[u8; 32]) -> Result<SecretSealer> {
-    let (mut keys, mut salt) = (SealingKeys::new(), [0; 32]);
-    keys.add(SealingKey::generate(|out| out.copy_from_slice(secret)))?;
+/// Returns a cipher for a single message. The message's salt is generated here.
+fn cipher(secret: &[u8; 32]) -> Result<SecretEncryptor> {
+    let (mut keys, mut salt) = (EncryptionKeys::new(), [0; 32]);
+    keys.add(EncryptionKey::generate(|out| out.copy_from_slice(secret)))?;
     getrandom::fill(&mut salt).map_err(|error| anyhow!("failed to get random bytes: {error}"))?;
     let fill = move |out: &mut [u8]| blake3::Hasher::new_keyed(&salt).finalize_xof().fill(out);
-    Ok(SecretSealer::new(keys, Arc::new(fill)))
+    Ok(SecretEncryptor::new(keys, Arc::new(fill)))
 }

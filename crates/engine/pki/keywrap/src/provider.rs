@@ -1,4 +1,4 @@
-//! Sources of the key that encrypts a data key.
+//! Providers of the key encryption key (KEK): a file, a systemd credential or a KMS v2 plugin.
 
 use std::fmt;
 use std::io::Read;
@@ -18,15 +18,15 @@ const FILE_BYTES_MAX: usize = 4096;
 /// Associated data of an encrypted data key.
 const DATA_KEY: &[u8] = b"data key";
 
-/// Where the key is.
+/// Source of the key encryption key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Provider {
-    /// In a file.
+    /// A file at this path.
     File(PathBuf),
-    /// In a systemd credential of this name.
+    /// The systemd credential with this name.
     Credential(String),
-    /// Behind a KMS v2 plugin at this socket.
+    /// A KMS v2 plugin at this Unix socket.
     Kms(PathBuf),
 }
 
@@ -44,7 +44,7 @@ impl FromStr for Provider {
             Some(("credential", name)) if !name.is_empty() && !name.contains('/') => {
                 Ok(Self::Credential(name.to_owned()))
             }
-            _ => Err("want file:PATH, credential:NAME, kms:SOCKET or none".to_owned()),
+            _ => Err("expected file:PATH, credential:NAME, kms:SOCKET or none".to_owned()),
         }
     }
 }
@@ -59,7 +59,7 @@ impl fmt::Display for Provider {
     }
 }
 
-/// A provider that is ready for use.
+/// A loaded local key, or a connected KMS plugin.
 enum Key {
     Local(Zeroizing<[u8; 32]>),
     Remote(Plugin),
@@ -92,7 +92,7 @@ impl Provider {
         let (key_id, ciphertext, annotations) = match self.key().await? {
             Key::Local(key) => (
                 local_id(&key),
-                cipher(&key)?.seal(DATA_KEY, data_key)?,
+                cipher(&key)?.encrypt(DATA_KEY, data_key)?,
                 Default::default(),
             ),
             Key::Remote(plugin) => {
@@ -115,7 +115,7 @@ impl Provider {
         let ciphertext = BASE64.decode(wrapped.ciphertext.as_bytes())?;
         let plain = match self.key().await? {
             Key::Local(key) => cipher(&key)?
-                .open(DATA_KEY, &ciphertext)
+                .decrypt(DATA_KEY, &ciphertext)
                 .map_err(|_| anyhow!("{self} holds another key"))?,
             Key::Remote(plugin) => {
                 let decode = |(name, value): (&String, &String)| Ok((name.clone(), BASE64.decode(value.as_bytes())?));
@@ -127,7 +127,7 @@ impl Provider {
     }
 }
 
-/// Derives a key from a file. A byte order mark and the white space around a text are not part of it.
+/// Derives a key from a file. If the file is text, a byte order mark and surrounding white space are ignored.
 fn read_key(path: &Path) -> Result<Zeroizing<[u8; 32]>> {
     let mut raw = Zeroizing::new(Vec::new());
     std::fs::File::open(path)

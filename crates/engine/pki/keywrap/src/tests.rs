@@ -1,4 +1,4 @@
-//! Tests with key files and with a stand-in KMS plugin.
+//! Tests with key files and with a fake KMS plugin.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -9,7 +9,8 @@ use super::*;
 use crate::kms::v2::key_management_service_server::{KeyManagementService, KeyManagementServiceServer};
 use crate::kms::v2::{DecryptRequest, DecryptResponse, EncryptRequest, EncryptResponse, StatusRequest, StatusResponse};
 
-/// Encrypts by XOR with the number of its key, which it needs back in the key id and in an annotation.
+/// Fake plugin that encrypts by XOR with its key number. Decryption requires that number in the key ID and in an
+/// annotation.
 struct Plugin(Arc<AtomicU8>);
 
 #[tonic::async_trait]
@@ -46,7 +47,7 @@ async fn open(file: &[u8], provider: &Provider) -> Result<Vec<u8>> {
 }
 
 #[tokio::test]
-async fn a_plugin_opens_files_of_its_older_keys() {
+async fn kms_plugin_decrypts_files_after_key_rotation() {
     let dir = tempfile::tempdir().unwrap();
     let (socket, number) = (dir.path().join("kms.sock"), Arc::new(AtomicU8::new(7)));
     let incoming = UnixListenerStream::new(tokio::net::UnixListener::bind(&socket).unwrap());
@@ -65,7 +66,7 @@ async fn a_plugin_opens_files_of_its_older_keys() {
 }
 
 #[tokio::test]
-async fn a_key_file_works_however_an_editor_saves_it() {
+async fn key_file_ignores_bom_and_trailing_newline() {
     let dir = tempfile::tempdir().unwrap();
     let (path, text) = (dir.path().join("key"), "0123456789abcdef".repeat(2));
     let provider = Provider::File(path.clone());
@@ -86,7 +87,7 @@ async fn a_key_file_works_however_an_editor_saves_it() {
 }
 
 #[test]
-fn providers_are_parsed() {
+fn provider_parses_valid_forms_and_rejects_others() {
     for text in ["file:/etc/key", "credential:key", "kms:/run/kms.sock"] {
         assert_eq!(text.parse::<Provider>().unwrap().to_string(), text);
     }
