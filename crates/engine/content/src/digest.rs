@@ -1,7 +1,7 @@
-//! Names of content by what it is: `sha256:HEX`.
+//! OCI content digests (`sha256:HEX`) and layer chain IDs.
 //!
-//! Those of [the image specification](https://github.com/opencontainers/image-spec/blob/main/descriptor.md#digests). A
-//! further algorithm is one more variant of [`Algorithm`] and [`Hasher`], with a folder of its own in the store.
+//! See [the image specification](https://github.com/opencontainers/image-spec/blob/main/descriptor.md#digests). To add
+//! an algorithm, add a variant to [`Algorithm`] and [`Hasher`], and a directory to the blob store.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,7 +10,7 @@ use data_encoding::HEXLOWER;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256, Sha512};
 
-/// The digest of some content.
+/// An OCI content digest.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest {
@@ -24,20 +24,20 @@ enum Algorithm {
     Sha512,
 }
 
-/// Why a text is no digest.
+/// Error for a string that is not a valid digest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no digest: it has to look like sha256:HEX, with 64 lower-case hexadecimal digits")]
-pub struct NoDigest(pub String);
+#[error("invalid digest {0:?}: expected sha256:HEX with 64 lowercase hexadecimal digits")]
+pub struct InvalidDigest(pub String);
 
 impl Digest {
-    /// The SHA-256 of `content`.
+    /// Returns the SHA-256 digest of `content`.
     pub fn of(content: &[u8]) -> Digest {
         let mut hasher = Hasher::Sha256(Sha256::new());
         hasher.update(content);
         hasher.finish()
     }
 
-    /// `sha256` or `sha512`.
+    /// Returns `sha256` or `sha512`.
     pub fn algorithm(&self) -> &'static str {
         match self.algorithm {
             Algorithm::Sha256 => "sha256",
@@ -45,12 +45,12 @@ impl Digest {
         }
     }
 
-    /// The digits after the colon.
+    /// Returns the hexadecimal digits after the colon.
     pub fn hex(&self) -> &str {
         &self.hex
     }
 
-    /// Computes a digest of the same kind.
+    /// Returns a new hasher for this digest's algorithm.
     pub fn hasher(&self) -> Hasher {
         match self.algorithm {
             Algorithm::Sha256 => Hasher::Sha256(Sha256::new()),
@@ -58,8 +58,8 @@ impl Digest {
         }
     }
 
-    /// Whether `content` is what this digest names.
-    pub(crate) fn names(&self, content: &[u8]) -> bool {
+    /// Returns true if `content` has this digest.
+    pub(crate) fn matches(&self, content: &[u8]) -> bool {
         let mut hasher = self.hasher();
         hasher.update(content);
         hasher.finish() == *self
@@ -79,36 +79,36 @@ impl fmt::Debug for Digest {
 }
 
 impl FromStr for Digest {
-    type Err = NoDigest;
+    type Err = InvalidDigest;
 
-    fn from_str(text: &str) -> Result<Digest, NoDigest> {
+    fn from_str(text: &str) -> Result<Digest, InvalidDigest> {
         let (algorithm, hex, digits) = match text.split_once(':') {
             Some(("sha256", hex)) => (Algorithm::Sha256, hex, 64),
             Some(("sha512", hex)) => (Algorithm::Sha512, hex, 128),
-            _ => return Err(NoDigest(text.to_owned())),
+            _ => return Err(InvalidDigest(text.to_owned())),
         };
         match hex.len() == digits && hex.bytes().all(is_lower_hex) {
             true => Ok(Digest {
                 algorithm,
                 hex: hex.into(),
             }),
-            false => Err(NoDigest(text.to_owned())),
+            false => Err(InvalidDigest(text.to_owned())),
         }
     }
 }
 
 impl TryFrom<String> for Digest {
-    type Error = NoDigest;
+    type Error = InvalidDigest;
 
-    fn try_from(text: String) -> Result<Digest, NoDigest> {
+    fn try_from(text: String) -> Result<Digest, InvalidDigest> {
         text.parse()
     }
 }
 
 impl TryFrom<&oci_spec::image::Digest> for Digest {
-    type Error = NoDigest;
+    type Error = InvalidDigest;
 
-    fn try_from(digest: &oci_spec::image::Digest) -> Result<Digest, NoDigest> {
+    fn try_from(digest: &oci_spec::image::Digest) -> Result<Digest, InvalidDigest> {
         digest.as_ref().parse()
     }
 }
@@ -119,22 +119,22 @@ impl From<Digest> for String {
     }
 }
 
-/// Whether a byte is one of the digits of a digest.
+/// Returns true for a lowercase hexadecimal digit.
 pub(crate) fn is_lower_hex(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
 
-/// Computes a digest piece by piece.
+/// Computes a digest incrementally.
 #[derive(Clone)]
 pub enum Hasher {
-    /// By SHA-256.
+    /// SHA-256.
     Sha256(Sha256),
-    /// By SHA-512.
+    /// SHA-512.
     Sha512(Sha512),
 }
 
 impl Hasher {
-    /// Takes in what comes next.
+    /// Hashes the next bytes.
     pub fn update(&mut self, piece: &[u8]) {
         match self {
             Hasher::Sha256(state) => state.update(piece),
@@ -142,7 +142,7 @@ impl Hasher {
         }
     }
 
-    /// The digest of all that it took in.
+    /// Returns the digest of all bytes hashed so far.
     pub fn finish(self) -> Digest {
         let (algorithm, hex) = match self {
             Hasher::Sha256(state) => (Algorithm::Sha256, HEXLOWER.encode(&state.finalize())),
@@ -155,8 +155,8 @@ impl Hasher {
     }
 }
 
-/// The chain id of each layer, bottom first: what a layer is together with all those below it. See
-/// [the specification](https://github.com/opencontainers/image-spec/blob/main/config.md#layer-chainid).
+/// Returns the chain ID of each layer, bottom first. A chain ID identifies a layer together with all layers below it.
+/// See [the specification](https://github.com/opencontainers/image-spec/blob/main/config.md#layer-chainid).
 pub(crate) fn chain_ids(diff_ids: &[Digest]) -> Vec<Digest> {
     let mut chain: Vec<Digest> = Vec::with_capacity(diff_ids.len());
     for diff_id in diff_ids {
@@ -176,10 +176,10 @@ mod tests {
     const EMPTY: &str = "sha256:e3b0c44298fc1c149afbf4c8996fb92427ae41e4649b934ca495991b7852b855";
 
     #[test]
-    fn texts_and_content() {
+    fn digest_parses_and_matches_content() {
         assert_eq!(Digest::of(b"").to_string(), EMPTY);
         let digest: Digest = EMPTY.parse().unwrap();
-        assert!(digest.names(b"") && !digest.names(b"x"));
+        assert!(digest.matches(b"") && !digest.matches(b"x"));
         let long = format!("sha512:{}", "0f".repeat(64));
         assert_eq!(long.parse::<Digest>().unwrap().to_string(), long);
         let upper = EMPTY.to_uppercase();
@@ -192,12 +192,12 @@ mod tests {
             upper.as_str(),
             "sha256:../../x",
         ] {
-            assert_eq!(wrong.parse::<Digest>(), Err(NoDigest(wrong.to_owned())), "{wrong}");
+            assert_eq!(wrong.parse::<Digest>(), Err(InvalidDigest(wrong.to_owned())), "{wrong}");
         }
     }
 
     #[test]
-    fn chains() {
+    fn chain_ids_follow_the_specification() {
         let diffs = [Digest::of(b"a"), Digest::of(b"b"), Digest::of(b"c")];
         let chain = chain_ids(&diffs);
         assert_eq!(chain[0], diffs[0]);

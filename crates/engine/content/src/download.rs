@@ -1,7 +1,7 @@
-//! Brings one blob into the store, from whoever has it and over as many attempts as that takes.
+//! Resumable download of one blob, with retries and fallback between sources.
 //!
-//! The bytes are written and hashed on a thread of their own, into a file that outlives this process: the next attempt
-//! goes on after what is there, even if a `kill -9` or a power cut lies between.
+//! A blocking thread writes and hashes the bytes. The partial file outlives the process, so the next attempt resumes
+//! from its end, even after `kill -9` or a power failure.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, Read, Seek, Write};
@@ -17,153 +17,155 @@ use tokio::task::JoinHandle;
 
 use crate::digest::{Digest, Hasher};
 use crate::error::ContentError;
-use crate::peers::{Traffic, nobody};
+use crate::peers::{Traffic, no_peer_left};
 use crate::source::{Source, SourceError};
 use crate::store::{Store, files};
 
-/// How often a blob may come to a halt without much new between.
-const HALTS_MAX: u32 = 5;
-/// How much that is. It bounds how many attempts one blob can take.
-const HEADWAY_BYTES: u64 = 64 << 10;
-/// How long to wait after the first halt. Each further one doubles it.
-const HALT_PAUSE: Duration = Duration::from_millis(100);
-/// How often other machines are asked again after wrong content.
-const LIARS_MAX: u32 = 2;
-/// Most pieces that wait to be written.
-const PIECES_MAX: usize = 16;
+/// Maximum number of consecutive attempts without progress before a source is dropped.
+const STALLS_MAX: u32 = 5;
+/// Bytes that an attempt must add to count as progress. This bounds the number of attempts for one blob.
+const PROGRESS_BYTES_MIN: u64 = 64 << 10;
+/// Base delay between attempts. It doubles with each attempt without progress.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Maximum number of retries from peers after a digest mismatch.
+const PEER_RETRIES_MAX: u32 = 2;
+/// Capacity of the queue to the writer thread, in chunks.
+const QUEUE_CHUNKS_MAX: usize = 16;
 
-/// Why a blob could not be had.
+/// Error of a blob download.
 #[derive(Debug)]
-pub(crate) enum Missed {
-    /// What the sources said.
+pub(crate) enum DownloadError {
+    /// Every source failed, with these errors.
     Sources(Vec<SourceError>),
-    /// Something on this machine, or wrong content.
-    Here(ContentError),
+    /// A local error or a digest mismatch.
+    Local(ContentError),
 }
 
-impl From<ContentError> for Missed {
-    fn from(error: ContentError) -> Missed {
-        Missed::Here(error)
+impl From<ContentError> for DownloadError {
+    fn from(error: ContentError) -> DownloadError {
+        DownloadError::Local(error)
     }
 }
 
-/// Gets a blob of which nobody else is getting any: `turn` says so. The writer of a download that was given up has
-/// it locked until it has ended. `report` is told how many bytes there are.
+/// Downloads a blob into the store. `report` receives the number of bytes downloaded so far.
+///
+/// `guard` is the single-flight lock of this digest. The writer thread of an abandoned attempt holds the mutex around
+/// it until the thread exits.
 pub(crate) async fn download(
     store: &Arc<Store>,
     sources: &[Arc<dyn Source>],
     digest: &Digest,
     size: u64,
-    turn: &Arc<Mutex<KeyGuard>>,
+    guard: &Arc<Mutex<KeyGuard>>,
     report: &(dyn Fn(u64) + Sync),
-) -> Result<(), Missed> {
+) -> Result<(), DownloadError> {
     let mut sources = sources.to_vec();
     let mut errors = Vec::new();
-    let (mut halts, mut restarts) = (0, 0);
+    let (mut stalls, mut restarts) = (0, 0);
     while let Some(source) = sources.first().cloned() {
-        let turn = Arc::clone(turn).lock_owned().await;
-        // The writer of an attempt that was given up may have had all of it.
+        let guard = Arc::clone(guard).lock_owned().await;
+        // The writer of an abandoned attempt may have completed the blob.
         if store.blobs.has(digest) {
             report(size);
             return Ok(());
         }
-        let mut writer = Writer::start(store.clone(), digest.clone(), size, turn).await;
+        let mut writer = Writer::start(store.clone(), digest.clone(), size, guard).await;
         let before = writer.written;
         let sent = match before < size {
             true => writer.receive(&*source, digest, &store.traffic, report).await,
             false => Ok(()),
         };
         match writer.finish().await? {
-            Outcome::Whole => {
-                tracing::info!(source = source.name(), %digest, bytes = size, "got a layer");
+            Outcome::Complete => {
+                tracing::info!(source = source.name(), %digest, bytes = size, "downloaded layer");
                 return Ok(());
             }
-            // What was here already may be what is wrong.
-            Outcome::Wrong(_) if before > 0 && restarts == 0 => {
+            // The bytes from an earlier attempt may be the corrupt ones.
+            Outcome::Mismatch(_) if before > 0 && restarts == 0 => {
                 restarts += 1;
                 continue;
             }
-            // One that can be blamed for it is not asked again.
-            Outcome::Wrong(_) if source.is_peer() && restarts < LIARS_MAX => {
+            // A peer that is provably at fault is excluded from the retry.
+            Outcome::Mismatch(_) if source.is_peer() && restarts < PEER_RETRIES_MAX => {
                 restarts += 1;
                 continue;
             }
-            Outcome::Wrong(found) if sources.len() == 1 => {
-                return Err(Missed::Here(ContentError::WrongDigest {
-                    name: format!("what {} sends", source.name()),
+            Outcome::Mismatch(found) if sources.len() == 1 => {
+                return Err(DownloadError::Local(ContentError::DigestMismatch {
+                    name: format!("content from {}", source.name()),
                     expected: digest.clone(),
                     found,
                 }));
             }
-            Outcome::Wrong(found) => {
-                tracing::warn!(source = source.name(), %digest, %found, "a source sends wrong content");
+            Outcome::Mismatch(found) => {
+                tracing::warn!(source = source.name(), %digest, %found, "blob digest mismatch; trying the next source");
                 restarts = 0;
                 sources.remove(0);
                 continue;
             }
-            Outcome::Part(written) if written >= before + HEADWAY_BYTES => halts = 0,
-            Outcome::Part(_) => halts += 1,
+            Outcome::Partial(written) if written >= before + PROGRESS_BYTES_MIN => stalls = 0,
+            Outcome::Partial(_) => stalls += 1,
         }
         let error = match sent {
-            Ok(()) => SourceError::Failed(format!("{}: it ends too early", source.name())),
+            Ok(()) => SourceError::Failed(format!("{}: unexpected end of blob", source.name())),
             Err(error) => error,
         };
         let lasting = !matches!(error, SourceError::Failed(_));
-        tracing::debug!(source = source.name(), %digest, %error, "a blob came to a halt");
+        tracing::debug!(source = source.name(), %digest, %error, "blob download was interrupted");
         if source.is_peer() {
-            // Another one is asked as long as there is any. Why they had nothing is no news.
-            if error == nobody() || halts >= HALTS_MAX {
+            // Try other peers until none is left. Their errors are not worth reporting.
+            if error == no_peer_left() || stalls >= STALLS_MAX {
                 sources.remove(0);
-                halts = 0;
+                stalls = 0;
             }
-        } else if lasting || halts >= HALTS_MAX {
+        } else if lasting || stalls >= STALLS_MAX {
             sources.remove(0);
             errors.push(error);
-            halts = 0;
+            stalls = 0;
         } else {
             sources.rotate_left(1);
-            tokio::time::sleep(HALT_PAUSE * 2_u32.pow(halts)).await;
+            tokio::time::sleep(RETRY_DELAY * 2_u32.pow(stalls)).await;
         }
     }
-    Err(Missed::Sources(errors))
+    Err(DownloadError::Sources(errors))
 }
 
-/// What became of an attempt.
+/// Result of one download attempt.
 enum Outcome {
     /// The blob is in the store.
-    Whole,
-    /// So many bytes are there.
-    Part(u64),
-    /// All bytes were there and made another digest; they are gone.
-    Wrong(Digest),
+    Complete,
+    /// The partial file has this many bytes.
+    Partial(u64),
+    /// The complete file had this other digest, and was removed.
+    Mismatch(Digest),
 }
 
-/// What the writing thread is told.
-enum Piece {
+/// A command to the writer thread.
+enum WriteCommand {
     Next(Bytes),
-    /// What comes belongs at the start.
+    /// Truncate the file: the following bytes start at offset 0.
     Restart,
 }
 
-/// The thread that writes a blob. It ends when this is dropped.
+/// Handle of the thread that writes a blob. The thread exits when the handle is dropped.
 struct Writer {
-    pieces: mpsc::Sender<Piece>,
+    pieces: mpsc::Sender<WriteCommand>,
     thread: JoinHandle<Result<Outcome, ContentError>>,
     written: u64,
     size: u64,
 }
 
 impl Writer {
-    async fn start(store: Arc<Store>, digest: Digest, size: u64, turn: OwnedMutexGuard<KeyGuard>) -> Writer {
-        let (pieces, arriving) = mpsc::channel(PIECES_MAX);
+    async fn start(store: Arc<Store>, digest: Digest, size: u64, guard: OwnedMutexGuard<KeyGuard>) -> Writer {
+        let (pieces, arriving) = mpsc::channel(QUEUE_CHUNKS_MAX);
         let (started, written) = oneshot::channel();
-        // The thread has the turn: whoever comes next finds nobody writing, even if this future is dropped.
+        // The thread owns the lock, so the next download cannot start while it writes, even if this future is dropped.
         let thread = tokio::task::spawn_blocking(move || {
-            let _turn = turn;
+            let _guard = guard;
             write(&store, &digest, size, started, arriving)
         });
         Writer {
-            // After an error in the thread there is nothing to receive, and `finish` tells why.
+            // If the thread failed, skip receiving. `finish` returns the error.
             written: written.await.unwrap_or(size),
             pieces,
             thread,
@@ -182,7 +184,7 @@ impl Writer {
         let mut arriving = source.blob(digest, self.written).await?;
         if arriving.offset != self.written {
             self.written = 0;
-            let _ = self.pieces.send(Piece::Restart).await;
+            let _ = self.pieces.send(WriteCommand::Restart).await;
         }
         while self.written < self.size {
             let Some(piece) = arriving.pieces.next().await else {
@@ -192,7 +194,7 @@ impl Writer {
             traffic.count(source, piece.len());
             self.written += piece.len() as u64;
             report(self.written.min(self.size));
-            if self.pieces.send(Piece::Next(piece)).await.is_err() {
+            if self.pieces.send(WriteCommand::Next(piece)).await.is_err() {
                 break;
             }
         }
@@ -212,65 +214,65 @@ fn write(
     digest: &Digest,
     size: u64,
     started: oneshot::Sender<u64>,
-    mut arriving: mpsc::Receiver<Piece>,
+    mut arriving: mpsc::Receiver<WriteCommand>,
 ) -> Result<Outcome, ContentError> {
     let path = store.blobs.partial(digest);
     let write = || -> io::Result<Outcome> {
         let mut options = OpenOptions::new();
         let file = options.read(true).write(true).create(true).truncate(false).mode(0o600);
-        let mut part = Part {
+        let mut part = PartialBlob {
             file: file.open(&path)?,
             hasher: digest.hasher(),
             written: 0,
         };
-        part.take_up(size, &arriving)?;
+        part.resume(size, &arriving)?;
         let _ = started.send(part.written);
         while let Some(piece) = arriving.blocking_recv() {
             match piece {
-                Piece::Restart => {
+                WriteCommand::Restart => {
                     part.file.set_len(0)?;
                     part.file.rewind()?;
                     part.hasher = digest.hasher();
                     part.written = 0;
                 }
-                Piece::Next(bytes) => {
-                    // More than the manifest says is not looked at. The digest decides.
+                WriteCommand::Next(bytes) => {
+                    // Ignore bytes beyond the size in the manifest. The digest check decides.
                     let wanted = usize::try_from(size - part.written).unwrap_or(usize::MAX);
                     part.push(&bytes[..bytes.len().min(wanted)])?;
                 }
             }
         }
         if part.written < size {
-            return Ok(Outcome::Part(part.written));
+            return Ok(Outcome::Partial(part.written));
         }
         let found = part.hasher.finish();
         if found != *digest {
             store.traffic.wrong.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
             files::remove(&path)?;
-            return Ok(Outcome::Wrong(found));
+            return Ok(Outcome::Mismatch(found));
         }
         part.file.sync_all()?;
         files::rename(&path, &store.blobs.path(digest))?;
-        Ok(Outcome::Whole)
+        Ok(Outcome::Complete)
     };
     write().map_err(|error| {
         if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) {
             let _ = files::remove(&path);
         }
-        ContentError::io("cannot write", &path, error)
+        ContentError::io("failed to write", &path, error)
     })
 }
 
-/// A blob that isn't whole yet.
-struct Part {
+/// A partially downloaded blob.
+struct PartialBlob {
     file: File,
     hasher: Hasher,
     written: u64,
 }
 
-impl Part {
-    /// Hashes what an earlier attempt left.
-    fn take_up(&mut self, size: u64, arriving: &mpsc::Receiver<Piece>) -> io::Result<()> {
+impl PartialBlob {
+    /// Hashes the bytes that an earlier attempt left in the file.
+    fn resume(&mut self, size: u64, arriving: &mpsc::Receiver<WriteCommand>) -> io::Result<()> {
         if self.file.metadata()?.len() > size {
             return self.file.set_len(0);
         }
@@ -278,7 +280,7 @@ impl Part {
         loop {
             match self.file.read(&mut buffer)? {
                 0 => return Ok(()),
-                _ if arriving.is_closed() => return Err(io::Error::other("nobody waits for it any more")),
+                _ if arriving.is_closed() => return Err(io::Error::other("the operation was cancelled")),
                 read => {
                     self.hasher.update(&buffer[..read]);
                     self.written += read as u64;

@@ -1,115 +1,116 @@
-//! What can go wrong with images, in words that say what to do.
+//! Errors of the image store.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::digest::Digest;
-use crate::reference::NoReference;
+use crate::reference::InvalidReference;
 
-/// Why something with images failed. The messages reach users in events and statuses of pods.
+/// Error of an image operation. Users see the messages in pod Events and container statuses.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum ContentError {
-    /// The text isn't the name of an image.
+    /// The string is not a valid image reference.
     #[error(transparent)]
-    Reference(#[from] NoReference),
-    /// No registry that was asked has it.
-    #[error("{reference} was not found ({answers}): check name and tag")]
+    Reference(#[from] InvalidReference),
+    /// No registry or mirror has the image.
+    #[error("image {reference} not found ({responses}): check the repository name and the tag or digest")]
     NotFound {
-        /// Complete name of the image.
+        /// Fully qualified image reference.
         reference: String,
-        /// What each registry said.
-        answers: String,
+        /// The error from each registry and mirror.
+        responses: String,
     },
-    /// A registry wants other credentials, or any.
+    /// A registry requires credentials, or rejected those that were sent.
     #[error(
-        "no access to {reference} ({answers}): it does not exist there, or needs credentials with the right to pull it"
+        "pull access denied for {reference} ({responses}): check that the repository exists and that the registry \
+         credentials or imagePullSecrets allow pulling it"
     )]
     Unauthorized {
-        /// Complete name of the image.
+        /// Fully qualified image reference.
         reference: String,
-        /// What each registry said.
-        answers: String,
+        /// The error from each registry and mirror.
+        responses: String,
     },
-    /// No registry could be asked, or none made sense.
-    #[error("cannot get {reference}: {answers}")]
+    /// No registry was reachable, or none sent a valid response.
+    #[error("failed to fetch {reference}: {responses}")]
     Unavailable {
-        /// Complete name of the image.
+        /// Fully qualified image reference.
         reference: String,
-        /// What happened with each registry.
-        answers: String,
+        /// The error from each registry and mirror.
+        responses: String,
     },
-    /// The image was made for other machines.
-    #[error("{name} has nothing for {wanted}, only for {offered}")]
+    /// The image has no manifest for this node's platform.
+    #[error("no match for platform {wanted} in {name}: the image is available only for {offered}")]
     Platform {
-        /// Name of the image, or of the file it was in.
+        /// Image reference, or path of the imported file.
         name: String,
-        /// What this machine is, like `linux/amd64`.
+        /// This node's platform, such as `linux/amd64`.
         wanted: String,
-        /// What there is, separated by commas.
+        /// The image's platforms, separated by commas.
         offered: String,
     },
-    /// Something else than an image of a container, or one that cannot be understood.
-    #[error("{name} is no image that can run here: {reason}")]
-    NoImage {
-        /// Name of the image or file.
+    /// The content is malformed, or is an artifact other than a container image.
+    #[error("{name} is not a valid container image: {reason}")]
+    InvalidImage {
+        /// Image reference, or path of the imported file.
         name: String,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
     },
-    /// Bytes are not what their name says: damaged on the way, or forged.
-    #[error("{name} is damaged or forged: expected {expected}, got {found}")]
-    WrongDigest {
-        /// Where the bytes came from.
+    /// Content does not match its digest: it is corrupt or was tampered with.
+    #[error("digest mismatch: {name} is corrupt or was tampered with (expected {expected}, got {found})")]
+    DigestMismatch {
+        /// Origin of the content.
         name: String,
-        /// What they should have been.
+        /// The expected digest.
         expected: Digest,
-        /// What they are.
+        /// The actual digest.
         found: Digest,
     },
-    /// A layer cannot be unpacked.
-    #[error("layer {layer} cannot be unpacked: {reason}")]
+    /// Unpacking a layer failed.
+    #[error("failed to unpack layer {layer}: {reason}")]
     Layer {
-        /// Digest of the layer as it was pulled.
+        /// Digest of the layer's blob.
         layer: Digest,
-        /// What is wrong with it.
+        /// The cause.
         reason: String,
     },
-    /// The disk is full, or would be.
-    #[error("no space for images below {}: {reason}", .path.display())]
+    /// The disk is full, or the operation would fill it.
+    #[error("no space for images in {}: {reason}", .path.display())]
     NoSpace {
-        /// Folder of the store.
+        /// A path in the image store.
         path: PathBuf,
-        /// How much was needed and how much there is.
+        /// The required and available space, or the OS error.
         reason: String,
     },
-    /// There is no such image on this machine.
-    #[error("there is no image {0} on this machine: pull or import it first")]
-    NotHere(String),
-    /// Some text in the settings, or from a caller, cannot be used.
+    /// The image is not in this node's store.
+    #[error("image {0} is not present on this node: pull or import it first")]
+    NotPresent(String),
+    /// A setting or argument is invalid.
     #[error("{0}")]
     Invalid(String),
     /// Another process has the store open.
-    #[error("the images in {} are in use by another process: stop it first", .0.display())]
+    #[error("image store {} is locked by another process: stop that process first", .0.display())]
     Locked(PathBuf),
-    /// Reading or writing a file failed.
-    #[error("{doing} {}: {source}", .path.display())]
+    /// A file operation failed.
+    #[error("{action} {}: {source}", .path.display())]
     Io {
-        /// `cannot read` and the like.
-        doing: &'static str,
-        /// The file or folder.
+        /// Start of the message, such as `failed to read`.
+        action: &'static str,
+        /// The file or directory.
         path: PathBuf,
-        /// What the operating system says.
+        /// The OS error.
         source: Arc<io::Error>,
     },
-    /// The work stopped before its end.
-    #[error("interrupted: {0}")]
+    /// The background task was cancelled or panicked.
+    #[error("image operation was interrupted: {0}")]
     Interrupted(String),
 }
 
 impl ContentError {
-    /// An error of the operating system at a path; a full disk gets its own variant.
-    pub(crate) fn io(doing: &'static str, path: &Path, source: impl Into<io::Error>) -> ContentError {
+    /// Wraps an I/O error on `path`. A full disk becomes [`ContentError::NoSpace`].
+    pub(crate) fn io(action: &'static str, path: &Path, source: impl Into<io::Error>) -> ContentError {
         let source = source.into();
         match source.kind() {
             io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => ContentError::NoSpace {
@@ -117,7 +118,7 @@ impl ContentError {
                 reason: source.to_string(),
             },
             _ => ContentError::Io {
-                doing,
+                action,
                 path: path.to_owned(),
                 source: Arc::new(source),
             },

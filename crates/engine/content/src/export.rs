@@ -1,4 +1,4 @@
-//! Writes an image to an archive: an OCI layout that also has what `docker load` looks for.
+//! Image export to a tar archive: an OCI image layout, plus the `manifest.json` that `docker load` reads.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,7 +15,7 @@ use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::store::records::Image;
 use crate::store::{Store, files};
 
-/// Writes `image` to `path`, which is replaced once the archive is whole. Blocks.
+/// Writes `image` to `path`, which is replaced only once the archive is complete. Blocks.
 pub(crate) fn export(store: &Store, image: &Image, path: &Path, stop: &CancellationToken) -> Result<(), ContentError> {
     let document = store.blobs.read(&image.manifest, MANIFEST_BYTES_MAX)?;
     let mut name = path.file_name().unwrap_or_default().to_owned();
@@ -27,7 +27,7 @@ pub(crate) fn export(store: &Store, image: &Image, path: &Path, stop: &Cancellat
     };
     write().map_err(|error| {
         let _ = files::remove(&part);
-        ContentError::io("cannot write", path, error)
+        ContentError::io("failed to write", path, error)
     })
 }
 
@@ -73,7 +73,7 @@ fn write(store: &Store, image: &Image, document: &[u8], file: File, stop: &Cance
     for digest in blobs.filter(|digest| written.insert(*digest)) {
         let content = File::open(store.blobs.path(digest))?;
         let size = content.metadata()?.len();
-        archive.append_data(&mut header(size), blob(digest), Stopping { content, stop })?;
+        archive.append_data(&mut header(size), blob(digest), CancellableReader { content, stop })?;
     }
     archive.into_inner()?.sync_all()
 }
@@ -89,16 +89,16 @@ fn header(size: u64) -> Header {
     header
 }
 
-/// Reads until nobody waits for it any more.
-struct Stopping<'a> {
+/// A file reader that fails once `stop` is cancelled.
+struct CancellableReader<'a> {
     content: File,
     stop: &'a CancellationToken,
 }
 
-impl Read for Stopping<'_> {
+impl Read for CancellableReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         match self.stop.is_cancelled() {
-            true => Err(io::Error::other("nobody waits for it any more")),
+            true => Err(io::Error::other("the operation was cancelled")),
             false => self.content.read(buffer),
         }
     }

@@ -1,5 +1,5 @@
-//! Takes images in from files: archives as `docker save` writes them, and
-//! [OCI layouts](https://github.com/opencontainers/image-spec/blob/main/image-layout.md).
+//! Image import from `docker save` archives and [OCI
+//! layouts](https://github.com/opencontainers/image-spec/blob/main/image-layout.md).
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,40 +19,44 @@ use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::images::Inner;
 use crate::manifest::{self, CONFIG_BYTES_MAX, Layer, MANIFEST_BYTES_MAX, Manifest};
-use crate::meter::Meter;
+use crate::meter::ProgressMeter;
 use crate::platform::Platform;
-use crate::pull::{Draft, everything, nothing_for};
+use crate::pull::{UnvalidatedImage, content_digests, no_matching_platform};
 use crate::reference::{Reference, Version};
 use crate::store::records::Image;
-use crate::store::{Store, Work, files};
-use crate::unpack::decode::Packing;
+use crate::store::{Store, WorkDir, files};
+use crate::unpack::decode::CompressionFormat;
 use crate::unpack::{self, Limits, names, tree};
 
-/// Most indexes within each other.
+/// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 4;
 
-/// The complete name, as containerd, BuildKit and Docker write it.
+/// Annotation with the fully qualified reference, as written by containerd, BuildKit and Docker.
 const NAME: &str = "io.containerd.image.name";
-/// The specification's own: a complete name, or only a tag.
+/// The OCI annotation, which holds either a fully qualified reference or only a tag.
 const REF_NAME: &str = "org.opencontainers.image.ref.name";
 
-/// Takes in all images of a file or folder that suit this machine.
-pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Result<Vec<Arc<Image>>, ContentError> {
+/// Imports all images in a file or directory that match this node's platform.
+pub(crate) async fn import(
+    inner: &Arc<Inner>,
+    path: &Path,
+    meter: ProgressMeter,
+) -> Result<Vec<Arc<Image>>, ContentError> {
     let options = &inner.options;
     let limits = Limits {
         bytes_max: options.layer_bytes_max,
-        members_max: options.layer_files_max,
+        entries_max: options.layer_files_max,
         reserve_bytes: options.reserve_bytes,
     };
-    let (store, path, here) = (inner.store.clone(), path.to_owned(), options.platform.clone());
+    let (store, path, host) = (inner.store.clone(), path.to_owned(), options.platform.clone());
     let (staged, work, meter) = blocking(move |stop| {
-        let bundle = Bundle::open(&store, &path, limits, here, meter, stop)?;
+        let bundle = ImportSource::open(&store, &path, limits, host, meter, stop)?;
         let staged = bundle.images()?;
         Ok((staged, bundle.work, bundle.meter))
     })
     .await
     .map_err(|error| match error {
-        // It is not the disk of the archive that is full.
+        // The full disk is the store's, not the archive's.
         ContentError::NoSpace { reason, .. } => ContentError::NoSpace {
             path: inner.store.dir().to_owned(),
             reason,
@@ -60,8 +64,8 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Res
         error => error,
     })?;
     let mut images = BTreeMap::new();
-    for Staged { image, content, layers } in staged {
-        let claim = inner.store.claim(everything(&image));
+    for StagedImage { image, content, layers } in staged {
+        let claim = inner.store.claim(content_digests(&image));
         let store = inner.store.clone();
         blocking(move |_| {
             for (digest, content) in &content {
@@ -77,7 +81,7 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Res
         .await?;
         if let Err(error) = inner.unpack_all(&image, &meter).await {
             drop(claim);
-            return Err(inner.give_up(&image, error).await);
+            return Err(inner.abandon(&image, error).await);
         }
         let image = inner.keep(image).await?;
         images.insert(image.id.clone(), image);
@@ -90,75 +94,75 @@ pub(crate) async fn import(inner: &Arc<Inner>, path: &Path, meter: Meter) -> Res
     Ok(images.into_values().collect())
 }
 
-/// An image whose layers lie ready in a folder of work.
-struct Staged {
+/// An image whose layers are staged in a work directory.
+struct StagedImage {
     image: Image,
-    /// Manifests and configuration.
+    /// Manifests, indexes and config.
     content: Vec<(Digest, Vec<u8>)>,
-    layers: Vec<Ready>,
+    layers: Vec<StagedFile>,
 }
 
-/// A file that lies ready.
-struct Ready {
+/// A file in the work directory, ready to be moved into the blob store.
+struct StagedFile {
     digest: Digest,
     path: PathBuf,
     size: u64,
-    packing: Packing,
+    packing: CompressionFormat,
 }
 
-/// Files with images in them.
-struct Bundle<'a> {
-    /// For messages.
+/// The directory or extracted archive that images are imported from.
+struct ImportSource<'a> {
+    /// The path, for error messages.
     name: String,
     root: OwnedFd,
-    /// Whether the files are ours, and need not be copied.
-    is_ours: bool,
-    here: Platform,
-    work: Work,
-    meter: Meter,
-    /// How many files lie ready there.
+    /// True for an extracted archive, whose files can be linked instead of copied.
+    is_extracted: bool,
+    host: Platform,
+    work: WorkDir,
+    meter: ProgressMeter,
+    /// Number of files staged in `work`.
     staged: Cell<u32>,
     stop: &'a CancellationToken,
 }
 
-/// One entry of `manifest.json` in an archive of `docker save`.
+/// An entry of `manifest.json` in a `docker save` archive.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Saved {
+struct DockerSaveEntry {
     config: String,
     #[serde(default)]
     repo_tags: Option<Vec<String>>,
     layers: Vec<String>,
 }
 
-/// The manifest of an image that came without one.
+/// The manifest generated for an image that has none.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Written {
+struct GeneratedManifest {
     schema_version: u32,
     media_type: &'static str,
-    config: Part,
-    layers: Vec<Part>,
+    config: GeneratedDescriptor,
+    layers: Vec<GeneratedDescriptor>,
 }
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-struct Part {
+struct GeneratedDescriptor {
     media_type: &'static str,
     digest: Digest,
     size: u64,
 }
 
-impl<'a> Bundle<'a> {
+impl<'a> ImportSource<'a> {
     fn open(
         store: &Store,
         path: &Path,
         limits: Limits,
-        here: Platform,
-        meter: Meter,
+        host: Platform,
+        meter: ProgressMeter,
         stop: &'a CancellationToken,
-    ) -> Result<Bundle<'a>, ContentError> {
-        let io = |error: io::Error| ContentError::io("cannot import", path, error);
+    ) -> Result<ImportSource<'a>, ContentError> {
+        let io = |error: io::Error| ContentError::io("failed to import", path, error);
         let work = store.work()?;
         let is_folder = fs::metadata(path).map_err(io)?.is_dir();
         let root = match is_folder {
@@ -170,11 +174,11 @@ impl<'a> Bundle<'a> {
                 files
             }
         };
-        Ok(Bundle {
+        Ok(ImportSource {
             name: path.display().to_string(),
             root: fs::File::open(root).map_err(io)?.into(),
-            is_ours: !is_folder,
-            here,
+            is_extracted: !is_folder,
+            host,
             work,
             meter,
             staged: Cell::new(0),
@@ -182,38 +186,37 @@ impl<'a> Bundle<'a> {
         })
     }
 
-    fn images(&self) -> Result<Vec<Staged>, ContentError> {
+    fn images(&self) -> Result<Vec<StagedImage>, ContentError> {
         if let Some(index) = self.read("index.json")? {
             let index =
-                serde_json::from_slice(&index).map_err(|error| self.no_image(format!("index.json: {error}")))?;
+                serde_json::from_slice(&index).map_err(|error| self.invalid_image(format!("index.json: {error}")))?;
             return self.layout(&index);
         }
         if let Some(saved) = self.read("manifest.json")? {
-            let saved: Vec<Saved> =
-                serde_json::from_slice(&saved).map_err(|error| self.no_image(format!("manifest.json: {error}")))?;
+            let saved: Vec<DockerSaveEntry> = serde_json::from_slice(&saved)
+                .map_err(|error| self.invalid_image(format!("manifest.json: {error}")))?;
             return saved.into_iter().map(|saved| self.saved(saved)).collect();
         }
-        Err(self.no_image(
-            "it has neither the index.json of an OCI layout nor the manifest.json of `docker save`".to_owned(),
-        ))
+        Err(self.invalid_image("found neither index.json (OCI layout) nor manifest.json (`docker save`)".to_owned()))
     }
 
-    fn no_image(&self, reason: String) -> ContentError {
-        ContentError::NoImage {
+    fn invalid_image(&self, reason: String) -> ContentError {
+        ContentError::InvalidImage {
             name: self.name.clone(),
             reason,
         }
     }
 
     fn file(&self, path: &str) -> Result<fs::File, ContentError> {
-        let clean = names::clean(path.as_bytes()).ok_or_else(|| self.no_image(format!("it refers to {path:?}")))?;
+        let clean = names::clean(path.as_bytes())
+            .ok_or_else(|| self.invalid_image(format!("path {path:?} is outside the archive")))?;
         tree::open_file_in(&self.root, &clean).map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound => self.no_image(format!("{path} is missing")),
-            _ => ContentError::io("cannot read", &Path::new(&self.name).join(path), error),
+            io::ErrorKind::NotFound => self.invalid_image(format!("{path} is missing")),
+            _ => ContentError::io("failed to read", &Path::new(&self.name).join(path), error),
         })
     }
 
-    /// A short file, if there is one of that name.
+    /// Reads a small file, or returns `None` if it does not exist.
     fn read(&self, path: &str) -> Result<Option<Vec<u8>>, ContentError> {
         match tree::open_file_in(&self.root, path.as_bytes()) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -226,20 +229,20 @@ impl<'a> Bundle<'a> {
         self.file(path)?
             .take(bytes_max + 1)
             .read_to_end(&mut content)
-            .map_err(|error| ContentError::io("cannot read", &Path::new(&self.name).join(path), error))?;
+            .map_err(|error| ContentError::io("failed to read", &Path::new(&self.name).join(path), error))?;
         match content.len() as u64 > bytes_max {
-            true => Err(self.no_image(format!("{path} has more than {bytes_max} bytes"))),
+            true => Err(self.invalid_image(format!("{path} is larger than {bytes_max} bytes"))),
             false => Ok(content),
         }
     }
 
-    /// A document of an OCI layout, which has to be what its name says.
+    /// Reads a manifest, index or config from an OCI layout and verifies its digest.
     fn document(&self, digest: &Digest, bytes_max: u64) -> Result<Vec<u8>, ContentError> {
         let path = format!("blobs/{}/{}", digest.algorithm(), digest.hex());
         let content = self.short(&path, bytes_max)?;
-        match digest.names(&content) {
+        match digest.matches(&content) {
             true => Ok(content),
-            false => Err(ContentError::WrongDigest {
+            false => Err(ContentError::DigestMismatch {
                 name: format!("{path} in {}", self.name),
                 expected: digest.clone(),
                 found: Digest::of(&content),
@@ -247,16 +250,16 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// Puts a file into the folder of work, ready for the store.
-    fn stage(&self, path: &str, expected: Option<&Digest>) -> Result<Ready, ContentError> {
+    /// Hashes a file and stages it in the work directory.
+    fn stage(&self, path: &str, expected: Option<&Digest>) -> Result<StagedFile, ContentError> {
         let file = self.file(path)?;
         let staged = self.work.path.join(format!("staged-{}", self.staged.get()));
         self.staged.set(self.staged.get() + 1);
         let mut hasher = expected.map_or_else(|| Digest::of(b"").hasher(), Digest::hasher);
-        let (mut size, mut packing) = (0, Packing::Plain);
+        let (mut size, mut packing) = (0, CompressionFormat::Plain);
         let copy = || -> io::Result<()> {
-            let mut to = match self.is_ours {
-                // The same file under one more name.
+            let mut to = match self.is_extracted {
+                // Hard link the file instead of copying it.
                 true => {
                     let open = format!("/proc/self/fd/{}", file.as_raw_fd());
                     rustix::fs::linkat(CWD, open, CWD, &staged, AtFlags::SYMLINK_FOLLOW)?;
@@ -271,10 +274,10 @@ impl<'a> Bundle<'a> {
                     return Ok(());
                 }
                 if size == 0 {
-                    packing = Packing::of(&buffer[..read]);
+                    packing = CompressionFormat::of(&buffer[..read]);
                 }
                 if self.stop.is_cancelled() {
-                    return Err(io::Error::other("nobody waits for it any more"));
+                    return Err(io::Error::other("the operation was cancelled"));
                 }
                 hasher.update(&buffer[..read]);
                 if let Some(to) = &mut to {
@@ -283,15 +286,15 @@ impl<'a> Bundle<'a> {
                 size += read as u64;
             }
         };
-        copy().map_err(|error| ContentError::io("cannot import", &Path::new(&self.name).join(path), error))?;
+        copy().map_err(|error| ContentError::io("failed to import", &Path::new(&self.name).join(path), error))?;
         let found = hasher.finish();
         match expected {
-            Some(expected) if *expected != found => Err(ContentError::WrongDigest {
+            Some(expected) if *expected != found => Err(ContentError::DigestMismatch {
                 name: format!("{path} in {}", self.name),
                 expected: expected.clone(),
                 found,
             }),
-            _ => Ok(Ready {
+            _ => Ok(StagedFile {
                 digest: found,
                 path: staged,
                 size,
@@ -300,14 +303,14 @@ impl<'a> Bundle<'a> {
         }
     }
 
-    /// All images of an OCI layout. Of those that share a name, the one that suits best.
-    fn layout(&self, index: &ImageIndex) -> Result<Vec<Staged>, ContentError> {
+    /// Stages all images of an OCI layout. Among entries with the same name, the best platform match is used.
+    fn layout(&self, index: &ImageIndex) -> Result<Vec<StagedImage>, ContentError> {
         let mut groups: BTreeMap<String, Vec<Descriptor>> = BTreeMap::new();
         for entry in index.manifests() {
             let group = match (name_of(entry), entry.platform()) {
                 (Some(name), _) => name.to_string(),
                 (None, Some(_)) => String::new(),
-                // Nothing tells them apart: all are wanted.
+                // Entries without name or platform are all imported.
                 (None, None) => entry.digest().to_string(),
             };
             groups.entry(group).or_default().push(entry.clone());
@@ -316,7 +319,7 @@ impl<'a> Bundle<'a> {
         for entries in groups.into_values() {
             let mut group = index.clone();
             group.set_manifests(entries);
-            match self.described(&group) {
+            match self.stage_from_index(&group) {
                 Ok(image) => staged.push(image),
                 Err(error @ ContentError::Platform { .. }) => unsuitable = Some(error),
                 Err(error) => return Err(error),
@@ -325,27 +328,27 @@ impl<'a> Bundle<'a> {
         match (staged.is_empty(), unsuitable) {
             (false, _) => Ok(staged),
             (true, Some(error)) => Err(error),
-            (true, None) => Err(self.no_image("its index.json is empty".to_owned())),
+            (true, None) => Err(self.invalid_image("index.json lists no manifests".to_owned())),
         }
     }
 
-    /// Follows an index to the image that suits this machine.
-    fn described(&self, index: &ImageIndex) -> Result<Staged, ContentError> {
+    /// Resolves an index to the image for this node's platform, and stages that image.
+    fn stage_from_index(&self, index: &ImageIndex) -> Result<StagedImage, ContentError> {
         let mut index = index.clone();
         let mut content: Vec<(Digest, Vec<u8>)> = Vec::new();
         let mut name = None;
         for _ in 0..=INDEXES_MAX {
-            let entry = manifest::choose(&index, &self.here)
-                .map_err(|offered| nothing_for(&self.here, self.name.clone(), &offered))?;
+            let entry = manifest::choose(&index, &self.host)
+                .map_err(|offered| no_matching_platform(&self.host, self.name.clone(), &offered))?;
             name = name.or_else(|| name_of(entry));
-            let digest = manifest::digest_of(entry).map_err(|reason| self.no_image(reason))?;
+            let digest = manifest::digest_of(entry).map_err(|reason| self.invalid_image(reason))?;
             let document = self.document(&digest, MANIFEST_BYTES_MAX)?;
-            let parsed = Manifest::parse(&document).map_err(|reason| self.no_image(reason))?;
+            let parsed = Manifest::parse(&document).map_err(|reason| self.invalid_image(reason))?;
             content.push((digest.clone(), document));
             match parsed {
                 Manifest::Index(inner) => index = *inner,
                 Manifest::Image(manifest) => {
-                    let (id, _) = manifest::config_of(&manifest).map_err(|reason| self.no_image(reason))?;
+                    let (id, _) = manifest::config_of(&manifest).map_err(|reason| self.invalid_image(reason))?;
                     let config = self.document(&id, CONFIG_BYTES_MAX)?;
                     let names: Vec<Reference> = name.into_iter().collect();
                     let image = self.image(&manifest, digest, &content, &config, &names, entry.platform().is_some())?;
@@ -354,8 +357,8 @@ impl<'a> Bundle<'a> {
                         let path = format!("blobs/{}/{}", layer.blob.algorithm(), layer.blob.hex());
                         self.stage(&path, Some(&layer.blob))
                     };
-                    let layers: Result<Vec<Ready>, ContentError> = image.layers.iter().map(stage).collect();
-                    return Ok(Staged {
+                    let layers: Result<Vec<StagedFile>, ContentError> = image.layers.iter().map(stage).collect();
+                    return Ok(StagedImage {
                         layers: layers?,
                         image,
                         content,
@@ -363,21 +366,22 @@ impl<'a> Bundle<'a> {
                 }
             }
         }
-        Err(self.no_image(format!("it has more than {INDEXES_MAX} indexes within each other")))
+        Err(self.invalid_image(format!("image indexes are nested more than {INDEXES_MAX} levels deep")))
     }
 
-    /// One image of `docker save`.
-    fn saved(&self, saved: Saved) -> Result<Staged, ContentError> {
+    /// Stages one image of a `docker save` archive.
+    fn saved(&self, saved: DockerSaveEntry) -> Result<StagedImage, ContentError> {
         let config = self.short(&saved.config, CONFIG_BYTES_MAX)?;
         let id = Digest::of(&config);
-        let layers: Result<Vec<Ready>, ContentError> = saved.layers.iter().map(|path| self.stage(path, None)).collect();
+        let layers: Result<Vec<StagedFile>, ContentError> =
+            saved.layers.iter().map(|path| self.stage(path, None)).collect();
         let layers = layers?;
-        let part = |media_type, digest: &Digest, size| Part {
+        let part = |media_type, digest: &Digest, size| GeneratedDescriptor {
             media_type,
             digest: digest.clone(),
             size,
         };
-        let written = Written {
+        let written = GeneratedManifest {
             schema_version: 2,
             media_type: "application/vnd.oci.image.manifest.v1+json",
             config: part("application/vnd.oci.image.config.v1+json", &id, config.len() as u64),
@@ -386,16 +390,16 @@ impl<'a> Bundle<'a> {
                 .map(|layer| part(layer.packing.layer_type(), &layer.digest, layer.size))
                 .collect(),
         };
-        let document = serde_json::to_vec(&written).map_err(|error| self.no_image(error.to_string()))?;
-        let Manifest::Image(manifest) = Manifest::parse(&document).map_err(|reason| self.no_image(reason))? else {
-            return Err(self.no_image("it has no layers".to_owned()));
+        let document = serde_json::to_vec(&written).map_err(|error| self.invalid_image(error.to_string()))?;
+        let Manifest::Image(manifest) = Manifest::parse(&document).map_err(|reason| self.invalid_image(reason))? else {
+            return Err(self.invalid_image("the manifest has no layers".to_owned()));
         };
         let names: Result<Vec<Reference>, _> = saved.repo_tags.iter().flatten().map(|name| name.parse()).collect();
         let digest = Digest::of(&document);
         let mut content = vec![(digest.clone(), document)];
         let image = self.image(&manifest, digest, &content, &config, &names?, false)?;
         content.push((id, config));
-        Ok(Staged { image, content, layers })
+        Ok(StagedImage { image, content, layers })
     }
 
     fn image(
@@ -410,7 +414,7 @@ impl<'a> Bundle<'a> {
         let first = documents
             .first()
             .map_or_else(|| digest.clone(), |(first, _)| first.clone());
-        let draft = Draft {
+        let draft = UnvalidatedImage {
             name: self.name.clone(),
             manifest,
             digest,
@@ -421,7 +425,7 @@ impl<'a> Bundle<'a> {
             config,
             is_listed,
         };
-        let mut image = draft.read(&self.here)?;
+        let mut image = draft.read(&self.host)?;
         let tagged = names.iter().filter(|name| matches!(name.version(), Version::Tag(_)));
         image.names = tagged.map(Reference::to_string).collect();
         image.digests = names
@@ -432,7 +436,7 @@ impl<'a> Bundle<'a> {
     }
 }
 
-/// The complete name of an entry, if it has one.
+/// Returns the fully qualified reference in an index entry's annotations, if any.
 fn name_of(entry: &Descriptor) -> Option<Reference> {
     let annotations = entry.annotations().as_ref()?;
     let whole = annotations.get(NAME).and_then(|name| name.parse().ok());

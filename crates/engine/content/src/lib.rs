@@ -1,7 +1,7 @@
-//! Images on this machine: pulled, imported, unpacked, collected.
+//! OCI image store of a node: pull, import, unpack and garbage collection.
 //!
-//! [`Images`] is the store. A runtime pulls an image, reads its configuration, gets folders for an overlayfs mount, and
-//! lets go of them when the container is gone:
+//! [`Images`] is the store. A container runtime pulls an image, reads its config, gets the lower directories for an
+//! overlayfs mount, and releases them when the container is removed:
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), engenho_content::ContentError> {
@@ -10,31 +10,32 @@
 //! let images = Images::open(ImagesOptions::new("/var/lib/engenho/images"))?;
 //! let image = images.pull("busybox:1.36", None, None).await?;
 //! let entrypoint = images.config(&image).await?.config().clone();
-//! let lower_folders = images.layers(&image, "id-of-the-container").await?;
-//! images.release("id-of-the-container").await?;
+//! let lower_dirs = images.layers(&image, "container-id").await?;
+//! images.release("container-id").await?;
 //! # Ok(())
 //! # }
 //! ```
 //!
-//! | module | what it does |
+//! | module | purpose |
 //! |---|---|
-//! | `images` | the interface |
-//! | `reference`, `digest`, `platform`, `manifest` | names, content, machines and documents; pure |
-//! | `store` | files on the disk, and what is known of them |
-//! | `source` | where content comes from; `registry` and `peers` are such places |
-//! | `mirror` | the store as a registry, for runtimes that have a store of their own |
-//! | `pull`, `download` | brings an image here, blob by blob |
-//! | `window` | how much of a blob may be on its way at once |
-//! | `unpack` | turns layers into lower directories for overlayfs |
-//! | `import`, `export` | images in files |
-//! | `collect` | which images go when there is too little room |
+//! | `images` | public interface |
+//! | `reference`, `digest`, `platform`, `manifest` | image references, digests, platform matching, manifests and indexes; pure |
+//! | `store` | blob store, unpacked layers and image records on disk |
+//! | `source` | trait for content sources, implemented by `registry` and `peers` |
+//! | `mirror` | registry mirror for external runtimes such as containerd |
+//! | `pull`, `download` | image pull; resumable download of one blob |
+//! | `window` | limit on the bytes in flight during a layer transfer |
+//! | `unpack` | unpacking of layers into overlayfs lower directories |
+//! | `import`, `export` | image archives and OCI layouts |
+//! | `gc` | image garbage collection |
 
 mod blocking;
-mod collect;
+mod compat;
 mod digest;
 mod download;
 mod error;
 mod export;
+mod gc;
 mod images;
 mod import;
 mod manifest;
@@ -53,16 +54,18 @@ pub mod testing;
 mod unpack;
 mod window;
 
-pub use collect::{CollectPolicy, Collected, Usage};
-pub use digest::{Digest, Hasher, NoDigest};
+#[allow(deprecated)]
+pub use compat::{CollectPolicy, Collected, NoDigest, NoReference};
+pub use digest::{Digest, Hasher, InvalidDigest};
 pub use error::ContentError;
+pub use gc::{GcPolicy, GcResult, Usage};
 pub use images::Images;
 pub use mirror::Mirror;
 pub use options::ImagesOptions;
 pub use peers::{Peers, Traffic};
 pub use platform::Platform;
 pub use pull::Progress;
-pub use reference::{NoReference, Reference, Version};
+pub use reference::{InvalidReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;

@@ -1,4 +1,4 @@
-//! Manifests, indexes and configurations of images, read with the distrust that they deserve.
+//! Parsing and validation of OCI and Docker manifests, indexes and image configs. All input is untrusted.
 
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use serde::de::IgnoredAny;
@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::digest::{Digest, chain_ids};
 use crate::platform::Platform;
 
-/// Most bytes of a manifest or an index. The distribution specification has registries take at least 4 MiB.
+/// Maximum size of a manifest or index. The distribution specification expects registries to accept at least 4 MiB.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 8 << 20;
-/// Most bytes of a configuration.
+/// Maximum size of an image config.
 pub(crate) const CONFIG_BYTES_MAX: u64 = 8 << 20;
-/// Most layers of an image: overlayfs takes no more.
+/// Maximum number of layers in an image, which is the overlayfs limit.
 const LAYERS_MAX: usize = 500;
 
-/// Media types of manifests and indexes that are understood, best first.
+/// Supported media types of manifests and indexes, in order of preference.
 pub(crate) const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.oci.image.index.v1+json",
     "application/vnd.oci.image.manifest.v1+json",
@@ -22,16 +22,16 @@ pub(crate) const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
-/// What a name leads to.
+/// The document that an image reference resolves to.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Manifest {
-    /// One image.
+    /// The manifest of one image.
     Image(Box<ImageManifest>),
-    /// Images for several platforms.
+    /// An index (manifest list) of images for several platforms.
     Index(Box<ImageIndex>),
 }
 
-/// The members that tell the kinds apart.
+/// The JSON fields that distinguish the kinds of manifest.
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Shape {
@@ -42,34 +42,34 @@ struct Shape {
 }
 
 impl Manifest {
-    /// Reads a document by its shape. One that could be read as both kinds is refused: others might see another image
-    /// in it than is seen here.
+    /// Parses a manifest or index, detecting the kind from its fields. Rejects a document that is valid as both,
+    /// because other tools could resolve it to a different image.
     pub(crate) fn parse(document: &[u8]) -> Result<Manifest, String> {
-        let unreadable = |error: serde_json::Error| format!("its manifest cannot be read: {error}");
+        let unreadable = |error: serde_json::Error| format!("failed to parse the manifest: {error}");
         let shape: Shape = serde_json::from_slice(document).map_err(unreadable)?;
         if shape.schema_version == Some(1) || shape.fs_layers.is_some() {
             return Err(
-                "its manifest is of the first version, which is out of use since 2017: push it again".to_owned(),
+                "Docker schema 1 manifests are unsupported (obsolete since 2017): push the image again".to_owned(),
             );
         }
         match (shape.layers, shape.manifests) {
             (Some(_), None) => Ok(Manifest::Image(serde_json::from_slice(document).map_err(unreadable)?)),
             (None, Some(_)) => Ok(Manifest::Index(serde_json::from_slice(document).map_err(unreadable)?)),
-            (Some(_), Some(_)) => Err("its manifest has both layers and manifests".to_owned()),
-            (None, None) => Err("its manifest has neither layers nor manifests".to_owned()),
+            (Some(_), Some(_)) => Err("the manifest has both `layers` and `manifests`".to_owned()),
+            (None, None) => Err("the manifest has neither `layers` nor `manifests`".to_owned()),
         }
     }
 }
 
-/// The entry of an index that suits this machine best, or what there is instead.
-pub(crate) fn choose<'a>(index: &'a ImageIndex, here: &Platform) -> Result<&'a Descriptor, Vec<String>> {
+/// Returns the index entry that best matches the platform, or the list of available platforms if none matches.
+pub(crate) fn choose<'a>(index: &'a ImageIndex, host: &Platform) -> Result<&'a Descriptor, Vec<String>> {
     let manifests = index
         .manifests()
         .iter()
         .filter(|entry| MANIFEST_TYPES.contains(&entry.media_type().as_ref()));
     let distance = |entry: &&Descriptor| match entry.platform() {
-        Some(platform) => here.distance(&platform.into()),
-        // It may be for this machine: its configuration will tell.
+        Some(platform) => host.distance(&platform.into()),
+        // An entry without a platform may still match. Its config is checked later.
         None => Some(u32::MAX),
     };
     let best = manifests
@@ -91,20 +91,20 @@ pub(crate) fn choose<'a>(index: &'a ImageIndex, here: &Platform) -> Result<&'a D
     }
 }
 
-/// One layer, as it travels and as it is unpacked.
+/// The digests and size of one layer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Layer {
-    /// The blob: mostly compressed.
+    /// Digest of the blob, which is usually compressed.
     pub(crate) blob: Digest,
-    /// Bytes of the blob.
+    /// Size of the blob in bytes.
     pub(crate) size: u64,
-    /// The tar archive within.
+    /// Digest of the uncompressed tar archive.
     pub(crate) diff_id: Digest,
-    /// This layer with all those below.
+    /// Identifies this layer together with all layers below it.
     pub(crate) chain_id: Digest,
 }
 
-/// Where the configuration of an image is. Refuses what is no image of a container: charts, signatures and so on.
+/// Returns the digest and size of the image config. Rejects other artifacts, such as Helm charts and signatures.
 pub(crate) fn config_of(manifest: &ImageManifest) -> Result<(Digest, u64), String> {
     let descriptor = manifest.config();
     let media_type = descriptor.media_type().as_ref();
@@ -113,32 +113,32 @@ pub(crate) fn config_of(manifest: &ImageManifest) -> Result<(Digest, u64), Strin
         "application/vnd.docker.container.image.v1+json",
     ];
     if !known.contains(&media_type) {
-        return Err(format!("it holds {media_type}, not a container"));
+        return Err(format!("unsupported config media type {media_type}"));
     }
     if descriptor.size() > CONFIG_BYTES_MAX {
         return Err(format!(
-            "its configuration has more than {} MiB",
+            "the image config is larger than {} MiB",
             CONFIG_BYTES_MAX >> 20
         ));
     }
     Ok((digest_of(descriptor)?, descriptor.size()))
 }
 
-/// The layers of an image, bottom first.
+/// Returns the layers of an image, bottom first.
 pub(crate) fn layers_of(manifest: &ImageManifest, config: &ImageConfiguration) -> Result<Vec<Layer>, String> {
     let (blobs, diff_ids) = (manifest.layers(), config.rootfs().diff_ids());
     if blobs.len() != diff_ids.len() {
         return Err(format!(
-            "its manifest has {} layers, its configuration {}",
+            "the manifest lists {} layers, but the image config lists {}",
             blobs.len(),
             diff_ids.len()
         ));
     }
     if blobs.len() > LAYERS_MAX {
-        return Err(format!("it has more than {LAYERS_MAX} layers"));
+        return Err(format!("the manifest has more than {LAYERS_MAX} layers"));
     }
     if let Some(strange) = blobs.iter().find(|blob| !is_layer(blob.media_type().as_ref())) {
-        return Err(format!("it has a layer of unknown type {}", strange.media_type()));
+        return Err(format!("unsupported layer media type {}", strange.media_type()));
     }
     let diff_ids: Result<Vec<Digest>, _> = diff_ids.iter().map(|diff_id| diff_id.parse()).collect();
     let diff_ids = diff_ids.map_err(|error| error.to_string())?;
@@ -158,15 +158,15 @@ pub(crate) fn layers_of(manifest: &ImageManifest, config: &ImageConfiguration) -
         .collect()
 }
 
-/// The digest of a descriptor, if it is of a kind that can be verified.
+/// Returns the digest of a descriptor, or an error if its algorithm is unsupported.
 pub(crate) fn digest_of(descriptor: &Descriptor) -> Result<Digest, String> {
     descriptor
         .digest()
         .try_into()
-        .map_err(|error: crate::digest::NoDigest| error.to_string())
+        .map_err(|error: crate::digest::InvalidDigest| error.to_string())
 }
 
-/// How a layer is packed is seen from its first bytes; the type only says that it is one.
+/// Returns true for a layer media type. The compression is detected from the blob's first bytes, not from this type.
 fn is_layer(media_type: &str) -> bool {
     let packed = |rest: &str| matches!(rest, "" | "+gzip" | "+zstd" | ".gzip" | ".zstd");
     [
@@ -194,7 +194,7 @@ mod tests {
         let document = json!({ "schemaVersion": 2, "config": descriptor(config_type, "{}"), "layers": layers });
         match Manifest::parse(document.to_string().as_bytes()).unwrap() {
             Manifest::Image(manifest) => *manifest,
-            Manifest::Index(_) => panic!("an index"),
+            Manifest::Index(_) => panic!("expected an image manifest, got an index"),
         }
     }
 
@@ -210,7 +210,7 @@ mod tests {
     const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
     #[test]
-    fn layers_and_their_chain() {
+    fn layers_get_their_chain_ids() {
         let layers = layers_of(&manifest(CONFIG, LAYER, 3), &config(3)).unwrap();
         assert_eq!(layers.len(), 3);
         assert_eq!(layers[0].chain_id, layers[0].diff_id);
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_image() {
+    fn invalid_manifests_and_other_artifacts_are_rejected() {
         let refused = |result: Result<Vec<Layer>, String>| result.unwrap_err();
         assert!(refused(layers_of(&manifest(CONFIG, LAYER, 2), &config(3))).contains("2 layers"));
         let strange = manifest(CONFIG, "application/x-parrot", 1);
@@ -227,8 +227,8 @@ mod tests {
         let chart = manifest("application/vnd.cncf.helm.config.v1+json", LAYER, 1);
         assert!(config_of(&chart).unwrap_err().contains("helm"));
         for (document, reason) in [
-            ("", "cannot be read"),
-            ("[]", "cannot be read"),
+            ("", "failed to parse"),
+            ("[]", "failed to parse"),
             (r#"{"schemaVersion":2}"#, "neither"),
             (r#"{"schemaVersion":2,"layers":[],"manifests":[]}"#, "both"),
             (r#"{"schemaVersion":1,"fsLayers":[]}"#, "2017"),
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn the_closest_platform() {
+    fn closest_platform_is_chosen_from_index() {
         let entry = |platform: Option<(&str, &str, &str)>, name: &str| {
             let mut entry = descriptor(MANIFEST_TYPES[1], name);
             if let Some((os, architecture, variant)) = platform {
@@ -251,7 +251,7 @@ mod tests {
         let index = |entries: Vec<serde_json::Value>| -> ImageIndex {
             serde_json::from_value(json!({ "schemaVersion": 2, "manifests": entries })).unwrap()
         };
-        let here = |architecture: &str| Platform {
+        let host = |architecture: &str| Platform {
             os: "linux".to_owned(),
             architecture: architecture.to_owned(),
             variant: String::new(),
@@ -263,14 +263,14 @@ mod tests {
             entry(Some(("unknown", "unknown", "")), "attestation"),
             entry(Some(("linux", "arm64", "v8")), "arm64"),
         ]);
-        let chosen = |architecture: &str| choose(&all, &here(architecture)).map(|entry| digest_of(entry).unwrap());
+        let chosen = |architecture: &str| choose(&all, &host(architecture)).map(|entry| digest_of(entry).unwrap());
         assert_eq!(chosen("amd64"), Ok(Digest::of(b"amd64")));
         assert_eq!(chosen("arm64"), Ok(Digest::of(b"arm64")));
         let offered = ["linux/amd64", "linux/amd64/v3", "linux/arm/v7", "linux/arm64/v8"];
         assert_eq!(chosen("riscv64"), Err(offered.map(str::to_owned).to_vec()));
         let unsaid = index(vec![entry(None, "any")]);
         assert_eq!(
-            choose(&unsaid, &here("riscv64")).map(|entry| digest_of(entry).unwrap()),
+            choose(&unsaid, &host("riscv64")).map(|entry| digest_of(entry).unwrap()),
             Ok(Digest::of(b"any"))
         );
     }

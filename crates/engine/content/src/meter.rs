@@ -1,4 +1,4 @@
-//! Tells how far the file is read that an import is working on.
+//! Progress reporting for the file that an import is reading.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -7,12 +7,12 @@ use tokio::sync::watch;
 
 use crate::pull::Progress;
 
-/// By default nobody listens.
+/// Publishes read progress. The default value has no receiver.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Meter(pub(crate) watch::Sender<Progress>);
+pub(crate) struct ProgressMeter(pub(crate) watch::Sender<Progress>);
 
-impl Meter {
-    /// Begins anew, with this file.
+impl ProgressMeter {
+    /// Resets the progress to the size of `file`, and returns a reader that updates it.
     pub(crate) fn reading(&self, file: File) -> io::Result<impl Read> {
         self.0.send_replace(Progress {
             bytes: file.metadata()?.len(),

@@ -1,9 +1,11 @@
-//! The store as a mirror of all registries, for a runtime that has a store of its own: the reading part of
-//! [the distribution specification](https://github.com/opencontainers/distribution-spec/blob/main/spec.md#pull), with the
-//! parameter `ns` by which containerd names the registry that it means.
+//! Registry mirror for an external runtime that has its own image store.
 //!
-//! Who asks for the manifest of an image has it pulled, from peers or the registry, and gets each blob once that is here. What
-//! fails is "not found": then the runtime asks the registry itself, with the credentials that only it has.
+//! Implements the pull endpoints of [the distribution
+//! specification](https://github.com/opencontainers/distribution-spec/blob/main/spec.md#pull), with the `ns` query
+//! parameter by which containerd names the upstream registry.
+//!
+//! A manifest request starts a pull from peers or the registry, and a blob request waits until the blob is stored.
+//! Every failure returns 404, so the runtime falls back to the registry with the credentials that only the runtime has.
 
 use std::collections::HashMap;
 use std::io;
@@ -27,17 +29,18 @@ use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_TYPES, Manifest};
 use crate::pull;
 use crate::reference::{Reference, Version};
 
-/// How long a blob is waited for before its answer begins. Runtimes wait half a minute for that, and longer for the rest.
-const HEAD_PATIENCE: Duration = Duration::from_secs(20);
-/// How long a registry is waited for about an image that is here.
-const HERE_PATIENCE: Duration = Duration::from_secs(5);
+/// Maximum wait for a blob before the response headers are sent. Runtimes wait 30 s for the headers, and longer for the
+/// body.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for resolving a tag at the registry when the image is already stored.
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL: Duration = Duration::from_millis(20);
-/// Most pulls at once.
+/// Maximum number of concurrent pulls.
 const PULLS_MAX: usize = 256;
 
 type Body = BoxStream<'static, io::Result<Bytes>>;
 
-/// Answers requests of a runtime. Cheap to clone; its pulls end with the last clone.
+/// Serves registry requests from the image store. Cheap to clone; dropping the last clone cancels its pulls.
 #[derive(Clone)]
 pub struct Mirror {
     images: Images,
@@ -58,7 +61,7 @@ fn with(mut response: Response<Body>, name: &'static str, value: impl ToString) 
 }
 
 impl Mirror {
-    /// Of this store.
+    /// Creates a mirror that serves `images`.
     pub fn new(images: Images) -> Mirror {
         Mirror {
             images,
@@ -66,7 +69,7 @@ impl Mirror {
         }
     }
 
-    /// Answers one request, of somebody who may have all images.
+    /// Handles one request. The caller must have checked that the client may read all images.
     pub fn answer<'a>(
         &'a self,
         method: &'a Method,
@@ -78,7 +81,7 @@ impl Mirror {
                 return short(StatusCode::METHOD_NOT_ALLOWED, "");
             }
             self.find(uri, headers).await.unwrap_or_else(|error| {
-                tracing::debug!(%uri, %error, "the mirror has nothing");
+                tracing::debug!(%uri, %error, "failed to serve registry mirror request; returning 404");
                 let errors = serde_json::json!({"errors": [{"code": "NAME_UNKNOWN", "message": error.to_string()}]});
                 short(StatusCode::NOT_FOUND, errors.to_string())
             })
@@ -86,7 +89,7 @@ impl Mirror {
     }
 
     async fn find(&self, uri: &Uri, headers: &HeaderMap) -> Result<Response<Body>, ContentError> {
-        let unknown = || ContentError::Invalid("ask for /v2/REPOSITORY/(manifests|blobs)/NAME?ns=REGISTRY".to_owned());
+        let unknown = || ContentError::Invalid("expected /v2/REPOSITORY/(manifests|blobs)/NAME?ns=REGISTRY".to_owned());
         let path = uri.path().strip_prefix("/v2/").ok_or_else(unknown)?;
         if path.is_empty() {
             return Ok(short(StatusCode::OK, "{}"));
@@ -107,14 +110,14 @@ impl Mirror {
     async fn manifest(&self, reference: Reference) -> Result<Response<Body>, ContentError> {
         let asking = Box::pin(pull::document(self.images.0.clone(), reference.clone()));
         let (digest, document) = match (reference.version(), self.images.offer(&reference)) {
-            (Version::Digest(digest), _) if self.is_open(digest) => self.read(digest.clone()).await?,
-            (Version::Tag(_), Some(here)) => match tokio::time::timeout(HERE_PATIENCE, asking).await {
+            (Version::Digest(digest), _) if self.is_public(digest) => self.read(digest.clone()).await?,
+            (Version::Tag(_), Some(stored)) => match tokio::time::timeout(RESOLVE_TIMEOUT, asking).await {
                 Ok(Ok(found)) => found,
-                _ => self.read(here.manifest.clone()).await?,
+                _ => self.read(stored.manifest.clone()).await?,
             },
             _ => asking.await?,
         };
-        let (said, usual) = match Manifest::parse(&document).map_err(ContentError::Invalid)? {
+        let (declared_type, default_type) = match Manifest::parse(&document).map_err(ContentError::Invalid)? {
             Manifest::Index(index) => (index.media_type().clone(), MANIFEST_TYPES[0]),
             Manifest::Image(image) => (image.media_type().clone(), MANIFEST_TYPES[1]),
         };
@@ -126,13 +129,13 @@ impl Mirror {
         let response = with(
             response,
             "content-type",
-            said.map_or(usual.to_owned(), |said| said.to_string()),
+            declared_type.map_or(default_type.to_owned(), |declared_type| declared_type.to_string()),
         );
         Ok(with(response, "docker-content-digest", digest))
     }
 
-    /// Whether a document is here, and of no image that needed credentials.
-    fn is_open(&self, digest: &Digest) -> bool {
+    /// Returns true if the manifest or index is stored and its image is not private.
+    fn is_public(&self, digest: &Digest) -> bool {
         self.images.blob_path(digest).is_some()
             && self
                 .images
@@ -155,7 +158,10 @@ impl Mirror {
         let (images, name) = (self.images.clone(), reference.to_string());
         let pulling = async move {
             if let Err(error) = images.pull(&name, None, None).await {
-                tracing::warn!(%error, "the mirror cannot get an image; the runtime asks its registry");
+                tracing::warn!(
+                    %error,
+                    "failed to pull image for the registry mirror; the runtime falls back to the registry"
+                );
             }
         };
         let mut pulls = self.pulls.lock();
@@ -167,7 +173,7 @@ impl Mirror {
         }
     }
 
-    /// A blob, once it is here; an error when no pull from that repository is left that could bring it.
+    /// Waits until a blob is stored and opens it. Fails when no running pull from `repository` could provide it.
     async fn arrived(self, repository: String, digest: Digest, offset: u64) -> io::Result<tokio::fs::File> {
         loop {
             let may_come = self
@@ -185,9 +191,9 @@ impl Mirror {
 
     async fn blob(&self, repository: String, digest: Digest, offset: u64) -> Result<Response<Body>, ContentError> {
         let read = |file| ReaderStream::with_capacity(file, 256 << 10);
-        let gone = |_| ContentError::NotHere(format!("with the blob {digest}"));
+        let gone = |_| ContentError::NotPresent(format!("with blob {digest}"));
         let arriving = |offset| self.clone().arrived(repository.clone(), digest.clone(), offset);
-        let Ok(file) = tokio::time::timeout(HEAD_PATIENCE, arriving(offset)).await else {
+        let Ok(file) = tokio::time::timeout(HEADERS_TIMEOUT, arriving(offset)).await else {
             return Ok(Response::new(arriving(0).map_ok(read).try_flatten_stream().boxed()));
         };
         let file = file.map_err(gone)?;
@@ -204,7 +210,7 @@ impl Mirror {
     }
 }
 
-/// Where a download goes on. Ranges of any other form may be answered with all.
+/// Returns N of a `Range: bytes=N-` header. Returns 0 for other forms, because HTTP allows ignoring a range.
 fn offset(headers: &HeaderMap) -> u64 {
     let offset = || {
         headers

@@ -1,4 +1,4 @@
-//! Settings of the store.
+//! Image store options.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -6,40 +6,41 @@ use std::path::PathBuf;
 use crate::platform::Platform;
 use crate::registry::endpoints::Registries;
 
-/// What [`Images::open`](crate::Images::open) has to know.
+/// Options of [`Images::open`](crate::Images::open).
 #[derive(Debug, Clone)]
 pub struct ImagesOptions {
-    /// Folder of the store. Only this crate writes there. The shorter its path, the more layers fit into a mount.
+    /// Root directory of the store. Only this crate writes to it. A shorter path lets more layers fit into the mount
+    /// options.
     pub dir: PathBuf,
-    /// How registries are reached, by host.
+    /// Registry configuration, by host.
     pub registries: Registries,
-    /// What images have to run on.
+    /// The platform that images must match.
     pub platform: Platform,
-    /// Names of images that [`collect`](crate::Images::collect) has to keep, in any form.
+    /// Short or fully qualified references of images that [`collect`](crate::Images::collect) never removes.
     pub pinned: BTreeSet<String>,
-    /// Whether layers are unpacked when they come; else when a container needs them, if ever.
+    /// If true, layers are unpacked during a pull or import. Otherwise, only when a container needs them.
     pub unpack: bool,
-    /// Most layers that are downloaded at once, over all pulls.
+    /// Maximum number of concurrent layer downloads, across all pulls.
     pub downloads_max: usize,
-    /// Most layers that are unpacked at once, over all pulls.
+    /// Maximum number of concurrent layer unpacks, across all pulls.
     pub unpacks_max: usize,
-    /// Most bytes that one layer may unpack to.
+    /// Maximum uncompressed size of one layer.
     pub layer_bytes_max: u64,
-    /// Most files, folders and links in one layer.
+    /// Maximum number of files, directories and links in one layer.
     pub layer_files_max: u64,
-    /// Bytes that are left free on the disk, for others.
+    /// Disk space that the store leaves free for other uses.
     pub reserve_bytes: u64,
-    /// Where pulls are worked on; without, in the task that waits for them.
+    /// The runtime that pulls are spawned on. If `None`, a pull runs in the task that awaits it.
     pub threads: Option<tokio::runtime::Handle>,
 }
 
 impl ImagesOptions {
-    /// The usual settings for a store in `dir`, which is made if need be.
+    /// Returns the default options for a store in `dir`, which is created on open if missing.
     pub fn new(dir: impl Into<PathBuf>) -> ImagesOptions {
         ImagesOptions {
             dir: dir.into(),
             registries: Registries::new(),
-            platform: Platform::here(),
+            platform: Platform::host(),
             pinned: BTreeSet::new(),
             unpack: true,
             downloads_max: 6,

@@ -1,4 +1,5 @@
-//! Other machines as a source of images, and this one as a source for them.
+//! The image store's side of peer-to-peer transfer: other members as a source, and access to local blobs for serving
+//! them.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -18,43 +19,46 @@ use crate::images::Images;
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::platform::Platform;
 use crate::reference::{Reference, Version};
-use crate::source::{Arriving, Source, SourceError};
+use crate::source::{BlobStream, Source, SourceError};
 use crate::store::records::Image;
 
-/// Machines that may have what a pull needs. None of this may take long to say no: the registry is next.
+/// Other members that may have the content of a pull. Every method must fail quickly, because the registry is tried
+/// next.
 #[async_trait]
 pub trait Peers: Send + Sync {
-    /// The manifest or index that a name stands for among them, see [`Images::offer`].
+    /// Resolves a reference to a manifest or index digest among the peers. See [`Images::offer`].
     async fn resolve(&self, reference: &Reference) -> Option<Digest>;
 
-    /// Lets them know that this machine is getting a blob, until the result is dropped.
+    /// Advertises to peers that this member is downloading a blob, until the returned guard is dropped.
     fn want(&self, digest: &Digest) -> Box<dyn Send + Sync>;
 
-    /// Gets a blob that is [wanted](Peers::want) and that one of them has whole. The file has been verified against `digest`,
-    /// is on the store's file system, and stays while the blob is wanted. `report` is told how many bytes there are.
+    /// Fetches a [wanted](Peers::want) blob that some peer has completely. The returned file is verified against
+    /// `digest`, is on the store's file system, and exists while the blob is wanted. `report` receives the number of
+    /// bytes fetched so far.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Option<PathBuf>;
 
-    /// The file that [`Peers::fetch`] is writing, from its beginning on.
+    /// Returns the file that [`Peers::fetch`] is writing sequentially.
     async fn arriving(&self, digest: &Digest) -> Option<PathBuf>;
 
-    /// The bytes of a blob from `offset` on, unverified, from one that has it or is further with getting it.
+    /// Streams the unverified bytes of a blob from `offset`, from a peer that has the blob or is further along in
+    /// downloading it.
     async fn stream(&self, digest: &Digest, offset: u64) -> Option<BoxStream<'static, io::Result<Bytes>>>;
 
-    /// Ends if a wanted blob that is coming as a [stream](Peers::stream), or from a registry, should be asked for anew: another
-    /// machine gets it from the same sender, and can pass it on.
+    /// Completes when the source of a wanted blob, a [stream](Peers::stream) or a registry, should be chosen again:
+    /// another member downloads from the same source and can forward the blob.
     async fn until_too_far_ahead(&self, digest: &Digest);
 }
 
-/// Where the bytes of layers came from since the start.
+/// Counters of layer bytes by origin, since the store was opened.
 #[derive(Debug, Default)]
 pub struct Traffic {
-    /// From other machines.
+    /// Bytes from other members.
     pub peers: AtomicU64,
-    /// From registries and their mirrors.
+    /// Bytes from registries and mirrors.
     pub registries: AtomicU64,
-    /// They were here already.
+    /// Bytes that were already stored.
     pub local: AtomicU64,
-    /// How often what came was not what it was named.
+    /// Number of downloads that failed verification.
     pub wrong: AtomicU64,
 }
 
@@ -69,12 +73,12 @@ impl Traffic {
     }
 }
 
-/// The blobs of the running pulls that have no credentials of a pod.
+/// The blobs of running pulls that use no pod credentials.
 #[derive(Default)]
 pub(crate) struct PublicPulls(parking_lot::Mutex<Vec<Weak<BTreeSet<Digest>>>>);
 
 impl PublicPulls {
-    /// Lists the blobs of an image until the result is dropped.
+    /// Registers the blobs of an image until the returned value is dropped.
     pub(crate) fn add(&self, image: &Image) -> Arc<BTreeSet<Digest>> {
         let blobs = Arc::new(image.blobs().map(|(digest, _)| digest.clone()).collect());
         let mut pulls = self.0.lock();
@@ -92,16 +96,16 @@ impl PublicPulls {
     }
 }
 
-/// All peers as one source.
+/// Presents all peers as one [`Source`].
 pub(crate) struct PeerSource {
     pub(crate) peers: Arc<dyn Peers>,
-    /// What the name of the pull stands for.
+    /// The digest that peers resolved the pull's reference to.
     pub(crate) named: Option<Digest>,
 }
 
-/// What peers fail with when none of them is left to ask.
-pub(crate) fn nobody() -> SourceError {
-    SourceError::Failed("no other member has it".to_owned())
+/// Returns the error that means no peer is left to try.
+pub(crate) fn no_peer_left() -> SourceError {
+    SourceError::Failed("no other member has the content".to_owned())
 }
 
 #[async_trait]
@@ -122,39 +126,40 @@ impl Source for PeerSource {
     }
 
     async fn manifest(&self, version: &Version) -> Result<Vec<u8>, SourceError> {
-        let digest = self.digest(version).await?.ok_or_else(nobody)?;
+        let digest = self.digest(version).await?.ok_or_else(no_peer_left)?;
         let (mut document, mut pieces) = (Vec::new(), self.blob(&digest, 0).await?.pieces);
         while document.len() as u64 <= MANIFEST_BYTES_MAX
             && let Some(piece) = pieces.next().await
         {
             document.extend_from_slice(&piece?);
         }
-        match document.len() as u64 <= MANIFEST_BYTES_MAX && digest.names(&document) {
+        match document.len() as u64 <= MANIFEST_BYTES_MAX && digest.matches(&document) {
             true => Ok(document),
             false => Err(SourceError::Failed(format!(
-                "another member sends something else than {digest}"
+                "manifest from another member does not match digest {digest}"
             ))),
         }
     }
 
-    async fn blob(&self, digest: &Digest, offset: u64) -> Result<Arriving, SourceError> {
-        let pieces = self.peers.stream(digest, offset).await.ok_or_else(nobody)?;
+    async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobStream, SourceError> {
+        let pieces = self.peers.stream(digest, offset).await.ok_or_else(no_peer_left)?;
         let pieces = pieces
             .map_err(|error| SourceError::Failed(format!("another member: {error}")))
             .boxed();
-        Ok(Arriving { offset, pieces })
+        Ok(BlobStream { offset, pieces })
     }
 }
 
 impl Images {
-    /// Has pulls ask these from now on, as long as they are there. Only the first call counts.
+    /// Makes later pulls use `peers` for as long as the weak reference is alive. Only the first call has an effect.
     pub fn share_with(&self, peers: Weak<dyn Peers>) {
         let _ = self.0.peers.set(peers);
     }
 
-    /// The image of this name, if anybody may have it who knows the name: it was not pulled with a pod's credentials.
+    /// Returns the image for `reference` if it may be shared by name, that is, if it was pulled without pod
+    /// credentials.
     pub fn offer(&self, reference: &Reference) -> Option<Arc<Image>> {
-        // What came by an index has only the index's digest among its names.
+        // An image pulled through an index has only the index's digest among its repo digests.
         let by_document = || {
             let Version::Digest(digest) = reference.version() else {
                 return None;
@@ -168,20 +173,20 @@ impl Images {
             .filter(|image| !image.private)
     }
 
-    /// Returns whether a blob belongs to an image, stored or being pulled, that needed no credentials of a pod.
+    /// Returns true if a blob belongs to an image, stored or being pulled, that needed no pod credentials.
     pub fn is_public(&self, digest: &Digest) -> bool {
         let has_it = |image: &Arc<Image>| !image.private && image.blobs().any(|(blob, _)| blob == digest);
-        // In this order: an image is stored before its pull ends.
+        // The order matters: an image is stored before its pull ends.
         self.0.public_pulls.contains(digest) || self.0.store.records().images.values().any(has_it)
     }
 
-    /// Notes that a part of a blob has gone to another machine.
+    /// Records that part of a blob was sent to another member.
     pub fn note_sent(&self, digest: &Digest) {
         self.0.store.sent.lock().insert(digest.clone(), Instant::now());
     }
 
-    /// Ids of the images that other machines have fetched from in this last while: they may have nobody else to ask for the
-    /// rest. Of several images with the same blob it is the newest.
+    /// Returns the IDs of the images that other members fetched from within `time`. This member may be their only
+    /// source for the rest. A blob that several images share is attributed to the newest.
     pub fn sent_within(&self, time: Duration) -> BTreeSet<Digest> {
         let mut recent = self.0.store.sent.lock().clone();
         recent.retain(|_, at| at.elapsed() < time);
@@ -198,22 +203,22 @@ impl Images {
         ids
     }
 
-    /// What its images run on.
+    /// Returns the platform of the store's images.
     pub fn platform(&self) -> &Platform {
         &self.0.options.platform
     }
 
-    /// Where the bytes of layers came from.
+    /// Returns the transfer counters.
     pub fn traffic(&self) -> &Traffic {
         &self.0.store.traffic
     }
 
-    /// The file of a blob, if it is here and whole.
+    /// Returns the path of a blob, if it is completely stored.
     pub fn blob_path(&self, digest: &Digest) -> Option<PathBuf> {
         Some(self.0.store.blobs.path(digest)).filter(|path| path.is_file())
     }
 
-    /// How many bytes of a blob a download has brought so far.
+    /// Returns the number of bytes in a blob's partial download.
     pub fn partial_bytes(&self, digest: &Digest) -> u64 {
         self.0
             .store
@@ -223,7 +228,8 @@ impl Images {
             .map_or(0, |found| found.len())
     }
 
-    /// A blob from `offset` on, and whether it is whole. If it is not, the file may grow, and is not verified.
+    /// Opens a blob at `offset`. The flag is true if the blob is complete. An incomplete file is unverified and may
+    /// grow.
     pub fn open_blob(&self, digest: &Digest, offset: u64) -> io::Result<(File, bool)> {
         let whole = self.blob_path(digest);
         let is_whole = whole.is_some();

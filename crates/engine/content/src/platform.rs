@@ -1,21 +1,21 @@
-//! Which images run on which machines.
+//! Platform matching of images: OS, architecture and variant.
 
 use std::fmt;
 
-/// An operating system and an architecture, in the words of images: `linux/arm/v7`.
+/// An OCI platform, such as `linux/arm/v7`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Platform {
-    /// `linux`.
+    /// Operating system, such as `linux`.
     pub os: String,
-    /// `amd64`, `arm64` and so on, as Go names them.
+    /// Architecture by its Go name, such as `amd64` or `arm64`.
     pub architecture: String,
-    /// Generation of the architecture: `v7`, or "" for the one that is meant when none is named.
+    /// Architecture variant, such as `v7`. Empty for the default variant.
     pub variant: String,
 }
 
 impl Platform {
-    /// The platform that this program was built for.
-    pub fn here() -> Platform {
+    /// Returns the platform that this binary was built for.
+    pub fn host() -> Platform {
         Platform {
             os: oci_spec::image::Os::default().to_string(),
             architecture: oci_spec::image::Arch::default().to_string(),
@@ -23,22 +23,22 @@ impl Platform {
         }
     }
 
-    /// How well something made for `other` runs here: 0 is best, `None` not at all. Older generations run on newer
-    /// ones, and 32-bit programs on the 64-bit processors that descend from theirs.
+    /// Ranks how well an image for `other` runs on this platform: 0 is best, and `None` is incompatible. Older variants
+    /// run on newer ones, and 32-bit programs on the corresponding 64-bit architecture.
     pub(crate) fn distance(&self, other: &Platform) -> Option<u32> {
         if self.os != other.os {
             return None;
         }
-        let (here, there) = (self.generation(), other.generation());
+        let (host, there) = (self.generation(), other.generation());
         match (self.architecture.as_str(), other.architecture.as_str()) {
-            (a, b) if a == b && there <= here => Some(here - there),
+            (a, b) if a == b && there <= host => Some(host - there),
             ("amd64", "386") => Some(100),
             ("arm64", "arm") => Some(100 + 8_u32.saturating_sub(there)),
             _ => None,
         }
     }
 
-    /// Returns whether this kernel runs its programs through QEMU (binfmt_misc).
+    /// Returns true if the kernel runs this platform's programs through QEMU (binfmt_misc).
     pub(crate) fn is_emulated(&self) -> bool {
         let name = match self.architecture.as_str() {
             "amd64" => "x86_64",
@@ -108,8 +108,8 @@ mod tests {
     }
 
     #[test]
-    fn closest_first() {
-        let distance = |here: &str, there: &str| platform(here).distance(&platform(there));
+    fn distance_ranks_compatible_platforms() {
+        let distance = |host: &str, there: &str| platform(host).distance(&platform(there));
         assert_eq!(distance("linux/amd64", "linux/amd64"), Some(0));
         assert_eq!(distance("linux/amd64", "linux/amd64/v1"), Some(0));
         assert_eq!(distance("linux/amd64", "linux/amd64/v3"), None);
@@ -123,9 +123,9 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_is_known() {
-        let here = Platform::here();
-        assert_eq!(here.os, "linux");
-        assert!(!here.architecture.contains('_'), "{here}");
+    fn host_platform_uses_go_names() {
+        let host = Platform::host();
+        assert_eq!(host.os, "linux");
+        assert!(!host.architecture.contains('_'), "{host}");
     }
 }

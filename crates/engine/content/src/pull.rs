@@ -1,4 +1,4 @@
-//! Brings an image here from other machines, its registry or a mirror.
+//! Image pull from peers, mirrors and the registry, with single flight for identical pulls.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
@@ -15,11 +15,11 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::blocking::blocking;
 use crate::digest::Digest;
-use crate::download::{Missed, download};
+use crate::download::{DownloadError, download};
 use crate::error::ContentError;
 use crate::images::Inner;
 use crate::manifest::{self, Layer, Manifest};
-use crate::meter::Meter;
+use crate::meter::ProgressMeter;
 use crate::peers::{PeerSource, Peers};
 use crate::platform::Platform;
 use crate::reference::{Reference, Version};
@@ -29,64 +29,64 @@ use crate::registry::endpoints::endpoints;
 use crate::source::{Source, SourceError};
 use crate::store::now_secs;
 use crate::store::records::Image;
-use crate::unpack::growing::{self, Growing};
-use crate::unpack::tree::check_room;
+use crate::unpack::growing::{self, GrowingBlob};
+use crate::unpack::tree::check_free_space;
 
-/// Most layers of one image that are on their way at once; how many there are over all pulls is an option.
-const LAYERS_AT_ONCE: usize = 16;
-/// A smaller layer is unpacked when it is whole.
-const FOLLOWED_BYTES_MIN: u64 = 1 << 20;
-/// Most indexes within each other.
+/// Maximum number of concurrent layer downloads of one image. `downloads_max` limits the total across pulls.
+const CONCURRENT_LAYERS_MAX: usize = 16;
+/// Minimum size of a layer that is unpacked while it downloads. Smaller layers are unpacked afterwards.
+const STREAMING_UNPACK_BYTES_MIN: u64 = 1 << 20;
+/// Maximum nesting depth of image indexes.
 const INDEXES_MAX: usize = 4;
 
-/// How long a registry has to say what a tag stands for, if other machines know.
+/// Time that the registry gets to resolve a tag before the peers' result is used.
 const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
 
-/// Other machines that bring fewer bytes of a layer in this time have to race the registry.
+/// If peers deliver less than `PEERS_BYTES_MIN` of a layer in this time, a download from the registry races them.
 const PEERS_HEAD_START: Duration = Duration::from_secs(5);
 const PEERS_BYTES_MIN: u64 = 5 << 20;
-/// Before that they have a second for so many bytes, to work out the layer's hash.
+/// Before that check, peers get one second per this many bytes to compute the layer's BLAKE3 hash.
 const HASHED_BYTES_PER_S: u64 = 100 << 20;
 
-/// Those who wait are not woken for each packet.
-const PROGRESS_EVERY: Duration = Duration::from_millis(50);
+/// Minimum interval between progress updates, so that waiters are not woken for every packet.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How many other machines are asked for one document.
+/// Number of attempts to fetch one manifest, index or config from peers.
 const DOCUMENT_TRIES: usize = 3;
 
-/// How far a pull is.
+/// Progress of a pull or import.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Progress {
-    /// Bytes that have to be downloaded, those of an interrupted pull included. 0 until that is known.
+    /// Total bytes to download, including those of an interrupted pull. 0 until the total is known.
     pub bytes: u64,
-    /// How many of these are here.
+    /// Bytes downloaded so far.
     pub bytes_done: u64,
-    /// Layers of the image.
+    /// Number of layers in the image.
     pub layers: u32,
-    /// Layers that are unpacked.
+    /// Number of layers unpacked so far.
     pub layers_done: u32,
 }
 
-type Pulled = Result<Arc<Image>, ContentError>;
+type PullResult = Result<Arc<Image>, ContentError>;
 
-/// A pull that goes on as long as one of those who want it waits.
-struct Running {
-    future: WeakShared<BoxFuture<'static, Pulled>>,
+/// A pull that runs as long as at least one caller awaits it.
+struct InFlightPull {
+    future: WeakShared<BoxFuture<'static, PullResult>>,
     progress: watch::Receiver<Progress>,
 }
 
-/// The pulls that go on.
+/// The running pulls, by reference and credentials (single flight).
 #[derive(Default)]
-pub(crate) struct Pulls(Mutex<HashMap<(Reference, Option<Credentials>), Running>>);
+pub(crate) struct Pulls(Mutex<HashMap<(Reference, Option<Credentials>), InFlightPull>>);
 
 impl Pulls {
-    /// Waits for the pull of this image, which is begun if there is none.
+    /// Waits for the pull of `reference`, and starts one if none is running.
     pub(crate) async fn join(
         inner: &Arc<Inner>,
         reference: Reference,
         credentials: Option<Credentials>,
         progress: Option<watch::Sender<Progress>>,
-    ) -> Pulled {
+    ) -> PullResult {
         let (pull, mut seen) = inner.pulls.running(inner, reference, credentials);
         let Some(progress) = progress else {
             return pull.await;
@@ -94,7 +94,7 @@ impl Pulls {
         tokio::pin!(pull);
         loop {
             let news = async {
-                tokio::time::sleep(PROGRESS_EVERY).await;
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
                 seen.changed().await
             };
             let ended = tokio::select! {
@@ -113,7 +113,7 @@ impl Pulls {
         inner: &Arc<Inner>,
         reference: Reference,
         credentials: Option<Credentials>,
-    ) -> (Shared<BoxFuture<'static, Pulled>>, watch::Receiver<Progress>) {
+    ) -> (Shared<BoxFuture<'static, PullResult>>, watch::Receiver<Progress>) {
         let mut running = self.0.lock();
         running.retain(|_, pull| pull.future.upgrade().is_some());
         let key = (reference.clone(), credentials.clone());
@@ -132,7 +132,7 @@ impl Pulls {
         };
         let future = future.shared();
         if let Some(weak) = future.downgrade() {
-            let pull = Running {
+            let pull = InFlightPull {
                 future: weak,
                 progress: seen.clone(),
             };
@@ -147,21 +147,21 @@ async fn pull(
     reference: Reference,
     credentials: Option<Credentials>,
     progress: watch::Sender<Progress>,
-) -> Pulled {
+) -> PullResult {
     let name = reference.to_string();
     let pull = Pull::begin(inner, reference, credentials, progress).await?;
     let image = pull.run().await?;
-    tracing::info!(name, id = %image.id, bytes = pull.progress.borrow().bytes, "pulled an image");
+    tracing::info!(name, id = %image.id, bytes = pull.progress.borrow().bytes, "pulled image");
     Ok(image)
 }
 
-/// The manifest or index that a name stands for, without pulling the image.
+/// Resolves a reference to its manifest or index, without pulling the image.
 pub(crate) async fn document(inner: Arc<Inner>, reference: Reference) -> Result<(Digest, Vec<u8>), ContentError> {
     let pull = Pull::begin(inner, reference, None, watch::Sender::default()).await?;
     pull.document(pull.reference.version()).await
 }
 
-/// Whom to ask, in order.
+/// Returns the mirrors and the registry, in the order in which they are tried.
 async fn sources(
     inner: &Inner,
     reference: &Reference,
@@ -169,7 +169,7 @@ async fn sources(
 ) -> Result<Vec<Arc<dyn Source>>, ContentError> {
     let endpoints = endpoints(reference.registry(), &inner.registries.read(), credentials.as_ref());
     let reference = reference.clone();
-    // It reads the certificates that are trusted.
+    // Creating a client reads the trusted CA certificates from disk.
     blocking(move |_| {
         let (mut sources, mut errors) = (Vec::<Arc<dyn Source>>::new(), Vec::new());
         for endpoint in endpoints {
@@ -179,10 +179,10 @@ async fn sources(
             }
         }
         match sources.is_empty() {
-            true => Err(refused(&reference, errors)),
+            true => Err(pull_error(&reference, errors)),
             false => {
                 for error in errors {
-                    tracing::warn!(%error, "a registry is left out");
+                    tracing::warn!(%error, "failed to create registry client; skipping this endpoint");
                 }
                 Ok(sources)
             }
@@ -202,26 +202,26 @@ async fn until_slow(came: &AtomicU64, size: u64) {
     }
 }
 
-/// One pull.
+/// State of one pull.
 struct Pull {
     inner: Arc<Inner>,
-    /// Who is asked for documents.
+    /// Sources of manifests, indexes and configs, and fallback for layers.
     sources: Vec<Arc<dyn Source>>,
-    /// Who is asked for layers before those.
+    /// Tried for layers before `sources`.
     peers: Option<Arc<dyn Peers>>,
-    /// Whether it has credentials of its own.
+    /// True if the caller supplied credentials.
     private: bool,
     reference: Reference,
     progress: watch::Sender<Progress>,
 }
 
-/// What a name leads to: the manifest of an image for this machine, and how it was found.
-struct Found {
-    /// See [`Draft::is_listed`].
+/// The image manifest for this node's platform, and the documents through which the reference resolved to it.
+struct ResolvedImage {
+    /// See [`UnvalidatedImage::is_listed`].
     is_listed: bool,
     manifest: Digest,
     image: Box<oci_spec::image::ImageManifest>,
-    /// The first digest on the way.
+    /// Digest of the top-level manifest or index.
     first: Digest,
     documents: BTreeMap<Digest, Vec<u8>>,
 }
@@ -245,7 +245,7 @@ impl Pull {
         };
         if let Some(peers) = pull.peers.clone()
             && let named @ Some(_) = peers.resolve(&pull.reference).await
-            && !pull.is_named_by_registry().await
+            && !pull.registry_resolves_tag().await
         {
             let source: Arc<dyn Source> = Arc::new(PeerSource { peers, named });
             pull.sources.splice(..0, vec![source; DOCUMENT_TRIES]);
@@ -253,8 +253,9 @@ impl Pull {
         Ok(pull)
     }
 
-    /// Whether it is a tag, and its registry says in time what it stands for: only there it may have moved.
-    async fn is_named_by_registry(&self) -> bool {
+    /// Returns true if the reference is a tag and the registry resolves it in time. Only the registry is authoritative
+    /// for a moved tag.
+    async fn registry_resolves_tag(&self) -> bool {
         let version @ Version::Tag(_) = self.reference.version() else {
             return false;
         };
@@ -269,15 +270,16 @@ impl Pull {
         matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
     }
 
-    async fn run(&self) -> Pulled {
+    async fn run(&self) -> PullResult {
         if let Some(image) = self.known().await? {
             return Ok(image);
         }
         let found = self.find().await?;
-        let (config, config_size) = manifest::config_of(&found.image).map_err(|reason| self.no_image(reason))?;
-        // Never from the store: only who has it may have what else is here of the image.
+        let (config, config_size) = manifest::config_of(&found.image).map_err(|reason| self.invalid_image(reason))?;
+        // Never read the config from the store: fetching it proves access to the image, whose other blobs may be stored
+        // already.
         let content = self.config(&config, config_size).await?;
-        let draft = Draft {
+        let draft = UnvalidatedImage {
             name: self.reference.to_string(),
             manifest: &found.image,
             digest: found.manifest,
@@ -295,7 +297,7 @@ impl Pull {
         let _public = (!self.private).then(|| self.inner.public_pulls.add(&image));
 
         let store = &self.inner.store;
-        let claim = store.claim(everything(&image));
+        let claim = store.claim(content_digests(&image));
         let (writer, mut documents) = (store.clone(), found.documents);
         documents.insert(config, content);
         blocking(move |_| {
@@ -303,35 +305,35 @@ impl Pull {
             documents.try_for_each(|(digest, document)| writer.blobs.write(digest, document))
         })
         .await?;
-        // The same image packed in another way: what is here will do.
-        if let Some((same, _claim)) = self.inner.here(&image.id) {
+        // The same image is stored with different compression, so reuse its layers.
+        if let Some((same, _claim)) = self.inner.claim_image(&image.id) {
             let mut same = (*same).clone();
             same.documents.extend(image.documents);
             self.name(&mut same, &found.first);
-            self.inner.unpack_all(&same, &Meter::default()).await?;
+            self.inner.unpack_all(&same, &ProgressMeter::default()).await?;
             return self.inner.keep(same).await;
         }
         if let Err(error) = self.layers(&image).await {
             drop(claim);
-            return Err(self.inner.give_up(&image, error).await);
+            return Err(self.inner.abandon(&image, error).await);
         }
         self.inner.keep(image).await
     }
 
-    /// The image, if what its name stands for has come from there before. Asks for that at least, and so for the right to
-    /// have it.
+    /// Returns the stored image if the reference resolves to a digest that was pulled from this repository before. The
+    /// request that resolves it also checks the permission to pull.
     async fn known(&self) -> Result<Option<Arc<Image>>, ContentError> {
         for source in &self.sources {
             if let Ok(Some(digest)) = source.digest(self.reference.version()).await {
                 let name = self.reference.at(&digest).to_string();
                 let known = self.inner.store.records().find(&name).map(|image| image.id.clone());
-                let Some((image, _claim)) = known.and_then(|id| self.inner.here(&id)) else {
+                let Some((image, _claim)) = known.and_then(|id| self.inner.claim_image(&id)) else {
                     return Ok(None);
                 };
                 let mut image = (*image).clone();
                 self.name(&mut image, &digest);
                 image.private &= self.private;
-                self.inner.unpack_all(&image, &Meter::default()).await?;
+                self.inner.unpack_all(&image, &ProgressMeter::default()).await?;
                 return self.inner.keep(image).await.map(Some);
             }
         }
@@ -346,8 +348,8 @@ impl Pull {
         image.used_secs = now_secs();
     }
 
-    /// Follows the name to the manifest of one image.
-    async fn find(&self) -> Result<Found, ContentError> {
+    /// Resolves the reference through any indexes to one image manifest.
+    async fn find(&self) -> Result<ResolvedImage, ContentError> {
         let mut version = self.reference.version().clone();
         let (mut first, mut documents, mut is_listed) = (None, BTreeMap::new(), false);
         for _ in 0..=INDEXES_MAX {
@@ -355,9 +357,9 @@ impl Pull {
             let parsed = Manifest::parse(&document);
             documents.insert(digest.clone(), document);
             let first = first.get_or_insert_with(|| digest.clone());
-            match parsed.map_err(|reason| self.no_image(reason))? {
+            match parsed.map_err(|reason| self.invalid_image(reason))? {
                 Manifest::Image(image) => {
-                    return Ok(Found {
+                    return Ok(ResolvedImage {
                         manifest: digest,
                         image,
                         first: first.clone(),
@@ -366,27 +368,27 @@ impl Pull {
                     });
                 }
                 Manifest::Index(index) => {
-                    let here = &self.inner.options.platform;
-                    let entry = manifest::choose(&index, here)
-                        .map_err(|offered| nothing_for(here, self.reference.to_string(), &offered))?;
+                    let host = &self.inner.options.platform;
+                    let entry = manifest::choose(&index, host)
+                        .map_err(|offered| no_matching_platform(host, self.reference.to_string(), &offered))?;
                     is_listed = entry.platform().is_some();
-                    version = Version::Digest(manifest::digest_of(entry).map_err(|reason| self.no_image(reason))?);
+                    version = Version::Digest(manifest::digest_of(entry).map_err(|reason| self.invalid_image(reason))?);
                 }
             }
         }
-        Err(self.no_image(format!("it has more than {INDEXES_MAX} indexes within each other")))
+        Err(self.invalid_image(format!("image indexes are nested more than {INDEXES_MAX} levels deep")))
     }
 
-    fn no_image(&self, reason: String) -> ContentError {
-        ContentError::NoImage {
+    fn invalid_image(&self, reason: String) -> ContentError {
+        ContentError::InvalidImage {
             name: self.reference.to_string(),
             reason,
         }
     }
 
-    /// A manifest or index, from the first source that has it as it should be.
+    /// Fetches a manifest or index from the first source whose content matches the digest.
     async fn document(&self, version: &Version) -> Result<(Digest, Vec<u8>), ContentError> {
-        let mut refusals = Refusals::default();
+        let mut refusals = SourceFailures::default();
         for source in &self.sources {
             let document = source.manifest(version).await;
             let expected = match version {
@@ -400,9 +402,9 @@ impl Pull {
         Err(refusals.into_error(&self.reference))
     }
 
-    /// The configuration of an image, from the first source that has it as it should be.
+    /// Fetches the image config from the first source whose content matches the digest.
     async fn config(&self, digest: &Digest, size: u64) -> Result<Vec<u8>, ContentError> {
-        let mut refusals = Refusals::default();
+        let mut refusals = SourceFailures::default();
         for source in &self.sources {
             let read = async {
                 let (mut content, mut pieces) = (Vec::new(), source.blob(digest, 0).await?.pieces);
@@ -421,15 +423,15 @@ impl Pull {
         Err(refusals.into_error(&self.reference))
     }
 
-    /// Gets a blob, unless it is here.
+    /// Downloads a blob unless it is already stored.
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Result<(), ContentError> {
-        let turn = Arc::new(tokio::sync::Mutex::new(
+        let guard = Arc::new(tokio::sync::Mutex::new(
             self.inner.downloading.lock(digest.clone()).await,
         ));
         let store = &self.inner.store;
         if store.blobs.has(digest) {
             report(size);
-            tracing::debug!(%digest, bytes = size, "a layer is here already");
+            tracing::debug!(%digest, bytes = size, "layer is already present");
             store.traffic.local.fetch_add(size, Ordering::Relaxed);
             return Ok(());
         }
@@ -449,10 +451,10 @@ impl Pull {
             let file = tokio::select! {
                 file = &mut shared => file,
                 () = until_slow(&came, size) => {
-                    tracing::info!(%digest, "a layer comes slowly from other members; the registry is asked as well");
+                    tracing::info!(%digest, "layer download from peers is slow; also downloading from the registry");
                     tokio::select! {
                         file = &mut shared => file,
-                        Ok(()) = download(store, &sources, digest, size, &turn, &further) => return Ok(()),
+                        Ok(()) = download(store, &sources, digest, size, &guard, &further) => return Ok(()),
                     }
                 }
             };
@@ -460,16 +462,16 @@ impl Pull {
             if let Some(file) = file {
                 let (store, digest) = (store.clone(), digest.clone());
                 return blocking(move |_| {
-                    let _turn = turn;
+                    let _guard = guard;
                     store.blobs.link(&file, &digest)
                 })
                 .await;
             }
             sources.insert(0, Arc::new(PeerSource { peers, named: None }));
         }
-        let attempt = || Box::pin(download(store, &sources, digest, size, &turn, report));
+        let attempt = || Box::pin(download(store, &sources, digest, size, &guard, report));
         let downloaded = match &self.peers {
-            // Once: whoever passes it on may be why it came from elsewhere.
+            // Switch sources only once: the forwarding member may be the reason why another source was chosen.
             Some(peers) => tokio::select! {
                 downloaded = attempt() => downloaded,
                 () = peers.until_too_far_ahead(digest) => attempt().await,
@@ -478,14 +480,14 @@ impl Pull {
         };
         match downloaded {
             Ok(()) => Ok(()),
-            Err(Missed::Here(error)) => Err(error),
-            Err(Missed::Sources(errors)) => Err(refused(&self.reference, errors)),
+            Err(DownloadError::Local(error)) => Err(error),
+            Err(DownloadError::Sources(errors)) => Err(pull_error(&self.reference, errors)),
         }
     }
 
-    /// Gets the layers, several at a time, and unpacks each as it arrives, once those below are unpacked.
+    /// Downloads the layers concurrently, and unpacks each while it arrives, once the layers below it are unpacked.
     async fn layers(&self, image: &Image) -> Result<(), ContentError> {
-        self.make_sure_of_room(image).await?;
+        self.ensure_free_space(image).await?;
         let layers = image
             .layers
             .iter()
@@ -494,18 +496,22 @@ impl Pull {
         let fetch = async {
             let fetched = stream::iter(layers.clone())
                 .map(|(layer, arrived)| async move { self.fetch_layer(&layer).await.map(|()| arrived.cancel()) })
-                .buffered(LAYERS_AT_ONCE);
-            // Unpacking ends by itself, and takes away what it has written.
+                .buffered(CONCURRENT_LAYERS_MAX);
+            // Do not cancel the unpack on failure: it stops by itself and removes its files.
             Ok(fetched.try_collect::<()>().await.inspect_err(|_| failed.cancel()))
         };
         let unpack = async {
-            let (mut folders, meter) = (Vec::with_capacity(layers.len()), Meter::default());
+            let (mut folders, meter) = (Vec::with_capacity(layers.len()), ProgressMeter::default());
             for (layer, arrived) in &layers {
                 if let Some(growing) = self.growing(layer, arrived, &failed).await
                     && let Err(error) = self.inner.unpack_from(Some(growing), layer, &folders, &meter).await
                 {
-                    // Only the verified blob tells whether the layer is to blame.
-                    tracing::debug!(digest = %layer.blob, %error, "a layer is unpacked again when it is whole");
+                    // Only the verified blob shows whether the layer itself is invalid.
+                    tracing::debug!(
+                        digest = %layer.blob,
+                        %error,
+                        "failed to unpack layer during download; retrying once it is complete"
+                    );
                 }
                 if failed.run_until_cancelled(arrived.cancelled()).await.is_none() {
                     break;
@@ -520,9 +526,14 @@ impl Pull {
         tokio::try_join!(fetch, unpack).and_then(|(fetched, ())| fetched)
     }
 
-    /// The file in which a large layer arrives, once there is one; `None` if it is over before.
-    async fn growing(&self, layer: &Layer, arrived: &CancellationToken, failed: &CancellationToken) -> Option<Growing> {
-        let is_worth_it = self.inner.options.unpack && layer.size >= FOLLOWED_BYTES_MIN;
+    /// Waits for the file that a large layer is downloaded to. Returns `None` if the download ends first.
+    async fn growing(
+        &self,
+        layer: &Layer,
+        arrived: &CancellationToken,
+        failed: &CancellationToken,
+    ) -> Option<GrowingBlob> {
+        let is_worth_it = self.inner.options.unpack && layer.size >= STREAMING_UNPACK_BYTES_MIN;
         while is_worth_it && !arrived.is_cancelled() && !failed.is_cancelled() {
             let of_peers = match &self.peers {
                 Some(peers) => peers.arriving(&layer.blob).await,
@@ -530,7 +541,7 @@ impl Pull {
             };
             let path = of_peers.unwrap_or_else(|| self.inner.store.blobs.partial(&layer.blob));
             if let Ok(file) = File::open(path) {
-                return Some(Growing {
+                return Some(GrowingBlob {
                     file,
                     bytes: layer.size,
                     arrived: arrived.clone(),
@@ -552,8 +563,8 @@ impl Pull {
         self.fetch(&layer.blob, layer.size, &report).await
     }
 
-    /// Fails now rather than in the middle, if the disk has no room for what is missing.
-    async fn make_sure_of_room(&self, image: &Image) -> Result<(), ContentError> {
+    /// Fails before the download starts if the disk has no space for the missing layers.
+    async fn ensure_free_space(&self, image: &Image) -> Result<(), ContentError> {
         let (store, blobs) = (self.inner.store.clone(), &image.layers);
         let missing: BTreeSet<(Digest, u64)> = blobs
             .iter()
@@ -567,44 +578,46 @@ impl Pull {
         });
         let needed = missing.saturating_add(self.inner.options.reserve_bytes);
         blocking(move |_| {
-            let check = || check_room(File::open(store.dir())?, needed);
-            check().map_err(|error| ContentError::io("cannot look at", store.dir(), error))
+            let check = || check_free_space(File::open(store.dir())?, needed);
+            check().map_err(|error| ContentError::io("failed to check free space in", store.dir(), error))
         })
         .await
     }
 }
 
-/// An image before it is known to be one.
-pub(crate) struct Draft<'a> {
+/// The documents of an image, before validation.
+pub(crate) struct UnvalidatedImage<'a> {
     pub(crate) name: String,
     pub(crate) manifest: &'a oci_spec::image::ImageManifest,
     pub(crate) digest: Digest,
-    /// Manifests and indexes that lead to it, with their sizes.
+    /// The manifests and indexes that resolve to the image, with their sizes.
     pub(crate) documents: BTreeMap<Digest, u64>,
     pub(crate) config: &'a [u8],
-    /// An index lists it for this platform. That outweighs its configuration, which cross builds often leave at amd64.
+    /// True if an index lists the image for this platform. That overrides the config, which cross builds often leave at
+    /// amd64.
     pub(crate) is_listed: bool,
 }
 
-impl Draft<'_> {
-    /// Reads the configuration and compares it with the manifest and with this machine. The image has no names yet.
-    pub(crate) fn read(self, here: &Platform) -> Result<Image, ContentError> {
-        let no_image = |reason: String| ContentError::NoImage {
+impl UnvalidatedImage<'_> {
+    /// Parses the config and validates it against the manifest and this node's platform. The returned image has no
+    /// names yet.
+    pub(crate) fn read(self, host: &Platform) -> Result<Image, ContentError> {
+        let invalid_image = |reason: String| ContentError::InvalidImage {
             name: self.name.clone(),
             reason,
         };
-        let (id, config_size) = manifest::config_of(self.manifest).map_err(no_image)?;
+        let (id, config_size) = manifest::config_of(self.manifest).map_err(invalid_image)?;
         let config: oci_spec::image::ImageConfiguration = serde_json::from_slice(self.config)
-            .map_err(|error| no_image(format!("its configuration cannot be read: {error}")))?;
+            .map_err(|error| invalid_image(format!("failed to parse the image config: {error}")))?;
         let offered = Platform::from(&config);
-        if !self.is_listed && here.distance(&offered).is_none() && !offered.is_emulated() {
+        if !self.is_listed && host.distance(&offered).is_none() && !offered.is_emulated() {
             return Err(ContentError::Platform {
                 name: self.name.clone(),
-                wanted: here.to_string(),
+                wanted: host.to_string(),
                 offered: offered.to_string(),
             });
         }
-        let layers = manifest::layers_of(self.manifest, &config).map_err(no_image)?;
+        let layers = manifest::layers_of(self.manifest, &config).map_err(invalid_image)?;
         let sizes = layers.iter().map(|layer| layer.size).chain([config_size]);
         let now_secs = now_secs();
         Ok(Image {
@@ -629,15 +642,15 @@ impl Draft<'_> {
     }
 }
 
-/// Why sources did not give something short.
+/// Collects the failures of sources while a manifest, index or config is fetched.
 #[derive(Default)]
-struct Refusals {
+struct SourceFailures {
     errors: Vec<SourceError>,
     wrong: Option<ContentError>,
 }
 
-impl Refusals {
-    /// Passes on what is as it should be, and remembers the rest.
+impl SourceFailures {
+    /// Returns `content` if it matches `expected`, and records the failure otherwise.
     fn check(
         &mut self,
         source: &dyn Source,
@@ -645,10 +658,10 @@ impl Refusals {
         content: Result<Vec<u8>, SourceError>,
     ) -> Option<Vec<u8>> {
         match content {
-            Ok(content) if expected.names(&content) => return Some(content),
+            Ok(content) if expected.matches(&content) => return Some(content),
             Ok(content) => {
-                self.wrong = Some(ContentError::WrongDigest {
-                    name: format!("what {} sends", source.name()),
+                self.wrong = Some(ContentError::DigestMismatch {
+                    name: format!("content from {}", source.name()),
                     expected: expected.clone(),
                     found: Digest::of(&content),
                 });
@@ -661,41 +674,41 @@ impl Refusals {
     fn into_error(self, reference: &Reference) -> ContentError {
         match self.wrong {
             Some(wrong) if self.errors.is_empty() => wrong,
-            _ => refused(reference, self.errors),
+            _ => pull_error(reference, self.errors),
         }
     }
 }
 
-/// Blobs and chain ids of an image.
-pub(crate) fn everything(image: &Image) -> impl Iterator<Item = Digest> {
+/// Returns the blob digests and chain IDs of an image.
+pub(crate) fn content_digests(image: &Image) -> impl Iterator<Item = Digest> {
     image.blobs().map(|(digest, _)| digest).chain(image.chain()).cloned()
 }
 
-/// What to say of an index that has nothing for this machine.
-pub(crate) fn nothing_for(here: &Platform, name: String, offered: &[String]) -> ContentError {
+/// Returns the error for an index that has no manifest for this node's platform.
+pub(crate) fn no_matching_platform(host: &Platform, name: String, offered: &[String]) -> ContentError {
     match offered.is_empty() {
-        true => ContentError::NoImage {
+        true => ContentError::InvalidImage {
             name,
-            reason: "it has an index without images".to_owned(),
+            reason: "the image index lists no images".to_owned(),
         },
         false => ContentError::Platform {
             name,
-            wanted: here.to_string(),
+            wanted: host.to_string(),
             offered: offered.join(", "),
         },
     }
 }
 
-/// What to say when no source gave something. The gravest refusal decides what kind of error it is.
-fn refused(reference: &Reference, errors: Vec<SourceError>) -> ContentError {
+/// Combines the errors of all sources into one. The most severe error determines the variant.
+fn pull_error(reference: &Reference, errors: Vec<SourceError>) -> ContentError {
     let reference = reference.to_string();
-    let mut answers: Vec<String> = errors.iter().map(SourceError::to_string).collect();
-    answers.dedup();
-    let answers = answers.join("; ");
+    let mut responses: Vec<String> = errors.iter().map(SourceError::to_string).collect();
+    responses.dedup();
+    let responses = responses.join("; ");
     match errors.into_iter().max() {
-        Some(SourceError::Unauthorized(_)) => ContentError::Unauthorized { reference, answers },
-        Some(SourceError::NotFound(_)) => ContentError::NotFound { reference, answers },
-        _ => ContentError::Unavailable { reference, answers },
+        Some(SourceError::Unauthorized(_)) => ContentError::Unauthorized { reference, responses },
+        Some(SourceError::NotFound(_)) => ContentError::NotFound { reference, responses },
+        _ => ContentError::Unavailable { reference, responses },
     }
 }
 
@@ -704,24 +717,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_gravest_refusal_counts() {
+    fn most_severe_source_error_determines_the_pull_error() {
         let reference: Reference = "busybox".parse().unwrap();
-        let failed = || SourceError::Failed("mirror: cannot connect".to_owned());
+        let failed = || SourceError::Failed("mirror: failed to connect".to_owned());
         let missing = || SourceError::NotFound("hub: manifest unknown".to_owned());
         let denied = || SourceError::Unauthorized("hub: denied".to_owned());
-        let error = refused(&reference, vec![failed(), missing()]);
+        let error = pull_error(&reference, vec![failed(), missing()]);
         assert!(matches!(error, ContentError::NotFound { .. }));
         assert_eq!(
             error.to_string(),
-            "docker.io/library/busybox:latest was not found (mirror: cannot connect; hub: manifest unknown): check \
-             name and tag"
+            "image docker.io/library/busybox:latest not found (mirror: failed to connect; hub: manifest unknown): \
+             check the repository name and the tag or digest"
         );
         assert!(matches!(
-            refused(&reference, vec![denied(), missing()]),
+            pull_error(&reference, vec![denied(), missing()]),
             ContentError::Unauthorized { .. }
         ));
         assert!(matches!(
-            refused(&reference, vec![failed()]),
+            pull_error(&reference, vec![failed()]),
             ContentError::Unavailable { .. }
         ));
     }

@@ -1,24 +1,23 @@
-//! Names of images as people write them, made complete.
+//! Parsing and normalisation of image references.
 //!
-//! The grammar is that of
-//! [the distribution project](https://github.com/distribution/reference), with Docker's short forms: `busybox` is
-//! `docker.io/library/busybox:latest`.
+//! The grammar is that of [the distribution project](https://github.com/distribution/reference), with Docker's short
+//! forms: `busybox` is `docker.io/library/busybox:latest`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::digest::{Digest, is_lower_hex};
 
-/// Most characters in the name of a repository.
+/// Maximum length of a repository name.
 const NAME_CHARACTERS_MAX: usize = 255;
-/// Most characters in a tag.
+/// Maximum length of a tag.
 const TAG_CHARACTERS_MAX: usize = 128;
-/// Most characters that are looked at: a name, a tag, a digest, and what stands between them.
+/// Maximum length of a whole reference: name, tag, digest and separators.
 const REFERENCE_CHARACTERS_MAX: usize = 1024;
 
 const DOCKER_HUB: &str = "docker.io";
 
-/// Where an image is and which one: a registry, a repository there, and a tag or a digest.
+/// A fully qualified image reference: registry, repository, and tag or digest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Reference {
     registry: String,
@@ -26,45 +25,45 @@ pub struct Reference {
     version: Version,
 }
 
-/// What follows the name of a repository.
+/// The tag or digest of a reference.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Version {
-    /// A name that may stand for another image tomorrow.
+    /// A tag, which can move to another image.
     Tag(String),
-    /// Exactly one manifest.
+    /// The digest of exactly one manifest or index.
     Digest(Digest),
 }
 
-/// Why a text names no image.
+/// Error for a string that is not a valid image reference.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is no name of an image: {reason}")]
-pub struct NoReference {
+#[error("invalid image reference {text:?}: {reason}")]
+pub struct InvalidReference {
     text: String,
     reason: &'static str,
 }
 
 impl Reference {
-    /// Host of the registry, with its port if one was given: `docker.io`, `localhost:5000`.
+    /// Returns the registry host, with its port if one was given: `docker.io`, `localhost:5000`.
     pub fn registry(&self) -> &str {
         &self.registry
     }
 
-    /// Path within the registry: `library/busybox`.
+    /// Returns the path within the registry: `library/busybox`.
     pub fn repository(&self) -> &str {
         &self.repository
     }
 
-    /// Tag or digest. Where both were given only the digest counts.
+    /// Returns the tag or digest. If both were given, the digest takes precedence.
     pub fn version(&self) -> &Version {
         &self.version
     }
 
-    /// The name without tag or digest: `docker.io/library/busybox`.
+    /// Returns the name without tag or digest: `docker.io/library/busybox`.
     pub fn name(&self) -> String {
         format!("{}/{}", self.registry, self.repository)
     }
 
-    /// The same repository's image with this digest.
+    /// Returns a reference to `digest` in the same repository.
     pub fn at(&self, digest: &Digest) -> Reference {
         Reference {
             version: Version::Digest(digest.clone()),
@@ -83,10 +82,10 @@ impl fmt::Display for Reference {
 }
 
 impl FromStr for Reference {
-    type Err = NoReference;
+    type Err = InvalidReference;
 
-    fn from_str(text: &str) -> Result<Reference, NoReference> {
-        parse(text).map_err(|reason| NoReference {
+    fn from_str(text: &str) -> Result<Reference, InvalidReference> {
+        parse(text).map_err(|reason| InvalidReference {
             text: text.chars().take(REFERENCE_CHARACTERS_MAX).collect(),
             reason,
         })
@@ -95,17 +94,17 @@ impl FromStr for Reference {
 
 fn parse(text: &str) -> Result<Reference, &'static str> {
     if text.is_empty() {
-        return Err("it is empty");
+        return Err("the reference is empty");
     }
     if text.len() > REFERENCE_CHARACTERS_MAX {
-        return Err("it is too long");
+        return Err("the reference is too long");
     }
     let (rest, digest) = match text.split_once('@') {
         None => (text, None),
         Some((rest, digest)) => {
             let digest = digest
                 .parse()
-                .map_err(|_| "what follows the @ has to be a digest, like sha256:HEX")?;
+                .map_err(|_| "expected a digest such as sha256:HEX after the @")?;
             (rest, Some(digest))
         }
     };
@@ -116,24 +115,24 @@ fn parse(text: &str) -> Result<Reference, &'static str> {
         Some(at) => (&rest[..after_slash + at], Some(&rest[after_slash + at + 1..])),
     };
     if tag.is_some_and(|tag| !is_tag(tag)) {
-        return Err("a tag has 1 to 128 letters, digits, underscores, dots and hyphens, the last two not at its start");
+        return Err("the tag must have 1 to 128 letters, digits, '_', '.' or '-', and must not start with '.' or '-'");
     }
     if name.len() == 64 && name.bytes().all(is_lower_hex) {
-        return Err("it looks like the id of an image, not like its name");
+        return Err("expected an image name, got an image ID");
     }
     let (registry, repository) = split_registry(name);
     if !is_host(&registry) {
-        return Err("the part before the first slash has to be a host, with a port if need be");
+        return Err("the part before the first slash must be a host name with an optional port");
     }
     if repository.bytes().any(|byte| byte.is_ascii_uppercase()) {
-        return Err("the name of a repository has to be in lower case");
+        return Err("the repository name must be lowercase");
     }
     if repository.len() > NAME_CHARACTERS_MAX {
-        return Err("the name of a repository has at most 255 characters");
+        return Err("the repository name must not be longer than 255 characters");
     }
     if !repository.split('/').all(is_path_component) {
         return Err(
-            "the name of a repository is made of letters and digits, with a dot, underscores or hyphens between",
+            "the repository name must consist of letters and digits, separated by a dot, underscores or hyphens",
         );
     }
     let version = match digest {
@@ -147,7 +146,7 @@ fn parse(text: &str) -> Result<Reference, &'static str> {
     })
 }
 
-/// The first component is a registry only if it looks like a host.
+/// Splits a name into registry and repository. The first component is a registry only if it looks like a host.
 fn split_registry(name: &str) -> (String, String) {
     let (registry, repository) = match name.split_once('/') {
         Some((host, rest))
@@ -227,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn short_forms() {
+    fn short_references_are_normalised() {
         let digest = format!("sha256:{}", "ab".repeat(32));
         for (short, long) in [
             ("busybox", "docker.io/library/busybox:latest"),
@@ -253,23 +252,23 @@ mod tests {
     }
 
     #[test]
-    fn wrong_ones() {
+    fn invalid_references_are_rejected_with_a_reason() {
         let id = "ab".repeat(32);
         let long = format!("a/{}", "b".repeat(256));
         for (text, reason) in [
             ("", "empty"),
-            ("Busybox", "lower case"),
-            ("busybox:", "a tag has"),
-            ("busybox:-x", "a tag has"),
+            ("Busybox", "lowercase"),
+            ("busybox:", "the tag must"),
+            ("busybox:-x", "the tag must"),
             ("busybox@latest", "digest"),
-            ("a//b", "made of"),
-            ("a/b_-c", "made of"),
-            ("a/../b", "made of"),
-            ("a b", "made of"),
+            ("a//b", "must consist of"),
+            ("a/b_-c", "must consist of"),
+            ("a/../b", "must consist of"),
+            ("a b", "must consist of"),
             ("example.com:99999/a", "a host"),
             ("exa_mple.com/a", "a host"),
             ("[::g]/a", "a host"),
-            (&id, "id of an image"),
+            (&id, "image ID"),
             (&long, "255"),
         ] {
             assert!(whole(text).contains(reason), "{text}: {}", whole(text));
@@ -278,7 +277,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn complete_names_stay(text in "[a-zA-Z0-9.:/@_-]{0,40}") {
+        fn normalised_reference_round_trips(text in "[a-zA-Z0-9.:/@_-]{0,40}") {
             if let Ok(reference) = text.parse::<Reference>() {
                 prop_assert_eq!(reference.to_string().parse::<Reference>(), Ok(reference));
             }

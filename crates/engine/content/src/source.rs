@@ -1,4 +1,4 @@
-//! Where the content of images comes from.
+//! The trait for sources of image content.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -7,46 +7,46 @@ use futures_util::stream::BoxStream;
 use crate::digest::Digest;
 use crate::reference::Version;
 
-/// Someone who may have a certain repository of images: its registry, a mirror of that, another member. What it sends
-/// is verified by whoever asks.
+/// A source of one repository's content: its registry, a mirror, or other members. The caller verifies everything that
+/// a source returns.
 #[async_trait]
 pub(crate) trait Source: Send + Sync {
-    /// What it is called in messages.
+    /// Returns the name of the source for messages.
     fn name(&self) -> &str;
 
-    /// Whether it is other machines of the cluster. Who of them is asked is decided anew each time.
+    /// Returns true if the source is other members of the cluster. The member is chosen anew for each request.
     fn is_peer(&self) -> bool {
         false
     }
 
-    /// The digest of the manifest that a name stands for, if that can be told without sending it.
+    /// Resolves a tag or digest to a manifest digest, if that is possible without fetching the manifest.
     async fn digest(&self, version: &Version) -> Result<Option<Digest>, SourceError>;
 
-    /// A manifest or an index, at most [`MANIFEST_BYTES_MAX`](crate::manifest::MANIFEST_BYTES_MAX) long.
+    /// Fetches a manifest or index of at most [`MANIFEST_BYTES_MAX`](crate::manifest::MANIFEST_BYTES_MAX) bytes.
     async fn manifest(&self, version: &Version) -> Result<Vec<u8>, SourceError>;
 
-    /// The bytes of a blob from `offset` on, or from its start if this source cannot skip.
-    async fn blob(&self, digest: &Digest, offset: u64) -> Result<Arriving, SourceError>;
+    /// Streams a blob from `offset`, or from its start if the source does not support ranges.
+    async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobStream, SourceError>;
 }
 
-/// A blob on its way.
-pub(crate) struct Arriving {
-    /// Where in the blob the first piece belongs.
+/// The byte stream of a blob.
+pub(crate) struct BlobStream {
+    /// Offset of the first chunk in the blob.
     pub(crate) offset: u64,
-    /// All that follows, as long as the source sends.
+    /// The chunks from `offset` on. The stream may end early.
     pub(crate) pieces: BoxStream<'static, Result<Bytes, SourceError>>,
 }
 
-/// Why a source doesn't give something. Each has a text for people.
+/// Error of a source, with a message for users. Variants are ordered by increasing severity.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub(crate) enum SourceError {
-    /// It could not be asked, or did not answer as it should.
+    /// The source is unreachable, or its response is invalid.
     #[error("{0}")]
     Failed(String),
-    /// It doesn't have that.
+    /// The source does not have the content.
     #[error("{0}")]
     NotFound(String),
-    /// It has, perhaps, but not for us.
+    /// The source denied access. The content may or may not exist.
     #[error("{0}")]
     Unauthorized(String),
 }

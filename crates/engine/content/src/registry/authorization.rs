@@ -1,5 +1,5 @@
-//! How a registry says what it wants to see, and how that is got: the
-//! [token protocol](https://distribution.github.io/distribution/spec/auth/token/) and HTTP's own `Basic`.
+//! Registry authentication: `WWW-Authenticate` challenges for [bearer
+//! tokens](https://distribution.github.io/distribution/spec/auth/token/) and HTTP Basic.
 
 use http::header::WWW_AUTHENTICATE;
 use http::{HeaderMap, HeaderValue};
@@ -8,26 +8,26 @@ use serde::Deserialize;
 
 use super::credentials::Credentials;
 
-/// Most bytes of an answer with a token.
+/// Maximum size of a token response.
 pub(super) const TOKEN_BYTES_MAX: u64 = 1 << 20;
 
-/// What a registry asks for.
+/// An authentication challenge of a registry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Challenge {
-    /// A token from somewhere.
+    /// The registry requires a token from a token server.
     Bearer {
-        /// Address of the server that gives it out.
+        /// URL of the token server.
         realm: String,
-        /// What the registry is called there.
+        /// The registry's name at the token server.
         service: Option<String>,
-        /// What the token has to allow.
+        /// The access that the token must grant.
         scope: Option<String>,
     },
-    /// Name and password.
+    /// The registry requires a username and password.
     Basic,
 }
 
-/// Reads what an answer with status 401 asks for. A token is preferred to a password.
+/// Parses the challenge of a 401 response. Bearer is preferred to Basic.
 pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     let texts = headers
         .get_all(WWW_AUTHENTICATE)
@@ -57,29 +57,29 @@ pub(super) fn challenge(headers: &HeaderMap) -> Option<Challenge> {
     basic
 }
 
-/// An answer with a token. Both names are in use.
+/// A token response. Servers use either field name.
 #[derive(Deserialize)]
 struct Token {
     token: Option<String>,
     access_token: Option<String>,
 }
 
-/// The header that shows a token which a server gave out.
+/// Returns the `Authorization` header for the body of a token response.
 pub(super) fn bearer(answer: &[u8]) -> Option<HeaderValue> {
     let answer: Token = serde_json::from_slice(answer).ok()?;
     let token = answer.token.or(answer.access_token).filter(|token| !token.is_empty())?;
     secret(&format!("Bearer {token}"))
 }
 
-/// The header that goes with every request from the start.
-pub(super) fn at_first(credentials: Option<&Credentials>) -> Option<HeaderValue> {
+/// Returns the `Authorization` header to send before any challenge, if the credentials are a registry token.
+pub(super) fn initial_authorization(credentials: Option<&Credentials>) -> Option<HeaderValue> {
     match credentials {
         Some(Credentials::RegistryToken(token)) => secret(&format!("Bearer {token}")),
         _ => None,
     }
 }
 
-/// A header that isn't shown in logs.
+/// Returns a header value marked as sensitive, which keeps it out of logs.
 pub(super) fn secret(text: &str) -> Option<HeaderValue> {
     let mut value = HeaderValue::from_str(text).ok()?;
     value.set_sensitive(true);
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_registries_ask_for() {
+    fn challenges_are_parsed_and_bearer_is_preferred() {
         let asked = |texts: &[&'static str]| {
             let mut headers = HeaderMap::new();
             for text in texts {
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens() {
+    fn token_response_becomes_a_bearer_header() {
         let read = |answer: &str| bearer(answer.as_bytes()).map(|value| value.to_str().unwrap().to_owned());
         assert_eq!(read(r#"{"token":"a","expires_in":300}"#).as_deref(), Some("Bearer a"));
         assert_eq!(read(r#"{"access_token":"b"}"#).as_deref(), Some("Bearer b"));

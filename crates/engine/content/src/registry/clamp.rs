@@ -1,7 +1,9 @@
-//! Holds a registry nearby to the [window](crate::window) that members keep among themselves.
+//! TCP window clamp that limits a nearby registry to the same [window](crate::window) that members use among
+//! themselves.
 //!
-//! How a registry sends is its own choice, but TCP lets the receiver bound it. reqwest has no setting for that and does not give
-//! its sockets away, so the one of an answer is looked up among those of this process, by its two addresses.
+//! The registry chooses its own sending rate, but TCP lets the receiver bound it. reqwest has no option for that and
+//! does not expose its sockets, so a response's socket is found among this process's descriptors by its local and
+//! remote address.
 
 use std::net::{SocketAddr, TcpStream};
 use std::os::unix::fs::FileTypeExt as _;
@@ -14,34 +16,37 @@ use reqwest::Response;
 use super::os;
 use crate::window::window_bytes;
 
-/// A shorter answer is over before it has filled a queue.
+/// A smaller response ends before it can fill a queue.
 const ANSWER_BYTES_MIN: u64 = 1 << 20;
-/// The slowest link to one that is further away is hardly one between members.
+/// Maximum round-trip time of a clamped connection. For a more distant registry, the bottleneck is unlikely to be a
+/// link between members.
 const NEARBY: Duration = Duration::from_millis(5);
 
-/// A connection, and the window that it is held to.
-pub(super) struct Clamp {
+/// A connection and the receive window that it is limited to.
+pub(super) struct WindowClamp {
     socket: TcpStream,
     window_bytes: i32,
 }
 
-impl Clamp {
-    /// `None` if there is no need, or no way.
-    pub(super) async fn of(response: &Response) -> Option<Clamp> {
+impl WindowClamp {
+    /// Clamps the connection of `response`. Returns `None` if that is unnecessary or fails.
+    pub(super) async fn of(response: &Response) -> Option<WindowClamp> {
         if response.content_length().is_some_and(|bytes| bytes < ANSWER_BYTES_MIN) {
             return None;
         }
         let ends = response.extensions().get::<HttpInfo>()?;
         let (local, remote) = (ends.local_addr(), ends.remote_addr());
-        let found = tokio::task::spawn_blocking(move || Clamp::between(local, remote))
+        let found = tokio::task::spawn_blocking(move || WindowClamp::between(local, remote))
             .await
             .ok()?;
         found
-            .inspect_err(|error| tracing::debug!(%remote, %error, "a registry sends as fast as it likes"))
+            .inspect_err(
+                |error| tracing::debug!(%remote, %error, "failed to clamp the TCP window of a registry connection"),
+            )
             .ok()?
     }
 
-    fn between(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<Clamp>> {
+    fn between(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<WindowClamp>> {
         let socket = find(local, remote)?;
         let round_trip = Duration::from_micros(os::info(&socket)?.tcpi_min_rtt.into());
         if round_trip > NEARBY {
@@ -49,27 +54,27 @@ impl Clamp {
         }
         let window_bytes = window_bytes(round_trip).try_into().map_err(io::Error::other)?;
         os::clamp_window(&socket, window_bytes)?;
-        Ok(Some(Clamp { socket, window_bytes }))
+        Ok(Some(WindowClamp { socket, window_bytes }))
     }
 
-    /// To be called after each read: the kernel lifts the bound whenever it enlarges the buffer.
+    /// Reapplies the clamp. Call it after each read: the kernel lifts the clamp whenever it grows the receive buffer.
     pub(super) fn renew(&self) {
-        // It has worked before, and reading tells if the connection is gone.
+        // The call succeeded before, and the next read reports a closed connection.
         let _ = os::clamp_window(&self.socket, self.window_bytes);
     }
 }
 
-/// Another descriptor for a connection of this process.
+/// Returns a duplicate descriptor of this process's connection between the two addresses.
 fn find(local: SocketAddr, remote: SocketAddr) -> io::Result<TcpStream> {
     for entry in fs::read_dir("/proc/self/fd")? {
         let entry = entry?;
         let number = entry.file_name().to_str().and_then(|name| name.parse().ok());
-        // Not files: closing a copy would end the process's record locks on them.
+        // Skip files: closing a duplicate would release the process's POSIX record locks on them.
         let is_socket = fs::metadata(entry.path()).is_ok_and(|found| found.file_type().is_socket());
         let (Some(number), true) = (number, is_socket) else {
             continue;
         };
-        // The copy is what is asked: meanwhile the number may have been given to something else.
+        // Query the duplicate, because the original number may have been reused in the meantime.
         let Ok(socket) = os::duplicate(number).map(TcpStream::from) else {
             continue;
         };
@@ -96,7 +101,7 @@ mod tests {
 
     const PIECE: [u8; 16 << 10] = [0; 16 << 10];
 
-    /// Sends blobs of one piece, and a long one of many. Tells the window that it is offered before each piece.
+    /// Serves blobs of one chunk, and a long blob of many. Reports the client's receive window before each chunk.
     fn serve(mut socket: &TcpStream, windows: &mpsc::Sender<u32>) -> io::Result<()> {
         let mut pieces = 1;
         for line in BufReader::new(socket).lines() {
@@ -116,7 +121,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_registry_nearby_is_offered_a_small_window() {
+    async fn nearby_registry_gets_a_small_receive_window() {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
@@ -139,7 +144,7 @@ mod tests {
             rewrites: Default::default(),
         };
         let registry = Registry::new(endpoint, "app").unwrap();
-        // Of many round trips one is short, also on a busy machine.
+        // Many round trips ensure a low minimum RTT, even on a busy machine.
         for blob in ["short"; 20].into_iter().chain(["long"]) {
             let arriving = registry.blob(&Digest::of(blob.as_bytes()), 0).await.unwrap();
             arriving.pieces.try_for_each(async |_| Ok(())).await.unwrap();

@@ -1,4 +1,4 @@
-//! What a registry wants to know of those who pull.
+//! Registry credentials.
 
 use std::fmt;
 
@@ -7,26 +7,25 @@ use serde::Deserialize;
 
 use crate::error::ContentError;
 
-/// Proof of the right to pull. Not shown by `Debug`.
+/// Credentials for pulling from a registry. `Debug` omits the secrets.
 #[derive(Clone, PartialEq, Eq, Hash, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub enum Credentials {
-    /// A name and its password, or a token in place of that.
+    /// A username with a password or access token.
     Basic {
-        /// Name of the user.
+        /// The username.
         username: String,
-        /// Password.
+        /// The password or access token.
         password: String,
     },
-    /// A token that is exchanged for others which pull.
+    /// An OAuth refresh token, which is exchanged for bearer tokens.
     IdentityToken(String),
-    /// A token that pulls.
+    /// A bearer token, which is sent to the registry directly.
     RegistryToken(String),
 }
 
 impl Credentials {
-    /// Reads the fields of an `AuthConfig` of the Container Runtime Interface, of which most are empty. `auth` is
-    /// `USER:PASSWORD` in base64.
+    /// Converts the fields of a CRI `AuthConfig`, most of which are empty. `auth` is `USER:PASSWORD` in base64.
     pub fn from_auth_config(
         username: &str,
         password: &str,
@@ -55,10 +54,10 @@ impl Credentials {
             .ok()
             .and_then(|bytes| String::from_utf8(bytes).ok());
         match decoded.as_deref().and_then(|text| text.split_once(':')) {
-            // Old clients fill the password up with zeros.
+            // Old clients pad the password with NUL bytes.
             Some((username, password)) => Ok(Some(basic(username, password.trim_end_matches('\0')))),
             None => Err(ContentError::Invalid(
-                "the credentials for a registry cannot be read: `auth` has to be USER:PASSWORD in base64".to_owned(),
+                "invalid registry credentials: `auth` must be USER:PASSWORD in base64".to_owned(),
             )),
         }
     }
@@ -79,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_of_the_runtime_interface() {
+    fn cri_auth_config_is_converted_to_credentials() {
         let read = |fields: [&str; 5]| {
             let [username, password, auth, identity, registry] = fields;
             Credentials::from_auth_config(username, password, auth, identity, registry)

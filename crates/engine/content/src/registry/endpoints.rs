@@ -1,78 +1,87 @@
-//! Which servers are asked for an image, and how. Pure.
+//! Registry configuration, and the ordered list of mirror and registry endpoints for a pull. Pure.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
 
+use regex::bytes::{Regex, RegexBuilder};
 use serde::Deserialize;
 
 use super::credentials::Credentials;
 
-/// The key of settings for all registries that have none of their own.
+/// Key of the fallback configuration for registries without their own entry.
 pub(super) const ANY: &str = "*";
 
-/// How one registry is reached. All of it may be left out.
+/// Configuration of one registry. Every field is optional.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct RegistryOptions {
-    /// Servers that are asked before the registry itself, in this order: `https://mirror.example/folder`, or a host
-    /// alone. Settings under a mirror's own name say how that is reached.
+    /// Mirrors to try before the registry, in order: a URL such as `https://mirror.example/path`, or a host. The entry
+    /// for the mirror's own host configures the connection to it.
     pub mirrors: Vec<String>,
-    /// Whether it speaks HTTP without TLS. Not said, registries on this machine itself are tried both ways.
+    /// Use HTTP without TLS. If unset, a loopback registry is tried with both HTTP and HTTPS.
     pub plain_http: Option<bool>,
-    /// Certificates of authorities that it may have its own from, as PEM, besides those that the machine trusts.
+    /// PEM file with CA certificates to trust in addition to the system's.
     pub ca_file: Option<PathBuf>,
-    /// Takes any certificate. Anybody on the way can then read the credentials.
+    /// Skip TLS certificate verification. An attacker on the path can then read the credentials.
     pub skip_verify: bool,
-    /// Used when a pull brings none of its own.
+    /// Default credentials, for pulls that have none.
     pub credentials: Option<Credentials>,
     /// Client certificate, PEM.
     pub cert_file: Option<PathBuf>,
     /// Key of the client certificate, PEM.
     pub key_file: Option<PathBuf>,
-    /// Regular expressions and their replacements. The first that matches a repository gives its name on the mirrors.
+    /// Regular expressions and their replacements. The first one that matches a repository gives its name on the
+    /// mirrors.
     pub rewrite: BTreeMap<String, String>,
     /// The path of a mirror replaces `/v2` instead of following it, as in containerd.
     pub override_path: bool,
 }
 
-/// Settings of registries by host, with its port if it isn't the usual one, or `*`.
+/// Registry configuration by host (with the port, unless it is the default), or by `*` for all other hosts.
 pub type Registries = BTreeMap<String, RegistryOptions>;
 
-/// One server to ask.
+/// A registry or mirror to pull from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Endpoint {
-    /// Host, with a folder if it has the images in one.
+    /// The host, with the path prefix if there is one.
     pub(crate) name: String,
-    /// `http` or `https`, or both where one after the other has to be tried.
+    /// `http` or `https`, or both if they are to be tried in order.
     pub(crate) schemes: &'static [&'static str],
-    /// Host and path, to which that of a repository is added.
+    /// Host and path, to which the repository is appended.
     pub(crate) base: String,
-    /// The registry that a mirror is asked in place of.
+    /// For a mirror, the upstream registry.
     pub(crate) mirrored: Option<String>,
     pub(crate) ca_file: Option<PathBuf>,
     pub(crate) skip_verify: bool,
     pub(crate) credentials: Option<Credentials>,
-    /// Files of a client certificate and its key.
+    /// Paths of the client certificate and its key.
     pub(crate) identity: Option<(PathBuf, PathBuf)>,
     pub(super) rewrites: BTreeMap<String, String>,
 }
 
 impl Endpoint {
-    /// Returns the name of a repository on this server.
+    /// Returns the name of a repository on this endpoint, after applying the rewrite rules.
     pub(crate) fn rewrite(&self, repository: &str) -> String {
         let rewritten = self.rewrites.iter().find_map(|(pattern, replacement)| {
-            let pattern = regex_lite::Regex::new(pattern)
+            let pattern = compile_rewrite(pattern)
                 .ok()
-                .filter(|pattern| pattern.is_match(repository))?;
-            Some(pattern.replace_all(repository, replacement).into_owned())
+                .filter(|pattern| pattern.is_match(repository.as_bytes()))?;
+            let replaced = pattern.replace_all(repository.as_bytes(), replacement.as_bytes());
+            Some(String::from_utf8_lossy(&replaced).into_owned())
         });
         rewritten.unwrap_or_else(|| repository.to_owned())
     }
 }
 
-/// The servers that may have the images of a registry, in the order in which they are asked. Credentials of a pull are
-/// for the registry alone, not for its mirrors.
+/// Compiles a rewrite pattern with ASCII classes, as in Go. Repository names are ASCII, and with Unicode classes a
+/// pattern such as `\w{1,255}` would exceed the size limit of a compiled regex.
+pub(super) fn compile_rewrite(pattern: &str) -> Result<Regex, regex::Error> {
+    RegexBuilder::new(pattern).unicode(false).build()
+}
+
+/// Returns the endpoints for a registry, in the order in which they are tried. The pull's credentials are sent only to
+/// the registry, never to its mirrors.
 pub(crate) fn endpoints(registry: &str, registries: &Registries, credentials: Option<&Credentials>) -> Vec<Endpoint> {
     let nothing = RegistryOptions::default();
     let own = registries
@@ -95,7 +104,7 @@ pub(crate) fn endpoints(registry: &str, registries: &Registries, credentials: Op
         let credentials = credentials
             .filter(|_| host == registry)
             .or(options.credentials.as_ref());
-        let mut endpoint = reach(rest, options, plain, Some(registry), credentials);
+        let mut endpoint = build_endpoint(rest, options, plain, Some(registry), credentials);
         if own.override_path && rest != host {
             endpoint.base = format!("{rest}/");
         }
@@ -108,23 +117,23 @@ pub(crate) fn endpoints(registry: &str, registries: &Registries, credentials: Op
     };
     let credentials = credentials.or(own.credentials.as_ref());
     mirrors
-        .chain([reach(host, own, own.plain_http, None, credentials)])
+        .chain([build_endpoint(host, own, own.plain_http, None, credentials)])
         .collect()
 }
 
-fn reach(
-    place: &str,
+fn build_endpoint(
+    location: &str,
     options: &RegistryOptions,
     plain: Option<bool>,
     mirrored: Option<&str>,
     credentials: Option<&Credentials>,
 ) -> Endpoint {
-    let (host, folder) = place.split_once('/').unwrap_or((place, ""));
+    let (host, folder) = location.split_once('/').unwrap_or((location, ""));
     Endpoint {
-        name: place.to_owned(),
+        name: location.to_owned(),
         schemes: match plain {
             Some(true) => &["http"],
-            // A server that speaks TLS says so at once; one that doesn't may wait for more.
+            // Try HTTP first: a TLS server rejects it at once, while a plain HTTP server may hang on a TLS handshake.
             None if is_loopback(host) => &["http", "https"],
             _ => &["https"],
         },
@@ -161,7 +170,16 @@ mod tests {
     }
 
     #[test]
-    fn without_settings() {
+    fn rewrite_pattern_with_a_long_repetition_compiles() {
+        assert!(
+            compile_rewrite(r"^library/(\w{1,255})$")
+                .unwrap()
+                .is_match(b"library/busybox")
+        );
+    }
+
+    #[test]
+    fn default_endpoint_is_https_except_on_loopback() {
         let none = Registries::new();
         assert_eq!(bases("docker.io", &none), ["https://registry-1.docker.io/v2/"]);
         assert_eq!(bases("ghcr.io", &none), ["https://ghcr.io/v2/"]);
@@ -171,15 +189,15 @@ mod tests {
     }
 
     #[test]
-    fn mirrors_come_first() {
+    fn mirrors_precede_the_registry_and_use_their_own_credentials() {
         let secret = |name: &str| Credentials::IdentityToken(name.to_owned());
         let registries: Registries = serde_json::from_value(serde_json::json!({
             "docker.io": { "mirrors": ["https://mirror.example/hub/", "plain:5000", "http://other"] },
-            "plain:5000": { "plainHttp": true, "credentials": { "identityToken": "of the mirror" } },
+            "plain:5000": { "plainHttp": true, "credentials": { "identityToken": "mirror-token" } },
             "*": { "mirrors": ["everything.example"], "skipVerify": true },
         }))
         .unwrap();
-        let found = endpoints("docker.io", &registries, Some(&secret("of the pull")));
+        let found = endpoints("docker.io", &registries, Some(&secret("pull-token")));
         let told: Vec<_> = found
             .iter()
             .map(|endpoint| {
@@ -194,9 +212,9 @@ mod tests {
             told,
             [
                 ("https", "mirror.example/v2/hub/", None),
-                ("http", "plain:5000/v2/", Some(secret("of the mirror"))),
+                ("http", "plain:5000/v2/", Some(secret("mirror-token"))),
                 ("http", "other/v2/", None),
-                ("https", "registry-1.docker.io/v2/", Some(secret("of the pull"))),
+                ("https", "registry-1.docker.io/v2/", Some(secret("pull-token"))),
             ]
         );
         assert!(found[2].mirrored.is_some() && found[3].mirrored.is_none() && !found[3].skip_verify);

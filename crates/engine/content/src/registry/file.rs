@@ -1,4 +1,4 @@
-//! The file of `--registries`: engenho's format, or k3s's `registries.yaml`. Pure.
+//! Parser of the `--registries` file, in engenho's format or that of k3s's `registries.yaml`. Pure.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,12 +7,12 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::credentials::Credentials;
-use super::endpoints::{ANY, Registries, RegistryOptions};
+use super::endpoints::{ANY, Registries, RegistryOptions, compile_rewrite};
 
-/// Reads the settings of registries. A document whose keys are `mirrors` or `configs` is in k3s's format.
+/// Parses the registry configuration. A document with the key `mirrors` or `configs` is in k3s's format.
 ///
 /// # Errors
-/// Names the first setting that is wrong.
+/// Returns a message that names the first invalid setting.
 pub fn read_registries(mut document: Value) -> Result<Registries, String> {
     drop_nulls(&mut document);
     let is_k3s = ["mirrors", "configs"].iter().any(|key| document.get(key).is_some());
@@ -28,13 +28,14 @@ pub fn read_registries(mut document: Value) -> Result<Registries, String> {
             ));
         }
         for pattern in options.rewrite.keys() {
-            regex_lite::Regex::new(pattern).map_err(|error| format!("{host}: the rewrite {pattern:?}: {error}"))?;
+            compile_rewrite(pattern)
+                .map_err(|error| format!("{host}: invalid rewrite pattern {pattern:?}: {error}"))?;
         }
     }
     Ok(registries)
 }
 
-/// Removes keys without a value, as YAML has them once the lines below are commented out.
+/// Removes null values, which YAML produces for a key whose nested lines are all commented out.
 fn drop_nulls(value: &mut Value) {
     if let Value::Object(fields) = value {
         fields.retain(|_, value| !value.is_null());
@@ -118,7 +119,8 @@ fn host_of(url: &str) -> &str {
     rest.split('/').next().unwrap_or(rest)
 }
 
-/// k3s falls back to `*` separately for mirrors and for configs, so each host that is named anywhere gets a full entry.
+/// Converts k3s's format. k3s falls back to `*` separately for mirrors and for configs, so every host that is named
+/// anywhere gets a full entry.
 fn from_k3s(file: K3s) -> Result<Registries, String> {
     let configs: BTreeMap<&str, &Config> = file
         .configs
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_files_are_empty_and_mistakes_are_named() {
+    fn empty_file_is_accepted_and_errors_name_the_setting() {
         for empty in [json!(null), json!({"mirrors": null})] {
             assert_eq!(read_registries(empty), Ok(Registries::new()));
         }

@@ -1,5 +1,5 @@
-//! Registries of images: the pulling half of the
-//! [distribution specification](https://github.com/opencontainers/distribution-spec/blob/main/spec.md).
+//! Registry client: the pull side of the OCI [distribution
+//! specification](https://github.com/opencontainers/distribution-spec/blob/main/spec.md).
 
 mod authorization;
 mod clamp;
@@ -22,49 +22,49 @@ use reqwest::{Client, Response, Url};
 use serde::Deserialize;
 use tokio::sync::Mutex;
 
-use self::authorization::{Challenge, TOKEN_BYTES_MAX, at_first, bearer, challenge, secret};
-use self::clamp::Clamp;
+use self::authorization::{Challenge, TOKEN_BYTES_MAX, bearer, challenge, initial_authorization, secret};
+use self::clamp::WindowClamp;
 use self::credentials::Credentials;
 use self::endpoints::Endpoint;
 use crate::digest::Digest;
 use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_TYPES};
 use crate::reference::Version;
-use crate::source::{Arriving, Source, SourceError};
+use crate::source::{BlobStream, Source, SourceError};
 
-/// How long a connection may take.
+/// Timeout for establishing a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long a registry may say nothing.
-const SILENCE_MAX: Duration = Duration::from_secs(60);
-/// Most bytes of an answer that says why there is no other.
-const REFUSAL_BYTES_MAX: u64 = 64 << 10;
-/// Most characters of what a registry says that are passed on.
+/// Maximum time without data from a registry.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// Maximum size of an error response body.
+const ERROR_BYTES_MAX: u64 = 64 << 10;
+/// Maximum length of a registry's error message that is passed on to users.
 const REASON_CHARACTERS_MAX: usize = 300;
 
-/// One repository on one server.
+/// Client for one repository on one registry or mirror.
 pub(crate) struct Registry {
     endpoint: Endpoint,
     repository: String,
     client: Client,
-    /// Which of the endpoint's schemes is in use.
+    /// Index of the scheme in use, into `endpoint.schemes`.
     scheme: AtomicUsize,
-    /// What every request shows, once it is known.
+    /// The `Authorization` header of every request, once it is known.
     authorization: Mutex<Option<HeaderValue>>,
 }
 
 impl Registry {
-    /// Prepares for requests, and makes none. Reads the certificates that the machine trusts, which takes a moment.
+    /// Creates the client without sending a request. Blocks briefly to load the system's CA certificates.
     pub(crate) fn new(endpoint: Endpoint, repository: &str) -> Result<Registry, SourceError> {
         let failed = |reason: String| SourceError::Failed(format!("{}: {reason}", endpoint.name));
         let client = transport::builder(&endpoint)
             .map_err(failed)?
             .user_agent(concat!("engenho/", env!("CARGO_PKG_VERSION")))
             .connect_timeout(CONNECT_TIMEOUT)
-            .read_timeout(SILENCE_MAX)
+            .read_timeout(READ_TIMEOUT)
             .referer(false)
             .build()
-            .map_err(|error| failed(explain(&error)))?;
+            .map_err(|error| failed(describe_error(&error)))?;
         Ok(Registry {
-            authorization: Mutex::new(at_first(endpoint.credentials.as_ref())),
+            authorization: Mutex::new(initial_authorization(endpoint.credentials.as_ref())),
             repository: endpoint.rewrite(repository),
             endpoint,
             client,
@@ -80,13 +80,13 @@ impl Registry {
         let (scheme, base, repository) = (self.scheme(), &self.endpoint.base, &self.repository);
         match &self.endpoint.mirrored {
             None => format!("{scheme}://{base}{repository}/{path}"),
-            // Mirrors of several registries have to know which one is meant.
+            // A mirror of several registries needs `ns` to identify the upstream.
             Some(registry) => format!("{scheme}://{base}{repository}/{path}?ns={registry}"),
         }
     }
 
-    /// Whether there is another scheme to try. Servers that speak TLS answer to plain HTTP, if at all, that the request
-    /// is bad.
+    /// Switches to the next scheme if the current one seems wrong, and returns true if there is one to try. A TLS
+    /// server responds to plain HTTP with 400, if at all.
     fn try_next_scheme(&self, answer: &reqwest::Result<Response>) -> bool {
         let is_wrong = match answer {
             Ok(response) => response.status() == StatusCode::BAD_REQUEST,
@@ -100,7 +100,7 @@ impl Registry {
         is_wrong && has_next
     }
 
-    /// Sends a request, and again if the registry asks for credentials or is busy.
+    /// Sends a request. Retries after an authentication challenge, and if the registry is throttling or unavailable.
     async fn send(&self, method: Method, path: &str, headers: HeaderMap) -> Result<Response, SourceError> {
         let mut authorization = self.authorization.lock().await.clone();
         let (mut asked, mut retries) = (false, 0);
@@ -114,7 +114,7 @@ impl Registry {
             if self.try_next_scheme(&answer) {
                 continue;
             }
-            let response = answer.map_err(|error| self.failed(explain(&error)))?;
+            let response = answer.map_err(|error| self.failed(describe_error(&error)))?;
             let is_last = self.endpoint.mirrored.is_none();
             if let Some(delay) = retry::delay(response.status(), response.headers(), retries, is_last) {
                 drop(response);
@@ -130,7 +130,7 @@ impl Registry {
         }
     }
 
-    /// Gets what the registry asks for in place of what it `refused`.
+    /// Answers an authentication challenge, and returns the header that replaces the `refused` one.
     async fn authorize(&self, headers: &HeaderMap, refused: Option<HeaderValue>) -> Result<HeaderValue, SourceError> {
         let mut current = self.authorization.lock().await;
         if let Some(newer) = current.as_ref().filter(|_| *current != refused) {
@@ -139,29 +139,35 @@ impl Registry {
         let credentials = self.endpoint.credentials.as_ref();
         let unauthorized = |reason: &str| SourceError::Unauthorized(format!("{}: {reason}", self.endpoint.name));
         let new = match (challenge(headers), credentials) {
-            (_, Some(Credentials::RegistryToken(_))) => return Err(unauthorized("it refuses the token")),
+            (_, Some(Credentials::RegistryToken(_))) => return Err(unauthorized("the registry token was rejected")),
             (Some(Challenge::Bearer { realm, service, scope }), _) => {
                 let scope = scope.unwrap_or_else(|| format!("repository:{}:pull", self.repository));
                 self.token(&realm, service.as_deref(), &scope).await?
             }
             (Some(Challenge::Basic), Some(Credentials::Basic { username, password })) => {
                 let pair = data_encoding::BASE64.encode(format!("{username}:{password}").as_bytes());
-                secret(&format!("Basic {pair}")).ok_or_else(|| unauthorized("the credentials cannot be sent"))?
+                secret(&format!("Basic {pair}"))
+                    .ok_or_else(|| unauthorized("the credentials are not valid in an HTTP header"))?
             }
-            (Some(Challenge::Basic), _) => return Err(unauthorized("it wants a name and a password")),
-            (None, _) => return Err(unauthorized("it wants to know who pulls, in no way that is known here")),
+            (Some(Challenge::Basic), _) => return Err(unauthorized("a username and password are required")),
+            (None, _) => {
+                return Err(unauthorized(
+                    "authentication is required, but no supported scheme (Basic, Bearer) is offered",
+                ));
+            }
         };
         *current = Some(new.clone());
         Ok(new)
     }
 
-    /// Gets a token from the server that the registry names.
+    /// Fetches a bearer token from the token server named in the challenge.
     async fn token(&self, realm: &str, service: Option<&str>, scope: &str) -> Result<HeaderValue, SourceError> {
-        let mut url = Url::parse(realm).map_err(|error| self.failed(format!("it sends us to {realm:?}: {error}")))?;
+        let mut url =
+            Url::parse(realm).map_err(|error| self.failed(format!("invalid token realm {realm:?}: {error}")))?;
         let credentials = self.endpoint.credentials.as_ref();
         if credentials.is_some() && url.scheme() != "https" && self.scheme() == "https" {
             return Err(self.failed(format!(
-                "it wants our credentials sent to {realm:?}, which anybody could read"
+                "refusing to send credentials to token realm {realm:?}, which does not use HTTPS"
             )));
         }
         let request = match credentials {
@@ -187,34 +193,41 @@ impl Registry {
                 }
             }
         };
-        let response = request.send().await.map_err(|error| self.failed(explain(&error)))?;
+        let response = request
+            .send()
+            .await
+            .map_err(|error| self.failed(describe_error(&error)))?;
         if !response.status().is_success() {
-            return Err(match self.refusal(response).await {
-                // Whoever gives out tokens has no images that could be missing.
+            return Err(match self.status_error(response).await {
+                // A 404 from the token server does not mean that the image is missing.
                 SourceError::NotFound(reason) => SourceError::Unauthorized(reason),
                 error => error,
             });
         }
         let answer = self.read(response, TOKEN_BYTES_MAX).await?;
-        bearer(&answer).ok_or_else(|| self.failed("it gave out no token".to_owned()))
+        bearer(&answer).ok_or_else(|| self.failed("the token server's response has no valid token".to_owned()))
     }
 
-    /// Reads a short answer to its end.
+    /// Reads a response body of at most `bytes_max` bytes.
     async fn read(&self, mut response: Response, bytes_max: u64) -> Result<Vec<u8>, SourceError> {
         let mut content = Vec::new();
-        while let Some(piece) = response.chunk().await.map_err(|error| self.failed(explain(&error)))? {
+        while let Some(piece) = response
+            .chunk()
+            .await
+            .map_err(|error| self.failed(describe_error(&error)))?
+        {
             if (content.len() + piece.len()) as u64 > bytes_max {
-                return Err(self.failed(format!("its answer has more than {bytes_max} bytes")));
+                return Err(self.failed(format!("the response is larger than {bytes_max} bytes")));
             }
             content.extend_from_slice(&piece);
         }
         Ok(content)
     }
 
-    /// What an answer other than the one that was asked for means.
-    async fn refusal(&self, response: Response) -> SourceError {
+    /// Converts a response with an unexpected status to an error.
+    async fn status_error(&self, response: Response) -> SourceError {
         let status = response.status();
-        let content = self.read(response, REFUSAL_BYTES_MAX).await.unwrap_or_default();
+        let content = self.read(response, ERROR_BYTES_MAX).await.unwrap_or_default();
         let reason = format!("{}: {}", self.endpoint.name, reason(status, &content));
         match status {
             StatusCode::NOT_FOUND => SourceError::NotFound(reason),
@@ -243,7 +256,7 @@ impl Source for Registry {
                 let digest = response.headers().get("docker-content-digest");
                 Ok(digest.and_then(|digest| digest.to_str().ok()?.parse().ok()))
             }
-            // Not every server knows this kind of question, and the answer has no room for a reason.
+            // Not every registry supports HEAD, and the response has no body with an error message.
             _ => Ok(None),
         }
     }
@@ -254,11 +267,11 @@ impl Source for Registry {
             .await?;
         match response.status() {
             StatusCode::OK => self.read(response, MANIFEST_BYTES_MAX).await,
-            _ => Err(self.refusal(response).await),
+            _ => Err(self.status_error(response).await),
         }
     }
 
-    async fn blob(&self, digest: &Digest, offset: u64) -> Result<Arriving, SourceError> {
+    async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobStream, SourceError> {
         let path = format!("blobs/{digest}");
         let mut headers = HeaderMap::new();
         if offset > 0 {
@@ -272,17 +285,22 @@ impl Source for Registry {
             StatusCode::OK => 0,
             StatusCode::PARTIAL_CONTENT => match first_byte(response.headers()) {
                 Some(first) if first == offset => first,
-                _ => return Err(self.failed("it sends another part than was asked for".to_owned())),
+                _ => {
+                    return Err(
+                        self.failed("the response's Content-Range does not match the requested range".to_owned())
+                    );
+                }
             },
-            _ => return Err(self.refusal(response).await),
+            _ => return Err(self.status_error(response).await),
         };
-        let (name, clamp) = (self.endpoint.name.clone(), Clamp::of(&response).await);
+        let (name, clamp) = (self.endpoint.name.clone(), WindowClamp::of(&response).await);
         let pieces = response
             .bytes_stream()
-            .inspect(move |_| clamp.iter().for_each(Clamp::renew));
-        let pieces =
-            pieces.map(move |piece| piece.map_err(|error| SourceError::Failed(format!("{name}: {}", explain(&error)))));
-        Ok(Arriving {
+            .inspect(move |_| clamp.iter().for_each(WindowClamp::renew));
+        let pieces = pieces.map(move |piece| {
+            piece.map_err(|error| SourceError::Failed(format!("{name}: {}", describe_error(&error))))
+        });
+        Ok(BlobStream {
             offset,
             pieces: pieces.boxed(),
         })
@@ -305,35 +323,35 @@ fn accept_manifests() -> HeaderMap {
 }
 
 fn range(first: u64) -> HeaderValue {
-    // Digits and a hyphen are fit for a header.
+    // The conversion cannot fail: the value is plain ASCII.
     HeaderValue::try_from(format!("bytes={first}-")).unwrap_or_else(|_| HeaderValue::from_static("bytes=0-"))
 }
 
-/// The first byte that an answer with a part has: `bytes 100-199/200`.
+/// Returns the first byte position of a `Content-Range` header such as `bytes 100-199/200`.
 fn first_byte(headers: &HeaderMap) -> Option<u64> {
     let range = headers.get(CONTENT_RANGE)?.to_str().ok()?;
     range.strip_prefix("bytes ")?.split('-').next()?.parse().ok()
 }
 
-/// What a registry says, in the form that the specification has for errors, or at least its status.
+/// Returns the message of an error body in the specification's format, or else the HTTP status.
 fn reason(status: StatusCode, content: &[u8]) -> String {
     #[derive(Deserialize)]
-    struct Answer {
-        errors: Vec<Problem>,
+    struct ErrorBody {
+        errors: Vec<ErrorEntry>,
     }
     #[derive(Deserialize)]
-    struct Problem {
+    struct ErrorEntry {
         code: Option<String>,
         message: Option<String>,
     }
-    let problem = serde_json::from_slice::<Answer>(content)
+    let problem = serde_json::from_slice::<ErrorBody>(content)
         .ok()
         .and_then(|answer| answer.errors.into_iter().next());
     let text = match problem {
-        Some(Problem {
+        Some(ErrorEntry {
             message: Some(message), ..
         }) if !message.is_empty() => message,
-        Some(Problem { code: Some(code), .. }) => code,
+        Some(ErrorEntry { code: Some(code), .. }) => code,
         _ => return status.to_string(),
     };
     let text: String = text
@@ -347,8 +365,8 @@ fn reason(status: StatusCode, content: &[u8]) -> String {
     }
 }
 
-/// The innermost cause says most.
-fn explain(error: &reqwest::Error) -> String {
+/// Describes a request error by its root cause, which is the most specific.
+fn describe_error(error: &reqwest::Error) -> String {
     let mut cause = error.source();
     while let Some(inner) = cause.and_then(|cause| cause.source()) {
         cause = Some(inner);
@@ -356,10 +374,10 @@ fn explain(error: &reqwest::Error) -> String {
     let text = cause.map_or_else(|| error.to_string(), |cause| cause.to_string());
     match () {
         _ if text.contains("certificate") => {
-            format!("{text} (if it has its own authority, name that in the settings of this registry)")
+            format!("{text} (for a private CA, set caFile in this registry's settings in the --registries file)")
         }
-        _ if error.is_timeout() => "it does not answer".to_owned(),
-        _ if error.is_connect() => format!("cannot connect: {text}"),
+        _ if error.is_timeout() => "request timed out".to_owned(),
+        _ if error.is_connect() => format!("failed to connect: {text}"),
         _ => text,
     }
 }
@@ -369,7 +387,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reasons() {
+    fn error_message_is_taken_from_the_response_body() {
         let said = |status, content: &str| reason(status, content.as_bytes());
         let unknown = r#"{"errors":[{"code":"MANIFEST_UNKNOWN","message":"manifest unknown","detail":{"Tag":"x"}}]}"#;
         assert_eq!(said(StatusCode::NOT_FOUND, unknown), "manifest unknown");
@@ -387,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn parts() {
+    fn range_headers_are_parsed_and_formatted() {
         let first = |text| first_byte(&HeaderMap::from_iter([(CONTENT_RANGE, HeaderValue::from_static(text))]));
         assert_eq!(first("bytes 100-199/200"), Some(100));
         assert_eq!(first("bytes */200"), None);

@@ -1,20 +1,20 @@
-//! When a request to a registry is repeated. Pure.
+//! Retry policy for registry requests. Pure.
 
 use std::time::Duration;
 
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, StatusCode};
 
-/// Retries of a request that was throttled or timed out.
+/// Maximum number of retries of a request that was throttled or timed out.
 const RETRIES_MAX: u32 = 3;
-/// Delay before the first retry, unless the registry names one. It doubles with each.
+/// Delay before the first retry, unless the registry sends `Retry-After`. It doubles with each retry.
 const FIRST_DELAY: Duration = Duration::from_millis(250);
 /// A longer `Retry-After` fails the pull, so that the pod shows the reason while it backs off.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
-/// Returns how long to wait before the next attempt, or `None` if the response stands.
+/// Returns the delay before the next attempt, or `None` if the response is final.
 ///
-/// As in containerd, a server error is retried once, and only if no other endpoint is left to ask (`is_last`).
+/// As in containerd, a server error is retried once, and only if no other endpoint is left to try (`is_last`).
 pub(super) fn delay(status: StatusCode, headers: &HeaderMap, retries: u32, is_last: bool) -> Option<Duration> {
     let allowed = match status.as_u16() {
         408 | 429 => RETRIES_MAX,

@@ -1,4 +1,4 @@
-//! TLS and HTTP proxies of the connections to a registry.
+//! TLS and HTTP proxy configuration of registry connections.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ pub(super) fn builder(endpoint: &Endpoint) -> Result<ClientBuilder, String> {
             "HTTPS_PROXY" => Proxy::https(url),
             _ => Proxy::all(url),
         };
-        // The value may hold a password.
+        // Omit the value from the error, because it may contain a password.
         let proxy = proxy.map_err(|_| format!("{name} is not the URL of an HTTP proxy"))?;
         builder = builder.proxy(proxy.no_proxy(bypass.clone()));
     }
@@ -39,7 +39,7 @@ fn variable(name: &str) -> Option<String> {
         .find(|value| !value.is_empty())
 }
 
-/// Translates Go's `NO_PROXY` into reqwest's, which knows neither ports nor `*.`. Go never proxies loopback.
+/// Translates Go's `NO_PROXY` syntax into reqwest's, which supports neither ports nor `*.`. Go never proxies loopback.
 fn bypass_list(no_proxy: &str) -> String {
     fn host(entry: &str) -> &str {
         let entry = entry.trim();
@@ -82,7 +82,7 @@ fn tls(endpoint: &Endpoint) -> Result<ClientConfig, String> {
     };
     let builder = match verifier {
         Some(verifier) => builder.dangerous().with_custom_certificate_verifier(verifier),
-        // A host without any CA can still speak plain HTTP.
+        // A host without any CA certificate can still use plain HTTP.
         None => builder.with_root_certificates(RootCertStore::empty()),
     };
     let Some((cert_file, key_file)) = &endpoint.identity else {
@@ -95,10 +95,10 @@ fn tls(endpoint: &Endpoint) -> Result<ClientConfig, String> {
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
-    let pem = std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+    let pem = std::fs::read(path).map_err(|error| format!("failed to read {}: {error}", path.display()))?;
     let found: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
     match found.is_empty() {
-        true => Err(format!("{} has no certificates in PEM", path.display())),
+        true => Err(format!("{} contains no PEM certificates", path.display())),
         false => Ok(found),
     }
 }

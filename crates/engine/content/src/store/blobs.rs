@@ -1,4 +1,4 @@
-//! Content by its digest, as files.
+//! Content-addressed blob store: one file per digest.
 
 use std::fs;
 use std::io::Write as _;
@@ -10,18 +10,18 @@ use super::files;
 use crate::digest::Digest;
 use crate::error::ContentError;
 
-/// Folders of blobs. What lies in `blobs` has been verified and is on the disk.
+/// The blob store. Every file in `blobs/` is verified and synced to disk.
 #[derive(Debug)]
 pub(crate) struct Blobs {
     whole: PathBuf,
     partial: PathBuf,
-    /// Emptied at the start.
+    /// Directory for temporary files, emptied on open.
     work: PathBuf,
     written: AtomicU64,
 }
 
 impl Blobs {
-    /// Makes the folders below `dir`.
+    /// Creates the blob directories under `dir`.
     pub(crate) fn open(dir: &Path) -> Result<Blobs, ContentError> {
         let blobs = Blobs {
             whole: dir.join("blobs"),
@@ -34,33 +34,34 @@ impl Blobs {
             blobs.whole.join("sha512"),
             blobs.partial.clone(),
         ] {
-            fs::create_dir_all(&folder).map_err(|error| ContentError::io("cannot make", &folder, error))?;
+            fs::create_dir_all(&folder).map_err(|error| ContentError::io("failed to create", &folder, error))?;
         }
         Ok(blobs)
     }
 
-    /// Where a blob is, or would be.
+    /// Returns the path of a blob, whether or not it exists.
     pub(crate) fn path(&self, digest: &Digest) -> PathBuf {
         self.whole.join(digest.algorithm()).join(digest.hex())
     }
 
-    /// Where a blob grows until it is whole.
+    /// Returns the path of a blob's partial download.
     pub(crate) fn partial(&self, digest: &Digest) -> PathBuf {
         self.partial.join(format!("{}-{}", digest.algorithm(), digest.hex()))
     }
 
-    /// Whether a blob is here.
+    /// Returns true if the blob is stored.
     pub(crate) fn has(&self, digest: &Digest) -> bool {
         self.path(digest).is_file()
     }
 
-    /// Reads a small blob, and verifies it again: disks err, too.
+    /// Reads a small blob and verifies it again, to detect disk corruption.
     pub(crate) fn read(&self, digest: &Digest, bytes_max: u64) -> Result<Vec<u8>, ContentError> {
         let path = self.path(digest);
-        let content = files::read(&path, bytes_max).map_err(|error| ContentError::io("cannot read", &path, error))?;
-        match digest.names(&content) {
+        let content =
+            files::read(&path, bytes_max).map_err(|error| ContentError::io("failed to read", &path, error))?;
+        match digest.matches(&content) {
             true => Ok(content),
-            false => Err(ContentError::WrongDigest {
+            false => Err(ContentError::DigestMismatch {
                 name: path.display().to_string(),
                 expected: digest.clone(),
                 found: Digest::of(&content),
@@ -68,7 +69,7 @@ impl Blobs {
         }
     }
 
-    /// Stores a small blob, of which the caller knows that `digest` names it.
+    /// Stores a small blob. The caller must have verified `content` against `digest`.
     pub(crate) fn write(&self, digest: &Digest, content: &[u8]) -> Result<(), ContentError> {
         if self.has(digest) {
             return Ok(());
@@ -82,42 +83,42 @@ impl Blobs {
         };
         write().map_err(|error| {
             let _ = files::remove(&new);
-            ContentError::io("cannot write", &new, error)
+            ContentError::io("failed to write", &new, error)
         })
     }
 
-    /// Takes over a file whose content has been verified.
+    /// Moves a verified file into the store.
     pub(crate) fn adopt(&self, file: &Path, digest: &Digest) -> Result<(), ContentError> {
-        let io = |error| ContentError::io("cannot store", file, error);
+        let io = |error| ContentError::io("failed to store", file, error);
         fs::File::open(file).and_then(|file| file.sync_all()).map_err(io)?;
         files::rename(file, &self.path(digest)).map_err(io)
     }
 
-    /// Shares a file whose content has been verified with whoever owns it.
+    /// Hard links a verified file into the store, and removes any partial download of the blob.
     pub(crate) fn link(&self, file: &Path, digest: &Digest) -> Result<(), ContentError> {
         let new = self.new_file();
-        fs::hard_link(file, &new).map_err(|error| ContentError::io("cannot link", file, error))?;
+        fs::hard_link(file, &new).map_err(|error| ContentError::io("failed to link", file, error))?;
         self.adopt(&new, digest)?;
         let partial = self.partial(digest);
-        files::remove(&partial).map_err(|error| ContentError::io("cannot remove", &partial, error))
+        files::remove(&partial).map_err(|error| ContentError::io("failed to remove", &partial, error))
     }
 
-    /// Not beside its final name: whatever is in that folder is taken to be whole.
+    /// Returns a temporary path outside `blobs/`, where every file is assumed to be complete.
     fn new_file(&self) -> PathBuf {
         self.work
             .join(format!("blob-{}", self.written.fetch_add(1, Ordering::Relaxed)))
     }
 
-    /// Removes a blob and what there is of it.
+    /// Removes a blob and its partial download.
     pub(crate) fn remove(&self, digest: &Digest) {
         for path in [self.path(digest), self.partial(digest)] {
             if let Err(error) = files::remove(&path) {
-                tracing::warn!(path = %path.display(), %error, "cannot remove a blob");
+                tracing::warn!(path = %path.display(), %error, "failed to remove blob");
             }
         }
     }
 
-    /// Digests of blobs, whole or not, that nobody has written to for `age`.
+    /// Returns the digests of complete and partial blobs that were last modified at least `age` ago.
     pub(crate) fn older_than(&self, age: Duration) -> Vec<Digest> {
         let now = SystemTime::now();
         let is_old = |entry: &fs::DirEntry| {

@@ -1,11 +1,11 @@
-//! Files that are whole or not there, whenever the power goes.
+//! Atomic, crash-safe file operations.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read, Write};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-/// Replaces a file. Afterwards it has the new content, or still the old.
+/// Replaces a file atomically. After a crash it has either the old or the new content.
 pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
@@ -16,7 +16,7 @@ pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     rename(&new, path)
 }
 
-/// Opens a file for writing from its start, for the owner only.
+/// Creates or truncates a file, with mode 0600.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
     OpenOptions::new()
         .write(true)
@@ -26,7 +26,7 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         .open(path)
 }
 
-/// Renames a file that is on the disk, and has the new name on the disk too.
+/// Renames a synced file, and syncs the target directory.
 pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     fs::rename(from, to)?;
     match to.parent() {
@@ -35,20 +35,20 @@ pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// Reads a whole file that has at most `bytes_max` bytes.
+/// Reads a whole file, or fails if it is larger than `bytes_max`.
 pub(crate) fn read(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     File::open(path)?.take(bytes_max + 1).read_to_end(&mut content)?;
     match content.len() as u64 > bytes_max {
         true => Err(io::Error::new(
             io::ErrorKind::FileTooLarge,
-            format!("it has more than {bytes_max} bytes"),
+            format!("the file is larger than {bytes_max} bytes"),
         )),
         false => Ok(content),
     }
 }
 
-/// Removes a file, or a folder with all that is in it. What isn't there is no error.
+/// Removes a file or a directory tree. Succeeds if the path does not exist.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir_all(path),

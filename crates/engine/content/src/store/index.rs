@@ -1,4 +1,5 @@
-//! The records on disk: `images.json`, and a copy with a checksum. Imported images cannot be pulled again.
+//! Persistence of the image records: `images.json` and a checksummed copy. The copy exists because imported images
+//! cannot be pulled again.
 
 use std::io;
 use std::path::Path;
@@ -11,13 +12,13 @@ use crate::error::ContentError;
 const FILE: &str = "images.json";
 const COPY: &str = "images.json.copy";
 
-/// Most bytes of the records: room for some ten thousand images.
+/// Maximum size of the records file, enough for tens of thousands of images.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Returns the records, and whether both files hold exactly these.
+/// Returns the records, and true if both files hold exactly these records.
 ///
-/// The files differ after damage, after a crash between the two writes, and after a run of engenho 0.1.0, which writes no
-/// copy. Then every image of either file is kept for which `is_whole` holds.
+/// The files differ after corruption, after a crash between the two writes, and after a run of engenho 0.1.0, which
+/// writes no copy. In that case, every image of either file for which `is_whole` holds is kept.
 pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Records, bool), ContentError> {
     let path = dir.join(FILE);
     let (content, copy) = (read(&path)?, read(&dir.join(COPY))?);
@@ -28,9 +29,14 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
     let is_stored = content.as_deref() == copy;
     let plain = match content.map(|content| serde_json::from_slice::<Records>(&content)) {
         Some(Err(error)) => {
-            tracing::error!(path = %path.display(), %error, has_copy = copy.is_some(), "the records of images are damaged");
+            tracing::error!(
+                path = %path.display(),
+                %error,
+                has_copy = copy.is_some(),
+                "image records file is corrupt; renaming it to images.json.damaged"
+            );
             files::rename(&path, &dir.join("images.json.damaged"))
-                .map_err(|error| ContentError::io("cannot rename", &path, error))?;
+                .map_err(|error| ContentError::io("failed to rename", &path, error))?;
             Records::default()
         }
         parsed => parsed.and_then(Result::ok).unwrap_or_default(),
@@ -42,7 +48,7 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
     for image in plain.images.values().filter(|image| is_whole(image)) {
         records.add(Image::clone(image));
     }
-    // Folder numbers may have been used again. Layers on which the files disagree are unpacked anew.
+    // Directory numbers may have been reused. Layers on which the files disagree are unpacked again.
     records.layers.retain(|id, layer| plain.layers.get(id) == Some(layer));
     Ok((records, false))
 }
@@ -58,7 +64,7 @@ pub(super) fn save(dir: &Path, records: &Records) -> Result<(), ContentError> {
             &[Digest::of(&content).hex().as_bytes(), b"\n", &content].concat(),
         )
     };
-    write().map_err(|error| ContentError::io("cannot write", &path, error))
+    write().map_err(|error| ContentError::io("failed to write", &path, error))
 }
 
 fn read(path: &Path) -> Result<Option<Vec<u8>>, ContentError> {
@@ -66,6 +72,6 @@ fn read(path: &Path) -> Result<Option<Vec<u8>>, ContentError> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         content => content
             .map(Some)
-            .map_err(|error| ContentError::io("cannot read", path, error)),
+            .map_err(|error| ContentError::io("failed to read", path, error)),
     }
 }

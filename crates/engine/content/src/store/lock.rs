@@ -1,4 +1,4 @@
-//! The lock that keeps a second process out of an image store.
+//! File lock that keeps a second process out of an image store.
 
 use std::fs::File;
 use std::path::Path;
@@ -9,9 +9,9 @@ use rustix::fs::{FlockOperation, flock};
 use super::files;
 use crate::ContentError;
 
-/// How long to wait for the last holder. Threads of a store that was just closed may still be finishing.
-const PATIENCE: Duration = Duration::from_secs(2);
-const PAUSE: Duration = Duration::from_millis(20);
+/// Maximum wait for the previous holder. Threads of a store that was just closed may still be finishing.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug)]
 pub(super) struct Lock(File);
@@ -19,21 +19,23 @@ pub(super) struct Lock(File);
 impl Lock {
     pub fn take(dir: &Path) -> Result<Self, ContentError> {
         let path = dir.join("lock");
-        let file = files::create(&path).map_err(|error| ContentError::io("cannot open", &path, error))?;
+        let file = files::create(&path).map_err(|error| ContentError::io("failed to open", &path, error))?;
         let started = Instant::now();
         loop {
             match flock(&file, FlockOperation::NonBlockingLockExclusive) {
                 Ok(()) => return Ok(Self(file)),
-                Err(rustix::io::Errno::WOULDBLOCK) if started.elapsed() < PATIENCE => std::thread::sleep(PAUSE),
+                Err(rustix::io::Errno::WOULDBLOCK) if started.elapsed() < LOCK_TIMEOUT => {
+                    std::thread::sleep(RETRY_INTERVAL)
+                }
                 Err(rustix::io::Errno::WOULDBLOCK) => return Err(ContentError::Locked(dir.to_owned())),
-                Err(error) => return Err(ContentError::io("cannot lock", &path, error)),
+                Err(error) => return Err(ContentError::io("failed to lock", &path, error)),
             }
         }
     }
 }
 
 impl Drop for Lock {
-    /// Closing is not enough: a child process shares the descriptor between its fork and its exec.
+    /// Unlocks explicitly. Closing is not enough, because a child process shares the descriptor between fork and exec.
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
@@ -44,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_inherited_descriptor_does_not_keep_the_lock() {
+    fn inherited_descriptor_does_not_keep_the_lock() {
         let dir = tempfile::tempdir().unwrap();
         let lock = Lock::take(dir.path()).unwrap();
         let _inherited = lock.0.try_clone().unwrap();

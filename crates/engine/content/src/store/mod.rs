@@ -1,17 +1,17 @@
-//! The store on the disk: blobs, unpacked layers, and the records that tie them together.
+//! On-disk image store: blobs, unpacked layers, and the image records that refer to them.
 //!
 //! ```text
-//! images.json        all records; replaced as a whole
+//! images.json        all records; replaced atomically
 //! images.json.copy   the same, with a checksum
-//! blobs/sha256/HEX   content as it was transferred, verified
-//! partial/           blobs that are not whole yet; a later pull goes on with them
-//! layers/N/          unpacked layers, each one a lower directory for overlayfs
-//! holders/ID         which layers a container uses
-//! work/              what is being unpacked or imported; emptied at the start
+//! blobs/sha256/HEX   verified blobs, as they were transferred
+//! partial/           incomplete blobs, which a later pull resumes
+//! layers/N/          unpacked layers, each an overlayfs lower directory
+//! holders/ID         the layers that a container uses
+//! work/              unpacks and imports in progress; emptied on open
 //! ```
 //!
-//! Nothing is removed that a record, a holder or a [`Claim`] needs. Whoever looks whether something is there claims it
-//! first, so that it stays.
+//! Content is never removed while a record, a holder or a [`Claim`] needs it. Take a claim before checking that content
+//! exists, so that it cannot be removed afterwards.
 
 pub(crate) mod blobs;
 pub(crate) mod files;
@@ -32,45 +32,45 @@ use parking_lot::{Mutex, RwLock};
 
 use self::blobs::Blobs;
 use self::lock::Lock;
-use self::records::{Records, Unpacked};
+use self::records::{Records, UnpackedLayer};
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::peers::Traffic;
 
-/// Most bytes of a holder's file.
+/// Maximum size of a file in `holders/`.
 const HOLDER_BYTES_MAX: u64 = 64 << 10;
-/// How long blobs are kept that belong to no image: a pull that was interrupted goes on with them.
+/// Retention of blobs that belong to no image, so that an interrupted pull can resume from them.
 const ORPHAN_AGE: Duration = Duration::from_secs(24 * 3600);
 
-/// The store of one machine.
+/// The blobs, layers and records under one directory.
 #[derive(Debug)]
 pub(crate) struct Store {
     dir: PathBuf,
     pub(crate) blobs: Blobs,
     pub(crate) traffic: Traffic,
-    /// When a part of each blob last went to another machine.
+    /// The last time that part of each blob was sent to another member.
     pub(crate) sent: Mutex<HashMap<Digest, Instant>>,
     records: RwLock<Arc<Records>>,
-    /// Held by whoever changes the records. Taken after `claims`, if both are.
+    /// Serialises changes to the records. Lock order: `claims` first, then `writing`.
     writing: Mutex<()>,
-    /// Whether there is something in the records that has not reached the disk.
-    ahead: AtomicBool,
+    /// True if the records have changes that are not on disk yet.
+    dirty: AtomicBool,
     claims: Mutex<Claims>,
     folder_next: AtomicU64,
     boot: String,
     _lock: Lock,
 }
 
-/// What has to stay although no image needs it.
+/// Content that must be kept even if no image refers to it.
 #[derive(Debug, Default)]
 struct Claims {
-    /// Blobs and layers that somebody works with, and how many do.
+    /// Reference counts of the blobs and layers that running operations use.
     pending: HashMap<Digest, usize>,
-    /// Folders of layers by who uses them.
+    /// Layer directories by the ID of the container that uses them.
     holders: BTreeMap<String, Vec<u64>>,
 }
 
-/// Keeps some blobs and layers from being removed.
+/// Protects blobs and layers from removal until dropped, like a containerd lease.
 #[must_use]
 pub(crate) struct Claim {
     store: Arc<Store>,
@@ -92,7 +92,7 @@ impl Drop for Claim {
 }
 
 impl Store {
-    /// Opens the store and clears away what an interrupted run left.
+    /// Opens the store and cleans up after an interrupted run.
     pub(crate) fn open(dir: &Path) -> Result<Store, ContentError> {
         for folder in ["", "layers", "holders", "work", "empty"] {
             let folder = dir.join(folder);
@@ -100,7 +100,7 @@ impl Store {
                 .recursive(true)
                 .mode(if folder.ends_with("empty") { 0o755 } else { 0o700 })
                 .create(&folder)
-                .map_err(|error| ContentError::io("cannot make", &folder, error))?;
+                .map_err(|error| ContentError::io("failed to create", &folder, error))?;
         }
         let lock = Lock::take(dir)?;
         let store = Store {
@@ -110,10 +110,10 @@ impl Store {
             sent: Mutex::default(),
             records: RwLock::default(),
             writing: Mutex::default(),
-            ahead: AtomicBool::new(false),
+            dirty: AtomicBool::new(false),
             claims: Mutex::default(),
             folder_next: AtomicU64::new(1),
-            // Without it all that was just unpacked is taken to be from another boot, and unpacked again.
+            // Without a boot ID, unsynced layers are treated as from another boot and unpacked again.
             boot: match fs::read_to_string("/proc/sys/kernel/random/boot_id") {
                 Ok(id) => id.trim().to_owned(),
                 Err(_) => now_secs().to_string(),
@@ -126,7 +126,7 @@ impl Store {
 
     fn recover(&self) -> Result<(), ContentError> {
         for entry in entries(&self.dir.join("work"))? {
-            files::remove(&entry).map_err(|error| ContentError::io("cannot remove", &entry, error))?;
+            files::remove(&entry).map_err(|error| ContentError::io("failed to remove", &entry, error))?;
         }
         let is_whole = |image: &records::Image| image.blobs().all(|(digest, _)| self.blobs.has(digest));
         let (mut records, is_stored) = index::load(&self.dir, is_whole)?;
@@ -134,11 +134,11 @@ impl Store {
         records.images.retain(|id, image| {
             let whole = is_whole(image);
             if !whole {
-                tracing::warn!(%id, names = ?image.names, "an image has lost content and is forgotten");
+                tracing::warn!(%id, names = ?image.names, "image has missing blobs; removing it from the store");
             }
             whole
         });
-        let is_current = |layer: &Unpacked| layer.boot.as_ref().is_none_or(|boot| *boot == self.boot);
+        let is_current = |layer: &UnpackedLayer| layer.boot.as_ref().is_none_or(|boot| *boot == self.boot);
         records
             .layers
             .retain(|_, layer| is_current(layer) && self.layer(layer.folder).is_dir());
@@ -154,16 +154,16 @@ impl Store {
                 .and_then(|name| name.to_str())
                 .and_then(|name| name.parse().ok());
             if number.is_none_or(|number| !known.contains(&number)) {
-                files::remove(&entry).map_err(|error| ContentError::io("cannot remove", &entry, error))?;
+                files::remove(&entry).map_err(|error| ContentError::io("failed to remove", &entry, error))?;
             }
         }
         self.claims.lock().holders = holders;
         if (records != before || !is_stored)
             && let Err(error) = index::save(&self.dir, &records)
         {
-            // A member has to start on a full disk, to evict the pod that filled it.
-            tracing::warn!(%error, "failed to save the records of images");
-            self.ahead.store(true, Ordering::Relaxed);
+            // A member must start on a full disk, so that it can evict the pod that filled it.
+            tracing::warn!(%error, "failed to save image records");
+            self.dirty.store(true, Ordering::Relaxed);
         }
         *self.records.write() = Arc::new(records);
         self.remove_orphans()
@@ -178,43 +178,43 @@ impl Store {
                 (Some(folders), Some(name)) => {
                     holders.insert(name.to_owned(), folders);
                 }
-                // Written right before the power went, and with it the container.
-                _ => files::remove(&entry).map_err(|error| ContentError::io("cannot remove", &entry, error))?,
+                // The file was torn by a power failure, which also ended the container.
+                _ => files::remove(&entry).map_err(|error| ContentError::io("failed to remove", &entry, error))?,
             }
         }
         Ok(holders)
     }
 
-    /// The records as they are now.
+    /// Returns a snapshot of the records.
     pub(crate) fn records(&self) -> Arc<Records> {
         self.records.read().clone()
     }
 
-    /// Changes the records, on the disk first. Blocks for as long as that takes.
+    /// Changes the records, and writes them to disk before the change becomes visible. Blocks.
     pub(crate) fn change<T>(&self, change: impl FnOnce(&mut Records) -> T) -> Result<T, ContentError> {
         let _writing = self.writing.lock();
         let before = self.records();
         let mut records = (*before).clone();
         let result = change(&mut records);
-        if records != *before || self.ahead.load(Ordering::Relaxed) {
+        if records != *before || self.dirty.load(Ordering::Relaxed) {
             index::save(&self.dir, &records)?;
-            self.ahead.store(false, Ordering::Relaxed);
+            self.dirty.store(false, Ordering::Relaxed);
             *self.records.write() = Arc::new(records);
         }
         Ok(result)
     }
 
-    /// Changes the records in memory only: for what may be forgotten if this process ends early. It reaches the disk with
-    /// the next change, or when the store [settles](Store::settle).
-    pub(crate) fn note(&self, change: impl FnOnce(&mut Records)) {
+    /// Changes the records in memory only, for data that may be lost in a crash. The next change or [sync](Store::sync)
+    /// writes it to disk.
+    pub(crate) fn change_in_memory(&self, change: impl FnOnce(&mut Records)) {
         let _writing = self.writing.lock();
         let mut records = (*self.records()).clone();
         change(&mut records);
         *self.records.write() = Arc::new(records);
-        self.ahead.store(true, Ordering::Relaxed);
+        self.dirty.store(true, Ordering::Relaxed);
     }
 
-    /// Keeps blobs and layers that somebody is about to look for.
+    /// Protects blobs and layers from removal. They need not exist yet.
     pub(crate) fn claim(self: &Arc<Store>, digests: impl IntoIterator<Item = Digest>) -> Claim {
         let digests: Vec<Digest> = digests.into_iter().collect();
         let mut claims = self.claims.lock();
@@ -227,45 +227,45 @@ impl Store {
         }
     }
 
-    /// Folder of an unpacked layer.
+    /// Returns the directory of an unpacked layer.
     pub(crate) fn layer(&self, folder: u64) -> PathBuf {
         self.dir.join("layers").join(folder.to_string())
     }
 
-    /// A folder that stays empty: the lower directory of an image without layers.
+    /// Returns an empty directory, the lower directory of an image without layers.
     pub(crate) fn empty(&self) -> PathBuf {
         self.dir.join("empty")
     }
 
-    /// The folder of the store.
+    /// Returns the root directory of the store.
     pub(crate) fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// A new folder for work that may fail.
-    pub(crate) fn work(&self) -> Result<Work, ContentError> {
+    /// Creates a temporary work directory.
+    pub(crate) fn work(&self) -> Result<WorkDir, ContentError> {
         let path = self
             .dir
             .join("work")
             .join(self.folder_next.fetch_add(1, Ordering::Relaxed).to_string());
         match DirBuilder::new().mode(0o755).create(&path) {
-            Ok(()) => Ok(Work { path }),
-            Err(error) => Err(ContentError::io("cannot make", &path, error)),
+            Ok(()) => Ok(WorkDir { path }),
+            Err(error) => Err(ContentError::io("failed to create", &path, error)),
         }
     }
 
-    /// Makes a finished folder of work an unpacked layer, and gives its number.
+    /// Commits a work directory as an unpacked layer, and returns the layer's directory number.
     pub(crate) fn keep_layer(
         &self,
-        work: Work,
+        work: WorkDir,
         chain_id: Digest,
         bytes: u64,
         inodes: u64,
     ) -> Result<u64, ContentError> {
         let folder = self.folder_next.fetch_add(1, Ordering::Relaxed);
         let path = self.layer(folder);
-        fs::rename(&work.path, &path).map_err(|error| ContentError::io("cannot rename", &work.path, error))?;
-        let layer = Unpacked {
+        fs::rename(&work.path, &path).map_err(|error| ContentError::io("failed to rename", &work.path, error))?;
+        let layer = UnpackedLayer {
             folder,
             bytes,
             inodes,
@@ -275,23 +275,23 @@ impl Store {
         Ok(folder)
     }
 
-    /// Notes that a container uses some folders of layers.
+    /// Records that a container uses these layer directories.
     pub(crate) fn hold(&self, holder: &str, folders: Vec<u64>) -> Result<(), ContentError> {
         let path = self.holder(holder)?;
         let mut claims = self.claims.lock();
-        // Without waiting for the disk: if the power goes, so does the container.
+        // No fsync is needed: a power failure also ends the container.
         let write = || fs::write(&path, serde_json::to_vec(&folders)?);
-        write().map_err(|error| ContentError::io("cannot write", &path, error))?;
+        write().map_err(|error| ContentError::io("failed to write", &path, error))?;
         claims.holders.insert(holder.to_owned(), folders);
         Ok(())
     }
 
-    /// Forgets a container, and removes layers that only it still used.
+    /// Releases a container's layers, and removes those that nothing else needs.
     pub(crate) fn release(&self, holder: &str) -> Result<(), ContentError> {
         let path = self.holder(holder)?;
         let folders = {
             let mut claims = self.claims.lock();
-            files::remove(&path).map_err(|error| ContentError::io("cannot remove", &path, error))?;
+            files::remove(&path).map_err(|error| ContentError::io("failed to remove", &path, error))?;
             claims.holders.remove(holder).unwrap_or_default()
         };
         let records = self.records();
@@ -307,7 +307,7 @@ impl Store {
         }
     }
 
-    /// Who holds layers.
+    /// Returns the layer directories that each container holds.
     pub(crate) fn holders(&self) -> BTreeMap<String, Vec<u64>> {
         self.claims.lock().holders.clone()
     }
@@ -317,12 +317,12 @@ impl Store {
         match !holder.is_empty() && holder.len() <= 128 && !holder.starts_with('.') && holder.bytes().all(is_plain) {
             true => Ok(self.dir.join("holders").join(holder)),
             false => Err(ContentError::Invalid(format!(
-                "{holder:?} cannot hold layers: an id has 1 to 128 letters, digits, hyphens, underscores and dots"
+                "invalid container ID {holder:?}: expected 1 to 128 letters, digits, hyphens, underscores or dots"
             ))),
         }
     }
 
-    /// Removes blobs that no image needs and nobody works with.
+    /// Removes the candidate blobs that no image or claim needs.
     pub(crate) fn remove_blobs(&self, candidates: &[Digest]) {
         let claims = self.claims.lock();
         let records = self.records();
@@ -334,11 +334,11 @@ impl Store {
         }
     }
 
-    /// Removes unpacked layers that no image needs, nobody works with and no container uses.
+    /// Removes the candidate layers that no image, claim or container needs.
     pub(crate) fn remove_layers(&self, candidates: &[Digest]) -> Result<(), ContentError> {
         let mut gone = Vec::new();
         {
-            // Held until the records say so: whoever claims a layer afterwards sees that it isn't there.
+            // Hold the lock until the records are updated, so that a later claim sees that the layer is gone.
             let claims = self.claims.lock();
             let held: BTreeSet<u64> = claims.holders.values().flatten().copied().collect();
             let folders = self.change(|records| {
@@ -359,17 +359,17 @@ impl Store {
             })?;
             for folder in folders {
                 let (from, to) = (self.layer(folder), self.dir.join("work").join(format!("gone-{folder}")));
-                fs::rename(&from, &to).map_err(|error| ContentError::io("cannot rename", &from, error))?;
+                fs::rename(&from, &to).map_err(|error| ContentError::io("failed to rename", &from, error))?;
                 gone.push(to);
             }
         }
         for path in gone {
-            files::remove(&path).map_err(|error| ContentError::io("cannot remove", &path, error))?;
+            files::remove(&path).map_err(|error| ContentError::io("failed to remove", &path, error))?;
         }
         Ok(())
     }
 
-    /// Removes what interrupted pulls left: layers at once, blobs if no pull has taken them up for a day.
+    /// Removes the leftovers of interrupted pulls: layers at once, and blobs that no pull has resumed for a day.
     pub(crate) fn remove_orphans(&self) -> Result<(), ContentError> {
         self.remove_blobs(&self.blobs.older_than(ORPHAN_AGE));
         let records = self.records();
@@ -386,8 +386,8 @@ impl Store {
         }
     }
 
-    /// Has everything that was unpacked on the disk, so that it outlives a power cut.
-    pub(crate) fn settle(&self) -> Result<(), ContentError> {
+    /// Syncs newly unpacked layers and the records to disk, so that they survive a power failure.
+    pub(crate) fn sync(&self) -> Result<(), ContentError> {
         let fresh: Vec<(Digest, u64)> = {
             let records = self.records();
             let fresh = records.layers.iter().filter(|(_, layer)| layer.boot.is_some());
@@ -399,7 +399,7 @@ impl Store {
             return self.change(|_| ());
         }
         let sync = || rustix::fs::syncfs(File::open(&self.dir)?).map_err(io::Error::from);
-        sync().map_err(|error| ContentError::io("cannot write back", &self.dir, error))?;
+        sync().map_err(|error| ContentError::io("failed to sync", &self.dir, error))?;
         self.change(|records| {
             for (chain_id, folder) in fresh {
                 if let Some(layer) = records.layers.get_mut(&chain_id).filter(|layer| layer.folder == folder) {
@@ -410,26 +410,26 @@ impl Store {
     }
 }
 
-/// A folder that is removed unless it becomes something.
+/// A temporary directory that is removed on drop, unless it was committed as a layer.
 #[derive(Debug)]
-pub(crate) struct Work {
+pub(crate) struct WorkDir {
     pub(crate) path: PathBuf,
 }
 
-impl Drop for Work {
+impl Drop for WorkDir {
     fn drop(&mut self) {
         if let Err(error) = files::remove(&self.path) {
-            tracing::warn!(path = %self.path.display(), %error, "cannot clear away unfinished work");
+            tracing::warn!(path = %self.path.display(), %error, "failed to remove image work directory");
         }
     }
 }
 
 fn entries(folder: &Path) -> Result<Vec<PathBuf>, ContentError> {
     let read = || -> io::Result<Vec<PathBuf>> { fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect() };
-    read().map_err(|error| ContentError::io("cannot read", folder, error))
+    read().map_err(|error| ContentError::io("failed to read", folder, error))
 }
 
-/// Seconds since 1970.
+/// Returns the Unix time in seconds.
 pub(crate) fn now_secs() -> u64 {
     SystemTime::now()
         .duration_since(UNIX_EPOCH)
@@ -469,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_needed_stays() {
+    fn held_and_claimed_layers_are_kept() {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(dir.path()).unwrap());
         let base = add(&store, &["base"], &["base"]);
@@ -478,7 +478,7 @@ mod tests {
         let top = store.records().layers[&app.layers[1].chain_id].folder;
         store.hold("container", vec![top]).unwrap();
         forget(&store, &app);
-        assert_eq!(folders(&store), 2, "a container uses it");
+        assert_eq!(folders(&store), 2, "a layer held by a container is kept");
         assert!(store.blobs.has(&base.layers[0].blob) && !store.blobs.has(&app.layers[1].blob));
 
         drop(store);
@@ -486,7 +486,7 @@ mod tests {
         assert_eq!(store.holders().len(), 1);
         let claim = store.claim([app.layers[1].chain_id.clone()]);
         store.release("container").unwrap();
-        assert_eq!(folders(&store), 2, "somebody works with it");
+        assert_eq!(folders(&store), 2, "a claimed layer is kept");
         drop(claim);
         store.remove_layers(&[app.layers[1].chain_id.clone()]).unwrap();
         assert_eq!(folders(&store), 1);
@@ -495,29 +495,29 @@ mod tests {
     }
 
     #[test]
-    fn notes_reach_the_disk_later() {
+    fn in_memory_change_is_written_on_sync() {
         let dir = tempfile::tempdir().unwrap();
         let store = Arc::new(Store::open(dir.path()).unwrap());
         let image = add(&store, &["base"], &["base"]);
         let written = || fs::read_to_string(dir.path().join("images.json")).unwrap();
-        store.settle().unwrap();
+        store.sync().unwrap();
         let before = written();
-        store.note(|records| records.used(&image.id, 1234));
+        store.change_in_memory(|records| records.used(&image.id, 1234));
         assert_eq!(store.records().images[&image.id].used_secs, 1234);
         assert_eq!(written(), before);
-        store.settle().unwrap();
+        store.sync().unwrap();
         assert!(written().contains("1234"));
     }
 
     #[test]
-    fn interrupted_work_goes() {
+    fn open_cleans_up_after_an_interrupted_run() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path()).unwrap();
         assert!(matches!(Store::open(dir.path()), Err(ContentError::Locked(_))));
         let kept = add(&store, &["kept"], &["kept"]);
         let lost = add(&store, &["lost"], &["lost"]);
         let unsettled = add(&store, &["unsettled"], &["unsettled"]);
-        store.settle().unwrap();
+        store.sync().unwrap();
         let chain_id = &unsettled.layers[0].chain_id;
         store
             .change(|records| records.layers.get_mut(chain_id).unwrap().boot = Some("another".to_owned()))
@@ -536,7 +536,7 @@ mod tests {
         );
         assert!(
             !records.layers.contains_key(chain_id),
-            "it may not have reached the disk"
+            "an unsynced layer from another boot is dropped"
         );
         assert!(entries(&dir.path().join("work")).unwrap().is_empty());
         assert_eq!(folders(&store), 1);

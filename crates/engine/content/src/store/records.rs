@@ -1,4 +1,4 @@
-//! What is known of the images on this machine. Pure: files are [`Store`](super::Store)'s.
+//! Image records: the metadata of stored images and unpacked layers. Pure; [`Store`](super::Store) does the I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,42 +9,42 @@ use crate::digest::{Digest, is_lower_hex};
 use crate::manifest::Layer;
 use crate::reference::Reference;
 
-/// Fewest digits by which an image is found without its whole id: as many as tools print.
+/// Minimum length of an abbreviated image ID, which is the length that tools print.
 const SHORT_ID_DIGITS_MIN: usize = 12;
-/// How far the recorded time of the last use may lag behind. Each new record copies the list of all of them.
+/// Granularity of the recorded last use. Each update copies all records, so updates are rare.
 const USE_RECORDED_EVERY_SECS: u64 = 600;
 
-/// An image on this machine.
+/// An image in the store.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Image {
-    /// Digest of its configuration: the same for the same image, wherever it comes from.
+    /// The image ID: the digest of its config, which does not depend on where the image came from.
     pub id: Digest,
-    /// Digest of its manifest.
+    /// Digest of the image manifest.
     pub manifest: Digest,
-    /// Complete names with a tag, like `docker.io/library/busybox:latest`.
+    /// Repo tags, such as `docker.io/library/busybox:latest`.
     pub names: BTreeSet<String>,
-    /// Complete names with a digest, like `docker.io/library/busybox@sha256:HEX`.
+    /// Repo digests, such as `docker.io/library/busybox@sha256:HEX`.
     pub digests: BTreeSet<String>,
-    /// Bytes as they were transferred, mostly compressed.
+    /// Size in bytes as transferred, which is usually compressed.
     pub size: u64,
-    /// User of its processes, as the image says it: `nginx`, `1000:1000`, or "" for root.
+    /// The `User` of the image config: `nginx`, `1000:1000`, or empty for root.
     pub user: String,
-    /// Whether [`collect`](crate::Images::collect) has to keep it.
+    /// True if [`collect`](crate::Images::collect) must keep the image.
     #[serde(default)]
     pub pinned: bool,
-    /// Whether it came only with credentials of a pod: then no other machine gets it by its name. So are images that
-    /// were recorded before this was.
+    /// True if the image was only ever pulled with pod credentials. Other members cannot get such an image by name.
+    /// Records that predate this field count as private.
     #[serde(default = "unknown_origin")]
     pub private: bool,
-    /// When it came here, in seconds since 1970.
+    /// Unix time in seconds at which the image was added.
     pub added_secs: u64,
-    /// When it was last used, in seconds since 1970, give or take ten minutes.
+    /// Unix time in seconds of the last use, accurate to ten minutes.
     pub used_secs: u64,
-    /// Manifests and indexes that led here, with their sizes.
+    /// The manifests and indexes that resolved to this image, with their sizes.
     pub(crate) documents: BTreeMap<Digest, u64>,
-    /// Bytes of its configuration.
+    /// Size of the config in bytes.
     pub(crate) config_size: u64,
-    /// Bottom first.
+    /// The layers, bottom first.
     pub(crate) layers: Vec<Layer>,
 }
 
@@ -53,12 +53,12 @@ fn unknown_origin() -> bool {
 }
 
 impl Image {
-    /// The number of the user that its processes run as, if it is one.
+    /// Returns the image's UID, if its user is numeric.
     pub fn uid(&self) -> Option<i64> {
         self.user_part().parse().ok()
     }
 
-    /// The name of the user that its processes run as, if it isn't a number; "" if none is said.
+    /// Returns the image's user name, or an empty string if the user is numeric or unset.
     pub fn username(&self) -> &str {
         match self.uid() {
             Some(_) => "",
@@ -70,41 +70,41 @@ impl Image {
         self.user.split_once(':').map_or(self.user.as_str(), |(user, _)| user)
     }
 
-    /// All blobs that it is made of, with their sizes.
+    /// Returns all blobs of the image, with their sizes.
     pub fn blobs(&self) -> impl Iterator<Item = (&Digest, u64)> {
         let documents = self.documents.iter().map(|(digest, size)| (digest, *size));
         let layers = self.layers.iter().map(|layer| (&layer.blob, layer.size));
         documents.chain([(&self.id, self.config_size)]).chain(layers)
     }
 
-    /// What its layers are named by once they are unpacked, bottom first.
+    /// Returns the chain IDs of the layers, bottom first.
     pub(crate) fn chain(&self) -> impl DoubleEndedIterator<Item = &Digest> {
         self.layers.iter().map(|layer| &layer.chain_id)
     }
 }
 
-/// A layer that is unpacked.
+/// The record of an unpacked layer.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub(crate) struct Unpacked {
-    /// Number of its folder. Numbers are short: the options of a mount have to fit into a page.
+pub(crate) struct UnpackedLayer {
+    /// Number of the layer's directory. Numbers keep paths short, because mount options must fit into one page.
     pub(crate) folder: u64,
     pub(crate) bytes: u64,
     pub(crate) inodes: u64,
-    /// The machine's boot in which it was written, until it is certain to be on the disk.
+    /// ID of the boot in which the layer was unpacked, or `None` once the layer is synced to disk.
     pub(crate) boot: Option<String>,
 }
 
 /// All images and unpacked layers.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Records {
-    /// By id.
+    /// Images by ID.
     pub(crate) images: BTreeMap<Digest, Arc<Image>>,
-    /// By chain id.
-    pub(crate) layers: BTreeMap<Digest, Unpacked>,
+    /// Unpacked layers by chain ID.
+    pub(crate) layers: BTreeMap<Digest, UnpackedLayer>,
 }
 
 impl Records {
-    /// Adds an image, or what is new of one that is here. Its names stop being those of other images.
+    /// Adds an image, or merges it into the record with the same ID. Its tags are removed from other images.
     pub(crate) fn add(&mut self, image: Image) -> Arc<Image> {
         for other in self.images.values_mut() {
             if other.id != image.id && !other.names.is_disjoint(&image.names) {
@@ -125,7 +125,7 @@ impl Records {
         known.clone()
     }
 
-    /// Marks the images that have one of these names as pinned, and no others.
+    /// Pins the images that have one of these tags, and unpins all others.
     pub(crate) fn pin(&mut self, names: &BTreeSet<String>) {
         for image in self.images.values_mut() {
             let pinned = !image.names.is_disjoint(names);
@@ -135,8 +135,8 @@ impl Records {
         }
     }
 
-    /// Whether the use of an image now is worth a record.
-    pub(crate) fn is_use_news(&self, id: &Digest, now_secs: u64) -> bool {
+    /// Returns true if the recorded last use is old enough to be updated.
+    pub(crate) fn should_record_use(&self, id: &Digest, now_secs: u64) -> bool {
         self.images
             .get(id)
             .is_some_and(|image| image.used_secs.saturating_add(USE_RECORDED_EVERY_SECS) <= now_secs)
@@ -149,9 +149,9 @@ impl Records {
         }
     }
 
-    /// Finds an image by its id, the beginning of it, the digest of a manifest, or a name in any form.
+    /// Finds an image by ID, ID prefix, manifest digest, or short or fully qualified reference.
     pub(crate) fn find(&self, text: &str) -> Option<&Arc<Image>> {
-        // First: `sha256:HEX` could also be read as a name with a tag.
+        // Try a digest first, because `sha256:HEX` also parses as a name with a tag.
         if let Ok(digest) = text.parse::<Digest>() {
             let leads_there = |image: &&Arc<Image>| image.documents.contains_key(&digest);
             return self
@@ -175,12 +175,12 @@ impl Records {
         first.filter(|_| matching.next().is_none())
     }
 
-    /// Blobs that some image is made of, with their sizes.
+    /// Returns the blobs that any image refers to, with their sizes.
     pub(crate) fn needed_blobs(&self) -> BTreeMap<&Digest, u64> {
         self.images.values().flat_map(|image| image.blobs()).collect()
     }
 
-    /// Chain ids of layers that some image is made of.
+    /// Returns the chain IDs of the layers that any image refers to.
     pub(crate) fn needed_layers(&self) -> BTreeSet<&Digest> {
         self.images.values().flat_map(|image| image.chain()).collect()
     }

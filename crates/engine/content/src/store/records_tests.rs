@@ -1,9 +1,9 @@
-//! Tests of the records, and images for those of other modules.
+//! Tests of the image records, and an image fixture for the tests of other modules.
 
 use super::*;
 use crate::digest::chain_ids;
 
-/// An image with the given layers, each 100 bytes, and names.
+/// Returns an image with the given names and layers of 100 bytes each.
 pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
     let diff_ids: Vec<Digest> = layers.iter().map(|layer| Digest::of(layer.as_bytes())).collect();
     let id = Digest::of(format!("config of {}", layers.join("+")).as_bytes());
@@ -38,7 +38,7 @@ pub(crate) fn image(layers: &[&str], names: &[&str]) -> Image {
 }
 
 #[test]
-fn found_by_all_its_names() {
+fn image_is_found_by_reference_digest_and_id() {
     let mut records = Records::default();
     let image = records.add(image(&["base", "app"], &["app", "other"]));
     records.add(self::image(&["base"], &["base"]));
@@ -69,13 +69,13 @@ fn found_by_all_its_names() {
 }
 
 #[test]
-fn a_name_belongs_to_one_image() {
+fn tag_moves_to_the_newly_added_image() {
     let mut records = Records::default();
     let old = records.add(image(&["old"], &["app", "app:1"]));
     let new = records.add(image(&["new"], &["app", "app:2"]));
     assert_eq!(records.find("app").unwrap().id, new.id);
     assert_eq!(records.find("app:1").unwrap().id, old.id);
-    // The same image again, under one more name.
+    // Add the same image again under another tag.
     let again = records.add(Image {
         names: BTreeSet::from(["docker.io/library/app:3".to_owned()]),
         used_secs: 7,
@@ -86,7 +86,7 @@ fn a_name_belongs_to_one_image() {
 }
 
 #[test]
-fn users() {
+fn user_is_either_a_uid_or_a_name() {
     let with = |user: &str| Image {
         user: user.to_owned(),
         ..image(&["x"], &["x"])
@@ -98,11 +98,11 @@ fn users() {
 }
 
 #[test]
-fn uses_are_written_now_and_then() {
+fn last_use_is_recorded_at_most_every_ten_minutes() {
     let mut records = Records::default();
     let image = records.add(image(&["x"], &["x"]));
-    assert!(!records.is_use_news(&image.id, 599));
-    assert!(records.is_use_news(&image.id, 600));
+    assert!(!records.should_record_use(&image.id, 599));
+    assert!(records.should_record_use(&image.id, 600));
     records.used(&image.id, 600);
-    assert!(!records.is_use_news(&image.id, 601));
+    assert!(!records.should_record_use(&image.id, 601));
 }

@@ -1,4 +1,4 @@
-//! Builds small images from files.
+//! Builder of small OCI images for tests.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,25 +20,25 @@ const INDEX: &str = "application/vnd.oci.image.index.v1+json";
 const CONFIG: &str = "application/vnd.oci.image.config.v1+json";
 const LAYER: &str = "application/vnd.oci.image.layer.v1.tar+gzip";
 
-/// An image while it is being built. Methods for files add to the topmost layer.
+/// Builds a test image. Methods that add files write to the topmost layer.
 pub struct ImageBuilder {
     platform: Platform,
     config: BTreeMap<&'static str, Value>,
     env: Vec<String>,
-    /// Archives of the layers, bottom first; the last one is open.
+    /// Tar archives of the finished layers, bottom first.
     layers: Vec<Vec<u8>>,
     open: Builder<Vec<u8>>,
     packing: Compression,
 }
 
-/// An image that is built: blobs by digest, and the digest of its manifest.
+/// A built image: its blobs by digest, and the digest of its manifest.
 #[derive(Debug, Clone)]
 pub struct TestImage {
-    /// Digest of the manifest, or of the index.
+    /// Digest of the manifest or index.
     pub manifest: Digest,
-    /// Its media type.
+    /// Media type of the manifest or index.
     pub media_type: &'static str,
-    /// Manifest, configuration and layers.
+    /// Manifest, config and layers.
     pub blobs: BTreeMap<Digest, Vec<u8>>,
     platform: Platform,
 }
@@ -50,10 +50,10 @@ impl Default for ImageBuilder {
 }
 
 impl ImageBuilder {
-    /// Begins an image for this machine, with one empty layer.
+    /// Starts an image for the host platform, with one empty layer.
     pub fn new() -> ImageBuilder {
         ImageBuilder {
-            platform: Platform::here(),
+            platform: Platform::host(),
             config: BTreeMap::new(),
             env: vec!["PATH=/usr/sbin:/usr/bin:/sbin:/bin".to_owned()],
             layers: Vec::new(),
@@ -62,8 +62,7 @@ impl ImageBuilder {
         }
     }
 
-    /// Adds a busybox that needs no libraries, like that of Debian's `busybox-static`, and a link for each of its
-    /// commands.
+    /// Adds a static busybox, such as Debian's `busybox-static`, and a symlink for each of its applets.
     pub fn busybox(mut self, path: &Path) -> io::Result<ImageBuilder> {
         self = self.folder("tmp", 0o1777).folder("root", 0o700).folder("etc", 0o755);
         self = self.file("bin/busybox", 0o755, fs::read(path)?);
@@ -90,7 +89,7 @@ impl ImageBuilder {
         self.tar(|archive| archive.append_data(&mut header, path, content))
     }
 
-    /// Adds a folder.
+    /// Adds a directory.
     pub fn folder(self, path: &str, mode: u32) -> ImageBuilder {
         let mut header = header(EntryType::Directory, mode);
         self.tar(|archive| archive.append_data(&mut header, path, io::empty()))
@@ -102,41 +101,41 @@ impl ImageBuilder {
         self.tar(|archive| archive.append_link(&mut header, path, target))
     }
 
-    /// Adds anything that an archive can hold.
+    /// Adds arbitrary entries to the layer's tar archive.
     ///
     /// # Panics
     ///
-    /// If it cannot.
+    /// Panics if `add` fails.
     pub fn tar(mut self, add: impl FnOnce(&mut Builder<Vec<u8>>) -> io::Result<()>) -> ImageBuilder {
         add(&mut self.open).expect("the test builds a valid archive");
         self
     }
 
-    /// Begins another layer on top.
+    /// Starts a new layer on top.
     pub fn layer(mut self) -> ImageBuilder {
         self.close();
         self
     }
 
-    /// Adds a layer that is given as an archive, whatever that is.
+    /// Adds a layer from raw bytes, which need not be a valid tar archive.
     pub fn raw_layer(mut self, archive: Vec<u8>) -> ImageBuilder {
         self.close();
         self.layers.push(archive);
         self
     }
 
-    /// Sets a variable of the environment.
+    /// Sets an environment variable.
     pub fn env(mut self, name: &str, value: &str) -> ImageBuilder {
         self.env.push(format!("{name}={value}"));
         self
     }
 
-    /// Sets the command that containers run.
+    /// Sets `Entrypoint`.
     pub fn entrypoint(self, command: &[&str]) -> ImageBuilder {
         self.set("Entrypoint", json!(command))
     }
 
-    /// Sets the arguments of the command, or the command if there is no other.
+    /// Sets `Cmd`: the arguments of the entrypoint, or the command if there is no entrypoint.
     pub fn cmd(self, arguments: &[&str]) -> ImageBuilder {
         self.set("Cmd", json!(arguments))
     }
@@ -146,12 +145,12 @@ impl ImageBuilder {
         self.set("User", json!(user))
     }
 
-    /// Sets the folder that commands run in.
+    /// Sets the working directory.
     pub fn working_dir(self, path: &str) -> ImageBuilder {
         self.set("WorkingDir", json!(path))
     }
 
-    /// Sets what the image says it was made for.
+    /// Sets the architecture in the image config.
     pub fn architecture(mut self, architecture: &str) -> ImageBuilder {
         self.platform.architecture = architecture.to_owned();
         self
@@ -165,13 +164,13 @@ impl ImageBuilder {
     fn close(&mut self) {
         let archive = std::mem::replace(&mut self.open, Builder::new(Vec::new()));
         let archive = archive.into_inner().expect("writing to memory does not fail");
-        // An archive without members is 1024 zeros.
+        // An empty tar archive is 1024 zero bytes.
         if archive.len() > 1024 {
             self.layers.push(archive);
         }
     }
 
-    /// Packs the layers and writes configuration and manifest.
+    /// Compresses the layers, and generates the config and manifest.
     pub fn build(mut self) -> TestImage {
         self.close();
         let mut blobs = BTreeMap::new();
@@ -209,9 +208,9 @@ impl ImageBuilder {
 }
 
 impl TestImage {
-    /// An image of one layer with about so many bytes, which packing makes no fewer. The same for the same `seed`.
+    /// Returns an image with one incompressible layer of about `bytes` bytes. The content depends only on `seed`.
     pub fn noise(bytes: usize, seed: u8) -> TestImage {
-        // Longer than gzip looks back.
+        // The block is longer than gzip's window.
         let block: Vec<u8> = (0..4099_u32)
             .flat_map(|number| {
                 Sha256::new()
@@ -223,14 +222,15 @@ impl TestImage {
         let mut content = block.repeat(bytes.div_ceil(block.len()));
         content.truncate(bytes);
         let builder = ImageBuilder {
-            // Stored blocks, which is what gzip makes of noise. The fast level would make it longer, and slow to unpack.
+            // Use stored blocks, as gzip does for random data. The fast level would produce a larger blob that is slow
+            // to unpack.
             packing: Compression::none(),
             ..ImageBuilder::new()
         };
         builder.file("noise", 0o644, content).build()
     }
 
-    /// Its largest blob.
+    /// Returns the largest blob.
     pub fn largest(&self) -> (&Digest, &Vec<u8>) {
         self.blobs
             .iter()
@@ -238,7 +238,7 @@ impl TestImage {
             .expect("an image has a manifest")
     }
 
-    /// One image for several machines.
+    /// Returns a multi-platform index of `images`.
     pub fn index(images: &[TestImage]) -> TestImage {
         let entries: Vec<Value> = images.iter().map(|image| image.entry(None)).collect();
         let index = json!({ "schemaVersion": 2, "mediaType": INDEX, "manifests": entries })
@@ -251,7 +251,7 @@ impl TestImage {
             manifest,
             media_type: INDEX,
             blobs,
-            platform: Platform::here(),
+            platform: Platform::host(),
         }
     }
 
@@ -267,7 +267,7 @@ impl TestImage {
         entry
     }
 
-    /// Writes images with their names into a folder, as an OCI layout.
+    /// Writes images with their names to a directory, as an OCI layout.
     pub fn write_layout(folder: &Path, images: &[(&TestImage, Option<&str>)]) -> io::Result<()> {
         fs::create_dir_all(folder.join("blobs/sha256"))?;
         let entries: Vec<Value> = images.iter().map(|(image, name)| image.entry(*name)).collect();
@@ -285,7 +285,7 @@ impl TestImage {
         Ok(())
     }
 
-    /// Writes the image to an archive like that of an older `docker save`, layers not packed.
+    /// Writes the image in the legacy `docker save` format, with uncompressed layers.
     pub fn write_docker_archive(&self, file: &Path, names: &[&str]) -> io::Result<()> {
         let manifest: Value = serde_json::from_slice(&self.blobs[&self.manifest])?;
         let blob = |entry: &Value| -> io::Result<&Vec<u8>> {

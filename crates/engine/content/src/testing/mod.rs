@@ -1,4 +1,4 @@
-//! Images and a registry for tests, made in the process: no network, no tools, no Docker.
+//! In-process test images and test registry, which need no external network, tools or Docker.
 
 mod image;
 mod registry;

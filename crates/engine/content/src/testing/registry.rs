@@ -1,4 +1,4 @@
-//! A registry on loopback that can be made to misbehave.
+//! Test registry on loopback, with fault injection.
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
@@ -24,35 +24,35 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::TestImage;
 use crate::digest::Digest;
 
-/// Bytes that are sent at once.
+/// Size of each body chunk.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Who may pull.
+/// The authentication that the registry requires.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Access {
-    /// Anybody.
+    /// None: anonymous pulls are allowed.
     #[default]
     Free,
-    /// Who sends this name and password with every request.
+    /// HTTP Basic with this username and password.
     Basic(String, String),
-    /// Who got a token for this name and password, or for `identity-token`.
+    /// A bearer token, issued for this username and password or for the identity token `identity-token`.
     Token(String, String),
 }
 
-/// What goes wrong.
+/// Faults to inject.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Faults {
-    /// How many more answers with a blob break off after `cut_bytes`.
+    /// Number of further blob responses that are aborted after `cut_bytes`.
     pub cuts: u32,
     /// See `cuts`.
     pub cut_bytes: usize,
-    /// Blobs stop, without an end, after so many bytes.
+    /// Blob responses hang after this many bytes.
     pub stall_bytes: Option<usize>,
-    /// Requests for a part of a blob get all of it.
+    /// `Range` headers are ignored.
     pub no_ranges: bool,
-    /// The first byte of each blob is another.
+    /// The first byte of each blob is corrupted.
     pub lies: bool,
-    /// Every answer is an error of the server.
+    /// Manifest and blob requests fail with 503.
     pub broken: bool,
 }
 
@@ -68,9 +68,9 @@ struct State {
     requests: Vec<String>,
 }
 
-/// A registry that ends when it is dropped.
+/// A registry that stops when dropped.
 pub struct TestRegistry {
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
     state: Arc<Mutex<State>>,
     _stop: DropGuard,
@@ -81,17 +81,17 @@ const LOOPBACK: SocketAddr = SocketAddr::V4(SocketAddrV4::new(Ipv4Addr::LOCALHOS
 type Body = BoxBody<Bytes, io::Error>;
 
 impl TestRegistry {
-    /// Starts an empty registry that speaks plain HTTP.
+    /// Starts an empty registry that serves plain HTTP.
     pub async fn start() -> io::Result<TestRegistry> {
         TestRegistry::listen(LOOPBACK, None).await
     }
 
-    /// Starts an empty registry that speaks plain HTTP at this address.
+    /// Starts an empty registry that serves plain HTTP at `address`.
     pub async fn start_at(address: SocketAddr) -> io::Result<TestRegistry> {
         TestRegistry::listen(address, None).await
     }
 
-    /// Starts an empty registry that speaks TLS.
+    /// Starts an empty registry that serves TLS.
     pub async fn start_tls(tls: Arc<rustls::ServerConfig>) -> io::Result<TestRegistry> {
         TestRegistry::listen(LOOPBACK, Some(tls)).await
     }
@@ -129,13 +129,13 @@ impl TestRegistry {
         })
     }
 
-    /// Stores an image as `repository:tag`, and gives the name to pull it by.
+    /// Stores an image as `repository:tag`, and returns its full reference.
     pub fn push(&self, name: &str, image: &TestImage) -> String {
         let mut state = self.state.lock();
         state.tags.insert(name.to_owned(), image.manifest.clone());
         for (digest, content) in &image.blobs {
             state.blobs.insert(digest.clone(), Bytes::from(content.clone()));
-            // Manifests are found by their content: other blobs are no documents with layers or manifests.
+            // Detect manifests by content: no other blob parses as a manifest or index.
             if let Ok(parsed) = crate::manifest::Manifest::parse(content) {
                 let media_type = match parsed {
                     crate::manifest::Manifest::Image(_) => "application/vnd.oci.image.manifest.v1+json",
@@ -147,17 +147,17 @@ impl TestRegistry {
         format!("{}/{name}", self.address)
     }
 
-    /// Changes who may pull.
+    /// Sets the required authentication.
     pub fn allow(&self, access: Access) {
         self.state.lock().access = access;
     }
 
-    /// Changes what goes wrong.
+    /// Sets the injected faults.
     pub fn fail(&self, faults: Faults) {
         self.state.lock().faults = faults;
     }
 
-    /// Methods and paths of all requests so far, with the range if there was one.
+    /// Returns the method, path and optional range of every request so far.
     pub fn requests(&self) -> Vec<String> {
         self.state.lock().requests.clone()
     }
@@ -166,15 +166,15 @@ impl TestRegistry {
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, state: Arc<Mutex<State>>, realm: String) {
     let service = service_fn(|request: Request<Incoming>| {
         let (state, realm) = (state.clone(), realm.clone());
-        async move { Ok::<_, Infallible>(answer(request, &state, &realm).await) }
+        async move { Ok::<_, Infallible>(handle(request, &state, &realm).await) }
     });
-    // Clients may go whenever they like.
+    // Clients may disconnect at any time.
     let _ = hyper::server::conn::http1::Builder::new()
         .serve_connection(TokioIo::new(stream), service)
         .await;
 }
 
-async fn answer(request: Request<Incoming>, state: &Mutex<State>, realm: &str) -> Response<Body> {
+async fn handle(request: Request<Incoming>, state: &Mutex<State>, realm: &str) -> Response<Body> {
     let (head, body) = request.into_parts();
     let range = head
         .headers
@@ -204,7 +204,11 @@ async fn answer(request: Request<Incoming>, state: &Mutex<State>, realm: &str) -
         };
         return match allowed {
             true => text(StatusCode::OK, r#"{"token":"pass"}"#),
-            false => refusal(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "wrong name or password"),
+            false => error_response(
+                StatusCode::UNAUTHORIZED,
+                "UNAUTHORIZED",
+                "incorrect username or password",
+            ),
         };
     }
     let (allowed, challenge) = match &access {
@@ -219,14 +223,14 @@ async fn answer(request: Request<Incoming>, state: &Mutex<State>, realm: &str) -
         ),
     };
     if !allowed {
-        let mut response = refusal(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "authentication required");
+        let mut response = error_response(StatusCode::UNAUTHORIZED, "UNAUTHORIZED", "authentication required");
         if let Ok(challenge) = challenge.parse() {
             response.headers_mut().insert(WWW_AUTHENTICATE, challenge);
         }
         return response;
     }
     if state.lock().faults.broken {
-        return refusal(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", "out of order");
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE", "service unavailable");
     }
     content(&path, range.as_deref(), state, head.method == Method::HEAD)
 }
@@ -241,7 +245,7 @@ fn content(path: &str, range: Option<&str>, state: &Mutex<State>, is_head: bool)
             .or_else(|| state.tags.get(&format!("{repository}:{version}")).cloned());
         let found = digest.and_then(|digest| Some((state.manifests.get(&digest)?, state.blobs.get(&digest)?, digest)));
         let Some((media_type, content, digest)) = found else {
-            return refusal(StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN", "manifest unknown");
+            return error_response(StatusCode::NOT_FOUND, "MANIFEST_UNKNOWN", "manifest unknown");
         };
         let content = if is_head { Bytes::new() } else { content.clone() };
         let response = Response::builder()
@@ -253,7 +257,7 @@ fn content(path: &str, range: Option<&str>, state: &Mutex<State>, is_head: bool)
         .rsplit_once("/blobs/")
         .and_then(|(_, digest)| digest.parse::<Digest>().ok());
     let Some(mut content) = digest.and_then(|digest| state.blobs.get(&digest)).cloned() else {
-        return refusal(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", "blob unknown to registry");
+        return error_response(StatusCode::NOT_FOUND, "BLOB_UNKNOWN", "blob unknown to registry");
     };
     let faults = state.faults;
     if faults.lies && !content.is_empty() {
@@ -279,11 +283,11 @@ fn content(path: &str, range: Option<&str>, state: &Mutex<State>, is_head: bool)
                 .header(CONTENT_RANGE, range);
             finish(response, pieces(content.slice(first..), cut, faults.stall_bytes))
         }
-        Some(_) => refusal(StatusCode::RANGE_NOT_SATISFIABLE, "RANGE", "there is no such part"),
+        Some(_) => error_response(StatusCode::RANGE_NOT_SATISFIABLE, "RANGE", "range not satisfiable"),
     }
 }
 
-/// A body that may break off or never end.
+/// Returns a body that is optionally aborted or stalls.
 fn pieces(content: Bytes, cut: Option<usize>, stall: Option<usize>) -> Body {
     let length = cut.or(stall).unwrap_or(content.len()).min(content.len());
     let sent: Vec<Result<Frame<Bytes>, io::Error>> = content[..length]
@@ -293,7 +297,7 @@ fn pieces(content: Bytes, cut: Option<usize>, stall: Option<usize>) -> Body {
     let sent = stream::iter(sent);
     match (cut, stall) {
         (Some(_), _) => {
-            // What was sent so far leaves before the end.
+            // Let the data so far be flushed before the abort.
             let broken = stream::once(async {
                 tokio::task::yield_now().await;
                 Err(io::Error::other("cut"))
@@ -316,7 +320,7 @@ fn text(status: StatusCode, text: &str) -> Response<Body> {
     )
 }
 
-fn refusal(status: StatusCode, code: &str, message: &str) -> Response<Body> {
+fn error_response(status: StatusCode, code: &str, message: &str) -> Response<Body> {
     text(
         status,
         &serde_json::json!({ "errors": [{ "code": code, "message": message }] }).to_string(),

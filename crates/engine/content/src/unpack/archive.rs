@@ -1,7 +1,7 @@
-//! Reads tar archives of which nothing can be taken for granted.
+//! Reader of untrusted tar archives.
 //!
-//! The `tar` crate does the reading. What it leaves open is done here: headers are bounded, a file that ends too early
-//! is an error, and extended attributes may hold any byte, line feeds too.
+//! The `tar` crate does the parsing. This module adds a limit on header size, an error for truncated files, and support
+//! for extended attributes with arbitrary bytes, including newlines.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, Read};
@@ -12,32 +12,32 @@ use tokio_util::sync::CancellationToken;
 
 use crate::digest::{Digest, Hasher};
 
-/// Most bytes of headers before one member: names, attributes, maps of sparse files.
+/// Maximum size of the headers before one entry: long names, attributes and sparse maps.
 const HEADERS_BYTES_MAX: usize = 1 << 20;
 const BLOCK_BYTES: usize = 512;
 const XATTR: &[u8] = b"SCHILY.xattr.";
 
-/// One member of an archive.
+/// The metadata of one tar entry.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Member {
-    /// As it was written: anything.
+pub(crate) struct TarEntry {
+    /// The raw, unvalidated path.
     pub(crate) path: Vec<u8>,
-    pub(crate) kind: Kind,
-    /// Permissions with setuid, setgid and sticky bit.
+    pub(crate) kind: EntryKind,
+    /// Permission bits, including setuid, setgid and sticky.
     pub(crate) mode: u32,
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Seconds and nanoseconds since 1970.
+    /// Unix time in seconds and nanoseconds.
     pub(crate) mtime: (i64, u32),
     /// Names and values of extended attributes.
     pub(crate) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
-/// What a member is.
+/// The file type of a tar entry.
 #[derive(Debug, Clone, PartialEq)]
-pub(crate) enum Kind {
+pub(crate) enum EntryKind {
     File,
-    Folder,
+    Directory,
     Symlink(Vec<u8>),
     HardLink(Vec<u8>),
     Fifo,
@@ -45,18 +45,18 @@ pub(crate) enum Kind {
     BlockDevice(u32, u32),
 }
 
-/// Reads all members in order. `each` gets a member with its content, and need not read all of that.
+/// Calls `each` with every entry and its content, in order. `each` need not read all of the content.
 ///
-/// `hasher` computes the digest of the archive as a whole, with whatever follows its end; more than `bytes_max` are an
-/// error.
+/// Returns the digest of the whole stream, including any bytes after the end-of-archive marker. Fails if the stream is
+/// longer than `bytes_max`.
 pub(crate) fn read(
     source: impl Read,
     hasher: Hasher,
     bytes_max: u64,
     stop: &CancellationToken,
-    mut each: impl FnMut(&Member, &mut dyn Read) -> io::Result<()>,
+    mut each: impl FnMut(&TarEntry, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<Digest> {
-    let meter = Rc::new(Meter {
+    let meter = Rc::new(ReadState {
         hasher: RefCell::new(hasher),
         read: Cell::new(0),
         headers: RefCell::default(),
@@ -77,13 +77,13 @@ pub(crate) fn read(
         let mut entry = entry?;
         let extensions = extensions(&headers, start, entry.raw_header_position())?;
         let size = entry.size();
-        let member = member(&entry, extensions)?;
+        let tar_entry = parse_entry(&entry, extensions)?;
         let mut content = Counted {
             source: &mut entry,
             read: 0,
         };
-        if let Some(member) = &member {
-            each(member, &mut content)?;
+        if let Some(tar_entry) = &tar_entry {
+            each(tar_entry, &mut content)?;
         }
         io::copy(&mut content, &mut io::sink())?;
         if content.read < size {
@@ -98,7 +98,7 @@ pub(crate) fn read(
     Ok(hasher.finish())
 }
 
-/// A path for messages.
+/// Formats a path for messages, truncated to 200 characters.
 pub(crate) fn lossy(path: &[u8]) -> String {
     String::from_utf8_lossy(path).chars().take(200).collect()
 }
@@ -107,11 +107,11 @@ fn invalid(reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> io::E
     io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
-/// What is known of the bytes that were read. Shared with the reader, which the archive owns.
-struct Meter {
+/// Digest, count and headers of the bytes read so far. Shared with the reader, which the `Archive` owns.
+struct ReadState {
     hasher: RefCell<Hasher>,
     read: Cell<u64>,
-    /// What was read since the last member's content, while the archive looks for the next one.
+    /// The bytes read since the previous entry's content. `Some` only while the `Archive` parses the next entry.
     headers: RefCell<Option<Vec<u8>>>,
     bytes_max: u64,
     stop: CancellationToken,
@@ -119,13 +119,13 @@ struct Meter {
 
 struct Metered<R> {
     source: R,
-    meter: Rc<Meter>,
+    meter: Rc<ReadState>,
 }
 
 impl<R: Read> Read for Metered<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.meter.stop.is_cancelled() {
-            return Err(io::Error::other("nobody waits for it any more"));
+            return Err(io::Error::other("the operation was cancelled"));
         }
         let read = self.source.read(buffer)?;
         let new = &buffer[..read];
@@ -135,12 +135,12 @@ impl<R: Read> Read for Metered<R> {
         if total > self.meter.bytes_max {
             let limit = self.meter.bytes_max >> 20;
             return Err(invalid(format!(
-                "it unpacks to more than the {limit} MiB that it may have"
+                "the archive unpacks to more than the limit of {limit} MiB"
             )));
         }
         if let Some(headers) = &mut *self.meter.headers.borrow_mut() {
             if headers.len() + read > HEADERS_BYTES_MAX {
-                return Err(invalid("the headers of one file take more than 1 MiB"));
+                return Err(invalid("the headers of a tar entry are larger than 1 MiB"));
             }
             headers.extend_from_slice(new);
         }
@@ -161,11 +161,11 @@ impl Read for Counted<'_> {
     }
 }
 
-/// Keys and values of the extended header that stands before a member's own.
+/// Keys and values of the PAX extended header that precedes an entry's own header.
 type Extensions = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Finds the extended header among `headers`, which begin at `start` in the archive and end with the member's own at
-/// `own`.
+/// Finds and parses the PAX extended header in `headers`. `start` is their offset in the archive, and `own` is the
+/// offset of the entry's own header.
 fn extensions(headers: &[u8], start: u64, own: u64) -> io::Result<Extensions> {
     let padding = (BLOCK_BYTES as u64 - start % BLOCK_BYTES as u64) % BLOCK_BYTES as u64;
     let end = usize::try_from(own.saturating_sub(start)).map_err(invalid)?;
@@ -181,7 +181,7 @@ fn extensions(headers: &[u8], start: u64, own: u64) -> io::Result<Extensions> {
             let records = at.checked_add(size).and_then(|end| headers.get(at..end));
             return records
                 .and_then(parse_extensions)
-                .ok_or_else(|| invalid("an extended header is malformed"));
+                .ok_or_else(|| invalid("malformed PAX extended header"));
         }
         at = at.saturating_add(size.next_multiple_of(BLOCK_BYTES));
     }
@@ -191,7 +191,7 @@ fn extensions(headers: &[u8], start: u64, own: u64) -> io::Result<Extensions> {
 /// Records are `LENGTH KEY=VALUE\n`, the length being that of the whole record. See `pax` in POSIX.
 fn parse_extensions(mut records: &[u8]) -> Option<Extensions> {
     let mut extensions = Extensions::new();
-    // Some writers fill up with zeros.
+    // Some writers pad with zeros.
     while !records.is_empty() && records[0] != 0 {
         let space = records.iter().position(|byte| *byte == b' ')?;
         let length: usize = std::str::from_utf8(&records[..space]).ok()?.parse().ok()?;
@@ -204,8 +204,8 @@ fn parse_extensions(mut records: &[u8]) -> Option<Extensions> {
     Some(extensions)
 }
 
-/// A member as its headers describe it; `None` for notes about the whole archive.
-fn member<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Result<Option<Member>> {
+/// Parses an entry's headers. Returns `None` for a PAX global header.
+fn parse_entry<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Result<Option<TarEntry>> {
     let header = entry.header();
     let (mut path, mut link) = (
         entry.path_bytes().into_owned(),
@@ -216,15 +216,15 @@ fn member<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Res
     let mut xattrs = Vec::new();
     for (key, value) in extensions {
         match key.as_slice() {
-            // An empty value takes back what was said before, of which there is nothing.
+            // An empty value unsets a global value, and global headers are ignored.
             _ if value.is_empty() => {}
             b"path" => path = value,
             b"linkpath" => link = Some(value),
             b"uid" => uid = number(&value)?,
             b"gid" => gid = number(&value)?,
-            b"mtime" => mtime = time(&value).ok_or_else(|| invalid("a time is malformed"))?,
+            b"mtime" => mtime = time(&value).ok_or_else(|| invalid("malformed mtime in PAX extended header"))?,
             b"GNU.sparse.major" | b"GNU.sparse.map" => {
-                return Err(invalid("it has sparse files in a form that images do not have"));
+                return Err(invalid("sparse files in PAX format are not supported"));
             }
             key => {
                 if let Some(name) = key.strip_prefix(XATTR) {
@@ -233,23 +233,23 @@ fn member<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Res
             }
         }
     }
-    let target = || link.ok_or_else(|| invalid("a link leads nowhere"));
+    let target = || link.ok_or_else(|| invalid("link entry has no target"));
     let device =
         || -> io::Result<(u32, u32)> { Ok((header.device_major()?.unwrap_or(0), header.device_minor()?.unwrap_or(0))) };
     let kind = match header.entry_type() {
-        // Before there was a type for folders, they had a slash at their end.
-        EntryType::Regular if path.ends_with(b"/") => Kind::Folder,
-        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => Kind::File,
-        EntryType::Directory => Kind::Folder,
-        EntryType::Symlink => Kind::Symlink(target()?),
-        EntryType::Link => Kind::HardLink(target()?),
-        EntryType::Fifo => Kind::Fifo,
-        EntryType::Char => device().map(|(major, minor)| Kind::CharDevice(major, minor))?,
-        EntryType::Block => device().map(|(major, minor)| Kind::BlockDevice(major, minor))?,
+        // Old tar formats mark a directory with a trailing slash.
+        EntryType::Regular if path.ends_with(b"/") => EntryKind::Directory,
+        EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => EntryKind::File,
+        EntryType::Directory => EntryKind::Directory,
+        EntryType::Symlink => EntryKind::Symlink(target()?),
+        EntryType::Link => EntryKind::HardLink(target()?),
+        EntryType::Fifo => EntryKind::Fifo,
+        EntryType::Char => device().map(|(major, minor)| EntryKind::CharDevice(major, minor))?,
+        EntryType::Block => device().map(|(major, minor)| EntryKind::BlockDevice(major, minor))?,
         EntryType::XGlobalHeader => return Ok(None),
         other => {
             return Err(invalid(format!(
-                "{:?} is of the unknown type {:?}",
+                "tar entry {:?} has unknown type {:?}",
                 lossy(&path),
                 char::from(other.as_byte())
             )));
@@ -258,12 +258,12 @@ fn member<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Res
     let id = |id: u64| match u32::try_from(id) {
         Ok(id) if id != u32::MAX => Ok(id),
         _ => Err(invalid(format!(
-            "{:?} belongs to {id}, which is no number of a user or group",
+            "tar entry {:?} has invalid UID or GID {id}",
             lossy(&path)
         ))),
     };
     let (uid, gid) = (id(uid)?, id(gid)?);
-    Ok(Some(Member {
+    Ok(Some(TarEntry {
         kind,
         mode: header.mode()? & 0o7777,
         uid,
@@ -276,10 +276,10 @@ fn member<R: Read>(entry: &tar::Entry<'_, R>, extensions: Extensions) -> io::Res
 
 fn number(value: &[u8]) -> io::Result<u64> {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-    number.ok_or_else(|| invalid("a number in an extended header is malformed"))
+    number.ok_or_else(|| invalid("malformed number in PAX extended header"))
 }
 
-/// Seconds with a fraction, before 1970 with a minus.
+/// Parses a PAX timestamp: seconds with an optional fraction, negative before 1970.
 fn time(value: &[u8]) -> Option<(i64, u32)> {
     let text = std::str::from_utf8(value).ok()?;
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));

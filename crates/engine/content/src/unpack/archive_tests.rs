@@ -1,11 +1,11 @@
-//! Tests of reading archives, honest and other ones.
+//! Tests of the tar reader, with valid and malformed archives.
 
 use proptest::prelude::*;
 use tar::Builder;
 
 use super::*;
 
-fn members(archive: &[u8]) -> io::Result<Vec<(Member, Vec<u8>)>> {
+fn members(archive: &[u8]) -> io::Result<Vec<(TarEntry, Vec<u8>)>> {
     let mut members = Vec::new();
     let hasher = Digest::of(b"").hasher();
     let digest = read(
@@ -36,7 +36,7 @@ fn file(size: usize) -> Header {
 }
 
 #[test]
-fn extended_attributes_of_any_bytes() {
+fn pax_headers_and_binary_xattrs_are_parsed() {
     let mut builder = Builder::new(Vec::new());
     let value = b"\n\n\0=\n12 a=b\n";
     let long = "long/".repeat(40) + "name";
@@ -72,7 +72,7 @@ fn extended_attributes_of_any_bytes() {
 }
 
 #[test]
-fn kinds() {
+fn entry_types_are_recognised() {
     let mut builder = Builder::new(Vec::new());
     for (kind, path) in [
         (EntryType::Directory, "folder/"),
@@ -93,7 +93,7 @@ fn kinds() {
         header.set_cksum();
         builder.append(&header, io::empty()).unwrap();
     }
-    let kinds: Vec<Kind> = members(&builder.into_inner().unwrap())
+    let kinds: Vec<EntryKind> = members(&builder.into_inner().unwrap())
         .unwrap()
         .into_iter()
         .map(|(member, _)| member.kind)
@@ -102,18 +102,18 @@ fn kinds() {
     assert_eq!(
         kinds,
         [
-            Kind::Folder,
-            Kind::Symlink(to.clone()),
-            Kind::HardLink(to),
-            Kind::Fifo,
-            Kind::CharDevice(1, 3),
-            Kind::Folder
+            EntryKind::Directory,
+            EntryKind::Symlink(to.clone()),
+            EntryKind::HardLink(to),
+            EntryKind::Fifo,
+            EntryKind::CharDevice(1, 3),
+            EntryKind::Directory
         ]
     );
 }
 
 #[test]
-fn torn_and_bloated_ones() {
+fn truncated_and_oversized_archives_are_rejected() {
     let mut builder = Builder::new(Vec::new());
     builder.append_data(&mut file(5000), "file", &[7; 5000][..]).unwrap();
     let archive = builder.into_inner().unwrap();
@@ -136,12 +136,12 @@ fn torn_and_bloated_ones() {
 
 proptest! {
     #[test]
-    fn any_bytes_are_read_or_refused(archive in proptest::collection::vec(any::<u8>(), 0..2048)) {
+    fn arbitrary_bytes_do_not_panic(archive in proptest::collection::vec(any::<u8>(), 0..2048)) {
         let _ = members(&archive);
     }
 
     #[test]
-    fn records_of_extensions(
+    fn pax_records_round_trip(
         pairs in proptest::collection::vec(("[a-z.]{1,20}", proptest::collection::vec(any::<u8>(), 0..200)), 0..5),
     ) {
         let mut builder = Builder::new(Vec::new());

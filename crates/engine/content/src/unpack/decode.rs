@@ -1,4 +1,4 @@
-//! Layers are packed in several ways; which one, their first bytes say.
+//! Layer decompression (gzip, zstd), with the format detected from magic bytes.
 
 use std::io::{self, BufRead, Read};
 
@@ -6,41 +6,41 @@ use flate2::bufread::MultiGzDecoder;
 use ruzstd::decoding::errors::{FrameDecoderError, ReadFrameHeaderError};
 use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 
-/// How something is packed.
+/// The compression of a layer or archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Packing {
+pub(crate) enum CompressionFormat {
     Plain,
     Gzip,
     Zstd,
 }
 
-impl Packing {
-    /// Looks at the first bytes.
-    pub(crate) fn of(start: &[u8]) -> Packing {
+impl CompressionFormat {
+    /// Detects the format from the first bytes.
+    pub(crate) fn of(start: &[u8]) -> CompressionFormat {
         match start {
-            [0x1f, 0x8b, ..] => Packing::Gzip,
-            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Packing::Zstd,
-            _ => Packing::Plain,
+            [0x1f, 0x8b, ..] => CompressionFormat::Gzip,
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => CompressionFormat::Zstd,
+            _ => CompressionFormat::Plain,
         }
     }
 
-    /// The type of a layer that is packed like this.
+    /// Returns the OCI media type of a layer in this format.
     pub(crate) fn layer_type(self) -> &'static str {
         match self {
-            Packing::Plain => "application/vnd.oci.image.layer.v1.tar",
-            Packing::Gzip => "application/vnd.oci.image.layer.v1.tar+gzip",
-            Packing::Zstd => "application/vnd.oci.image.layer.v1.tar+zstd",
+            CompressionFormat::Plain => "application/vnd.oci.image.layer.v1.tar",
+            CompressionFormat::Gzip => "application/vnd.oci.image.layer.v1.tar+gzip",
+            CompressionFormat::Zstd => "application/vnd.oci.image.layer.v1.tar+zstd",
         }
     }
 }
 
-/// Reads what is packed, or what isn't.
+/// Returns a decompressing reader. Uncompressed input is passed through.
 pub(crate) fn unpacked<'a>(mut packed: impl BufRead + 'a) -> io::Result<Box<dyn Read + 'a>> {
-    let packing = Packing::of(packed.fill_buf()?);
+    let packing = CompressionFormat::of(packed.fill_buf()?);
     Ok(match packing {
-        Packing::Plain => Box::new(packed),
-        Packing::Gzip => Box::new(MultiGzDecoder::new(packed)),
-        Packing::Zstd => Box::new(Zstd {
+        CompressionFormat::Plain => Box::new(packed),
+        CompressionFormat::Gzip => Box::new(MultiGzDecoder::new(packed)),
+        CompressionFormat::Zstd => Box::new(Zstd {
             packed,
             decoder: FrameDecoder::new(),
             in_frame: false,
@@ -48,7 +48,7 @@ pub(crate) fn unpacked<'a>(mut packed: impl BufRead + 'a) -> io::Result<Box<dyn 
     })
 }
 
-/// A stream of zstd frames. Layers that can be read in parts have one for each file, and others to be skipped.
+/// Decoder of concatenated zstd frames. Seekable layers (zstd:chunked) have one frame per file, and skippable frames.
 struct Zstd<R> {
     packed: R,
     decoder: FrameDecoder,
@@ -56,7 +56,7 @@ struct Zstd<R> {
 }
 
 impl<R: BufRead> Zstd<R> {
-    /// Begins the next frame that has content. `false` at the end.
+    /// Starts the next data frame. Returns false at the end of the stream.
     fn begin(&mut self) -> io::Result<bool> {
         while !self.packed.fill_buf()?.is_empty() {
             match self.decoder.init(&mut self.packed) {
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn all_forms() {
+    fn plain_gzip_and_zstd_are_decoded() {
         let content: Vec<u8> = (0..300_000_u32).flat_map(|at| (at / 7).to_le_bytes()).collect();
         assert_eq!(read(&content).unwrap(), content);
         assert_eq!(
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn torn_ones_are_errors() {
+    fn truncated_streams_are_rejected() {
         let content = vec![7; 100_000];
         for packed in [gzip(&content), compress_to_vec(&content[..], CompressionLevel::Fastest)] {
             assert!(read(&packed[..packed.len() - 5]).is_err());

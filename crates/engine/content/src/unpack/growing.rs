@@ -1,7 +1,7 @@
-//! Reads a blob while it arrives.
+//! Reader that follows a blob while it downloads.
 //!
-//! Unpacking then ends soon after the download, and finds the bytes in memory however little of that the machine has. They
-//! are not verified yet, which [`unpack`](super::unpack) never takes them to be.
+//! The unpack then ends soon after the download, and reads from the page cache even on a host with little memory. The
+//! bytes are not verified yet, but [`unpack`](super::unpack) treats every layer as untrusted.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,45 +9,46 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 
-use super::behind::Passage;
+use super::writeback::Writeback;
 
-/// How often a file that grows is looked for, and looked at.
+/// Interval of polling for the download's file and for new data in it.
 pub(crate) const POLL: Duration = Duration::from_millis(20);
 
-/// The file that a download writes from its beginning to its end.
+/// The file that a download is writing sequentially.
 #[derive(Debug)]
-pub(crate) struct Growing {
+pub(crate) struct GrowingBlob {
     pub(crate) file: File,
-    /// What it will have.
+    /// Final size of the blob.
     pub(crate) bytes: u64,
-    /// The blob is in the store, whether by this file or another.
+    /// Cancelled when the blob is in the store, from this file or another.
     pub(crate) arrived: CancellationToken,
-    /// It will not be.
+    /// Cancelled when the download has failed.
     pub(crate) failed: CancellationToken,
 }
 
-impl Growing {
-    /// Its bytes, which end only once the blob has arrived. Blocks until then, or until `stop`.
+impl GrowingBlob {
+    /// Returns a reader that reaches EOF only once the blob is stored. Reads block until there is data or `stop` is
+    /// cancelled.
     pub(crate) fn follow<'a>(&'a self, stop: &'a CancellationToken) -> impl Read + 'a {
-        Following {
+        GrowingBlobReader {
             growing: self,
             stop,
-            read: Passage::keeping(0),
+            read: Writeback::keeping(0),
         }
     }
 }
 
-struct Following<'a> {
-    growing: &'a Growing,
+struct GrowingBlobReader<'a> {
+    growing: &'a GrowingBlob,
     stop: &'a CancellationToken,
-    read: Passage,
+    read: Writeback,
 }
 
-impl Read for Following<'_> {
+impl Read for GrowingBlobReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let Self { growing, stop, .. } = *self;
         while !growing.failed.is_cancelled() && !stop.is_cancelled() {
-            // In this order: the last bytes are written before it arrives.
+            // Check before reading: the last bytes are written before `arrived` is cancelled.
             let is_all = growing.arrived.is_cancelled();
             match (&growing.file).read(buffer)? {
                 0 if !is_all && !buffer.is_empty() => std::thread::sleep(POLL),
@@ -57,7 +58,7 @@ impl Read for Following<'_> {
                 }
             }
         }
-        Err(io::Error::other("its download was given up"))
+        Err(io::Error::other("the layer download failed or was cancelled"))
     }
 }
 
@@ -68,10 +69,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_ends_with_its_download() {
+    fn reader_ends_when_the_download_completes_or_fails() {
         for is_good in [true, false] {
             let mut written = tempfile::NamedTempFile::new().unwrap();
-            let growing = Growing {
+            let growing = GrowingBlob {
                 file: written.reopen().unwrap(),
                 bytes: 4,
                 arrived: CancellationToken::new(),

@@ -1,16 +1,16 @@
-//! Turns layers into lower directories for overlayfs.
+//! Unpacking of layers into overlayfs lower directories.
 //!
-//! What a layer says of itself is believed in nothing: names stay below its folder ([`tree`]), sizes are bounded
-//! ([`archive`], [`Limits`]), and the archive has to be the one that the image's configuration names. Otherwise one
-//! image could pass its own layers off as those of another.
+//! A layer is untrusted input: paths are confined to its directory ([`tree`]), sizes are bounded ([`archive`],
+//! [`Limits`]), and the archive must match the diff ID in the image config. Without the last check, one image could
+//! substitute its layers for those of another.
 
 pub(crate) mod archive;
-mod behind;
 pub(crate) mod decode;
 pub(crate) mod growing;
 pub(crate) mod names;
 mod os;
 pub(crate) mod tree;
+mod writeback;
 
 use std::fs::File;
 use std::io::{self, BufReader, Read};
@@ -18,104 +18,107 @@ use std::path::{Path, PathBuf};
 
 use tokio_util::sync::CancellationToken;
 
-use self::archive::{Kind, Member};
-use self::growing::Growing;
-use self::tree::Tree;
+use self::archive::{EntryKind, TarEntry};
+use self::growing::GrowingBlob;
+use self::tree::LayerWriter;
 use crate::digest::{Digest, Hasher};
-use crate::meter::Meter;
+use crate::meter::ProgressMeter;
 
-/// How many times larger than its blob a layer may be. Text packs ten times; zeros pack a thousand times.
+/// Maximum compression ratio of a layer. Text compresses about 10:1, and zeros about 1000:1.
 const RATIO_MAX: u64 = 250;
-/// What any layer may unpack to, however small its blob is.
+/// Uncompressed size that is allowed regardless of the compression ratio.
 const BYTES_ALLOWED: u64 = 1 << 30;
 
-/// What a layer may take.
+/// Resource limits for unpacking one layer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Limits {
-    /// Most bytes of its archive.
+    /// Maximum size of the uncompressed archive.
     pub(crate) bytes_max: u64,
-    /// Most files, folders and so on.
-    pub(crate) members_max: u64,
-    /// Bytes that stay free on the disk.
+    /// Maximum number of tar entries.
+    pub(crate) entries_max: u64,
+    /// Disk space that must remain free.
     pub(crate) reserve_bytes: u64,
 }
 
 impl Limits {
-    /// Most bytes that a blob of `packed` bytes may unpack to.
+    /// Returns the maximum uncompressed size for a blob of `packed` bytes.
     fn bytes_for(&self, packed: u64) -> u64 {
         packed.saturating_mul(RATIO_MAX).max(BYTES_ALLOWED).min(self.bytes_max)
     }
 }
 
-/// One layer to be unpacked.
+/// The inputs for unpacking one layer.
 #[derive(Debug)]
-pub(crate) struct Job {
-    /// The blob.
+pub(crate) struct UnpackJob {
+    /// Path of the blob.
     pub(crate) blob: PathBuf,
-    /// Where it is read instead, while it arrives.
-    pub(crate) growing: Option<Growing>,
-    /// What the archive in it has to be.
+    /// The running download, which is read instead of `blob` if set.
+    pub(crate) growing: Option<GrowingBlob>,
+    /// Expected digest of the uncompressed archive.
     pub(crate) diff_id: Digest,
-    /// Folders of the layers below, topmost first.
+    /// Directories of the lower layers, topmost first.
     pub(crate) below: Vec<PathBuf>,
     pub(crate) limits: Limits,
     pub(crate) userxattr: bool,
-    pub(crate) meter: Meter,
+    pub(crate) meter: ProgressMeter,
 }
 
-/// Unpacks a layer into an empty folder, and gives the bytes and inodes that it takes. After an error the folder is to
-/// be thrown away. Blocks; ends early when `stop` says so.
-pub(crate) fn unpack(job: &Job, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
-    let mut tree = Tree::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
+/// Unpacks a layer into an empty directory, and returns the bytes and inodes that it uses. After an error, the caller
+/// must discard the directory. Blocks until done or until `stop` is cancelled.
+pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
+    let mut tree = LayerWriter::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
     let packed = match &job.growing {
         Some(growing) => (Box::new(growing.follow(stop)) as Box<dyn Read>, growing.bytes),
         None => open(&job.blob, &job.meter)?,
     };
-    let found = read(packed, job.limits, job.diff_id.hasher(), stop, |member, content| {
-        tree.add(member, content)
+    let found = read(packed, job.limits, job.diff_id.hasher(), stop, |entry, content| {
+        tree.add(entry, content)
     })?;
     if found != job.diff_id {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("it holds {found}, but its image says {}", job.diff_id),
+            format!(
+                "diff ID mismatch: the layer has {found}, but the image config expects {}",
+                job.diff_id
+            ),
         ));
     }
     tree.finish()
 }
 
-/// Unpacks the files of any archive into an empty folder, as files of this process.
+/// Extracts a tar archive into an empty directory. The files are owned by this process's user.
 pub(crate) fn extract(
     archive: &Path,
-    meter: &Meter,
+    meter: &ProgressMeter,
     into: &Path,
     limits: Limits,
     stop: &CancellationToken,
 ) -> io::Result<()> {
-    let mut tree = Tree::new(into, &[], false, limits.reserve_bytes)?;
+    let mut tree = LayerWriter::new(into, &[], false, limits.reserve_bytes)?;
     let (uid, gid) = (rustix::process::geteuid().as_raw(), rustix::process::getegid().as_raw());
     let hasher = Digest::of(b"").hasher();
-    read(open(archive, meter)?, limits, hasher, stop, |member, content| {
-        let mode = match member.kind {
-            Kind::Folder => 0o700,
-            Kind::File | Kind::HardLink(_) | Kind::Symlink(_) => 0o600,
+    read(open(archive, meter)?, limits, hasher, stop, |entry, content| {
+        let mode = match entry.kind {
+            EntryKind::Directory => 0o700,
+            EntryKind::File | EntryKind::HardLink(_) | EntryKind::Symlink(_) => 0o600,
             _ => return Ok(()),
         };
-        let member = Member {
+        let entry = TarEntry {
             mode,
             uid,
             gid,
             xattrs: Vec::new(),
-            ..member.clone()
+            ..entry.clone()
         };
-        tree.add(&member, content)
+        tree.add(&entry, content)
     })
     .map(|_| ())
 }
 
-/// Something packed, and how many bytes it has.
+/// A possibly compressed stream and its size in bytes.
 type Packed<'a> = (Box<dyn Read + 'a>, u64);
 
-fn open<'a>(path: &Path, meter: &'a Meter) -> io::Result<Packed<'a>> {
+fn open<'a>(path: &Path, meter: &'a ProgressMeter) -> io::Result<Packed<'a>> {
     let file = File::open(path)?;
     let bytes = file.metadata()?.len();
     Ok((Box::new(meter.reading(file)?), bytes))
@@ -126,19 +129,19 @@ fn read(
     limits: Limits,
     hasher: Hasher,
     stop: &CancellationToken,
-    mut each: impl FnMut(&Member, &mut dyn Read) -> io::Result<()>,
+    mut each: impl FnMut(&TarEntry, &mut dyn Read) -> io::Result<()>,
 ) -> io::Result<Digest> {
     let bytes_max = limits.bytes_for(bytes);
     let source = decode::unpacked(BufReader::with_capacity(128 << 10, packed))?;
-    let mut members = 0;
-    archive::read(source, hasher, bytes_max, stop, |member, content| {
-        members += 1;
-        match members > limits.members_max {
+    let mut entries = 0;
+    archive::read(source, hasher, bytes_max, stop, |entry, content| {
+        entries += 1;
+        match entries > limits.entries_max {
             true => Err(io::Error::other(format!(
-                "it has more than {} files",
-                limits.members_max
+                "the archive has more than {} files",
+                limits.entries_max
             ))),
-            false => each(member, content),
+            false => each(entry, content),
         }
     })
 }
@@ -148,10 +151,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn small_blobs_stay_small() {
+    fn size_limit_scales_with_blob_size() {
         let limits = Limits {
             bytes_max: 10 << 30,
-            members_max: 0,
+            entries_max: 0,
             reserve_bytes: 0,
         };
         assert_eq!(limits.bytes_for(1), 1 << 30);

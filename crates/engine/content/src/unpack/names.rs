@@ -1,12 +1,13 @@
-//! Names in layers: where they lead, and which of them are marks for what a layer takes away.
+//! Path normalisation and whiteout detection for layer entries.
 
-/// Marks of [the specification](https://github.com/opencontainers/image-spec/blob/main/layer.md#whiteouts).
+/// Whiteout names, as in [the
+/// specification](https://github.com/opencontainers/image-spec/blob/main/layer.md#whiteouts).
 const WHITEOUT: &[u8] = b".wh.";
 const META: &[u8] = b".wh..wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 
-/// A path as an archive has it, made relative to the root and free of `.`, `..` and doubled slashes. `None` if it leads
-/// out of the root; the root itself is "".
+/// Normalises an archive path: relative to the root, without `.`, `..` or repeated slashes. Returns `None` if the path
+/// escapes the root. The root itself is the empty path.
 pub(crate) fn clean(path: &[u8]) -> Option<Vec<u8>> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in path.split(|byte| *byte == b'/') {
@@ -21,7 +22,7 @@ pub(crate) fn clean(path: &[u8]) -> Option<Vec<u8>> {
     Some(parts.join(&b'/'))
 }
 
-/// Folder and name of a clean path.
+/// Splits a normalised path into directory and file name.
 pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (&path[..slash], &path[slash + 1..]),
@@ -29,29 +30,29 @@ pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// What a name in a layer means.
+/// Classification of a file name in a layer.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Name<'a> {
-    /// Itself.
+pub(crate) enum NameKind<'a> {
+    /// An ordinary name.
     Plain,
-    /// The layers below have nothing to say about the folder that it is in.
+    /// An opaque whiteout: hides the lower layers' content of the containing directory.
     Opaque,
-    /// The layers below have no such name.
+    /// A whiteout: hides this name in the lower layers.
     Whiteout(&'a [u8]),
-    /// Notes of a storage driver: nothing to unpack.
+    /// Storage driver (AUFS) metadata, which is not unpacked.
     Meta,
-    /// A mark for nothing.
-    Wrong,
+    /// A whiteout of an empty name, `.` or `..`.
+    Invalid,
 }
 
-/// Reads the last part of a path.
-pub(crate) fn meaning(name: &[u8]) -> Name<'_> {
+/// Classifies the last component of a path.
+pub(crate) fn classify(name: &[u8]) -> NameKind<'_> {
     match name.strip_prefix(WHITEOUT) {
-        None => Name::Plain,
-        Some(_) if name == OPAQUE => Name::Opaque,
-        Some(_) if name.starts_with(META) => Name::Meta,
-        Some(b"" | b"." | b"..") => Name::Wrong,
-        Some(hidden) => Name::Whiteout(hidden),
+        None => NameKind::Plain,
+        Some(_) if name == OPAQUE => NameKind::Opaque,
+        Some(_) if name.starts_with(META) => NameKind::Meta,
+        Some(b"" | b"." | b"..") => NameKind::Invalid,
+        Some(hidden) => NameKind::Whiteout(hidden),
     }
 }
 
@@ -62,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths() {
+    fn paths_are_normalised_and_escapes_rejected() {
         for (path, cleaned) in [
             ("a/b", Some("a/b")),
             ("./a//b/", Some("a/b")),
@@ -84,19 +85,19 @@ mod tests {
     }
 
     #[test]
-    fn marks() {
-        assert_eq!(meaning(b"file"), Name::Plain);
-        assert_eq!(meaning(b".wh.file"), Name::Whiteout(b"file"));
-        assert_eq!(meaning(b".wh..wh..opq"), Name::Opaque);
-        assert_eq!(meaning(b".wh..wh.plnk"), Name::Meta);
+    fn whiteout_names_are_classified() {
+        assert_eq!(classify(b"file"), NameKind::Plain);
+        assert_eq!(classify(b".wh.file"), NameKind::Whiteout(b"file"));
+        assert_eq!(classify(b".wh..wh..opq"), NameKind::Opaque);
+        assert_eq!(classify(b".wh..wh.plnk"), NameKind::Meta);
         for wrong in [&b".wh."[..], b".wh..", b".wh..."] {
-            assert_eq!(meaning(wrong), Name::Wrong);
+            assert_eq!(classify(wrong), NameKind::Invalid);
         }
     }
 
     proptest! {
         #[test]
-        fn clean_paths_stay_below(path in "[a./]{0,12}") {
+        fn normalised_path_stays_under_the_root(path in "[a./]{0,12}") {
             if let Some(cleaned) = clean(path.as_bytes()) {
                 prop_assert_eq!(clean(&cleaned), Some(cleaned.clone()));
                 let mut parts = cleaned.split(|byte| *byte == b'/');

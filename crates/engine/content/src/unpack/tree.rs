@@ -1,7 +1,8 @@
-//! The folder that a layer becomes, in the form that overlayfs wants a lower directory to have.
+//! Writer of a layer's directory tree in overlayfs format, including whiteouts and opaque directories.
 //!
-//! No name in a layer reaches out of that folder: every one is resolved by the kernel as if the folder were the root
-//! (`openat2` with `RESOLVE_IN_ROOT`), and the last part of it is never followed. A layer that tries it is refused all the same.
+//! No path can escape the layer's directory: the kernel resolves each one with that directory as the root (`openat2`
+//! with `RESOLVE_IN_ROOT`), and the last component is never followed. A layer that attempts an escape is rejected
+//! anyway.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -17,57 +18,60 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-use super::archive::{Kind, Member, lossy};
-use super::behind::Passage;
-use super::names::{Name, clean, meaning, split};
+use super::archive::{EntryKind, TarEntry, lossy};
+use super::names::{NameKind, classify, clean, split};
+use super::writeback::Writeback;
 
-/// Most folders within each other. Removing a tree takes an open file for each.
+/// Maximum directory depth. Removing a tree needs one open descriptor per level.
 const DEPTH_MAX: usize = 256;
-/// Most names that the symbolic links on one path may have together.
+/// Maximum total number of components in the symlink targets on one path.
 const LINKED_NAMES_MAX: usize = 256;
-/// Most bytes of names of folders whose attributes are set at the end.
+/// Maximum memory for the paths of directories whose attributes are set at the end.
 const NAMES_BYTES_MAX: usize = 64 << 20;
-/// Bytes that are copied at once.
+/// Size of the copy buffer.
 const BUFFER_BYTES: usize = 128 << 10;
-/// After how many written bytes the free space is looked at again.
-const ROOM_EVERY_BYTES: u64 = 64 << 20;
+/// Number of bytes written between checks of the free disk space.
+const SPACE_CHECK_BYTES: u64 = 64 << 20;
 
-/// So much of a file stays in memory for the container that is about to start: programs do, models and databases do not.
+/// Leading bytes of each file that stay in the page cache for the container about to start. Executables fit; models and
+/// databases do not.
 const CACHED_BYTES: u64 = 128 << 20;
-/// Devices that every container has anyway. Others give nothing to those that may use them, and too much to the rest.
+/// Character devices that every container has anyway. Other device nodes add nothing for privileged containers,
+/// and would give the rest too much access.
 const HARMLESS_DEVICES: [(u32, u32); 7] = [(1, 3), (1, 5), (1, 7), (1, 8), (1, 9), (5, 0), (5, 2)];
 
-/// A layer while it is being unpacked.
-pub(crate) struct Tree {
+/// Writes the entries of one layer into a directory.
+pub(crate) struct LayerWriter {
     root: OwnedFd,
     root_path: PathBuf,
-    /// The layers below, topmost first.
+    /// The lower layers, topmost first.
     below: Vec<OwnedFd>,
     opaque: &'static str,
     reserve_bytes: u64,
-    /// The folder that was used last: files come folder by folder.
+    /// The most recently used directory. Archives list files directory by directory.
     last: Option<(Vec<u8>, Rc<OwnedFd>)>,
-    /// Making a file changes the time of its folder, so these come at the end.
+    /// Directory timestamps, applied at the end because creating a file changes its directory's mtime.
     times: Vec<(Vec<u8>, Timestamps)>,
-    /// Folders that the layer uses but doesn't describe. Marks that hide those of the layers below may still come.
-    undescribed: BTreeSet<Vec<u8>>,
+    /// Implicit parent directories, which have no entry in the archive. They inherit their attributes at the end,
+    /// because an opaque whiteout may still follow.
+    implicit_dirs: BTreeSet<Vec<u8>>,
     names_bytes: usize,
     unchecked_bytes: u64,
     buffer: Box<[u8]>,
     bytes: u64,
     inodes: u64,
-    /// The first of them, and how many there are.
-    devices_left_out: Option<(String, u64)>,
+    /// Path of the first skipped device node, and the number skipped.
+    skipped_devices: Option<(String, u64)>,
 }
 
-impl Tree {
-    /// Begins in an empty folder. `reserve_bytes` stay free on the disk.
-    pub(crate) fn new(root: &Path, below: &[PathBuf], userxattr: bool, reserve_bytes: u64) -> io::Result<Tree> {
+impl LayerWriter {
+    /// Creates a writer for the empty directory `root`. Writing fails if less than `reserve_bytes` is free.
+    pub(crate) fn new(root: &Path, below: &[PathBuf], userxattr: bool, reserve_bytes: u64) -> io::Result<LayerWriter> {
         let open = |path: &Path| -> io::Result<OwnedFd> { Ok(File::open(path)?.into()) };
         let root_fd = open(root)?;
         rustix::fs::fchmod(&root_fd, Mode::from_raw_mode(0o755))?;
-        Ok(Tree {
-            // As the kernel will name what is in it.
+        Ok(LayerWriter {
+            // The canonical path, which prefixes the `/proc/self/fd` links of everything inside.
             root_path: fs::read_link(format!("/proc/self/fd/{}", root_fd.as_raw_fd()))?,
             root: root_fd,
             below: below.iter().map(|path| open(path)).collect::<io::Result<_>>()?,
@@ -75,33 +79,33 @@ impl Tree {
             reserve_bytes,
             last: None,
             times: Vec::new(),
-            undescribed: BTreeSet::new(),
+            implicit_dirs: BTreeSet::new(),
             names_bytes: 0,
-            unchecked_bytes: ROOM_EVERY_BYTES,
+            unchecked_bytes: SPACE_CHECK_BYTES,
             buffer: vec![0; BUFFER_BYTES].into(),
             bytes: 0,
-            devices_left_out: None,
+            skipped_devices: None,
             inodes: 1,
         })
     }
 
-    /// Adds one member of the layer's archive.
-    pub(crate) fn add(&mut self, member: &Member, content: &mut dyn Read) -> io::Result<()> {
-        self.place(member, content)
-            .map_err(|error| io::Error::new(error.kind(), format!("{:?}: {error}", lossy(&member.path))))
+    /// Unpacks one tar entry.
+    pub(crate) fn add(&mut self, entry: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
+        self.place(entry, content)
+            .map_err(|error| io::Error::new(error.kind(), format!("{:?}: {error}", lossy(&entry.path))))
     }
 
-    /// Sets what had to wait, and gives the bytes and inodes that the layer takes.
+    /// Applies the deferred directory attributes, and returns the bytes and inodes that the layer uses.
     pub(crate) fn finish(mut self) -> io::Result<(u64, u64)> {
-        if let Some((first, count)) = &self.devices_left_out {
+        if let Some((first, count)) = &self.skipped_devices {
             tracing::warn!(
                 first,
                 count,
-                "devices in a layer are left out: pods get devices from plugins or by hostPath"
+                "skipped device nodes in image layer; use a device plugin or a hostPath volume instead"
             );
         }
-        for path in std::mem::take(&mut self.undescribed) {
-            // It may have been replaced by something else since.
+        for path in std::mem::take(&mut self.implicit_dirs) {
+            // A later entry may have replaced the directory.
             if let Ok(folder) = open_in(&self.root, &path)
                 && !self.is_hidden_below(&self.root, &path)
             {
@@ -109,7 +113,7 @@ impl Tree {
             }
         }
         for (path, times) in &self.times {
-            // One that has been replaced since has the times of what it became.
+            // If a later entry replaced the directory, the replacement keeps its own timestamps.
             if let Ok(folder) = open_in(&self.root, path) {
                 rustix::fs::futimens(&folder, times)?;
             }
@@ -117,58 +121,58 @@ impl Tree {
         Ok((self.bytes, self.inodes))
     }
 
-    fn place(&mut self, member: &Member, content: &mut dyn Read) -> io::Result<()> {
-        let path = clean(&member.path).ok_or_else(|| io::Error::other("it leads out of the image"))?;
+    fn place(&mut self, entry: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
+        let path = clean(&entry.path).ok_or_else(|| io::Error::other("path escapes the image root"))?;
         let (folder, name) = split(&path);
         if name.is_empty() {
-            // The root of a container has the attributes of its own, topmost directory.
+            // A container's root takes its attributes from the overlay's upper directory.
             return Ok(());
         }
-        let meaning = meaning(name);
-        match meaning {
-            Name::Meta => return Ok(()),
-            Name::Wrong => return Err(io::Error::other("it is a mark for nothing")),
+        let name_kind = classify(name);
+        match name_kind {
+            NameKind::Meta => return Ok(()),
+            NameKind::Invalid => return Err(io::Error::other("invalid whiteout name")),
             _ => {}
         }
         let folder_path = folder;
         let folder = self.folder(folder)?;
-        match meaning {
-            Name::Opaque => return self.make_opaque(&folder),
-            Name::Whiteout(hidden) => return self.hide(&folder, &[folder_path, hidden].join(&b'/'), hidden),
+        match name_kind {
+            NameKind::Opaque => return self.make_opaque(&folder),
+            NameKind::Whiteout(hidden) => return self.hide(&folder, &[folder_path, hidden].join(&b'/'), hidden),
             _ => {}
         }
-        match &member.kind {
-            Kind::Folder => self.add_folder(&folder, &path, name, member),
-            Kind::File => self.add_file(&folder, name, member, content),
-            Kind::Symlink(target) => {
+        match &entry.kind {
+            EntryKind::Directory => self.add_folder(&folder, &path, name, entry),
+            EntryKind::File => self.add_file(&folder, name, entry, content),
+            EntryKind::Symlink(target) => {
                 self.clear(&folder, name)?;
                 rustix::fs::symlinkat(target, &folder, name)?;
                 self.inodes += 1;
-                self.own(&folder, name, member)
+                self.own(&folder, name, entry)
             }
-            Kind::HardLink(target) => self.add_link(&folder, &path, name, target),
-            Kind::Fifo => self.add_node(&folder, name, member, FileType::Fifo, 0),
-            Kind::CharDevice(0, 0) => {
+            EntryKind::HardLink(target) => self.add_link(&folder, &path, name, target),
+            EntryKind::Fifo => self.add_node(&folder, name, entry, FileType::Fifo, 0),
+            EntryKind::CharDevice(0, 0) => {
                 self.clear(&folder, name)?;
                 self.hide(&folder, &path, name)
             }
-            Kind::CharDevice(major, minor) if HARMLESS_DEVICES.contains(&(*major, *minor)) => {
+            EntryKind::CharDevice(major, minor) if HARMLESS_DEVICES.contains(&(*major, *minor)) => {
                 let device = rustix::fs::makedev(*major, *minor);
-                self.add_node(&folder, name, member, FileType::CharacterDevice, device)
+                self.add_node(&folder, name, entry, FileType::CharacterDevice, device)
             }
-            Kind::CharDevice(..) | Kind::BlockDevice(..) if !is_among_devices(&path) => Err(io::Error::new(
+            EntryKind::CharDevice(..) | EntryKind::BlockDevice(..) if !is_in_dev_dir(&path) => Err(io::Error::new(
                 io::ErrorKind::InvalidData,
-                "it is a device: remove it from the image; pods get devices from plugins or by hostPath",
+                "device nodes are not allowed: remove it from the image, and use a device plugin or a hostPath volume",
             )),
-            Kind::CharDevice(..) | Kind::BlockDevice(..) => {
-                self.devices_left_out.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
+            EntryKind::CharDevice(..) | EntryKind::BlockDevice(..) => {
+                self.skipped_devices.get_or_insert_with(|| (lossy(&path), 0)).1 += 1;
                 self.clear(&folder, name)?;
                 self.hide(&folder, &path, name)
             }
         }
     }
 
-    fn add_folder(&mut self, parent: &OwnedFd, path: &[u8], name: &[u8], member: &Member) -> io::Result<()> {
+    fn add_folder(&mut self, parent: &OwnedFd, path: &[u8], name: &[u8], entry: &TarEntry) -> io::Result<()> {
         let found = stat(parent, name)?;
         let replaces = found.as_ref().is_some_and(|found| kind(found) != FileType::Directory);
         if replaces {
@@ -181,22 +185,22 @@ impl Tree {
         }
         let folder = open_at(parent, name)?;
         if replaces {
-            // What was there hid the folder of that name in the layers below. It has to stay hidden.
+            // The replaced entry hid the lower layers' directory of this name, which must stay hidden.
             self.make_opaque(&folder)?;
         }
-        if !self.undescribed.is_empty() {
-            self.undescribed.remove(&self.real_path(&folder)?);
+        if !self.implicit_dirs.is_empty() {
+            self.implicit_dirs.remove(&self.real_path(&folder)?);
         }
-        set_attributes(&folder, member)?;
-        self.time_later(path, times(member.mtime))
+        set_attributes(&folder, entry)?;
+        self.time_later(path, times(entry.mtime))
     }
 
-    fn add_file(&mut self, parent: &OwnedFd, name: &[u8], member: &Member, content: &mut dyn Read) -> io::Result<()> {
+    fn add_file(&mut self, parent: &OwnedFd, name: &[u8], entry: &TarEntry, content: &mut dyn Read) -> io::Result<()> {
         self.clear(parent, name)?;
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(parent, name, flags, Mode::from_raw_mode(0o600))?);
         self.inodes += 1;
-        let mut written = Passage::keeping(CACHED_BYTES);
+        let mut written = Writeback::keeping(CACHED_BYTES);
         loop {
             let read = match content.read(&mut self.buffer) {
                 Ok(0) => break,
@@ -204,30 +208,30 @@ impl Tree {
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(error),
             };
-            self.make_sure_of_room(read as u64)?;
+            self.ensure_free_space(read as u64)?;
             file.write_all(&self.buffer[..read])?;
             written.advance(&file, read);
         }
         self.bytes += written.bytes.next_multiple_of(4096);
-        set_attributes(&file, member)?;
-        Ok(rustix::fs::futimens(&file, &times(member.mtime))?)
+        set_attributes(&file, entry)?;
+        Ok(rustix::fs::futimens(&file, &times(entry.mtime))?)
     }
 
     fn add_link(&mut self, parent: &OwnedFd, path: &[u8], name: &[u8], target: &[u8]) -> io::Result<()> {
-        let target = clean(target).ok_or_else(|| io::Error::other("it links to something outside the image"))?;
+        let target = clean(target).ok_or_else(|| io::Error::other("hard link target is outside the image"))?;
         if target == path {
             return Ok(());
         }
         let (target_folder, target_name) = split(&target);
         let missing = |error: Errno| match error {
             Errno::NOENT | Errno::NOTDIR => {
-                io::Error::other(format!("it links to {:?}, which is not in this layer", lossy(&target)))
+                io::Error::other(format!("hard link target {:?} is not in this layer", lossy(&target)))
             }
             error => error.into(),
         };
         let target_folder = open_in(&self.root, &self.without_links(target_folder)?).map_err(missing)?;
         self.clear(parent, name)?;
-        // Without a flag a symbolic link is linked itself. Attributes are those of the first name.
+        // Without `AT_SYMLINK_FOLLOW`, a symlink is linked itself. The link shares the target's attributes.
         rustix::fs::linkat(&target_folder, target_name, parent, name, AtFlags::empty()).map_err(missing)
     }
 
@@ -235,43 +239,43 @@ impl Tree {
         &mut self,
         parent: &OwnedFd,
         name: &[u8],
-        member: &Member,
+        entry: &TarEntry,
         kind: FileType,
         device: Dev,
     ) -> io::Result<()> {
         self.clear(parent, name)?;
         match rustix::fs::mknodat(parent, name, kind, Mode::from_raw_mode(0o600), device) {
-            // In a user namespace nobody may make devices; those that count are mounted anyway.
+            // Devices cannot be created in a user namespace. The runtime mounts the necessary ones anyway.
             Err(Errno::PERM) if kind != FileType::Fifo => return Ok(()),
             made => made?,
         }
         self.inodes += 1;
-        self.own(parent, name, member)?;
-        // Nobody else writes here, so this is still what was just made, and no link that would be followed.
+        self.own(parent, name, entry)?;
+        // This is the only writer, so the name is still the new node and not a symlink that chmod would follow.
         Ok(rustix::fs::chmodat(
             parent,
             name,
-            Mode::from_raw_mode(member.mode),
+            Mode::from_raw_mode(entry.mode),
             AtFlags::empty(),
         )?)
     }
 
-    /// Owner and times of what cannot be opened.
-    fn own(&self, parent: &OwnedFd, name: &[u8], member: &Member) -> io::Result<()> {
-        let (uid, gid) = (Uid::from_raw(member.uid), Gid::from_raw(member.gid));
+    /// Sets the owner and timestamps of a symlink or special file, which cannot be opened.
+    fn own(&self, parent: &OwnedFd, name: &[u8], entry: &TarEntry) -> io::Result<()> {
+        let (uid, gid) = (Uid::from_raw(entry.uid), Gid::from_raw(entry.gid));
         rustix::fs::chownat(parent, name, Some(uid), Some(gid), AtFlags::SYMLINK_NOFOLLOW)?;
         Ok(rustix::fs::utimensat(
             parent,
             name,
-            &times(member.mtime),
+            &times(entry.mtime),
             AtFlags::SYMLINK_NOFOLLOW,
         )?)
     }
 
-    /// Hides what the layers below have at a path. What this layer itself has there stays.
+    /// Applies a whiteout: hides the lower layers' content at `path`, and keeps this layer's own.
     fn hide(&mut self, parent: &OwnedFd, path: &[u8], name: &[u8]) -> io::Result<()> {
         match stat(parent, name)? {
-            // Where nothing is to be hidden, the mark itself could be seen.
+            // A whiteout with nothing to hide could be visible in the container.
             None if self.is_hidden_below(&self.root, path) || self.layer_with(path).is_none() => Ok(()),
             None => {
                 rustix::fs::mknodat(parent, name, FileType::CharacterDevice, Mode::empty(), 0)?;
@@ -287,12 +291,12 @@ impl Tree {
         Ok(rustix::fs::fsetxattr(folder, self.opaque, b"y", XattrFlags::empty())?)
     }
 
-    /// Removes what has the name of something new.
+    /// Removes any existing entry called `name`, to make way for a new one.
     fn clear(&mut self, parent: &OwnedFd, name: &[u8]) -> io::Result<()> {
         let Some(found) = stat(parent, name)? else {
             return Ok(());
         };
-        // It may lie on the way to the folder that is remembered.
+        // The entry may be on the path of the cached directory.
         self.last = None;
         if kind(&found) != FileType::Directory {
             return Ok(rustix::fs::unlinkat(parent, name, AtFlags::empty())?);
@@ -300,7 +304,7 @@ impl Tree {
         fs::remove_dir_all(Path::new(&format!("/proc/self/fd/{}", parent.as_raw_fd())).join(OsStr::from_bytes(name)))
     }
 
-    /// The folder that something is put in. A missing one is made.
+    /// Opens the directory at `path`, and creates it if it is missing.
     fn folder(&mut self, path: &[u8]) -> io::Result<Rc<OwnedFd>> {
         if let Some((last, folder)) = &self.last
             && last == path
@@ -314,24 +318,26 @@ impl Tree {
             opened => opened?,
         };
         if self.real_path(&folder)?.split(|byte| *byte == b'/').count() > DEPTH_MAX {
-            return Err(io::Error::other(format!("it is in more than {DEPTH_MAX} folders")));
+            return Err(io::Error::other(format!(
+                "path is more than {DEPTH_MAX} directories deep"
+            )));
         }
         let folder = Rc::new(folder);
         self.last = Some((path.to_vec(), folder.clone()));
         Ok(folder)
     }
 
-    /// Where an open folder is within the layer, links resolved.
+    /// Returns the path of an open directory within the layer, with symlinks resolved.
     fn real_path(&self, folder: &OwnedFd) -> io::Result<Vec<u8>> {
         let path = fs::read_link(format!("/proc/self/fd/{}", folder.as_raw_fd()))?;
         let within = path.strip_prefix(&self.root_path).map_err(io::Error::other)?;
         Ok(within.as_os_str().as_bytes().to_vec())
     }
 
-    /// Where the path of a folder leads by the symbolic links of this layer, as a container would follow them.
+    /// Resolves this layer's symlinks in a directory path, as a container would.
     ///
-    /// It is an escape if a link climbs above the root, or begins at the root and names a folder that the image does not have: that
-    /// is one of the machine. `var/run -> /run` is none.
+    /// Fails if a link climbs above the root, or is absolute and names a directory that the image does not have, which
+    /// suggests a host path. `var/run -> /run` is allowed.
     fn without_links(&self, path: &[u8]) -> io::Result<Vec<u8>> {
         let names = |path: &[u8], link: Option<Rc<Link>>| -> Vec<_> {
             let names = path
@@ -373,7 +379,7 @@ impl Tree {
         Ok(reached)
     }
 
-    /// Makes folders that the layer uses but doesn't describe, along a path without links.
+    /// Creates the missing implicit directories along a path that has no symlinks.
     fn make_folders(&mut self, path: &[u8]) -> io::Result<OwnedFd> {
         let mut parent = open_in(&self.root, b"")?;
         let ends = path
@@ -409,12 +415,13 @@ impl Tree {
         } else {
             let path = self.real_path(&folder)?;
             self.remember(path.len())?;
-            self.undescribed.insert(path);
+            self.implicit_dirs.insert(path);
         }
         Ok(folder)
     }
 
-    /// Gives a folder the attributes that it has in the layers below: this one hides theirs.
+    /// Copies a directory's attributes from the lower layers, because overlayfs shows only those of the topmost
+    /// directory.
     fn inherit(&mut self, folder: &OwnedFd, path: &[u8]) -> io::Result<()> {
         let Some(Ok(original)) = self.layer_with(path).map(|layer| open_in(layer, path)) else {
             return Ok(());
@@ -439,7 +446,7 @@ impl Tree {
         self.time_later(path, times((found.st_mtime, found.st_mtime_nsec as u32)))
     }
 
-    /// The topmost layer below with something at this path, unless one above that hides it.
+    /// Returns the topmost lower layer in which `path` exists and is not hidden.
     fn layer_with(&self, path: &[u8]) -> Option<&OwnedFd> {
         for layer in &self.below {
             match open_path_in(layer, path).and_then(rustix::fs::fstat) {
@@ -451,7 +458,7 @@ impl Tree {
         None
     }
 
-    /// Whether a folder on the way to a path makes a layer hide all that those below it have there.
+    /// Returns true if `layer` has an opaque ancestor directory of `path`.
     fn is_hidden_below(&self, layer: &OwnedFd, path: &[u8]) -> bool {
         let ends = path
             .iter()
@@ -468,26 +475,26 @@ impl Tree {
         Ok(())
     }
 
-    /// Counts a name that is kept until the end.
+    /// Accounts for the memory of a path that is kept until the end.
     fn remember(&mut self, length: usize) -> io::Result<()> {
         self.names_bytes += length + size_of::<(Vec<u8>, Timestamps)>();
         match self.names_bytes > NAMES_BYTES_MAX {
-            true => Err(io::Error::other("the layer has too many folders")),
+            true => Err(io::Error::other("the layer has too many directories")),
             false => Ok(()),
         }
     }
 
-    fn make_sure_of_room(&mut self, bytes: u64) -> io::Result<()> {
+    fn ensure_free_space(&mut self, bytes: u64) -> io::Result<()> {
         self.unchecked_bytes += bytes;
-        if self.unchecked_bytes < ROOM_EVERY_BYTES {
+        if self.unchecked_bytes < SPACE_CHECK_BYTES {
             return Ok(());
         }
         self.unchecked_bytes = 0;
-        check_room(&self.root, self.reserve_bytes)
+        check_free_space(&self.root, self.reserve_bytes)
     }
 }
 
-/// A symbolic link on the way to a folder.
+/// A symlink encountered while resolving a directory path.
 struct Link {
     path: Vec<u8>,
     target: Vec<u8>,
@@ -496,32 +503,28 @@ struct Link {
 impl Link {
     fn escape(&self) -> io::Error {
         io::Error::other(format!(
-            "it leads out of the image, by the symbolic link {:?} to {:?}",
+            "path escapes the image root through the symbolic link {:?} to {:?}",
             lossy(&self.path),
             lossy(&self.target)
         ))
     }
 }
 
-/// An error if the disk of a folder has less than `bytes` free.
-pub(crate) fn check_room(folder: impl AsFd, bytes: u64) -> io::Result<()> {
+/// Fails if the file system of `folder` has less than `bytes` free.
+pub(crate) fn check_free_space(folder: impl AsFd, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(folder)?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     match free < bytes {
         true => Err(io::Error::new(
             io::ErrorKind::StorageFull,
-            format!(
-                "{} MiB have to be free, {} MiB are",
-                bytes.div_ceil(1 << 20),
-                free >> 20
-            ),
+            format!("{} MiB required, {} MiB available", bytes.div_ceil(1 << 20), free >> 20),
         )),
         false => Ok(()),
     }
 }
 
-/// Whether overlayfs has to be told to look for marks in the attributes that anybody may set: `userxattr`. Without the
-/// rights of root over the whole machine there are no others.
+/// Returns true if overlayfs needs the `userxattr` option, to read its markers from `user.*` attributes. Setting
+/// `trusted.*` attributes requires root in the initial user namespace.
 pub(crate) fn needs_userxattr(folder: &Path) -> bool {
     const PROBE: &str = "trusted.engenho.probe";
     let set = rustix::fs::setxattr(folder, PROBE, b"", XattrFlags::empty());
@@ -536,14 +539,14 @@ fn opaque_name(userxattr: bool) -> &'static str {
     }
 }
 
-/// Opens a folder by a path below `root`. Links and `..` stay below, too.
+/// Opens a directory under `root`. Symlinks and `..` are confined to `root`.
 fn open_in(root: &OwnedFd, path: &[u8]) -> Result<OwnedFd, Errno> {
     resolve(root, path, OFlags::RDONLY | OFlags::DIRECTORY, ResolveFlags::empty())
 }
 
-/// Opens a file to read it, by a path below `root`.
+/// Opens a regular file under `root` for reading.
 pub(crate) fn open_file_in(root: &OwnedFd, path: &[u8]) -> io::Result<File> {
-    // Without waiting for a writer, if it is a pipe.
+    // `O_NONBLOCK` avoids waiting for a writer if the file is a FIFO.
     let file = File::from(resolve(
         root,
         path,
@@ -552,11 +555,11 @@ pub(crate) fn open_file_in(root: &OwnedFd, path: &[u8]) -> io::Result<File> {
     )?);
     match file.metadata()?.is_file() {
         true => Ok(file),
-        false => Err(io::Error::new(io::ErrorKind::InvalidInput, "it is no file")),
+        false => Err(io::Error::new(io::ErrorKind::InvalidInput, "not a regular file")),
     }
 }
 
-/// Finds anything by a path below `root` on which no links are, as overlayfs looks for it.
+/// Opens any entry under `root` with `O_PATH`, without following symlinks, as an overlayfs lookup does.
 fn open_path_in(root: &OwnedFd, path: &[u8]) -> Result<OwnedFd, Errno> {
     let flags = OFlags::PATH | OFlags::NOFOLLOW;
     resolve(root, path, flags, ResolveFlags::NO_SYMLINKS)
@@ -567,10 +570,13 @@ fn resolve(root: &OwnedFd, path: &[u8], flags: OFlags, how: ResolveFlags) -> Res
     let how = how | ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
     loop {
         match rustix::fs::openat2(root, path, flags | OFlags::CLOEXEC, Mode::empty(), how) {
-            // Something was renamed or mounted meanwhile, anywhere on the machine, and the kernel wants to be sure.
+            // A concurrent rename or mount anywhere on the host makes the kernel require a retry.
             Err(Errno::AGAIN) => std::thread::yield_now(),
             Err(Errno::NOSYS) => {
-                tracing::error!("images need the system call openat2: Linux 5.6 or later, and nothing that forbids it");
+                tracing::error!(
+                    "openat2 is unavailable; unpacking images requires Linux 5.6 or later and no seccomp filter that \
+                     blocks it"
+                );
                 return Err(Errno::NOSYS);
             }
             opened => return opened,
@@ -578,7 +584,7 @@ fn resolve(root: &OwnedFd, path: &[u8], flags: OFlags, how: ResolveFlags) -> Res
     }
 }
 
-/// Opens a folder that is right here, no link.
+/// Opens a direct subdirectory without following a symlink.
 fn open_at(parent: &OwnedFd, name: &[u8]) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     rustix::fs::openat(parent, name, flags, Mode::empty())
@@ -592,8 +598,9 @@ fn stat(parent: &OwnedFd, name: &[u8]) -> io::Result<Option<Stat>> {
     }
 }
 
-/// Whether it is where installers leave dozens of devices, in an image or in a system within it.
-fn is_among_devices(path: &[u8]) -> bool {
+/// Returns true for a path under a `dev` or `udev` directory at any depth, where OS installers leave dozens of device
+/// nodes.
+fn is_in_dev_dir(path: &[u8]) -> bool {
     let mut folders = path.rsplit(|byte| *byte == b'/').skip(1);
     folders.any(|name| matches!(name, b"dev" | b"udev"))
 }
@@ -617,17 +624,17 @@ fn times((secs, nanos): (i64, u32)) -> Timestamps {
     }
 }
 
-/// Owner first: changing it takes capabilities and setuid away.
-fn set_attributes(file: impl AsFd + Copy, member: &Member) -> io::Result<()> {
-    rustix::fs::fchown(file, Some(Uid::from_raw(member.uid)), Some(Gid::from_raw(member.gid)))?;
-    for (name, value) in member.xattrs.iter().filter(|(name, _)| is_wanted_xattr(name)) {
+/// Sets owner, xattrs and mode. The owner comes first, because chown clears file capabilities and setuid.
+fn set_attributes(file: impl AsFd + Copy, entry: &TarEntry) -> io::Result<()> {
+    rustix::fs::fchown(file, Some(Uid::from_raw(entry.uid)), Some(Gid::from_raw(entry.gid)))?;
+    for (name, value) in entry.xattrs.iter().filter(|(name, _)| is_wanted_xattr(name)) {
         set_xattr(file, name, value)?;
     }
-    Ok(rustix::fs::fchmod(file, Mode::from_raw_mode(member.mode))?)
+    Ok(rustix::fs::fchmod(file, Mode::from_raw_mode(entry.mode))?)
 }
 
-/// Which extended attributes an image may set. Those of overlayfs would say things about other layers, and labels are
-/// the machine's business.
+/// Returns true for the extended attributes that an image may set. overlayfs attributes would affect other layers, and
+/// security labels belong to the host.
 fn is_wanted_xattr(name: &[u8]) -> bool {
     let plain = [
         &b"security.capability"[..],
@@ -640,7 +647,11 @@ fn is_wanted_xattr(name: &[u8]) -> bool {
 fn set_xattr(file: impl AsFd, name: &[u8], value: &[u8]) -> io::Result<()> {
     match rustix::fs::fsetxattr(file, name, value, XattrFlags::empty()) {
         Err(error @ (Errno::NOTSUP | Errno::PERM)) => {
-            tracing::debug!(name = %lossy(name), %error, "an attribute of a file in an image is left out");
+            tracing::debug!(
+                name = %lossy(name),
+                %error,
+                "failed to set extended attribute of an image file; skipping it"
+            );
             Ok(())
         }
         set => Ok(set?),

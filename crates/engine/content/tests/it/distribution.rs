@@ -1,4 +1,4 @@
-//! Against a registry that others have written: the one of the distribution project, as Debian packages it.
+//! Interoperability with a third-party registry: the distribution project's, as packaged by Debian.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -11,14 +11,14 @@ use reqwest::{Client, StatusCode};
 
 use crate::{is_root, store, two_layers};
 
-/// Debian's package `docker-registry` has it.
+/// Installed by Debian's `docker-registry` package.
 const PROGRAM: &str = "/usr/bin/docker-registry";
 const USER: &str = "someone";
 const PASSWORD: &str = "right";
-/// The password, hashed as the registry wants to have it.
+/// The bcrypt hash of `PASSWORD`, for the htpasswd file.
 const HASHED: &str = "$2b$05$abcdefghijklmnopqrstuu8xaCxxL82bnl.UY74PMksDxIJShppPC";
 
-/// A registry that ends with this value.
+/// A registry process that is killed on drop.
 struct Server {
     process: Child,
     address: String,
@@ -34,14 +34,14 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// `None`, said aloud, if this machine has no such program.
+    /// Starts the registry. Prints a skip notice and returns `None` if it is not installed.
     async fn start() -> Option<Server> {
         if !Path::new(PROGRAM).exists() {
-            println!("skipped: {PROGRAM} isn't there (`apt-get install docker-registry` brings it)");
+            println!("skipped: {PROGRAM} not found; run `apt-get install docker-registry`");
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // The port is free for as long as nobody else asks for one.
+        // The port stays free unless another process binds it in the meantime.
         let port = std::net::TcpListener::bind("127.0.0.1:0")
             .unwrap()
             .local_addr()
@@ -54,7 +54,7 @@ impl Server {
             .stderr(Stdio::null())
             .spawn()
             .unwrap();
-        // TLS has a provider once a store is open; this client needs none, but asks for it.
+        // Opening a store installs the TLS crypto provider, which reqwest requires even for plain HTTP.
         drop(store());
         let server = Server {
             process,
@@ -64,7 +64,7 @@ impl Server {
         };
         let deadline = Instant::now() + Duration::from_secs(30);
         while server.client.get(server.url("")).send().await.is_err() {
-            assert!(Instant::now() < deadline, "the registry does not answer");
+            assert!(Instant::now() < deadline, "timed out waiting for the registry");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Some(server)
@@ -74,7 +74,7 @@ impl Server {
         format!("http://{}/v2/{path}", self.address)
     }
 
-    /// Stores an image as others push it, and gives the name to pull it by.
+    /// Pushes an image through the registry API, and returns its reference.
     async fn push(&self, repository: &str, tag: &str, image: &TestImage) -> String {
         for (digest, content) in &image.blobs {
             let begin = self.client.post(self.url(&format!("{repository}/blobs/uploads/")));
@@ -112,7 +112,7 @@ fn config(dir: &Path, address: &str) -> PathBuf {
 }
 
 #[tokio::test]
-async fn images_of_a_real_registry() {
+async fn images_are_pulled_from_the_distribution_registry() {
     if !is_root() {
         return;
     }
@@ -135,7 +135,7 @@ async fn images_of_a_real_registry() {
     let layers = images.layers(&pulled, "container").await.unwrap();
     assert_eq!(std::fs::metadata(layers[1].join("below")).unwrap().len(), 300_000);
 
-    // For several machines, and found by its digest.
+    // Pull through a multi-platform index, and by digest.
     server
         .push("some/thing", "2", &TestImage::index(std::slice::from_ref(&image)))
         .await;

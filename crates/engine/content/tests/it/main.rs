@@ -1,9 +1,9 @@
-//! The store of images as its users see it: pulled from a registry in the process, imported, mounted by the kernel.
+//! Integration tests of the image store: pulls from an in-process registry, imports and overlayfs mounts.
 
-mod collecting;
 mod distribution;
-mod files;
-mod hostile;
+mod gc;
+mod import_export;
+mod malicious_layers;
 mod mounting;
 mod pulling;
 mod registries;
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use engenho_content::testing::{ImageBuilder, TestImage};
 use engenho_content::{Images, ImagesOptions};
 
-/// Whether this process may own files to others, and make marks for overlayfs. Says so if it may not.
+/// Returns true if this process can chown files and create overlayfs whiteouts. Prints a skip notice otherwise.
 fn is_root() -> bool {
     let is_root = rustix::process::geteuid().is_root();
     if !is_root {
@@ -22,7 +22,7 @@ fn is_root() -> bool {
     is_root
 }
 
-/// A store in a folder of its own, which has to outlive it.
+/// Opens a store in a temporary directory, which must outlive the store.
 fn store() -> (tempfile::TempDir, Images) {
     let dir = tempfile::tempdir().unwrap();
     let images = Images::open(options(dir.path())).unwrap();
@@ -36,7 +36,7 @@ fn options(dir: &Path) -> ImagesOptions {
     }
 }
 
-/// Two layers with a file each, the lower one with bytes that do not pack.
+/// Returns an image of two layers with one file each. The lower layer is incompressible.
 fn two_layers(size: usize) -> TestImage {
     let mut state = 1_u64;
     let noise = std::iter::repeat_with(|| {
@@ -52,7 +52,7 @@ fn two_layers(size: usize) -> TestImage {
         .build()
 }
 
-/// What lies in a folder of the store.
+/// Lists a subdirectory of the store.
 fn entries(dir: &Path, folder: &str) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(dir.join(folder)).unwrap();
     entries.map(|entry| entry.unwrap().path()).collect()

@@ -1,5 +1,5 @@
-//! What the kernel's overlayfs makes of unpacked layers, against the specification's own words: each layer is applied
-//! on top of the tree that those below made.
+//! overlayfs mounts of unpacked layers, compared with a model of the OCI specification, which applies each layer to the
+//! tree produced by the lower layers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -23,22 +23,23 @@ enum Change {
     Opaque,
 }
 
-/// What a name is in the tree: kind, permissions, owner, and content or target.
+/// File type, mode, owner, and content or link target, by path.
 type Tree = BTreeMap<String, (char, u32, u32, String)>;
 
 fn parents(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at])
 }
 
-/// Removes what is below a folder.
+/// Removes the contents of a directory.
 fn empty(tree: &mut Tree, folder: &str) {
     let below = format!("{folder}/");
     tree.retain(|path, _| !path.starts_with(&below));
 }
 
-/// Applies one layer to a tree, and writes it as an archive. Entries that no tool would write are left out.
+/// Applies one layer to the model tree, and returns the layer as a tar archive. Skips entries that no real tool would
+/// write.
 fn apply(tree: &mut Tree, changes: &[(String, Change)]) -> Vec<u8> {
-    // What layers below say goes first, wherever it stands in the archive.
+    // Whiteouts apply to the lower layers first, regardless of their position in the archive.
     let mut own = Tree::new();
     let mut kept: Vec<(&String, &Change)> = Vec::new();
     let is_opaque = |path: &str| {
@@ -52,7 +53,7 @@ fn apply(tree: &mut Tree, changes: &[(String, Change)]) -> Vec<u8> {
             continue;
         }
         let node = match change {
-            // A mark for what is hidden or replaced anyway.
+            // Skip a whiteout for a path that is hidden or replaced anyway.
             Change::Whiteout if parents(path).any(is_opaque) => continue,
             Change::Whiteout
                 if own
@@ -70,7 +71,7 @@ fn apply(tree: &mut Tree, changes: &[(String, Change)]) -> Vec<u8> {
                 _ => continue,
             },
         };
-        // One name has one entry in a layer, and perhaps a mark.
+        // A path has at most one entry in a layer, plus an optional opaque whiteout.
         let is_mark = |change: &Change| matches!(change, Change::Opaque);
         if kept
             .iter()
@@ -87,7 +88,7 @@ fn apply(tree: &mut Tree, changes: &[(String, Change)]) -> Vec<u8> {
             own.entry(path.clone()).or_insert(('?', 0, 0, String::new()));
         }
         for parent in parents(path) {
-            // A folder that the layer uses but doesn't describe.
+            // An implicit parent directory.
             own.entry(parent.to_owned()).or_insert(('?', 0, 0, String::new()));
         }
         kept.push((path, change));
@@ -167,7 +168,7 @@ fn write(changes: &[(&String, &Change)]) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-/// Mounts the layers of an image in a mount namespace of its own, and runs a script there.
+/// Mounts an image's layers in a new mount namespace, and runs a script in the mount.
 async fn mounted(images: &Images, name: &str, script: &str) -> String {
     let image = images.find(name).unwrap();
     let layers = images.layers(&image, "mounted").await.unwrap();
@@ -219,7 +220,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 48, max_shrink_iters: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn layers_become_the_tree_they_describe(
+    fn mounted_layers_match_the_model(
         layers in proptest::collection::vec(proptest::collection::vec((path(), change()), 1..8), 1..4),
     ) {
         if !is_root() {
@@ -252,13 +253,13 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_real_program_runs() {
+async fn busybox_runs_in_the_mounted_image() {
     let busybox = std::path::Path::new("/bin/busybox");
     if !is_root() {
         return;
     }
     if !busybox.exists() {
-        println!("skipped: there is no /bin/busybox; Debian has it in busybox-static");
+        println!("skipped: /bin/busybox not found; install Debian's busybox-static");
         return;
     }
     let image = ImageBuilder::new()
@@ -279,13 +280,13 @@ async fn a_real_program_runs() {
     assert_eq!(said, "hello\n1777\n");
 }
 
-/// Attributes that a `find` doesn't show.
+/// Covers the attributes that `find` does not show.
 #[tokio::test]
-async fn capabilities_times_and_links() {
+async fn capabilities_timestamps_and_hard_links_are_preserved() {
     if !is_root() {
         return;
     }
-    // cap_net_raw+ep, as version 2 of the attribute has it.
+    // cap_net_raw+ep, in version 2 of the attribute format.
     let capability = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let image = ImageBuilder::new()
         .folder("folder", 0o755)
@@ -315,6 +316,6 @@ async fn capabilities_times_and_links() {
     assert_eq!(
         since.as_secs(),
         1_700_000_000,
-        "files that were made in it have not changed its time"
+        "creating files must not change the directory's mtime"
     );
 }

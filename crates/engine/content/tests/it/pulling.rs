@@ -1,4 +1,4 @@
-//! Pulls: what is asked for, once, and how they go on after an interruption.
+//! Image pulls: deduplication of requests, verification, and resuming after an interruption.
 
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ fn blobs_asked(registry: &TestRegistry) -> usize {
 }
 
 #[tokio::test]
-async fn pulled_once() {
+async fn repeated_pull_downloads_blobs_once() {
     if !is_root() {
         return;
     }
@@ -57,7 +57,7 @@ async fn pulled_once() {
 }
 
 #[tokio::test]
-async fn many_pulls_of_one_image_are_one() {
+async fn concurrent_pulls_share_one_download() {
     if !is_root() {
         return;
     }
@@ -69,7 +69,7 @@ async fn many_pulls_of_one_image_are_one() {
     assert!(pulled.iter().all(|image| image.is_ok()));
     assert_eq!(registry.requests().len(), 1 + 1 + 3, "{:?}", registry.requests());
 
-    // Another image on the same base gets only what is its own.
+    // An image with the same base downloads only its own layers.
     let base = ImageBuilder::new().file("base", 0o644, "base");
     let first = registry.push("first:1", &base.build());
     let base = ImageBuilder::new().file("base", 0o644, "base");
@@ -83,7 +83,7 @@ async fn many_pulls_of_one_image_are_one() {
 }
 
 #[tokio::test]
-async fn a_moved_tag_is_noticed() {
+async fn moved_tag_is_pulled_again() {
     if !is_root() {
         return;
     }
@@ -99,7 +99,7 @@ async fn a_moved_tag_is_noticed() {
 }
 
 #[tokio::test]
-async fn goes_on_after_connections_break() {
+async fn download_resumes_after_connection_errors() {
     if !is_root() {
         return;
     }
@@ -121,7 +121,7 @@ async fn goes_on_after_connections_break() {
             .count();
         assert!(in_parts > 0, "{:?}", registry.requests());
     }
-    // It ends some time even if nothing ever comes.
+    // Retries are bounded even if no attempt delivers any bytes.
     registry.fail(Faults {
         cuts: u32::MAX,
         cut_bytes: 0,
@@ -133,7 +133,7 @@ async fn goes_on_after_connections_break() {
 }
 
 #[tokio::test]
-async fn a_layer_is_unpacked_while_it_arrives_and_kept_only_if_it_does() {
+async fn layer_is_unpacked_during_download_and_discarded_on_failure() {
     if !is_root() {
         return;
     }
@@ -158,7 +158,7 @@ async fn a_layer_is_unpacked_while_it_arrives_and_kept_only_if_it_does() {
     }
     until(&|bytes| bytes == 0).await;
 
-    // What has come is damaged before the next pull goes on with it.
+    // Corrupt the partial download before the next pull resumes it.
     registry.fail(Faults::default());
     let blobs = entries(dir.path(), "partial");
     let partial = blobs.iter().max_by_key(|blob| blob.metadata().unwrap().len()).unwrap();
@@ -175,7 +175,7 @@ async fn a_layer_is_unpacked_while_it_arrives_and_kept_only_if_it_does() {
     assert_eq!(entries(dir.path(), "work"), [] as [std::path::PathBuf; 0]);
 }
 
-/// What the killed process of the next test does.
+/// The child process that the next test kills.
 #[tokio::test]
 #[ignore = "run by the test that kills it"]
 async fn pulls_until_killed() {
@@ -186,7 +186,7 @@ async fn pulls_until_killed() {
 }
 
 #[tokio::test]
-async fn goes_on_after_kill() {
+async fn download_resumes_after_sigkill() {
     if !is_root() {
         return;
     }
@@ -215,7 +215,7 @@ async fn goes_on_after_kill() {
             .unwrap_or(0)
     };
     while arrived() < 400_000 {
-        assert!(Instant::now() < deadline, "the pull does not get that far");
+        assert!(Instant::now() < deadline, "timed out waiting for the partial download");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     child.kill().unwrap();
@@ -233,7 +233,7 @@ async fn goes_on_after_kill() {
 }
 
 #[tokio::test]
-async fn wrong_content_is_refused() {
+async fn digest_mismatch_fails_the_pull() {
     if !is_root() {
         return;
     }
@@ -245,14 +245,14 @@ async fn wrong_content_is_refused() {
     });
     let (dir, images) = store();
     let error = images.pull(&name, None, None).await.unwrap_err();
-    assert!(matches!(error, ContentError::WrongDigest { .. }), "{error}");
+    assert!(matches!(error, ContentError::DigestMismatch { .. }), "{error}");
     assert!(entries(dir.path(), "partial").is_empty());
     registry.fail(Faults::default());
     images.pull(&name, None, None).await.unwrap();
 }
 
 #[tokio::test]
-async fn an_index_has_something_for_this_machine() {
+async fn index_resolves_to_the_host_platform() {
     if !is_root() {
         return;
     }
@@ -278,11 +278,11 @@ async fn an_index_has_something_for_this_machine() {
     assert!(error.contains("linux/mips, linux/s390x"), "{error}");
     let other = registry.push("other:latest", &foreign("s390x"));
     let error = images.pull(&other, None, None).await.unwrap_err().to_string();
-    assert!(error.contains("only for linux/s390x"), "{error}");
+    assert!(error.contains("available only for linux/s390x"), "{error}");
 }
 
 #[tokio::test]
-async fn an_image_that_is_refused_leaves_no_blob() {
+async fn rejected_image_leaves_no_blobs() {
     let registry = TestRegistry::start().await.unwrap();
     let good = TestImage::noise(100_000, 0);
     let (mut wrong_layer, mut wrong_manifest) = (good.clone(), good.clone());
@@ -290,9 +290,9 @@ async fn an_image_that_is_refused_leaves_no_blob() {
     wrong_manifest.blobs.get_mut(&good.manifest).unwrap().push(b' ');
     let no_archive = ImageBuilder::new().raw_layer(vec![7; 2_000]).build();
     for (image, reserve_bytes, said) in [
-        (&wrong_layer, 0, "damaged or forged"),
-        (&wrong_manifest, 0, "damaged or forged"),
-        (&no_archive, 0, "cannot be unpacked"),
+        (&wrong_layer, 0, "digest mismatch"),
+        (&wrong_manifest, 0, "digest mismatch"),
+        (&no_archive, 0, "failed to unpack layer"),
         (&good, 1 << 60, "no space"),
     ] {
         let dir = tempfile::tempdir().unwrap();

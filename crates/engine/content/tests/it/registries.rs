@@ -1,4 +1,4 @@
-//! Registries that want credentials, have certificates of their own, have mirrors or don't have the image.
+//! Registry authentication, TLS, mirrors and missing images.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ fn with_registries(registries: Registries) -> (tempfile::TempDir, Images) {
 }
 
 #[tokio::test]
-async fn credentials() {
+async fn private_image_requires_valid_credentials() {
     if !is_root() {
         return;
     }
@@ -49,7 +49,7 @@ async fn credentials() {
             );
         }
         images.pull(&name, basic("right"), None).await.unwrap();
-        // That it is here now gives nobody else the right to it.
+        // A stored image still requires credentials to be pulled.
         assert!(images.pull(&name, None, None).await.is_err());
     }
     let (_dir, images) = store();
@@ -67,7 +67,7 @@ async fn credentials() {
 }
 
 #[tokio::test]
-async fn what_is_not_there() {
+async fn missing_image_and_unreachable_registry_are_distinguished() {
     let registry = TestRegistry::start().await.unwrap();
     let (_dir, images) = store();
     let name = format!("{}/nothing:1", registry.address);
@@ -84,7 +84,7 @@ async fn what_is_not_there() {
 }
 
 #[tokio::test]
-async fn mirrors() {
+async fn pull_prefers_mirror_and_falls_back_to_registry() {
     if !is_root() {
         return;
     }
@@ -102,16 +102,16 @@ async fn mirrors() {
         };
         with_registries(Registries::from([(registry.clone(), settings)]))
     };
-    // A mirror that doesn't have it.
+    // The mirror does not have the image.
     mirrored().1.pull(&name, None, None).await.unwrap();
-    // One that has, but sends other bytes.
+    // The mirror sends corrupt content.
     mirror.push("thing:1", &image);
     mirror.fail(Faults {
         lies: true,
         ..Faults::default()
     });
     mirrored().1.pull(&name, None, None).await.unwrap();
-    // One that has all, while the registry is down.
+    // The mirror has the image, and the registry is down.
     mirror.fail(Faults::default());
     origin.fail(Faults {
         broken: true,
@@ -120,7 +120,7 @@ async fn mirrors() {
     let before = origin.requests().len();
     mirrored().1.pull(&name, None, None).await.unwrap();
     assert_eq!(origin.requests().len(), before);
-    // Both down: both are named.
+    // Both are down, and the error names both.
     mirror.fail(Faults {
         broken: true,
         ..Faults::default()
@@ -133,7 +133,7 @@ async fn mirrors() {
 }
 
 #[tokio::test]
-async fn certificates() {
+async fn self_signed_registry_needs_ca_file_or_skip_verify() {
     if !is_root() {
         return;
     }

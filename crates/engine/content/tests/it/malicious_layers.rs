@@ -1,4 +1,4 @@
-//! Layers that want more than a layer should.
+//! Malicious layers: path traversal, resource exhaustion, forged diff IDs and device nodes.
 
 use std::io;
 use std::os::unix::fs::MetadataExt as _;
@@ -17,7 +17,7 @@ fn member(kind: EntryType, path: &str) -> Header {
     header.set_gid(0);
     header.set_mtime(0);
     header.set_size(0);
-    // As `set_path` refuses to write it.
+    // Write the path directly, because `set_path` rejects such paths.
     header.as_mut_bytes()[..path.len()].copy_from_slice(path.as_bytes());
     header.set_cksum();
     header
@@ -38,7 +38,7 @@ fn archive(members: &[Header]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-/// Imports an image with this layer into a store with small limits, and gives the error if there is one.
+/// Imports an image with this layer into a store with low limits, and returns the error, if any.
 async fn import(layer: Vec<u8>) -> (tempfile::TempDir, Images, Option<String>) {
     let dir = tempfile::tempdir().unwrap();
     let options = ImagesOptions {
@@ -55,7 +55,7 @@ async fn import(layer: Vec<u8>) -> (tempfile::TempDir, Images, Option<String>) {
 }
 
 #[tokio::test]
-async fn nothing_leaves_the_layer() {
+async fn entries_are_confined_to_the_layer_directory() {
     if !is_root() {
         return;
     }
@@ -81,7 +81,7 @@ async fn nothing_leaves_the_layer() {
     assert_eq!(error, None);
     assert!(
         std::fs::read_dir(outside.path()).unwrap().next().is_none(),
-        "a file was written outside"
+        "a file was written outside the layer"
     );
     let layer = &images.layers(&images.find("hostile:1").unwrap(), "x").await.unwrap()[0];
     for path in [
@@ -98,7 +98,7 @@ async fn nothing_leaves_the_layer() {
 }
 
 #[tokio::test]
-async fn a_link_may_name_a_folder_of_a_layer_below_unless_that_is_removed() {
+async fn symlink_to_lower_layer_directory_is_allowed_unless_whited_out() {
     if !is_root() {
         return;
     }
@@ -117,20 +117,20 @@ async fn a_link_may_name_a_folder_of_a_layer_below_unless_that_is_removed() {
                 let layers = images.layers(&taken[0], "x").await.unwrap();
                 assert!(layers.iter().any(|layer| layer.join("run/app/pid").exists()));
             }
-            Err(error) if !is_taken => assert!(error.to_string().contains("leads out"), "{error}"),
+            Err(error) if !is_taken => assert!(error.to_string().contains("escapes the image root"), "{error}"),
             other => panic!("after {first}: {other:?}"),
         }
     }
 }
 
 #[tokio::test]
-async fn refused_without_a_trace() {
+async fn malicious_layers_are_rejected_and_leave_no_files() {
     if !is_root() {
         return;
     }
     let many: Vec<Header> = (0..101).map(|at| member(EntryType::Regular, &at.to_string())).collect();
     let deep = "d/".repeat(48);
-    // Each link makes the next folder deeper than any name could.
+    // Each symlink makes the next directory deeper than a single path could.
     let mut deeper = Vec::new();
     for level in 0..20 {
         let above = if level == 0 {
@@ -169,8 +169,14 @@ async fn refused_without_a_trace() {
             by_links(&[("l", "/etc")], link(EntryType::Link, "passwd", "l/passwd")),
             r#"link "l" to "/etc""#,
         ),
-        (archive(&[member(EntryType::Regular, "../evil")]), "leads out"),
-        (archive(&[member(EntryType::Regular, "a/../../evil")]), "leads out"),
+        (
+            archive(&[member(EntryType::Regular, "../evil")]),
+            "escapes the image root",
+        ),
+        (
+            archive(&[member(EntryType::Regular, "a/../../evil")]),
+            "escapes the image root",
+        ),
         (
             archive(&[link(EntryType::Link, "passwd", "/etc/passwd")]),
             "not in this layer",
@@ -179,10 +185,10 @@ async fn refused_without_a_trace() {
             archive(&[link(EntryType::Link, "passwd", "../../etc/passwd")]),
             "outside",
         ),
-        (archive(&[member(EntryType::Regular, ".wh...")]), "mark for nothing"),
+        (archive(&[member(EntryType::Regular, ".wh...")]), "invalid whiteout"),
         (archive(&[member(EntryType::new(b'V'), "volume")]), "unknown type"),
         (archive(&many), "more than 100 files"),
-        (archive(&deeper), "more than 256 folders"),
+        (archive(&deeper), "more than 256 directories"),
         (vec![0x55; 4096], "cksum"),
         (torn, "ends in the middle"),
         ([archive(&many[..1]), vec![0; 9 << 20]].concat(), "unpacks to more"),
@@ -200,11 +206,11 @@ async fn refused_without_a_trace() {
 }
 
 #[tokio::test]
-async fn no_layer_passes_for_another() {
+async fn layer_with_forged_diff_id_is_rejected() {
     if !is_root() {
         return;
     }
-    // A manifest with its own layer, and a configuration that claims another one's name.
+    // The manifest has the forged layer, but the config claims the honest layer's diff ID.
     let honest = ImageBuilder::new().file("file", 0o644, "honest").build();
     let forged = ImageBuilder::new().file("file", 0o644, "forged").build();
     let text = |image: &TestImage, part: &str| -> serde_json::Value {
@@ -231,11 +237,11 @@ async fn no_layer_passes_for_another() {
     let images = Images::open(options(&dir.path().join("store"))).unwrap();
     TestImage::write_layout(&dir.path().join("layout"), &[(&image, Some("forged:1"))]).unwrap();
     let error = images.import(&dir.path().join("layout")).await.unwrap_err().to_string();
-    assert!(error.contains("but its image says"), "{error}");
+    assert!(error.contains("diff ID mismatch"), "{error}");
 }
 
 #[tokio::test]
-async fn devices_are_refused_or_left_out() {
+async fn device_nodes_are_rejected_or_skipped() {
     if !is_root() {
         return;
     }
@@ -247,7 +253,7 @@ async fn devices_are_refused_or_left_out() {
         header
     };
     let (_dir, images, error) = import(archive(&[device("mem", 1, 1)])).await;
-    assert!(error.unwrap().contains(r#""mem": it is a device"#));
+    assert!(error.unwrap().contains(r#""mem": device nodes are not allowed"#));
     assert!(images.find("hostile:1").is_none());
 
     let (_dir, images, error) = import(archive(&[device("null", 1, 3), device("./dev/mem", 1, 1)])).await;

@@ -1,4 +1,4 @@
-//! Which images go when there is too little room. Deciding is pure; [`remove`] does it.
+//! Image garbage collection. [`choose`] selects images and is pure; [`remove`] deletes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -10,23 +10,23 @@ use crate::error::ContentError;
 use crate::store::Store;
 use crate::store::records::{Image, Records};
 
-/// When images are removed, and how many.
+/// Image garbage collection policy: thresholds, quota and minimum age.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct CollectPolicy {
-    /// Percentage of the disk in use, by anybody, from which on images are removed.
+pub struct GcPolicy {
+    /// Usage of the whole file system, in percent, at which garbage collection starts.
     pub high_percent: u8,
-    /// Percentage of the disk in use down to which they are.
+    /// Usage of the file system, in percent, that garbage collection aims for.
     pub low_percent: u8,
-    /// Most bytes that the store may take, packed and unpacked, if there is such a limit.
+    /// Optional quota of the store in bytes, counting blobs and unpacked layers.
     pub bytes_max: Option<u64>,
-    /// How long an image stays at least after it came here, or last went to another machine.
+    /// Minimum time that an image is kept after it was added, or last sent to another member.
     pub age_min: Duration,
 }
 
-impl Default for CollectPolicy {
-    /// As Kubernetes does it.
-    fn default() -> CollectPolicy {
-        CollectPolicy {
+impl Default for GcPolicy {
+    /// Returns the kubelet's defaults.
+    fn default() -> GcPolicy {
+        GcPolicy {
             high_percent: 85,
             low_percent: 80,
             bytes_max: None,
@@ -35,27 +35,27 @@ impl Default for CollectPolicy {
     }
 }
 
-/// What images take on the disk.
+/// Disk usage of images.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes, packed and unpacked.
+    /// Bytes of blobs and unpacked layers.
     pub bytes: u64,
-    /// Files, folders and so on.
+    /// Number of inodes.
     pub inodes: u64,
 }
 
-/// What was removed.
+/// Result of a garbage collection run.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub struct Collected {
-    /// The images, as they were.
+pub struct GcResult {
+    /// The removed images.
     pub images: Vec<Arc<Image>>,
-    /// Bytes that this made free.
+    /// Bytes freed.
     pub bytes: u64,
-    /// Bytes that should have been made free too, but all other images are needed.
+    /// Bytes that could not be freed because all remaining images are protected.
     pub missing_bytes: u64,
 }
 
-/// The disk that the store is on.
+/// Capacity and free space of the store's file system, in bytes.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Disk {
     pub(crate) capacity: u64,
@@ -65,7 +65,7 @@ pub(crate) struct Disk {
 impl Disk {
     pub(crate) fn of(folder: &Path) -> Result<Disk, ContentError> {
         let disk = rustix::fs::statvfs(folder)
-            .map_err(|error| ContentError::io("cannot look at the disk of", folder, error))?;
+            .map_err(|error| ContentError::io("failed to get file system usage of", folder, error))?;
         Ok(Disk {
             capacity: disk.f_blocks.saturating_mul(disk.f_frsize),
             available: disk.f_bavail.saturating_mul(disk.f_frsize),
@@ -73,7 +73,7 @@ impl Disk {
     }
 }
 
-/// What all images take.
+/// Returns the disk usage of all images.
 pub(crate) fn usage(records: &Records) -> Usage {
     let blobs = records.needed_blobs();
     let layers = records.layers.values();
@@ -86,8 +86,8 @@ pub(crate) fn usage(records: &Records) -> Usage {
     }
 }
 
-/// How many bytes have to become free.
-fn bytes_to_free(disk: &Disk, usage: Usage, policy: &CollectPolicy) -> u64 {
+/// Returns the number of bytes that must be freed to satisfy `policy`.
+fn bytes_to_free(disk: &Disk, usage: Usage, policy: &GcPolicy) -> u64 {
     let used = disk.capacity.saturating_sub(disk.available);
     let percent = |percent: u8| (u128::from(disk.capacity) * u128::from(percent) / 100) as u64;
     let by_disk = match used >= percent(policy.high_percent) {
@@ -98,18 +98,18 @@ fn bytes_to_free(disk: &Disk, usage: Usage, policy: &CollectPolicy) -> u64 {
     by_disk.max(by_store)
 }
 
-/// Chooses images until enough becomes free, those first that were not used for longest. `held` are folders of layers
-/// that containers use.
+/// Selects images to remove, least recently used first, until enough space is freed. `held` has the numbers of the
+/// layer directories that containers use.
 pub(crate) fn choose(
     records: &Records,
     in_use: &BTreeSet<Digest>,
     held: &BTreeSet<u64>,
     disk: &Disk,
-    policy: &CollectPolicy,
+    policy: &GcPolicy,
     now_secs: u64,
-) -> Collected {
+) -> GcResult {
     let wanted = bytes_to_free(disk, usage(records), policy);
-    // How many images need each part; it becomes free with the last of them.
+    // Reference count of each blob and layer. Its space is freed with the last image that needs it.
     let mut needs: BTreeMap<&Digest, usize> = BTreeMap::new();
     for image in records.images.values() {
         for part in parts(records, image).keys() {
@@ -120,7 +120,7 @@ pub(crate) fn choose(
         let mut folders = image
             .chain()
             .filter_map(|chain_id| Some(records.layers.get(chain_id)?.folder));
-        // The top one: those below are under other images, too.
+        // Only the top layer counts, because lower layers are shared with other images.
         folders.next_back().is_some_and(|folder| held.contains(&folder))
     };
     let mut candidates: Vec<&Arc<Image>> = records
@@ -131,7 +131,7 @@ pub(crate) fn choose(
         .collect();
     candidates.sort_by_key(|image| (image.used_secs, image.added_secs));
 
-    let mut collected = Collected::default();
+    let mut collected = GcResult::default();
     for image in candidates {
         if collected.bytes >= wanted {
             break;
@@ -150,20 +150,20 @@ pub(crate) fn choose(
     collected
 }
 
-/// Blobs and unpacked layers of an image, with their bytes. Each once, even if an image has a layer twice.
+/// Returns the blobs and unpacked layers of an image with their sizes. A repeated layer counts once.
 fn parts<'a>(records: &'a Records, image: &'a Image) -> BTreeMap<&'a Digest, u64> {
     let layers = image
         .chain()
         .filter_map(|chain_id| Some((chain_id, records.layers.get(chain_id)?.bytes)));
     let mut parts: BTreeMap<&Digest, u64> = image.blobs().collect();
     for (chain_id, bytes) in layers {
-        // The lowest layer, if it isn't packed, is its own chain id.
+        // For an uncompressed bottom layer, the blob digest equals the chain ID.
         *parts.entry(chain_id).or_default() += bytes;
     }
     parts
 }
 
-/// Removes images, and all that only they needed.
+/// Removes images, and the blobs and layers that no other image needs.
 pub(crate) fn remove(store: &Store, ids: &[Digest]) -> Result<(), ContentError> {
     let removed: Vec<Arc<Image>> =
         store.change(|records| ids.iter().filter_map(|id| records.images.remove(id)).collect())?;
@@ -173,7 +173,7 @@ pub(crate) fn remove(store: &Store, ids: &[Digest]) -> Result<(), ContentError> 
         .collect();
     let layers: Vec<Digest> = removed.iter().flat_map(|image| image.chain().cloned()).collect();
     for image in &removed {
-        tracing::info!(id = %image.id, names = ?image.names, "removed an image");
+        tracing::info!(id = %image.id, names = ?image.names, "removed image");
     }
     store.remove_blobs(&blobs);
     match layers.is_empty() {
@@ -187,10 +187,10 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::store::records::Unpacked;
+    use crate::store::records::UnpackedLayer;
     use crate::store::records::tests::image;
 
-    /// Images of layers, all unpacked to 1000 bytes, with the time of their last use.
+    /// Builds records from (layers, name, last use). Every layer is unpacked to 1000 bytes.
     fn records(images: &[(&[&str], &str, u64)]) -> Records {
         let mut records = Records::default();
         for (layers, name, used_secs) in images {
@@ -199,7 +199,7 @@ mod tests {
                 ..image(layers, &[name])
             });
             for chain_id in image.chain() {
-                let layer = Unpacked {
+                let layer = UnpackedLayer {
                     folder: records.layers.len() as u64 + 1,
                     bytes: 1000,
                     inodes: 10,
@@ -211,11 +211,11 @@ mod tests {
         records
     }
 
-    fn policy(bytes_max: u64) -> CollectPolicy {
-        CollectPolicy {
+    fn policy(bytes_max: u64) -> GcPolicy {
+        GcPolicy {
             bytes_max: Some(bytes_max),
             age_min: Duration::ZERO,
-            ..CollectPolicy::default()
+            ..GcPolicy::default()
         }
     }
 
@@ -224,7 +224,7 @@ mod tests {
         available: 90_000,
     };
 
-    fn names(collected: &Collected) -> Vec<&str> {
+    fn names(collected: &GcResult) -> Vec<&str> {
         let names = collected.images.iter().filter_map(|image| image.names.first());
         names
             .filter_map(|name| name.strip_prefix("docker.io/library/")?.strip_suffix(":latest"))
@@ -232,15 +232,15 @@ mod tests {
     }
 
     #[test]
-    fn marks() {
+    fn bytes_to_free_follows_thresholds_and_quota() {
         let free = |available: u64, bytes: u64, bytes_max: Option<u64>| {
             let disk = Disk {
                 capacity: 1000,
                 available,
             };
-            let policy = CollectPolicy {
+            let policy = GcPolicy {
                 bytes_max,
-                ..CollectPolicy::default()
+                ..GcPolicy::default()
             };
             bytes_to_free(&disk, Usage { bytes, inodes: 0 }, &policy)
         };
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn least_recently_used_first() {
+    fn least_recently_used_image_is_chosen_first() {
         let records = records(&[(&["a"], "old", 1), (&["b"], "older", 0), (&["c"], "new", 2)]);
         let choose = |bytes_max: u64, in_use: &BTreeSet<Digest>, held: &BTreeSet<u64>| {
             choose(&records, in_use, held, &ROOMY, &policy(bytes_max), 100)
@@ -269,19 +269,23 @@ mod tests {
     }
 
     #[test]
-    fn shared_layers_free_nothing() {
+    fn shared_layers_do_not_count_as_freed() {
         let mut records = records(&[(&["base", "a"], "a", 0), (&["base", "b"], "b", 1)]);
         let choose = |records: &Records, now_secs: u64| {
             let age_min = Duration::from_secs(50);
-            let policy = CollectPolicy { age_min, ..policy(0) };
+            let policy = GcPolicy { age_min, ..policy(0) };
             choose(records, &BTreeSet::new(), &BTreeSet::new(), &ROOMY, &policy, now_secs)
         };
         let both = choose(&records, 100);
         assert_eq!((both.images.len(), both.bytes), (2, usage(&records).bytes));
-        assert_eq!(choose(&records, 49).images.len(), 0, "too young");
+        assert_eq!(
+            choose(&records, 49).images.len(),
+            0,
+            "images below the minimum age are kept"
+        );
         records.pin(&BTreeSet::from(["docker.io/library/b:latest".to_owned()]));
         let one = choose(&records, 100);
-        // Its own layer packed and unpacked, its configuration and manifest.
+        // Frees the image's own layer (blob and unpacked), its config and its manifest.
         assert_eq!((names(&one), one.bytes), (vec!["a"], 100 + 1000 + 10 + 10));
     }
 
@@ -291,7 +295,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_needed_is_never_chosen(
+        fn image_in_use_is_never_chosen(
             images in proptest::collection::vec((some_layers(), 0..9_u64, any::<bool>()), 0..8),
             bytes_max in 0..9000_u64,
         ) {
@@ -302,7 +306,7 @@ mod tests {
             let in_use: BTreeSet<Digest> = needed.map(|(layers, ..)| image(layers, &["x"]).id).collect();
             let collected = choose(&records, &in_use, &BTreeSet::new(), &ROOMY, &policy(bytes_max), 100);
             prop_assert!(collected.images.iter().all(|image| !in_use.contains(&image.id)));
-            // What is left takes what was there, less what was said to become free.
+            // The remaining usage is the original usage minus the bytes reported as freed.
             let mut left = records.clone();
             for image in &collected.images {
                 left.images.remove(&image.id);

@@ -1,15 +1,15 @@
-//! What goes when there is too little room, and what stays.
+//! Image garbage collection and removal.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engenho_content::testing::TestRegistry;
-use engenho_content::{CollectPolicy, Images, ImagesOptions};
+use engenho_content::{GcPolicy, Images, ImagesOptions};
 
 use crate::{entries, is_root, options, two_layers};
 
 #[tokio::test]
-async fn only_what_nobody_needs() {
+async fn gc_keeps_pinned_held_and_used_images() {
     if !is_root() {
         return;
     }
@@ -29,10 +29,10 @@ async fn only_what_nobody_needs() {
     assert!(images.find(&names[0]).unwrap().pinned);
     let held = images.find(&names[1]).unwrap();
     let layers = images.layers(&held, "container").await.unwrap();
-    let all = CollectPolicy {
+    let all = GcPolicy {
         bytes_max: Some(0),
         age_min: Duration::ZERO,
-        ..CollectPolicy::default()
+        ..GcPolicy::default()
     };
     let in_use = BTreeSet::from([names[2].clone()]);
     let collected = images.collect(&in_use, &all).await.unwrap();
@@ -41,7 +41,7 @@ async fn only_what_nobody_needs() {
     let left: Vec<bool> = names.iter().map(|name| images.find(name).is_some()).collect();
     assert_eq!(left, [true, true, true, false, false]);
 
-    // Removed by name, its layers stay until the container is gone.
+    // The layers of a removed image are kept until its container releases them.
     assert!(images.remove(&names[1]).await.unwrap());
     assert!(!images.remove(&names[1]).await.unwrap());
     assert!(layers.iter().all(|layer| layer.is_dir()));

@@ -1,4 +1,4 @@
-//! Images in files: imported, exported, and both.
+//! Image import and export.
 
 use std::path::Path;
 
@@ -15,7 +15,7 @@ async fn names(images: &Images, path: &Path) -> Vec<String> {
 }
 
 #[tokio::test]
-async fn archives_and_folders() {
+async fn archives_and_layouts_are_imported_and_exported() {
     if !is_root() {
         return;
     }
@@ -35,7 +35,7 @@ async fn archives_and_folders() {
     let found = images.find("thing:1").unwrap();
     assert_eq!(images.layers(&found, "container").await.unwrap().len(), 2);
 
-    // Several images, one without a name, one for another machine.
+    // A layout with several images: one untagged, and one for another platform.
     let layout = files.path().join("layout");
     let (second, third) = (two_layers(20), two_layers(30));
     let foreign = ImageBuilder::new().file("x", 0o644, "").architecture("s390x").build();
@@ -62,12 +62,12 @@ async fn archives_and_folders() {
     assert!(entries(dir.path(), "work").is_empty());
     assert!(matches!(
         images.export("nothing", &exported).await,
-        Err(ContentError::NotHere(_))
+        Err(ContentError::NotPresent(_))
     ));
 }
 
 #[tokio::test]
-async fn packed_archives() {
+async fn gzip_archive_is_imported() {
     if !is_root() {
         return;
     }
@@ -83,7 +83,7 @@ async fn packed_archives() {
 }
 
 #[tokio::test]
-async fn what_cannot_be_imported() {
+async fn failed_import_reports_the_cause_and_leaves_no_files() {
     if !is_root() {
         return;
     }
@@ -111,10 +111,10 @@ async fn what_cannot_be_imported() {
         .unwrap();
     std::fs::write(damaged.join("blobs/sha256").join(layer.hex()), "x").unwrap();
     for (path, reason) in [
-        (&text, "cannot import"),
+        (&text, "failed to import"),
         (&empty, "neither"),
         (&torn, "ends in the middle"),
-        (&damaged, "damaged or forged"),
+        (&damaged, "digest mismatch"),
         (&files.path().join("missing"), "No such file"),
     ] {
         let error = images.import(path).await.unwrap_err().to_string();
