@@ -1,4 +1,4 @@
-//! The program that a member runs, by its hash.
+//! Peer-to-peer distribution of the engenho binary, addressed by its BLAKE3 hash.
 
 use std::collections::HashSet;
 use std::io;
@@ -11,29 +11,29 @@ use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
 
 use crate::exchange::Exchange;
-use crate::wire::{self, Ask};
+use crate::wire::{self, Request};
 
-/// What runs, even if its file has been replaced since.
+/// The running executable, even if its file has since been replaced.
 pub(crate) const OWN_FILE: &str = "/proc/self/exe";
 const BYTES_MAX: u64 = 2 << 30;
 
-/// A build of engenho, as the member that runs it says.
+/// An engenho build, as reported by the member that runs it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Binary {
-    /// BLAKE3 of the file.
+    /// BLAKE3 hash of the file.
     pub hash: [u8; 32],
-    /// Its length.
+    /// Size of the file.
     pub bytes: u64,
-    /// As `0.1.0`.
+    /// Version, such as `0.1.0`.
     pub version: String,
-    /// As `linux/amd64`.
+    /// Platform, such as `linux/amd64`.
     pub platform: String,
 }
 
 impl Exchange {
     pub(crate) async fn binary(&self) -> io::Result<Binary> {
         let platform = self.images.platform().to_string();
-        let work_out = move || {
+        let compute = move || {
             let mut hasher = blake3::Hasher::new();
             hasher.update_reader(std::fs::File::open(OWN_FILE)?)?;
             let version = env!("CARGO_PKG_VERSION").to_owned();
@@ -45,25 +45,25 @@ impl Exchange {
             })
         };
         self.binary
-            .get_or_try_init(|| async { tokio::task::spawn_blocking(work_out).await? })
+            .get_or_try_init(|| async { tokio::task::spawn_blocking(compute).await? })
             .await
             .cloned()
     }
 
-    /// What this member runs, and each other that answers.
+    /// Returns the binary of this member and of every other member that responds.
     pub fn binaries(&self) -> BoxFuture<'_, io::Result<Vec<(MemberId, Binary)>>> {
         Box::pin(async move {
             let mut all = vec![(self.me(), self.binary().await?)];
             all.extend(
-                self.ask_all::<Binary>(&Ask::Binary { send: false }, &HashSet::new())
+                self.query_all::<Binary>(&Request::Binary { send: false }, &HashSet::new())
                     .await,
             );
             Ok(all)
         })
     }
 
-    /// Gets a binary from another member that runs it. `to` is there, and executable, only if it has that hash. `report` is
-    /// told how many bytes there are, and how many of them have come.
+    /// Fetches a binary from another member that runs it. The executable `to` is created only if the content matches
+    /// `hash`. `report` receives the total size and the bytes received so far.
     pub fn fetch_binary<'a>(
         &'a self,
         hash: [u8; 32],
@@ -72,10 +72,10 @@ impl Exchange {
     ) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
             let mut others = self
-                .ask_all::<Binary>(&Ask::Binary { send: false }, &HashSet::new())
+                .query_all::<Binary>(&Request::Binary { send: false }, &HashSet::new())
                 .await;
             others.retain(|(_, binary)| binary.hash == hash && binary.bytes <= BYTES_MAX);
-            let mut outcome = Err(io::Error::other("no other member that answers runs it"));
+            let mut outcome = Err(io::Error::other("no other member that runs this binary is reachable"));
             for (source, binary) in others {
                 outcome = self.copy_binary(source, &binary, to, report).await;
                 if outcome.is_ok() {
@@ -93,13 +93,16 @@ impl Exchange {
         to: &Path,
         report: &(dyn Fn(u64, u64) + Sync),
     ) -> io::Result<()> {
-        let mut answer = self.ask(source, &Ask::Binary { send: true }).await?;
-        if wire::read::<Binary>(&mut answer).await? != *binary {
-            return Err(io::Error::other(format!("{} runs another one now", source.short())));
+        let mut response = self.request(source, &Request::Binary { send: true }).await?;
+        if wire::read::<Binary>(&mut response).await? != *binary {
+            return Err(io::Error::other(format!(
+                "member {} now runs a different binary",
+                source.short()
+            )));
         }
         let (file, unfinished) = tempfile::NamedTempFile::new_in(to.with_file_name(""))?.into_parts();
         let mut file = tokio::fs::File::from(file);
-        self.receive_all((source, answer), (binary.hash, binary.bytes), &mut file, &|done| {
+        self.receive_all((source, response), (binary.hash, binary.bytes), &mut file, &|done| {
             report(binary.bytes, done)
         })
         .await?;

@@ -1,4 +1,4 @@
-//! Connections to other members, and queries to all of them.
+//! The peer-to-peer exchange: connection pool and queries to all members.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
@@ -24,84 +24,87 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::binary::Binary;
-use crate::lines::Lines;
-use crate::plan::{Blake3, Has, Part};
-use crate::shelf::Shelf;
+use crate::piece_store::PieceStore;
+use crate::plan::{Availability, Blake3, PartialBlob};
 use crate::socket::Socket;
-use crate::wire::{self, ALPN, Ask, Holdings, Named};
+use crate::watch_events::EventCache;
+use crate::wire::{self, ALPN, Holdings, ImageInfo, Request};
 
-/// How long members have to answer a question: what one that has just died costs a pull.
-const ASK_DEADLINE: Duration = Duration::from_secs(2);
-/// The same when they may have to hash their binary first.
+/// Timeout of a query. A member that has just failed delays a pull by this long.
+const QUERY_DEADLINE: Duration = Duration::from_secs(2);
+/// Timeout of a query for which members may have to hash their binary first.
 const BINARY_DEADLINE: Duration = Duration::from_secs(4);
-/// What is left of that for one that did not answer lately, as behind a packet filter, and for how long.
+/// Shorter timeout for a member that recently failed to respond, for example behind a firewall. It applies for
+/// `SILENT_MAX`.
 const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// How long a connection is kept that nothing was asked over.
+/// Idle timeout of a pooled connection.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Another member.
+/// Another member that shares content.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// Its key.
+    /// The member's ID, which is its public key.
     pub id: MemberId,
-    /// Where its [`Socket`] may be.
+    /// Candidate addresses of the member's [`Socket`].
     pub addresses: Vec<SocketAddr>,
 }
 
-/// Who is in the cluster.
+/// The cluster membership, as the exchange needs it.
 pub trait Members: Send + Sync + 'static {
-    /// The others that are admitted, seem alive, and share content.
+    /// Returns the other members that are admitted, appear alive, and share content.
     fn peers(&self) -> Vec<Peer>;
 
-    /// Whether a key is admitted now.
+    /// Returns true if the key currently belongs to an admitted member.
     fn is_admitted(&self, id: &MemberId) -> bool;
-    /// Whether a member can read every pull secret anyway. Only those get the blobs of images that needed one.
+    /// Returns true if a member can read every image pull secret anyway. Only such members get the blobs of private
+    /// images.
     fn is_trusted(&self, id: &MemberId) -> bool;
 }
 
-/// Figures for metrics.
+/// Transfer statistics, for metrics.
 #[derive(Debug, Clone, Copy)]
-pub struct Figures {
-    /// Bytes that were sent to others since the start.
+pub struct ExchangeStats {
+    /// Bytes sent to other members since startup.
     pub sent_bytes: u64,
-    /// Layers that came in verified pieces.
+    /// Number of layers fetched in verified pieces.
     pub fetched: u64,
-    /// Members that had them, added up.
+    /// Number of members that had those layers, summed over the layers.
     pub holders: u64,
-    /// Blobs on their way here.
+    /// Number of blobs being downloaded.
     pub arriving: usize,
-    /// Members that have sent wrong content.
+    /// Number of members that sent corrupt content.
     pub distrusted: usize,
 }
 
-/// Who has one blob of an image.
+/// The members that have one blob of an image.
 #[derive(Debug, Clone)]
-pub struct Holding {
-    /// The blob.
+pub struct BlobHolders {
+    /// Digest of the blob.
     pub digest: Digest,
-    /// Its bytes.
+    /// Size of the blob.
     pub bytes: u64,
-    /// Members, this one too, and how many of the bytes each has.
+    /// Each member that has the blob, including this one, with the number of bytes that it has.
     pub members: Vec<(MemberId, u64)>,
 }
 
-/// Blobs on their way here.
-pub(crate) type Wanted = Arc<Mutex<HashMap<Digest, Arc<Arriving>>>>;
+/// The running blob downloads, by digest.
+pub(crate) type Transfers = Arc<Mutex<HashMap<Digest, Arc<Transfer>>>>;
 
-/// A blob on its way here.
-pub(crate) struct Arriving {
-    pub part: watch::Sender<Part>,
-    /// The member that was last asked for it.
+/// State of one blob download.
+pub(crate) struct Transfer {
+    pub part: watch::Sender<PartialBlob>,
+    /// The member that the blob was last requested from.
     pub source: Mutex<Option<MemberId>>,
-    /// Members that were asked for it in the way that it now comes, and gave nothing.
+    /// Members that delivered nothing in the current transfer mode.
     pub failed: Mutex<HashSet<MemberId>>,
-    /// The last pieces as they came, verified: the next in line gets them without a look at the disk.
+    /// The latest verified pieces in their wire encoding, so that the next member in the pipeline is served without a
+    /// disk read.
     pub recent: Mutex<VecDeque<(Blake3, u64, Bytes)>>,
 }
 
-/// Members that have sent wrong content.
+/// The members that sent corrupt content.
 #[derive(Clone)]
 pub(crate) struct Distrusted {
     members: Arc<Mutex<HashSet<MemberId>>>,
@@ -110,40 +113,44 @@ pub(crate) struct Distrusted {
 
 impl Distrusted {
     pub fn add(&self, peer: MemberId, digest: &dyn std::fmt::Display) {
-        tracing::error!(member = %peer.short(), %digest, "a member sends wrong content and is not asked again: check its disk, or expel it");
+        tracing::error!(
+            member = %peer.short(),
+            %digest,
+            "member sent corrupt content and is no longer used as a source: check its disk, or expel it"
+        );
         self.images.traffic().wrong.fetch_add(1, Ordering::Relaxed);
         self.members.lock().insert(peer);
     }
 }
 
-/// Gives the images of this machine to other members, and gets theirs.
+/// Serves this member's images to other members, and fetches images from them.
 pub struct Exchange {
     pub(crate) socket: Socket,
     pub(crate) images: Images,
     pub(crate) members: Arc<dyn Members>,
-    pub(crate) wanted: Wanted,
-    /// Blobs whose hash is being worked out.
+    pub(crate) wanted: Transfers,
+    /// Blobs whose BLAKE3 hash is being computed.
     pub(crate) hashing: Mutex<HashSet<Digest>>,
     pub(crate) sent_bytes: AtomicU64,
     pub(crate) fetched: AtomicU64,
     pub(crate) holders: AtomicU64,
-    pub(crate) lines: Lines,
-    /// Worked out when somebody first asks.
+    pub(crate) events: EventCache,
+    /// Computed on the first request.
     pub(crate) binary: tokio::sync::OnceCell<Binary>,
-    /// Documents that were asked for: each goes to the next member, and so does a second try.
+    /// Number of manifest and config requests, which rotates requests and retries among members.
     pub(crate) documents: AtomicUsize,
-    /// Since when members have not answered.
+    /// The time since which each unresponsive member has failed to respond.
     silent: Mutex<HashMap<MemberId, Instant>>,
     pub(crate) distrusted: Distrusted,
     pub(crate) connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
-    /// Opened when it is first needed: it has threads of its own.
-    shelf: tokio::sync::Mutex<Option<Arc<Shelf>>>,
+    /// Opened on first use, because it starts its own threads.
+    piece_store: tokio::sync::Mutex<Option<Arc<PieceStore>>>,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
 impl Exchange {
-    /// From now on pulls of `images` ask the other members. These are answered by [`Exchange::run`].
+    /// Creates the exchange and makes pulls of `images` use it. [`Exchange::run`] serves the requests of other members.
     pub fn new(socket: Socket, images: Images, members: Arc<dyn Members>, stop: CancellationToken) -> Arc<Self> {
         let exchange = Arc::new(Self {
             socket,
@@ -158,12 +165,12 @@ impl Exchange {
             sent_bytes: AtomicU64::new(0),
             fetched: AtomicU64::new(0),
             holders: AtomicU64::new(0),
-            lines: Lines::default(),
+            events: EventCache::default(),
             binary: Default::default(),
             documents: AtomicUsize::new(0),
             silent: Mutex::default(),
             connections: Mutex::default(),
-            shelf: Default::default(),
+            piece_store: Default::default(),
             tasks: TaskTracker::new(),
             stop,
         });
@@ -173,23 +180,23 @@ impl Exchange {
         exchange
     }
 
-    /// Answers others until it is stopped.
+    /// Serves other members until the stop token is cancelled.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             self.spawn(Arc::clone(&self).accept());
             self.spawn(Arc::clone(&self).sweep());
             self.tasks.close();
             self.tasks.wait().await;
-            if let Some(shelf) = self.shelf.lock().await.take() {
-                shelf.close().await;
+            if let Some(piece_store) = self.piece_store.lock().await.take() {
+                piece_store.close().await;
             }
             self.socket.close().await;
         })
     }
 
-    /// Figures for metrics.
-    pub fn figures(&self) -> Figures {
-        Figures {
+    /// Returns the current transfer statistics.
+    pub fn stats(&self) -> ExchangeStats {
+        ExchangeStats {
             sent_bytes: self.sent_bytes.load(Ordering::Relaxed),
             fetched: self.fetched.load(Ordering::Relaxed),
             holders: self.holders.load(Ordering::Relaxed),
@@ -198,13 +205,13 @@ impl Exchange {
         }
     }
 
-    /// Members that have sent wrong content. They are asked for nothing until this member starts again.
+    /// Returns the members that sent corrupt content. They are not used as a source until this member restarts.
     pub fn distrusted(&self) -> Vec<MemberId> {
         self.distrusted.members.lock().iter().copied().collect()
     }
 
-    /// Who has the blobs of an image; `None` if no member knows the name.
-    pub fn holdings<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Vec<Holding>>> {
+    /// Returns the members that have each blob of an image, or `None` if no member has the image.
+    pub fn holdings<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Vec<BlobHolders>>> {
         Box::pin(async move {
             let blobs = match self.images.find(name) {
                 Some(image) => self.describe(&image).blobs,
@@ -213,18 +220,18 @@ impl Exchange {
             let digests: Vec<Digest> = blobs.iter().map(|(digest, _)| digest.clone()).collect();
             let mut all = vec![(self.me(), digests.iter().map(|digest| self.has(digest)).collect())];
             all.extend(
-                self.ask_all::<Holdings>(&Ask::Blobs { digests, hash: false }, &HashSet::new())
+                self.query_all::<Holdings>(&Request::Blobs { digests, hash: false }, &HashSet::new())
                     .await,
             );
             let holding = |(place, (digest, bytes)): (usize, (Digest, u64))| {
                 let members = all
                     .iter()
                     .filter_map(|(id, has): &(MemberId, Holdings)| match has.get(place)? {
-                        Has::Nothing => None,
-                        Has::Whole(_) => Some((*id, bytes)),
-                        Has::Part(part) => Some((*id, part.bytes.min(bytes))),
+                        Availability::Nothing => None,
+                        Availability::Whole(_) => Some((*id, bytes)),
+                        Availability::Part(part) => Some((*id, part.bytes.min(bytes))),
                     });
-                Holding {
+                BlobHolders {
                     digest,
                     bytes,
                     members: members.collect(),
@@ -234,18 +241,19 @@ impl Exchange {
         })
     }
 
-    /// The image that a name stands for on machines like this one: the one that came to the cluster last.
-    pub(crate) async fn named(&self, reference: &Reference) -> Option<Named> {
-        let answers = self
-            .ask_all::<Option<Named>>(
-                &Ask::Name {
+    /// Resolves a reference among the members with this platform. If they disagree, the image that entered the cluster
+    /// last wins.
+    pub(crate) async fn named(&self, reference: &Reference) -> Option<ImageInfo> {
+        let responses = self
+            .query_all::<Option<ImageInfo>>(
+                &Request::Name {
                     reference: reference.to_string(),
                 },
                 &HashSet::new(),
             )
             .await;
         let platform = self.images.platform().to_string();
-        let mut all: Vec<Named> = answers
+        let mut all: Vec<ImageInfo> = responses
             .into_iter()
             .filter_map(|(_, named)| named)
             .filter(|named| named.platform == platform)
@@ -271,14 +279,14 @@ impl Exchange {
             .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
     }
 
-    fn shelf_dir(&self) -> PathBuf {
+    fn piece_store_dir(&self) -> PathBuf {
         self.images.dir().join("shared")
     }
 
-    pub(crate) async fn shelf(&self) -> io::Result<Arc<Shelf>> {
-        Ok(match &mut *self.shelf.lock().await {
+    pub(crate) async fn piece_store(&self) -> io::Result<Arc<PieceStore>> {
+        Ok(match &mut *self.piece_store.lock().await {
             Some(open) => Arc::clone(open),
-            none => Arc::clone(none.insert(Arc::new(Box::pin(Shelf::open(&self.shelf_dir())).await?))),
+            none => Arc::clone(none.insert(Arc::new(Box::pin(PieceStore::open(&self.piece_store_dir())).await?))),
         })
     }
 
@@ -289,32 +297,36 @@ impl Exchange {
                 .lock()
                 .retain(|_, (_, used)| used.elapsed() < UNUSED_MAX);
             self.silent.lock().retain(|_, since| since.elapsed() < SILENT_MAX);
-            self.lines.sweep();
+            self.events.sweep();
             let sweep = async {
                 let is_wanted = |digest: &Digest| self.wanted.lock().contains_key(digest);
-                self.shelf()
+                self.piece_store()
                     .await?
                     .sweep(is_wanted, |digest| self.images.blob_path(digest).is_some())
                     .await
             };
-            if self.shelf_dir().exists()
+            if self.piece_store_dir().exists()
                 && let Err(error) = sweep.await
             {
-                // The library's store does not go on after one write has failed, and would keep removed layers on a full disk.
-                tracing::warn!(%error, "the hashes of layers cannot be kept and are worked out anew");
-                let mut shelf = self.shelf.lock().await;
-                if let Some(broken) = shelf.take() {
+                // The iroh-blobs store stops working after one failed write, and would keep removed layers on a full
+                // disk.
+                tracing::warn!(
+                    %error,
+                    "failed to clean up the piece store; deleting it, and layer hashes will be recomputed"
+                );
+                let mut piece_store = self.piece_store.lock().await;
+                if let Some(broken) = piece_store.take() {
                     broken.close().await;
                 }
-                let _ = tokio::fs::remove_dir_all(self.shelf_dir()).await;
+                let _ = tokio::fs::remove_dir_all(self.piece_store_dir()).await;
             }
         }
     }
 
-    /// What all that answer in time say, but for those in `without`.
-    pub(crate) async fn ask_all<T: DeserializeOwned + Send>(
+    /// Sends a request to all members except those in `without`, and returns the responses that arrive in time.
+    pub(crate) async fn query_all<T: DeserializeOwned + Send>(
         &self,
-        ask: &Ask,
+        request: &Request,
         without: &HashSet<MemberId>,
     ) -> Vec<(MemberId, T)> {
         let asking = FuturesUnordered::new();
@@ -322,26 +334,28 @@ impl Exchange {
             if without.contains(&peer.id) || self.distrusted.members.lock().contains(&peer.id) {
                 continue;
             }
-            let deadline = if matches!(ask, Ask::Binary { .. }) {
+            let deadline = if matches!(request, Request::Binary { .. }) {
                 BINARY_DEADLINE
             } else if self.silent.lock().contains_key(&peer.id) {
                 SILENT_DEADLINE
             } else {
-                ASK_DEADLINE
+                QUERY_DEADLINE
             };
             asking.push(async move {
-                // A member that has started again does not know the connection that was kept, and says nothing.
+                // Retry once on a new connection: a restarted member silently ignores the pooled one.
                 for _ in 0..=u8::from(self.is_connected(peer.id)) {
-                    let asked = async { wire::read(&mut self.open(&peer, ask).await?).await };
+                    let asked = async { wire::read(&mut self.open(&peer, request).await?).await };
                     match tokio::time::timeout(deadline, asked)
                         .await
                         .unwrap_or_else(|late| Err(late.into()))
                     {
-                        Ok(answer) => {
+                        Ok(response) => {
                             self.silent.lock().remove(&peer.id);
-                            return Some((peer.id, answer));
+                            return Some((peer.id, response));
                         }
-                        Err(error) => tracing::debug!(member = %peer.id.short(), %error, "no answer about content"),
+                        Err(error) => {
+                            tracing::debug!(member = %peer.id.short(), %error, "failed to query member for content")
+                        }
                     }
                     self.connections.lock().remove(&peer.id);
                 }
@@ -356,18 +370,18 @@ impl Exchange {
         self.connections.lock().contains_key(&id)
     }
 
-    /// Asks one member; the answer comes on the stream.
-    pub(crate) async fn ask(&self, id: MemberId, ask: &Ask) -> io::Result<RecvStream> {
+    /// Sends a request to one member, and returns the response stream.
+    pub(crate) async fn request(&self, id: MemberId, request: &Request) -> io::Result<RecvStream> {
         let peer = self
             .members
             .peers()
             .into_iter()
             .find(|peer| peer.id == id && !self.distrusted.members.lock().contains(&id))
             .ok_or(io::ErrorKind::NotConnected)?;
-        tokio::time::timeout(ASK_DEADLINE, self.open(&peer, ask)).await?
+        tokio::time::timeout(QUERY_DEADLINE, self.open(&peer, request)).await?
     }
 
-    async fn open(&self, peer: &Peer, ask: &Ask) -> io::Result<RecvStream> {
+    async fn open(&self, peer: &Peer, request: &Request) -> io::Result<RecvStream> {
         let kept = self
             .connections
             .lock()
@@ -387,7 +401,7 @@ impl Exchange {
             .lock()
             .insert(peer.id, (connection.clone(), Instant::now()));
         let (mut send, receive) = connection.open_bi().await?;
-        wire::write(&mut send, ask).await?;
+        wire::write(&mut send, request).await?;
         Ok(receive)
     }
 }

@@ -1,4 +1,4 @@
-//! Gets blobs from other members.
+//! Client side of peer-to-peer transfer: fetches blobs from other members.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -18,32 +18,32 @@ use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::exchange::{Arriving, Exchange, Wanted};
-use crate::plan::{self, Blake3, Has, Part, Way};
-use crate::shelf::{Piece, Refused};
-use crate::wire::{self, Ask, Holdings, PIECE_BYTES};
+use crate::exchange::{Exchange, Transfer, Transfers};
+use crate::piece_store::{Piece, PieceError};
+use crate::plan::{self, Availability, Blake3, PartialBlob, TransferMode};
+use crate::wire::{self, Holdings, PIECE_BYTES, Request};
 
-/// How long a member may take to hash a blob: this, and a second for so many bytes.
+/// Time that a member gets to hash a blob: this, plus one second per `HASHING_BYTES_PER_S`.
 const HASHING_MIN: Duration = Duration::from_secs(2);
 const HASHING_BYTES_PER_S: u64 = 50 << 20;
 const HASHING_POLL: Duration = Duration::from_millis(50);
 
-/// How long what comes from one member alone may take: this, and a second for so many bytes.
+/// Timeout of a transfer from a single member: this, plus one second per `WHOLE_BYTES_PER_S`.
 const WHOLE_MIN: Duration = Duration::from_secs(5);
 const WHOLE_BYTES_PER_S: u64 = 256 << 10;
 
-/// When a member first looks whether it has its right place in a line. Each further pause is four times the last.
-const FIRST_LOOK: Duration = Duration::from_millis(250);
+/// Delay before a member first rechecks its position in the pipeline. Each further delay is four times longer.
+const FIRST_RECHECK: Duration = Duration::from_millis(250);
 
-/// Bytes that are read at once for a digest.
-const SUMMED_BYTES: usize = 64 << 10;
-/// Pieces of a blob that are kept in memory for the next in line.
+/// Read buffer size for computing a digest.
+const DIGEST_BUFFER_BYTES: usize = 64 << 10;
+/// Number of pieces of a blob kept in memory for the next member in the pipeline.
 const RECENT_PIECES: usize = 6;
 
-/// A blob is wanted until this is dropped.
-struct Want(Wanted, Digest);
+/// Advertises a blob as wanted until dropped.
+struct WantGuard(Transfers, Digest);
 
-impl Drop for Want {
+impl Drop for WantGuard {
     fn drop(&mut self) {
         self.0.lock().remove(&self.1);
     }
@@ -64,18 +64,18 @@ impl Peers for Exchange {
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()
             .as_millis() as u64;
-        let arriving = Arriving {
-            part: watch::Sender::new(Part {
+        let arriving = Transfer {
+            part: watch::Sender::new(PartialBlob {
                 since_ms,
                 bytes: 0,
-                way: Way::Undecided,
+                way: TransferMode::Undecided,
             }),
             source: Default::default(),
             failed: Default::default(),
             recent: Default::default(),
         };
         self.wanted.lock().insert(digest.clone(), Arc::new(arriving));
-        Box::new(Want(Arc::clone(&self.wanted), digest.clone()))
+        Box::new(WantGuard(Arc::clone(&self.wanted), digest.clone()))
     }
 
     async fn fetch(&self, digest: &Digest, size: u64, report: &(dyn Fn(u64) + Sync)) -> Option<PathBuf> {
@@ -87,7 +87,7 @@ impl Peers for Exchange {
             report,
             arriving: &arriving,
         };
-        // A download that was interrupted goes on as it began.
+        // An interrupted download of plain bytes resumes as plain bytes.
         let fetched = if size == 0 || self.images.partial_bytes(digest) > 0 {
             Ok(None)
         } else {
@@ -97,22 +97,22 @@ impl Peers for Exchange {
             Ok(Some(file)) => return Some(file),
             Ok(None) => {}
             Err(error) => {
-                tracing::warn!(%digest, %error, "the pieces of a layer cannot be kept");
-                // Most likely the disk is full, and they are in the way.
-                let _ = async { self.shelf().await?.forget(digest).await }.await;
+                tracing::warn!(%digest, %error, "failed to store layer pieces; falling back to a plain download");
+                // The disk is probably full, so free the space of the pieces.
+                let _ = async { self.piece_store().await?.forget(digest).await }.await;
             }
         }
-        // Who gives no pieces may give plain bytes.
+        // A member that failed to deliver pieces may still deliver plain bytes.
         arriving.failed.lock().clear();
-        arriving.part.send_modify(|part| part.way = Way::Bytes);
+        arriving.part.send_modify(|part| part.way = TransferMode::Bytes);
         None
     }
 
     async fn arriving(&self, digest: &Digest) -> Option<PathBuf> {
         let way = self.wanted.lock().get(digest)?.part.borrow().way;
         match way {
-            Way::Pieces(hash) => Some(self.shelf().await.ok()?.file(hash)),
-            Way::Undecided | Way::Bytes => None,
+            TransferMode::Pieces(hash) => Some(self.piece_store().await.ok()?.file(hash)),
+            TransferMode::Undecided | TransferMode::Bytes => None,
         }
     }
 
@@ -127,44 +127,45 @@ impl Peers for Exchange {
         };
         let (mut others, mine) = (
             self.others(digest, false).await,
-            Part {
+            PartialBlob {
                 since_ms,
                 bytes: offset,
-                way: Way::Bytes,
+                way: TransferMode::Bytes,
             },
         );
-        let ask = Ask::Bytes {
+        let request = Request::Bytes {
             digest: digest.clone(),
             offset,
         };
-        let (source, answer) = loop {
+        let (source, response) = loop {
             let source = plan::source(self.me(), mine, &others, spread);
             if let Some(arriving) = &arriving {
                 *arriving.source.lock() = source;
             }
             let source = source?;
-            match self.ask(source, &ask).await {
-                Ok(answer) => break (source, answer),
+            match self.request(source, &request).await {
+                Ok(response) => break (source, response),
                 Err(_) => others.retain(|(id, _)| *id != source),
             }
         };
-        let frames = futures_util::stream::try_unfold((answer, arriving), move |(mut answer, untried)| async move {
-            let frame = wire::read_frame(&mut answer).await;
-            if let Some(arriving) = untried.filter(|_| !matches!(frame, Ok(Some(_)))) {
-                arriving.failed.lock().insert(source);
-            }
-            Ok(frame?.map(|frame| (frame.into(), (answer, None))))
-        });
-        // Who passes on what it has not verified yet is not to blame for it.
+        let frames =
+            futures_util::stream::try_unfold((response, arriving), move |(mut response, untried)| async move {
+                let frame = wire::read_frame(&mut response).await;
+                if let Some(arriving) = untried.filter(|_| !matches!(frame, Ok(Some(_)))) {
+                    arriving.failed.lock().insert(source);
+                }
+                Ok(frame?.map(|frame| (frame.into(), (response, None))))
+            });
+        // A member that forwards unverified bytes cannot be blamed for corrupt content.
         if offset > 0
             || !others
                 .iter()
-                .any(|(id, has)| *id == source && matches!(has, Has::Whole(_)))
+                .any(|(id, has)| *id == source && matches!(has, Availability::Whole(_)))
         {
             return Some(frames.boxed());
         }
         let (distrusted, named) = (self.distrusted.clone(), digest.clone());
-        Some(judged(frames.boxed(), digest, move |found| {
+        Some(with_digest_check(frames.boxed(), digest, move |found| {
             if found != named {
                 distrusted.add(source, &named)
             }
@@ -172,19 +173,24 @@ impl Peers for Exchange {
     }
 
     async fn until_too_far_ahead(&self, digest: &Digest) {
-        let mut pause = FIRST_LOOK;
+        let mut pause = FIRST_RECHECK;
         loop {
             tokio::time::sleep(pause).await;
             pause = pause.saturating_mul(4);
-            let Has::Part(mine) = self.has(digest) else { continue };
-            let others = self.others(digest, mine.way != Way::Bytes).await;
+            let Availability::Part(mine) = self.has(digest) else {
+                continue;
+            };
+            let others = self.others(digest, mine.way != TransferMode::Bytes).await;
             let from = self
                 .wanted
                 .lock()
                 .get(digest)
                 .and_then(|arriving| *arriving.source.lock());
             if plan::is_too_far_ahead(self.me(), mine, from, &others) {
-                tracing::info!(%digest, "another member has the same place in the line for a layer; this one steps back");
+                tracing::info!(
+                    %digest,
+                    "another member downloads this layer from the same source; moving back in the pipeline"
+                );
                 return;
             }
         }
@@ -193,27 +199,28 @@ impl Peers for Exchange {
 
 type Frames = BoxStream<'static, io::Result<Bytes>>;
 
-/// Shows `judge` the digest of all frames before the last is given: a reader that has enough does not look further.
-fn judged(frames: Frames, like: &Digest, judge: impl FnOnce(Digest) + Send + 'static) -> Frames {
-    let judged = futures_util::stream::unfold(Some((frames.peekable(), like.hasher(), judge)), |going| async move {
-        let (mut frames, mut hasher, judge) = going?;
+/// Calls `check` with the digest of all frames before yielding the last one, because a reader that has enough bytes
+/// does not poll to the end.
+fn with_digest_check(frames: Frames, like: &Digest, check: impl FnOnce(Digest) + Send + 'static) -> Frames {
+    let checked = futures_util::stream::unfold(Some((frames.peekable(), like.hasher(), check)), |going| async move {
+        let (mut frames, mut hasher, check) = going?;
         let frame = frames.next().await?;
         let Ok(bytes) = &frame else { return Some((frame, None)) };
         hasher.update(bytes);
         if std::pin::Pin::new(&mut frames).peek().await.is_some() {
-            return Some((frame, Some((frames, hasher, judge))));
+            return Some((frame, Some((frames, hasher, check))));
         }
-        judge(hasher.finish());
+        check(hasher.finish());
         Some((frame, None))
     });
-    judged.boxed()
+    checked.boxed()
 }
 
 impl Exchange {
-    /// Writes the rest of a member's answer to `into`, and fails unless it is so many bytes with that hash.
+    /// Writes the rest of a response to `into`. Fails unless it has the expected size and hash.
     pub(crate) async fn receive_all(
         &self,
-        (source, mut answer): (MemberId, RecvStream),
+        (source, mut response): (MemberId, RecvStream),
         (hash, bytes): (Blake3, u64),
         into: &mut (impl AsyncWrite + Unpin),
         report: &(dyn Fn(u64) + Sync),
@@ -221,7 +228,7 @@ impl Exchange {
         let mut hasher = blake3::Hasher::new();
         let deadline = Instant::now() + WHOLE_MIN + Duration::from_secs(bytes / WHOLE_BYTES_PER_S);
         while hasher.count() < bytes {
-            let frame = tokio::time::timeout_at(deadline, wire::read_frame(&mut answer))
+            let frame = tokio::time::timeout_at(deadline, wire::read_frame(&mut response))
                 .await??
                 .ok_or(io::ErrorKind::UnexpectedEof)?;
             into.write_all(&frame).await?;
@@ -234,56 +241,56 @@ impl Exchange {
         if hasher.finalize() != hash {
             self.distrusted.add(source, &blake3::Hash::from(hash));
             return Err(io::Error::other(format!(
-                "{} sends other content than the hash names",
+                "content from member {} does not match its BLAKE3 hash",
                 source.short()
             )));
         }
         into.flush().await
     }
 
-    /// How the members stand to a blob, but for those that have failed to give it.
-    async fn others(&self, digest: &Digest, hash: bool) -> Vec<(MemberId, Has)> {
+    /// Queries the other members' availability of a blob, except for members that already failed to deliver it.
+    async fn others(&self, digest: &Digest, hash: bool) -> Vec<(MemberId, Availability)> {
         let arriving = self.wanted.lock().get(digest).cloned();
         let failed = arriving.map(|arriving| arriving.failed.lock().clone());
-        let answers = self
-            .ask_all::<Holdings>(
-                &Ask::Blobs {
+        let responses = self
+            .query_all::<Holdings>(
+                &Request::Blobs {
                     digests: vec![digest.clone()],
                     hash,
                 },
                 &failed.unwrap_or_default(),
             )
             .await;
-        answers
+        responses
             .into_iter()
             .filter_map(|(id, holdings)| Some((id, *holdings.first()?)))
             .collect()
     }
 }
 
-/// The digest of the pieces so far.
-struct Summed {
+/// The running OCI digest of the pieces received so far.
+struct RunningDigest {
     hash: Blake3,
     hasher: Hasher,
     bytes: u64,
 }
 
-impl Summed {
+impl RunningDigest {
     fn add(&mut self, piece: &Piece) {
         self.hasher.update(&piece.bytes);
         self.bytes += piece.bytes.len() as u64;
     }
 
-    /// Goes on to so many bytes, with those that an earlier pull has left in `file`.
+    /// Advances the digest to offset `bytes`, by reading the data that an earlier pull left in `file`.
     async fn reach(&mut self, file: PathBuf, bytes: u64) -> io::Result<()> {
         let (mut hasher, from) = (self.hasher.clone(), self.bytes);
         if from >= bytes {
             return Ok(());
         }
         let sum = move || {
-            let (file, mut buffer) = (std::fs::File::open(file)?, vec![0; SUMMED_BYTES]);
-            for offset in (from..bytes).step_by(SUMMED_BYTES) {
-                let buffer = &mut buffer[..(bytes - offset).min(SUMMED_BYTES as u64) as usize];
+            let (file, mut buffer) = (std::fs::File::open(file)?, vec![0; DIGEST_BUFFER_BYTES]);
+            for offset in (from..bytes).step_by(DIGEST_BUFFER_BYTES) {
+                let buffer = &mut buffer[..(bytes - offset).min(DIGEST_BUFFER_BYTES as u64) as usize];
                 file.read_exact_at(buffer, offset)?;
                 hasher.update(buffer);
             }
@@ -294,51 +301,52 @@ impl Summed {
     }
 }
 
-/// One blob on its way, in verified pieces.
+/// The fetch of one blob in verified pieces.
 struct Fetch<'a> {
     exchange: &'a Exchange,
     digest: &'a Digest,
     size: u64,
     report: &'a (dyn Fn(u64) + Sync),
-    arriving: &'a Arriving,
+    arriving: &'a Transfer,
 }
 
 impl Fetch<'_> {
-    /// `None` if nobody gives it. Each round brings a piece or rules a member out, so it ends.
+    /// Fetches the blob, or returns `None` if no member delivers it. Terminates because each round gains a piece or
+    /// excludes a member.
     async fn run(&self) -> io::Result<Option<PathBuf>> {
         let Self {
             exchange, digest, size, ..
         } = *self;
         let patience = HASHING_MIN + Duration::from_secs(size / HASHING_BYTES_PER_S);
         let mut waits_since = Instant::now();
-        let mut so_far: Option<Summed> = None;
+        let mut so_far: Option<RunningDigest> = None;
         loop {
             let others = exchange.others(digest, true).await;
             let Some(hash) = plan::hash(&others) else {
-                if waits_since.elapsed() > patience || others.iter().all(|(_, has)| *has != Has::Whole(None)) {
+                if waits_since.elapsed() > patience || others.iter().all(|(_, has)| *has != Availability::Whole(None)) {
                     return Ok(None);
                 }
                 tokio::time::sleep(HASHING_POLL).await;
                 continue;
             };
-            let shelf = exchange.shelf().await?;
-            let (first, _open) = shelf.begin(digest, hash, size).await?;
+            let piece_store = exchange.piece_store().await?;
+            let (first, _open) = piece_store.begin(digest, hash, size).await?;
             let mine = self.reach(hash, first);
             so_far.take_if(|summed| summed.hash != hash || summed.bytes > mine.bytes);
-            let summed = so_far.get_or_insert_with(|| Summed {
+            let summed = so_far.get_or_insert_with(|| RunningDigest {
                 hash,
                 hasher: digest.hasher(),
                 bytes: 0,
             });
-            summed.reach(shelf.file(hash), mine.bytes).await?;
+            summed.reach(piece_store.file(hash), mine.bytes).await?;
             if mine.bytes < size {
                 let Some(source) = plan::source(exchange.me(), mine, &others, spread(digest)) else {
                     return Ok(None);
                 };
                 match self.receive(source, summed, first).await {
-                    Ok(()) | Err(Refused::OtherSize) => {}
-                    Err(Refused::Wrong) => exchange.distrusted.add(source, digest),
-                    Err(Refused::Here(error)) => return Err(error),
+                    Ok(()) | Err(PieceError::SizeMismatch) => {}
+                    Err(PieceError::HashMismatch) => exchange.distrusted.add(source, digest),
+                    Err(PieceError::Local(error)) => return Err(error),
                 }
                 if self.arriving.part.borrow().bytes == mine.bytes {
                     self.arriving.failed.lock().insert(source);
@@ -349,14 +357,17 @@ impl Fetch<'_> {
                 continue;
             }
             if so_far.take().is_some_and(|summed| summed.hasher.finish() == *digest) {
-                shelf.finish(digest, hash, size).await?;
-                let holders = others.iter().filter(|(_, has)| matches!(has, Has::Whole(_))).count();
+                piece_store.finish(digest, hash, size).await?;
+                let holders = others
+                    .iter()
+                    .filter(|(_, has)| matches!(has, Availability::Whole(_)))
+                    .count();
                 exchange.fetched.fetch_add(1, Ordering::Relaxed);
                 exchange.holders.fetch_add(holders as u64, Ordering::Relaxed);
-                tracing::info!(%digest, bytes = size, holders, "got a layer from other members");
-                return Ok(Some(shelf.file(hash)));
+                tracing::info!(%digest, bytes = size, holders, "downloaded layer from peers");
+                return Ok(Some(piece_store.file(hash)));
             }
-            let file = shelf.file(hash);
+            let file = piece_store.file(hash);
             let hashed = move || {
                 io::Result::Ok(
                     blake3::Hasher::new()
@@ -366,38 +377,39 @@ impl Fetch<'_> {
             };
             if tokio::task::spawn_blocking(hashed).await?? != hash {
                 return Err(io::Error::other(
-                    "they are damaged on this machine, or its manifest has a wrong size",
+                    "the stored pieces are corrupt, or the layer size in the manifest is wrong",
                 ));
             }
-            // It is what the hash says: the fault is of those who named it, not of those who passed pieces on.
-            for (liar, _) in others.iter().filter(|(_, has)| *has == Has::Whole(Some(hash))) {
-                exchange.distrusted.add(*liar, digest);
+            // The content matches the BLAKE3 hash but not the digest. The members that advertised the hash are at
+            // fault, not those that forwarded pieces.
+            for (culprit, _) in others.iter().filter(|(_, has)| *has == Availability::Whole(Some(hash))) {
+                exchange.distrusted.add(*culprit, digest);
             }
-            shelf.forget(digest).await?;
+            piece_store.forget(digest).await?;
         }
     }
 
-    /// Tells the pull, and those who wait behind this member, that so many pieces are here.
-    fn reach(&self, hash: Blake3, pieces: u64) -> Part {
+    /// Publishes the number of stored pieces to the pull and to the members behind this one in the pipeline.
+    fn reach(&self, hash: Blake3, pieces: u64) -> PartialBlob {
         let bytes = pieces.saturating_mul(PIECE_BYTES).min(self.size);
         self.arriving
             .part
-            .send_modify(|part| (part.way, part.bytes) = (Way::Pieces(hash), bytes));
+            .send_modify(|part| (part.way, part.bytes) = (TransferMode::Pieces(hash), bytes));
         (self.report)(bytes);
         *self.arriving.part.borrow()
     }
 
-    /// Takes pieces as long as they come, and `source` is the one to ask.
-    async fn receive(&self, source: MemberId, summed: &mut Summed, first: u64) -> Result<(), Refused> {
+    /// Receives pieces until the stream ends or `source` is no longer the right predecessor.
+    async fn receive(&self, source: MemberId, summed: &mut RunningDigest, first: u64) -> Result<(), PieceError> {
         let hash = summed.hash;
         let Self {
             exchange, digest, size, ..
         } = *self;
-        let shelf = exchange.shelf().await.map_err(Refused::Here)?;
-        let Ok(mut answer) = exchange
-            .ask(
+        let piece_store = exchange.piece_store().await.map_err(PieceError::Local)?;
+        let Ok(mut response) = exchange
+            .request(
                 source,
-                &Ask::Pieces {
+                &Request::Pieces {
                     digest: digest.clone(),
                     hash,
                     first,
@@ -412,21 +424,26 @@ impl Fetch<'_> {
         for number in first..size.div_ceil(PIECE_BYTES) {
             let frame = tokio::select! {
                 biased;
-                // A source that has given nothing is taken to have failed.
+                // Switch only after the first piece, because a source that delivered nothing is marked as failed.
                 () = &mut misplaced, if number > first => break,
-                frame = wire::read_frame(&mut answer) => frame,
+                frame = wire::read_frame(&mut response) => frame,
             };
             let encoded = match frame {
                 Ok(Some(encoded)) => Bytes::from(encoded),
                 ended => {
-                    tracing::info!(member = %source.short(), %digest, error = ?ended.err(), "a layer stopped coming; others are asked");
+                    tracing::info!(
+                        member = %source.short(),
+                        %digest,
+                        error = ?ended.err(),
+                        "layer transfer from peer was interrupted; choosing a new source"
+                    );
                     break;
                 }
             };
             let piece = Piece::verify(hash, size, number, encoded.clone()).await?;
             summed.add(&piece);
             let bytes = piece.bytes.len() as u64;
-            shelf.write(piece).await.map_err(Refused::Here)?;
+            piece_store.write(piece).await.map_err(PieceError::Local)?;
             {
                 let mut recent = self.arriving.recent.lock();
                 recent.push_front((hash, number, encoded));

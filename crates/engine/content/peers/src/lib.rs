@@ -1,36 +1,42 @@
-//! Images from member to member, over iroh.
+//! Peer-to-peer transfer of images between members, over iroh.
 //!
-//! A layer keeps its sha256 name and gains a BLAKE3 one when somebody first asks for it. It travels in pieces, each verified
-//! against the BLAKE3 hash before it is stored or sent on; at the end the sha256 proves that the hash was the right one.
-//! Members that want a layer at the same time line up, and each sends on what it has got: the source sends one copy, and all
-//! are done soon after the first. docs/adr/0008-content-lines.md says why.
+//! A layer keeps its sha256 digest, and gets a BLAKE3 hash when it is first requested. It is transferred in pieces,
+//! each verified against the BLAKE3 hash before it is stored or forwarded. At the end, the sha256 digest proves that
+//! the hash was correct.
 //!
-//! | module | what it does |
+//! Members that need a layer at the same time form a pipeline, as in chain replication, and each forwards the pieces
+//! that it has. The source sends one copy, and all members finish soon after the first. docs/adr/0008-content-lines.md
+//! gives the reasons.
+//!
+//! | module | purpose |
 //! |---|---|
 //! | `socket` | the iroh endpoint |
-//! | `exchange` | connections, queries to all members |
-//! | `window` | how much may be on its way to one member |
-//! | `wire` | what members say to each other |
-//! | `plan` | who gets a blob from whom; pure |
-//! | `fetch`, `serve` | the two ends of a transfer |
-//! | `shelf` | BLAKE3 trees of whole blobs, and pieces of those on their way (iroh-blobs) |
-//! | `lines` | large manifests and ConfigMaps that many nodes watch |
-//! | `binary` | the program that members run |
+//! | `exchange` | connection pool, queries to all members |
+//! | `window` | congestion control |
+//! | `wire` | wire protocol |
+//! | `plan` | source selection for chain replication; pure |
+//! | `fetch`, `serve` | client and server side of a transfer |
+//! | `piece_store` | BLAKE3 trees of complete blobs and pieces of incomplete ones (iroh-blobs) |
+//! | `watch_events` | distribution of large watch events, such as ConfigMaps that many nodes watch |
+//! | `binary` | distribution of the engenho binary |
 
 mod binary;
+mod compat;
 mod exchange;
 mod fetch;
-mod lines;
+mod piece_store;
 mod plan;
 mod serve;
-mod shelf;
 mod socket;
 #[cfg(feature = "testing")]
 pub mod testing;
+mod watch_events;
 mod window;
 mod wire;
 
 pub use binary::Binary;
-pub use exchange::{Exchange, Figures, Holding, Members, Peer};
-pub use lines::Recipients;
+#[allow(deprecated)]
+pub use compat::{Figures, Holding};
+pub use exchange::{BlobHolders, Exchange, ExchangeStats, Members, Peer};
 pub use socket::Socket;
+pub use watch_events::Recipients;

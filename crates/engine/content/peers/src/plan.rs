@@ -1,11 +1,12 @@
-//! Who gets a blob from whom.
+//! Source selection for chain replication of blobs. Pure.
 //!
-//! Those who want a blob are ordered by when they began to. They make as many lines as there are members that have it, or one
-//! behind the registry, and each takes it from the one before. Nobody asks anybody who comes later, so whatever each of them
-//! has heard, there is no circle.
+//! The members that want a blob are ordered by the start time of their downloads. They form one pipeline behind each
+//! member that has the blob, or a single one behind the registry, and each fetches from its predecessor. A member never
+//! fetches from a later one, so there is no cycle even if their views differ.
 //!
-//! Two take the same place if one has not heard of the other: an answer was late, or a clock is behind. Each then gets half of
-//! a link, and so do all behind them. So members look again later, and the later of the two steps back.
+//! Two members take the same position if one is unaware of the other, after a late response or with clock skew. Both
+//! then get half of a link's bandwidth, as do all members behind them. Members therefore recheck periodically, and the
+//! later of the two moves back.
 
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
@@ -13,60 +14,73 @@ use serde::{Deserialize, Serialize};
 /// A BLAKE3 hash.
 pub(crate) type Blake3 = [u8; 32];
 
-/// One that began earlier is waited for if it lacks no more than this of what the asker has.
+/// An earlier member is a valid predecessor only if it lags at most this many bytes behind the requester.
 const LAG_BYTES_MAX: u64 = 16 << 20;
 
-/// How a member stands to a blob.
+/// A member's availability of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Has {
+pub(crate) enum Availability {
     Nothing,
-    /// All of it, verified; and its hash once that is worked out.
+    /// The member has the complete, verified blob. Includes the BLAKE3 hash once it is computed.
     Whole(Option<Blake3>),
-    /// It is getting it.
-    Part(Part),
+    /// The member is downloading the blob.
+    Part(PartialBlob),
 }
 
-/// A blob on its way to a member.
+/// Progress of a member's download of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Part {
-    /// Since when it is wanted, by that member's clock. A wrong clock costs a place in the line and nothing else.
+pub(crate) struct PartialBlob {
+    /// Start of the download, by that member's clock. Clock skew affects only the position in the pipeline.
     pub since_ms: u64,
-    /// How many of its first bytes are there.
+    /// Length of the downloaded prefix.
     pub bytes: u64,
-    pub way: Way,
+    pub way: TransferMode,
 }
 
-/// How a blob comes, and so how it can be sent on.
+/// The form in which a blob is downloaded, and can therefore be forwarded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Way {
+pub(crate) enum TransferMode {
     Undecided,
-    /// In verified pieces.
+    /// Pieces that are verified against this hash.
     Pieces(Blake3),
-    /// As plain bytes.
+    /// Plain, unverified bytes.
     Bytes,
 }
 
-/// The hash that most of those name who have the blob.
-pub(crate) fn hash(others: &[(MemberId, Has)]) -> Option<Blake3> {
+/// Returns the BLAKE3 hash that most holders of the blob report.
+pub(crate) fn hash(others: &[(MemberId, Availability)]) -> Option<Blake3> {
     let named = || {
-        others
-            .iter()
-            .filter_map(|(_, has)| if let Has::Whole(hash) = has { *hash } else { None })
+        others.iter().filter_map(|(_, has)| {
+            if let Availability::Whole(hash) = has {
+                *hash
+            } else {
+                None
+            }
+        })
     };
     named().max_by_key(|hash| (named().filter(|other| other == hash).count(), *hash))
 }
 
-/// Whom `me` asks; `None` if nobody has the blob or is ahead. `spread` differs from blob to blob, so that all who have some
-/// share the work.
-pub(crate) fn source(me: MemberId, mine: Part, others: &[(MemberId, Has)], spread: usize) -> Option<MemberId> {
+/// Returns the member that `me` should fetch from, or `None` if no member has the blob or is ahead. `spread` varies by
+/// blob, to balance the load among holders.
+pub(crate) fn source(
+    me: MemberId,
+    mine: PartialBlob,
+    others: &[(MemberId, Availability)],
+    spread: usize,
+) -> Option<MemberId> {
     let (mut whole, mut ahead) = (Vec::new(), Vec::new());
     for (id, has) in others {
         match has {
-            Has::Whole(hash) if mine.way == Way::Bytes || hash.map(Way::Pieces) == Some(mine.way) => whole.push(*id),
-            Has::Part(part)
+            Availability::Whole(hash)
+                if mine.way == TransferMode::Bytes || hash.map(TransferMode::Pieces) == Some(mine.way) =>
+            {
+                whole.push(*id)
+            }
+            Availability::Part(part)
                 if (part.since_ms, *id) < (mine.since_ms, me)
                     && part.bytes >= mine.bytes.saturating_sub(LAG_BYTES_MAX)
-                    && [mine.way, Way::Undecided].contains(&part.way) =>
+                    && [mine.way, TransferMode::Undecided].contains(&part.way) =>
             {
                 ahead.push((part.since_ms, *id));
             }
@@ -81,18 +95,24 @@ pub(crate) fn source(me: MemberId, mine: Part, others: &[(MemberId, Has)], sprea
     }
 }
 
-/// Whether the place of `me`, who takes a blob `from` a member or else the registry, is further back in a line.
-pub(crate) fn is_too_far_ahead(me: MemberId, mine: Part, from: Option<MemberId>, others: &[(MemberId, Has)]) -> bool {
+/// Returns true if `me` belongs further back in a pipeline than its current source implies. `from` is that source, or
+/// `None` for the registry.
+pub(crate) fn is_too_far_ahead(
+    me: MemberId,
+    mine: PartialBlob,
+    from: Option<MemberId>,
+    others: &[(MemberId, Availability)],
+) -> bool {
     let has = |id| others.iter().find(|(other, _)| *other == id).map(|(_, has)| *has);
-    // Which of those who have all of it doesn't matter here.
-    let Some((due, Some(Has::Part(part)))) = source(me, mine, others, 0).map(|id| (id, has(id))) else {
+    // The choice among complete holders is irrelevant here, so `spread` is 0.
+    let Some((due, Some(Availability::Part(part)))) = source(me, mine, others, 0).map(|id| (id, has(id))) else {
         return false;
     };
     match from.map(|id| (id, has(id))) {
-        None | Some((_, Some(Has::Whole(_)))) => true,
-        Some((id, Some(Has::Part(present)))) => (present.since_ms, id) < (part.since_ms, due),
-        // If it has gone, the transfer tells.
-        Some((_, None | Some(Has::Nothing))) => false,
+        None | Some((_, Some(Availability::Whole(_)))) => true,
+        Some((id, Some(Availability::Part(present)))) => (present.since_ms, id) < (part.since_ms, due),
+        // If the source is gone, the transfer fails by itself.
+        Some((_, None | Some(Availability::Nothing))) => false,
     }
 }
 
@@ -105,46 +125,55 @@ mod tests {
     use super::*;
 
     #[test]
-    fn most_decide_which_hash_is_tried() {
-        let others = [9, 1, 1].map(|hash| (MemberId([hash; 32]), Has::Whole(Some([hash; 32]))));
+    fn majority_hash_is_chosen() {
+        let others = [9, 1, 1].map(|hash| (MemberId([hash; 32]), Availability::Whole(Some([hash; 32]))));
         assert_eq!(
-            (hash(&others), hash(&[(others[0].0, Has::Whole(None))])),
+            (hash(&others), hash(&[(others[0].0, Availability::Whole(None))])),
             (Some([1; 32]), None)
         );
     }
 
     proptest! {
         #[test]
-        fn one_more_look_makes_one_line_whatever_each_had_heard(
+        fn one_recheck_forms_a_single_pipeline_from_any_views(
             members in prop::collection::vec((0..5_u64, 0..LAG_BYTES_MAX, any::<u16>()), 1..16),
             has_holder: bool,
         ) {
-            let part = |(since_ms, bytes, _): (u64, u64, u16)| Part { since_ms, bytes, way: Way::Bytes };
+            let part = |(since_ms, bytes, _): (u64, u64, u16)| {
+                PartialBlob { since_ms, bytes, way: TransferMode::Bytes }
+            };
             let id = |at: usize| MemberId([at as u8; 32]);
-            let mut all: Vec<_> = members.iter().enumerate().map(|(at, one)| (id(at), Has::Part(part(*one)))).collect();
-            all.extend(has_holder.then_some((id(99), Has::Whole(None))));
+            let mut all: Vec<_> =
+                members.iter().enumerate().map(|(at, one)| (id(at), Availability::Part(part(*one)))).collect();
+            all.extend(has_holder.then_some((id(99), Availability::Whole(None))));
             let mut sources = BTreeSet::new();
             for (at, one @ (.., heard)) in members.iter().enumerate() {
-                let is_heard = |(other, _): &(MemberId, Has)| *other == id(99) || heard >> other.0[0] & 1 == 1;
+                let is_heard = |(other, _): &(MemberId, Availability)| *other == id(99) || heard >> other.0[0] & 1 == 1;
                 let known: Vec<_> = all.iter().copied().filter(is_heard).collect();
                 let mut from = source(id(at), part(*one), &known, 0);
                 if is_too_far_ahead(id(at), part(*one), from, &all) {
                     from = source(id(at), part(*one), &all, 0);
                 }
                 prop_assert!(!is_too_far_ahead(id(at), part(*one), from, &all));
-                prop_assert!(sources.insert(from), "two ask {from:?}");
+                prop_assert!(sources.insert(from), "two members fetch from {from:?}");
             }
         }
 
         #[test]
-        fn everybody_sends_one_copy_at_most_and_every_line_has_a_head(began in prop::collection::vec(prop::option::weighted(0.8, 0..5_u64), 1..20), spread in 0..99_usize) {
-            let has = |since: &Option<u64>| since.map_or(Has::Whole(None), |since_ms| Has::Part(Part { since_ms, bytes: 0, way: Way::Bytes }));
+        fn each_member_sends_at_most_one_copy_and_pipelines_are_acyclic(
+            began in prop::collection::vec(prop::option::weighted(0.8, 0..5_u64), 1..20),
+            spread in 0..99_usize,
+        ) {
+            let has = |since: &Option<u64>| since.map_or(Availability::Whole(None), |since_ms| {
+                Availability::Part(PartialBlob { since_ms, bytes: 0, way: TransferMode::Bytes })
+            });
             let all: Vec<_> = (0..).map(|id| MemberId([id; 32])).zip(began.iter().map(has)).collect();
             let from = |id: &MemberId| match all[usize::from(id.0[0])].1 {
-                Has::Part(mine) => source(*id, mine, &all, spread),
+                Availability::Part(mine) => source(*id, mine, &all, spread),
                 _ => None,
             };
-            let sources: Vec<_> = all.iter().filter(|(_, has)| matches!(has, Has::Part(_))).map(|(id, _)| from(id)).collect();
+            let sources: Vec<_> =
+                all.iter().filter(|(_, has)| matches!(has, Availability::Part(_))).map(|(id, _)| from(id)).collect();
             prop_assert_eq!(sources.iter().collect::<BTreeSet<_>>().len(), sources.len());
             prop_assert_eq!(sources.contains(&None), !began.contains(&None), "the registry is the last resort");
             for (id, _) in &all {

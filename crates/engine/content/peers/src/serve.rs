@@ -1,4 +1,4 @@
-//! Answers other members.
+//! Server side of peer-to-peer transfer: authorizes and serves the requests of other members.
 
 use std::io;
 use std::sync::Arc;
@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_content::{Digest, Image};
+use futures_util::future::BoxFuture;
 use iroh::endpoint::{Connection, RecvStream, SendStream};
 use revoada_core::MemberId;
 use tokio::io::{AsyncRead, AsyncReadExt};
@@ -15,32 +16,34 @@ use tokio::time::{Instant, timeout};
 
 use crate::binary::OWN_FILE;
 use crate::exchange::Exchange;
-use crate::plan::{Blake3, Has, Part, Way};
-use crate::shelf::size_in;
-use crate::wire::{self, Ask, Named, PIECE_BYTES};
+use crate::piece_store::size_in;
+use crate::plan::{Availability, Blake3, PartialBlob, TransferMode};
+use crate::wire::{self, ImageInfo, PIECE_BYTES, Request};
 
-/// Most handshakes at once, and how long one may take: until its end anybody may be behind it.
+/// Maximum number of concurrent handshakes, and their timeout. A client is unauthenticated until its handshake
+/// completes.
 const HANDSHAKES_MAX: usize = 256;
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
-/// How often somebody who waits for bytes that are not here yet is told so.
-const STILL_HERE: Duration = Duration::from_secs(1);
-/// How often a file that grows is looked at.
+/// Interval of keepalive frames while the requested bytes have not arrived yet.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of polling a partial download for new data.
 const POLL: Duration = Duration::from_millis(20);
 
-/// A smaller blob is hashed in no time.
+/// Minimum size of a blob that is hashed in advance. Smaller blobs are hashed quickly on demand.
 const PREPARED_BYTES_MIN: u64 = 64 << 20;
 
-/// Where an answer goes.
-struct Asker {
+/// The requesting member and its response stream.
+struct Requester {
     id: MemberId,
     stream: SendStream,
-    is_answered: bool,
+    is_complete: bool,
 }
 
-impl Drop for Asker {
-    /// Half an answer must not look like a whole one, also when this member stops: it would be taken for a lie.
+impl Drop for Requester {
+    /// Resets an unfinished stream, also at shutdown. A truncated response that looked complete would count as corrupt
+    /// content.
     fn drop(&mut self) {
-        if !self.is_answered {
+        if !self.is_complete {
             let _ = self.stream.reset(1_u32.into());
         }
     }
@@ -51,7 +54,7 @@ impl Exchange {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES_MAX));
         loop {
             let Some(incoming) = self.socket.accept().await else {
-                // They would keep the old socket open.
+                // Pooled connections would keep the old socket open.
                 self.connections.lock().clear();
                 self.socket.reopen().await;
                 continue;
@@ -64,110 +67,118 @@ impl Exchange {
             self.spawn(async move {
                 if let Ok(Ok(connection)) = timeout(HANDSHAKE_DEADLINE, incoming).await {
                     drop(handshake);
-                    exchange.converse(connection).await;
+                    exchange.serve_connection(connection).await;
                 }
             });
         }
     }
 
-    async fn converse(self: Arc<Self>, connection: Connection) {
+    async fn serve_connection(self: Arc<Self>, connection: Connection) {
         let id = MemberId(*connection.remote_id().as_bytes());
         while self.members.is_admitted(&id) {
-            let Ok((stream, question)) = connection.accept_bi().await else {
+            let Ok((stream, request_stream)) = connection.accept_bi().await else {
                 return;
             };
             let exchange = Arc::clone(&self);
             self.spawn(async move {
-                let mut asker = Asker {
+                let mut requester = Requester {
                     id,
                     stream,
-                    is_answered: false,
+                    is_complete: false,
                 };
-                match exchange.answer(&mut asker, question).await {
-                    Ok(()) => asker.is_answered = true,
-                    Err(error) => tracing::debug!(member = %id.short(), %error, "an answer about content ends early"),
+                match exchange.handle_request(&mut requester, request_stream).await {
+                    Ok(()) => requester.is_complete = true,
+                    Err(error) => tracing::debug!(member = %id.short(), %error, "failed to serve content request"),
                 }
             });
         }
-        tracing::debug!(key = %id.short(), "content is refused to a key that is not admitted");
+        tracing::debug!(key = %id.short(), "rejected content connection from a key that is not an admitted member");
         connection.close(1_u32.into(), b"not admitted");
     }
 
-    fn admit(&self, asker: &Asker) -> io::Result<()> {
-        if self.members.is_admitted(&asker.id) {
+    fn admit(&self, requester: &Requester) -> io::Result<()> {
+        if self.members.is_admitted(&requester.id) {
             Ok(())
         } else {
             Err(io::ErrorKind::PermissionDenied.into())
         }
     }
 
-    /// Returns whether a member may have a blob. Others have to get it from the registry, which checks their credentials.
-    fn may_have(&self, asker: &Asker, digest: &Digest) -> bool {
-        self.members.is_trusted(&asker.id) || self.images.is_public(digest)
+    /// Returns true if the requester may fetch a blob. Otherwise it must use the registry, which checks its
+    /// credentials.
+    fn may_have(&self, requester: &Requester, digest: &Digest) -> bool {
+        self.members.is_trusted(&requester.id) || self.images.is_public(digest)
     }
 
-    /// Fails unless a member may have the content with this hash. The digest that it asks under is only its own word.
-    async fn admit_hash(&self, asker: &Asker, hash: Blake3) -> io::Result<()> {
-        if self.members.is_trusted(&asker.id) {
+    /// Fails unless the requester may fetch the content with this hash. The digest in the request is not trusted to
+    /// match the hash.
+    async fn admit_hash(&self, requester: &Requester, hash: Blake3) -> io::Result<()> {
+        if self.members.is_trusted(&requester.id) {
             return Ok(());
         }
-        let digests = self.shelf().await?.digests_of(hash).await?;
+        let digests = self.piece_store().await?.digests_of(hash).await?;
         match !digests.is_empty() && digests.iter().all(|digest| self.images.is_public(digest)) {
             true => Ok(()),
             false => Err(io::ErrorKind::PermissionDenied.into()),
         }
     }
 
-    async fn answer(self: &Arc<Self>, asker: &mut Asker, mut question: RecvStream) -> io::Result<()> {
-        let ask = wire::read(&mut question).await?;
-        self.admit(asker)?;
-        match ask {
-            Ask::Name { reference } => {
+    async fn handle_request(
+        self: &Arc<Self>,
+        requester: &mut Requester,
+        mut request_stream: RecvStream,
+    ) -> io::Result<()> {
+        let request = wire::read(&mut request_stream).await?;
+        self.admit(requester)?;
+        match request {
+            Request::Name { reference } => {
                 let image = reference
                     .parse()
                     .ok()
                     .and_then(|reference| self.images.offer(&reference));
-                wire::write(&mut asker.stream, &image.map(|image| self.describe(&image))).await
+                wire::write(&mut requester.stream, &image.map(|image| self.describe(&image))).await
             }
-            Ask::Blobs { digests, hash } => {
+            Request::Blobs { digests, hash } => {
                 let mut holdings = Vec::with_capacity(digests.len());
                 for digest in digests {
                     holdings.push(match self.has(&digest) {
-                        _ if !self.may_have(asker, &digest) => Has::Nothing,
-                        Has::Whole(_) if hash => Has::Whole(self.hash_of(digest).await.unwrap_or(None)),
+                        _ if !self.may_have(requester, &digest) => Availability::Nothing,
+                        Availability::Whole(_) if hash => {
+                            Availability::Whole(self.hash_of(digest).await.unwrap_or(None))
+                        }
                         has => has,
                     });
                 }
-                wire::write(&mut asker.stream, &holdings).await
+                wire::write(&mut requester.stream, &holdings).await
             }
-            Ask::Pieces { digest, .. } | Ask::Bytes { digest, .. } if !self.may_have(asker, &digest) => {
+            Request::Pieces { digest, .. } | Request::Bytes { digest, .. } if !self.may_have(requester, &digest) => {
                 Err(io::ErrorKind::PermissionDenied.into())
             }
-            Ask::Pieces { digest, hash, first } => self.send_pieces(asker, &digest, hash, first).await,
-            Ask::Bytes { digest, offset } => self.send_bytes(asker, &digest, offset).await,
-            Ask::Line { hash } => self.send_all(asker, &self.line(hash).await?[..]).await,
-            Ask::Binary { send } => {
-                wire::write(&mut asker.stream, &self.binary().await?).await?;
+            Request::Pieces { digest, hash, first } => self.send_pieces(requester, &digest, hash, first).await,
+            Request::Bytes { digest, offset } => self.send_bytes(requester, &digest, offset).await,
+            Request::Line { hash } => self.send_all(requester, &self.event(hash).await?[..]).await,
+            Request::Binary { send } => {
+                wire::write(&mut requester.stream, &self.binary().await?).await?;
                 match send {
-                    true => self.send_all(asker, tokio::fs::File::open(OWN_FILE).await?).await,
+                    true => self.send_all(requester, tokio::fs::File::open(OWN_FILE).await?).await,
                     false => Ok(()),
                 }
             }
         }
     }
 
-    async fn send_all(&self, asker: &mut Asker, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
+    async fn send_all(&self, requester: &mut Requester, mut from: impl AsyncRead + Unpin) -> io::Result<()> {
         loop {
             let mut frame = Vec::with_capacity(PIECE_BYTES as usize);
             if from.read_buf(&mut frame).await? == 0 {
                 return Ok(());
             }
-            self.send(asker, frame.into()).await?;
+            self.send(requester, frame.into()).await?;
         }
     }
 
-    pub(crate) fn describe(&self, image: &Image) -> Named {
-        Named {
+    pub(crate) fn describe(&self, image: &Image) -> ImageInfo {
+        ImageInfo {
             manifest: image.manifest.clone(),
             platform: self.images.platform().to_string(),
             added_secs: image.added_secs,
@@ -175,41 +186,43 @@ impl Exchange {
         }
     }
 
-    pub(crate) fn has(&self, digest: &Digest) -> Has {
-        // In this order: a blob is here before it is no longer wanted.
+    pub(crate) fn has(&self, digest: &Digest) -> Availability {
+        // The order matters: a blob is stored before it stops being wanted.
         let part = self.wanted.lock().get(digest).map(|arriving| *arriving.part.borrow());
         match part {
-            _ if self.images.blob_path(digest).is_some() => Has::Whole(None),
-            Some(part) if part.way == Way::Bytes => Has::Part(Part {
+            _ if self.images.blob_path(digest).is_some() => Availability::Whole(None),
+            Some(part) if part.way == TransferMode::Bytes => Availability::Part(PartialBlob {
                 bytes: self.images.partial_bytes(digest),
                 ..part
             }),
-            Some(part) => Has::Part(part),
-            None => Has::Nothing,
+            Some(part) => Availability::Part(part),
+            None => Availability::Nothing,
         }
     }
 
-    /// Works out the hashes of large layers that have come from outside of the cluster, which the first member to ask
-    /// would have to wait for. What fails here is tried again then.
-    pub async fn prepare(self: Arc<Self>, image: Arc<Image>) {
-        let is_alone = self.members.peers().is_empty();
-        for (digest, _) in image
-            .blobs()
-            .filter(|(_, bytes)| !is_alone && *bytes >= PREPARED_BYTES_MIN)
-        {
-            if let Ok(None) = self.known_hash(digest).await
-                && let Some(tried) = self.start_hashing(digest.clone())
+    /// Computes the BLAKE3 hashes of large layers that came from outside the cluster, so that the first requester need
+    /// not wait. A failure is retried on that first request.
+    pub fn prepare(self: Arc<Self>, image: Arc<Image>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let is_alone = self.members.peers().is_empty();
+            for (digest, _) in image
+                .blobs()
+                .filter(|(_, bytes)| !is_alone && *bytes >= PREPARED_BYTES_MIN)
             {
-                let _ = tried.await;
+                if let Ok(None) = self.known_hash(digest).await
+                    && let Some(tried) = self.start_hashing(digest.clone())
+                {
+                    let _ = tried.await;
+                }
             }
-        }
+        })
     }
 
     async fn known_hash(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
-        self.shelf().await?.hash_of(digest).await
+        self.piece_store().await?.hash_of(digest).await
     }
 
-    /// The hash of a blob that is here; `None` while it is being worked out.
+    /// Returns the BLAKE3 hash of a stored blob. If it is unknown, starts computing it and returns `None`.
     async fn hash_of(self: &Arc<Self>, digest: Digest) -> io::Result<Option<Blake3>> {
         let known = self.known_hash(&digest).await?;
         if known.is_none() {
@@ -218,7 +231,8 @@ impl Exchange {
         Ok(known)
     }
 
-    /// Unless that is under way, or the blob is not here. What it gives ends with the attempt.
+    /// Starts hashing a blob, unless it is missing or already being hashed. The receiver completes when the attempt
+    /// ends.
     fn start_hashing(self: &Arc<Self>, digest: Digest) -> Option<oneshot::Receiver<()>> {
         let path = self.images.blob_path(&digest)?;
         if !self.hashing.lock().insert(digest.clone()) {
@@ -226,11 +240,15 @@ impl Exchange {
         }
         let (exchange, (trying, tried)) = (Arc::clone(self), oneshot::channel());
         self.spawn(async move {
-            let added = async { exchange.shelf().await?.add(&digest, &path).await }.await;
+            let added = async { exchange.piece_store().await?.add(&digest, &path).await }.await;
             drop(trying);
             if let Err(error) = added {
-                tracing::warn!(%digest, %error, "a layer cannot be hashed; others get it as plain bytes");
-                // Not again for those who are asking now.
+                tracing::warn!(
+                    %digest,
+                    %error,
+                    "failed to compute BLAKE3 hash of layer; serving it to peers as plain bytes"
+                );
+                // Delay the next attempt until the current requesters have given up.
                 tokio::time::sleep(wire::FRAME_DEADLINE).await;
             }
             exchange.hashing.lock().remove(&digest);
@@ -238,44 +256,54 @@ impl Exchange {
         Some(tried)
     }
 
-    async fn send(&self, asker: &mut Asker, frame: Bytes) -> io::Result<()> {
-        self.admit(asker)?;
+    async fn send(&self, requester: &mut Requester, frame: Bytes) -> io::Result<()> {
+        self.admit(requester)?;
         let bytes = frame.len() as u64;
-        wire::write_frame(&mut asker.stream, frame).await?;
+        wire::write_frame(&mut requester.stream, frame).await?;
         self.sent_bytes.fetch_add(bytes, Ordering::Relaxed);
         Ok(())
     }
 
-    async fn send_pieces(&self, asker: &mut Asker, digest: &Digest, hash: Blake3, mut piece: u64) -> io::Result<()> {
+    async fn send_pieces(
+        &self,
+        requester: &mut Requester,
+        digest: &Digest,
+        hash: Blake3,
+        mut piece: u64,
+    ) -> io::Result<()> {
         let mut arriving = self.wanted.lock().get(digest).map(|arriving| arriving.part.subscribe());
-        let (shelf, mut is_here, first) = (self.shelf().await?, false, piece);
+        let (piece_store, mut is_here, first) = (self.piece_store().await?, false, piece);
         loop {
             let offset = piece.saturating_mul(PIECE_BYTES);
             if let Some(arriving) = &mut arriving {
-                // If it has ended or comes in another way, the shelf says whether the piece is there.
-                let is_settled =
-                    |part: &Part| part.way != Way::Undecided && (part.way != Way::Pieces(hash) || part.bytes > offset);
-                while timeout(STILL_HERE, async { arriving.wait_for(is_settled).await.is_ok() })
-                    .await
-                    .is_err()
+                // If the download ended or changed mode, the piece store determines whether the piece exists.
+                let is_settled = |part: &PartialBlob| {
+                    part.way != TransferMode::Undecided
+                        && (part.way != TransferMode::Pieces(hash) || part.bytes > offset)
+                };
+                while timeout(KEEPALIVE_INTERVAL, async {
+                    arriving.wait_for(is_settled).await.is_ok()
+                })
+                .await
+                .is_err()
                 {
-                    self.send(asker, Bytes::new()).await?;
+                    self.send(requester, Bytes::new()).await?;
                 }
             }
             if piece == first {
-                self.admit_hash(asker, hash).await?;
+                self.admit_hash(requester, hash).await?;
             }
             let encoded = match self.recent(digest, hash, piece) {
                 Some(encoded) => encoded,
-                None => shelf.read(hash, piece).await?,
+                None => piece_store.read(hash, piece).await?,
             };
             let size = size_in(&encoded).ok_or(io::ErrorKind::UnexpectedEof)?;
-            // Pieces are found by their hash: the digest is only the asker's word.
+            // Pieces are looked up by hash, so check the requester's digest before recording it.
             is_here = is_here || self.images.blob_path(digest).is_some();
             if is_here {
                 self.images.note_sent(digest);
             }
-            self.send(asker, encoded).await?;
+            self.send(requester, encoded).await?;
             if offset.saturating_add(PIECE_BYTES) >= size {
                 return Ok(());
             }
@@ -290,11 +318,11 @@ impl Exchange {
         found.map(|(.., encoded)| encoded.clone())
     }
 
-    async fn send_bytes(&self, asker: &mut Asker, digest: &Digest, mut offset: u64) -> io::Result<()> {
+    async fn send_bytes(&self, requester: &mut Requester, digest: &Digest, mut offset: u64) -> io::Result<()> {
         let mut told = Instant::now();
         loop {
             let (has, images, named) = (self.has(digest), self.images.clone(), digest.clone());
-            // Opened anew each time: the download may have begun again in another file.
+            // Reopen on each read, because the download may have restarted in another file.
             let read = move || {
                 let (file, is_whole) = images.open_blob(&named, offset)?;
                 let bytes = file.metadata()?.len().saturating_sub(offset).min(PIECE_BYTES);
@@ -308,16 +336,16 @@ impl Exchange {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
                 Err(error) => return Err(error),
             };
-            if frame.is_empty() && has == Has::Nothing {
+            if frame.is_empty() && has == Availability::Nothing {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            if frame.is_empty() && told.elapsed() < STILL_HERE {
+            if frame.is_empty() && told.elapsed() < KEEPALIVE_INTERVAL {
                 tokio::time::sleep(POLL).await;
                 continue;
             }
             offset += frame.len() as u64;
             self.images.note_sent(digest);
-            self.send(asker, frame.into()).await?;
+            self.send(requester, frame.into()).await?;
             told = Instant::now();
         }
     }
@@ -333,7 +361,7 @@ mod tests {
     use super::*;
     use crate::{Members, Peer, Socket};
 
-    /// A cluster in which nobody is trusted.
+    /// A cluster in which no member is trusted.
     struct Nodes(Vec<Peer>);
 
     impl Members for Nodes {
@@ -388,29 +416,29 @@ mod tests {
         let (public_hash, public) = pull(1, None).await;
         let (private_hash, private) = pull(2, Some(Credentials::RegistryToken("secret".to_owned()))).await;
 
-        // Connecting has a deadline, which a busy machine may miss.
-        let is_answered = async |ask: Ask| {
+        // Retry, because a busy machine may miss the connection timeout.
+        let is_served = async |request: Request| {
             for _ in 0..30 {
-                if let Ok(mut answer) = node.ask(holder.me(), &ask).await {
-                    // A refusal resets the stream.
-                    return answer.read_to_end(1 << 20).await.is_ok();
+                if let Ok(mut response) = node.request(holder.me(), &request).await {
+                    // A denied request resets the stream.
+                    return response.read_to_end(1 << 20).await.is_ok();
                 }
             }
-            panic!("no connection");
+            panic!("failed to connect to the holder");
         };
-        let bytes = |digest: &Digest| Ask::Bytes {
+        let bytes = |digest: &Digest| Request::Bytes {
             digest: digest.clone(),
             offset: 0,
         };
-        let pieces = |digest: &Digest, hash| Ask::Pieces {
+        let pieces = |digest: &Digest, hash| Request::Pieces {
             digest: digest.clone(),
             hash,
             first: 0,
         };
-        assert!(is_answered(bytes(&public)).await);
-        assert!(is_answered(pieces(&public, public_hash)).await);
-        assert!(!is_answered(bytes(&private)).await);
-        assert!(!is_answered(pieces(&private, private_hash)).await);
-        assert!(!is_answered(pieces(&public, private_hash)).await);
+        assert!(is_served(bytes(&public)).await);
+        assert!(is_served(pieces(&public, public_hash)).await);
+        assert!(!is_served(bytes(&private)).await);
+        assert!(!is_served(pieces(&private, private_hash)).await);
+        assert!(!is_served(pieces(&public, private_hash)).await);
     }
 }

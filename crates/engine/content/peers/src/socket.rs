@@ -1,7 +1,7 @@
 //! The iroh endpoint, reopened when it loses its UDP socket.
 //!
-//! iroh closes and binds its socket again after a change of the host's interfaces, and gives up if that fails. It does fail
-//! while a child process between fork and exec holds the old socket, or while the bound address is gone.
+//! iroh closes and binds its socket again after a change of the host's interfaces, and gives up if that fails. It does
+//! fail while a child process between fork and exec holds the old socket, or while the bound address is gone.
 
 use std::io;
 use std::net::{SocketAddr, UdpSocket};
@@ -18,10 +18,10 @@ use tokio::time::{sleep, timeout};
 
 use crate::wire::ALPN;
 
-/// Bytes that may be on their way over one connection. They bound memory.
+/// QUIC flow control window of a connection, which bounds its memory.
 const WINDOW_BYTES: u32 = 1 << 20;
-/// An acknowledgement costs both ends as much as several packets. So there are two or three for the smallest window, and
-/// one soon after a pause (draft-ietf-quic-ack-frequency).
+/// An ACK costs both ends as much as several data packets. These settings give two or three ACKs per minimum window,
+/// and one soon after a pause (draft-ietf-quic-ack-frequency).
 const ACK_EVERY_PACKETS: u32 = 18;
 const ACK_DELAY: Duration = Duration::from_millis(2);
 /// Interval between checks that the port is still bound. An idle endpoint does not notice the loss.
@@ -29,17 +29,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const CLOSE_DEADLINE: Duration = Duration::from_millis(500);
 
-/// A UDP socket under a member's key. It uses no relay and no service that finds addresses.
+/// An iroh endpoint with the member's key. It uses no relay and no address discovery service.
 #[derive(Clone)]
 pub struct Socket {
     key: iroh::SecretKey,
     address: SocketAddr,
-    /// `None` while it is closed.
+    /// `None` while the endpoint is closed.
     endpoint: Arc<Mutex<Option<Endpoint>>>,
 }
 
 impl Socket {
-    /// Binds it.
+    /// Binds the endpoint to `address`.
     pub fn bind(key: &SecretKey, mut address: SocketAddr) -> BoxFuture<'_, io::Result<Self>> {
         Box::pin(async move {
             let key = iroh::SecretKey::from_bytes(key.expose_bytes());
@@ -50,7 +50,7 @@ impl Socket {
         })
     }
 
-    /// Its port.
+    /// Returns the bound UDP port.
     pub fn port(&self) -> u16 {
         self.address.port()
     }
@@ -91,7 +91,7 @@ impl Socket {
     pub(crate) async fn close(&self) {
         let endpoint = self.endpoint.lock().take();
         if let Some(endpoint) = endpoint {
-            // Peers that miss it time out.
+            // Peers that miss the close time out.
             let _ = timeout(CLOSE_DEADLINE, endpoint.close()).await;
         }
     }
@@ -103,7 +103,7 @@ async fn open(key: iroh::SecretKey, address: SocketAddr) -> io::Result<Endpoint>
         .max_ack_delay(Some(ACK_DELAY));
     let transport = QuicTransportConfig::builder()
         .receive_window(WINDOW_BYTES.into())
-        // One stream that waits for the disk must not hold up the others.
+        // A stream that is blocked on the disk must not stall the others.
         .stream_receive_window((WINDOW_BYTES / 2).into())
         .send_window(WINDOW_BYTES.into())
         .congestion_controller_factory(Arc::new(crate::window::Factory))

@@ -1,4 +1,4 @@
-//! What reads the bytes of other members, for the fuzzer. Both want a runtime with timers.
+//! Fuzzing entry points for the decoders of peer input. Both need a Tokio runtime with timers.
 
 use bao_tree::blake3;
 use bao_tree::io::outboard::PreOrderMemOutboard;
@@ -6,22 +6,22 @@ use bao_tree::io::sync::encode_ranges_validated;
 use iroh_blobs::store::IROH_BLOCK_SIZE;
 
 use crate::Binary;
-use crate::shelf::{Piece, chunks};
-use crate::wire::{self, Ask, Holdings, Named, PIECE_BYTES};
+use crate::piece_store::{Piece, chunks};
+use crate::wire::{self, Holdings, ImageInfo, PIECE_BYTES, Request};
 
-/// Reads a stream as each question and answer that there is.
+/// Decodes `stream` as each request and response type.
 pub async fn read_messages(stream: &[u8]) {
-    let _ = wire::read::<Ask>(&mut { stream }).await;
-    let _ = wire::read::<Option<Named>>(&mut { stream }).await;
+    let _ = wire::read::<Request>(&mut { stream }).await;
+    let _ = wire::read::<Option<ImageInfo>>(&mut { stream }).await;
     let _ = wire::read::<Holdings>(&mut { stream }).await;
     let _ = wire::read::<Binary>(&mut { stream }).await;
 }
 
-/// Sends the last piece of a blob that is not empty by way of `change`.
+/// Encodes the last piece of a non-empty blob, applies `change`, and verifies the result.
 ///
 /// # Panics
 ///
-/// If other bytes than the blob's are taken for it, or an unchanged piece is not.
+/// Panics if verification accepts wrong bytes or rejects an unchanged piece.
 pub async fn send_piece(blob: &[u8], change: impl FnOnce(&mut Vec<u8>)) {
     let size = blob.len() as u64;
     let (number, mut encoded) = ((size - 1) / PIECE_BYTES, size.to_le_bytes().to_vec());

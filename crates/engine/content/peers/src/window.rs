@@ -1,12 +1,13 @@
-//! Congestion control: Cubic (RFC 9438), held to what the distance needs.
+//! Congestion control: Cubic (RFC 9438), with the window capped according to the minimum round-trip time.
 //!
-//! Cubic sends more until packets are lost, so it fills the queue of the slowest link, and heartbeats wait behind it. Between
-//! neighbours a small window fills the link as well, unless the members are so busy that acknowledgements come late.
+//! Cubic grows its window until packets are lost, so it fills the queue of the slowest link and delays heartbeats.
+//! Between nearby members a small window saturates the link too, unless the members are so busy that ACKs are late.
 //!
-//! It also says when datagrams may leave in batches (UDP segmentation offload). All of a batch are as short as the first, and
-//! noq-proto 1.6 writes ACK and ACK_FREQUENCY frames without looking for room. So it panics when a short loss probe is followed by one that
-//! repeats ACK_FREQUENCY, and a second panic on the poisoned lock ends the process. There are no batches until that frame and the
-//! handshake, whose packets are short too, lie well behind.
+//! The controller also gates datagram batching (UDP segmentation offload). Every datagram of a batch is limited to the
+//! size of the first, and noq-proto 1.6 writes ACK and ACK_FREQUENCY frames without checking for space. It therefore
+//! panics when a short loss probe is followed by one that repeats ACK_FREQUENCY, and a second panic on the poisoned
+//! lock aborts the process. Batching stays off until well after that frame and after the handshake, whose packets are
+//! also short.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -16,19 +17,19 @@ use engenho_content::window_bytes;
 use noq_proto::RttEstimator;
 use noq_proto::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 
-/// When so much has been acknowledged of what left after a packet, that one is acknowledged or known to be lost.
+/// Once this many bytes sent after a packet are acknowledged, that packet is either acknowledged or declared lost.
 const UNBATCHED_BYTES: u64 = 16 << 10;
 
-/// Whether datagrams may leave in batches.
+/// Tracks whether datagram batching is safe.
 #[derive(Debug, Clone, Copy, Default)]
-struct Batches {
-    /// When the first packet left, or the last with ACK_FREQUENCY.
+struct BatchGate {
+    /// Send time of the first packet, or of the latest packet with ACK_FREQUENCY.
     since: Option<Instant>,
-    /// Of the packets that left later.
+    /// Acknowledged bytes of the packets sent after `since`.
     acked_bytes: u64,
 }
 
-impl Batches {
+impl BatchGate {
     fn note_acked(&mut self, sent: Instant, bytes: u64) {
         if self.since.is_some_and(|since| sent > since) {
             self.acked_bytes = self.acked_bytes.saturating_add(bytes);
@@ -44,30 +45,30 @@ pub(crate) struct Factory;
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, mtu: u16) -> Box<dyn Controller> {
-        Box::new(Held {
+        Box::new(CappedCubic {
             cubic: Arc::new(CubicConfig::default()).build(now, mtu),
-            distance: Duration::ZERO,
-            batches: Batches::default(),
+            min_rtt: Duration::ZERO,
+            batches: BatchGate::default(),
         })
     }
 }
 
 #[derive(Debug)]
-struct Held {
+struct CappedCubic {
     cubic: Box<dyn Controller>,
-    distance: Duration,
-    batches: Batches,
+    min_rtt: Duration,
+    batches: BatchGate,
 }
 
-impl Controller for Held {
+impl Controller for CappedCubic {
     fn window(&self) -> u64 {
-        self.cubic.window().min(window_bytes(self.distance))
+        self.cubic.window().min(window_bytes(self.min_rtt))
     }
 
     fn metrics(&self) -> ControllerMetrics {
         let mut metrics = ControllerMetrics::default();
         metrics.congestion_window = self.window();
-        // Less than a datagram means one.
+        // A quantum smaller than a datagram means one datagram per send.
         metrics.send_quantum = (!self.batches.are_safe()).then_some(0);
         metrics
     }
@@ -77,15 +78,16 @@ impl Controller for Held {
     }
 
     fn on_ack_frequency_update(&mut self, _: u64, _: Duration) {
-        self.batches = Batches::default();
+        self.batches = BatchGate::default();
     }
 
     fn on_ack(&mut self, now: Instant, sent: Instant, bytes: u64, number: u64, app_limited: bool, rtt: &RttEstimator) {
         self.batches.note_acked(sent, bytes);
-        self.distance = rtt.min();
-        // A window that grew unused would not feel a loss.
-        let is_held = self.window() < self.cubic.window();
-        self.cubic.on_ack(now, sent, bytes, number, app_limited || is_held, rtt);
+        self.min_rtt = rtt.min();
+        // Report a capped window as application limited. A window that grew without being used would not react to loss.
+        let is_capped = self.window() < self.cubic.window();
+        self.cubic
+            .on_ack(now, sent, bytes, number, app_limited || is_capped, rtt);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, lasts: bool, is_ecn: bool, lost: u64, number: u64) {
@@ -107,7 +109,7 @@ impl Controller for Held {
     fn clone_box(&self) -> Box<dyn Controller> {
         Box::new(Self {
             cubic: self.cubic.clone_box(),
-            distance: self.distance,
+            min_rtt: self.min_rtt,
             batches: self.batches,
         })
     }
@@ -122,9 +124,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn batches_wait_for_acknowledgements_of_what_left_later() {
+    fn batching_waits_for_acks_of_later_packets() {
         let (start, ms) = (Instant::now(), Duration::from_millis);
-        let mut batches = Batches {
+        let mut batches = BatchGate {
             since: Some(start + ms(10)),
             acked_bytes: 0,
         };

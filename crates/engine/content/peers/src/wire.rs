@@ -1,5 +1,5 @@
-//! What members say to each other. A stream carries one [`Ask`] and its answer, in frames: a length of four bytes, big
-//! endian, and so many bytes.
+//! Wire protocol of peer-to-peer transfer. A QUIC stream carries one [`Request`] and its response, in frames with a
+//! four-byte big-endian length prefix.
 
 use std::io;
 use std::time::Duration;
@@ -12,52 +12,55 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
-use crate::plan::{Blake3, Has};
+use crate::plan::{Availability, Blake3};
 
-/// Name and version of the protocol.
+/// ALPN identifier: protocol name and version.
 pub(crate) const ALPN: &[u8] = b"engenho/content/1";
-/// Bytes of a blob in one frame.
+/// Size of a piece, the part of a blob that one frame carries.
 pub(crate) const PIECE_BYTES: u64 = 512 << 10;
-/// Most bytes of a frame: a piece, and the hashes that prove it.
+/// Maximum size of a frame: a piece and its Merkle proof.
 pub(crate) const FRAME_BYTES_MAX: u64 = PIECE_BYTES + (16 << 10);
-/// How long a frame may take to begin. Who has to wait for its own source sends empty ones meanwhile.
+/// Maximum time without data. A sender that waits for its own source sends empty frames as keepalives.
 const SILENCE_MAX: Duration = Duration::from_secs(4);
-/// How long a frame may take, and how long empty ones may go on.
+/// Timeout for one frame, including any keepalives before it.
 pub(crate) const FRAME_DEADLINE: Duration = Duration::from_secs(30);
 
-/// The first frame of a stream, in Postcard.
+/// The first frame of a stream, encoded with Postcard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Ask {
-    /// Answered with an `Option` of [`Named`].
+pub(crate) enum Request {
+    /// Resolves a reference. The response is an `Option` of [`ImageInfo`].
     Name { reference: String },
-    /// Answered with one [`Has`] for each. With `hash`, whoever has a blob without its BLAKE3 hash works that out.
+    /// Queries blobs. The response has one [`Availability`] per digest. With `hash`, a holder computes any
+    /// missing BLAKE3 hash.
     Blobs { digests: Vec<Digest>, hash: bool },
-    /// Answered with a frame for each piece from `first` on, in bao's encoding.
+    /// Fetches verified pieces. The response has one frame per piece from `first` on, in bao encoding.
     Pieces { digest: Digest, hash: Blake3, first: u64 },
-    /// Answered with frames of plain bytes: for documents, and for blobs that nobody has whole, whose BLAKE3 hash is not known.
+    /// Fetches plain bytes: manifests and configs, and blobs whose BLAKE3 hash is unknown because no member has them
+    /// completely.
     Bytes { digest: Digest, offset: u64 },
-    /// Answered with frames of plain bytes: a line of a watch.
+    /// Fetches a watch event, as frames of plain bytes.
     Line { hash: Blake3 },
-    /// Answered with a [`Binary`](crate::Binary) and, with `send`, frames of its bytes.
+    /// Queries the running binary. The response is a [`Binary`](crate::Binary), followed by frames of its content if
+    /// `send` is set.
     Binary { send: bool },
 }
 
-/// An image that a member has.
+/// Description of an image that a member has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Named {
+pub(crate) struct ImageInfo {
     pub manifest: Digest,
-    /// Of the member, as `linux/amd64`.
+    /// The member's platform, such as `linux/amd64`.
     pub platform: String,
-    /// When it got the image, seconds since 1970.
+    /// Unix time in seconds at which the member stored the image.
     pub added_secs: u64,
-    /// What it is made of, with their bytes.
+    /// The image's blobs, with their sizes.
     pub blobs: Vec<(Digest, u64)>,
 }
 
-/// The answer to [`Ask::Blobs`].
-pub(crate) type Holdings = Vec<Has>;
+/// The response to [`Request::Blobs`].
+pub(crate) type Holdings = Vec<Availability>;
 
-/// Sends a frame without a copy of it.
+/// Sends a frame without copying it.
 pub(crate) async fn write_frame(to: &mut SendStream, frame: Bytes) -> io::Result<()> {
     let length = u32::try_from(frame.len()).map_err(io::Error::other)?;
     timeout(FRAME_DEADLINE, async {
@@ -67,14 +70,18 @@ pub(crate) async fn write_frame(to: &mut SendStream, frame: Bytes) -> io::Result
     .await?
 }
 
-/// The next frame that is not empty; `None` at the end.
+/// Returns the next non-empty frame, or `None` at the end of the stream.
 pub(crate) async fn read_frame(from: &mut (impl AsyncRead + Unpin)) -> io::Result<Option<Vec<u8>>> {
     timeout(FRAME_DEADLINE, async {
         loop {
             let length = match timeout(SILENCE_MAX, from.read_u32()).await? {
                 Ok(0) => continue,
                 Ok(length) if u64::from(length) <= FRAME_BYTES_MAX => length as usize,
-                Ok(length) => return Err(io::Error::other(format!("a frame of {length} bytes is too long"))),
+                Ok(length) => {
+                    return Err(io::Error::other(format!(
+                        "frame of {length} bytes exceeds the size limit"
+                    )));
+                }
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(None),
                 Err(error) => return Err(error),
             };
@@ -107,16 +114,21 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_damaged_is_refused_or_read_and_the_rest_comes_back(first: u64, hash: Blake3, at in 0..200_usize, flip in 1..=255_u8) {
+        fn request_round_trips_and_corruption_never_yields_the_original(
+            first: u64,
+            hash: Blake3,
+            at in 0..200_usize,
+            flip in 1..=255_u8,
+        ) {
             tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
-                let ask = Ask::Pieces { digest: Digest::of(b""), hash, first };
-                let frame = postcard::to_stdvec(&ask).unwrap();
+                let request = Request::Pieces { digest: Digest::of(b""), hash, first };
+                let frame = postcard::to_stdvec(&request).unwrap();
                 let mut bytes = [&[0; 4], &(frame.len() as u32).to_be_bytes(), &frame[..]].concat();
-                assert_eq!(read::<Ask>(&mut &bytes[..]).await.unwrap(), ask);
+                assert_eq!(read::<Request>(&mut &bytes[..]).await.unwrap(), request);
                 let at = at % bytes.len();
-                assert!(read::<Ask>(&mut &bytes[..at]).await.is_err());
+                assert!(read::<Request>(&mut &bytes[..at]).await.is_err());
                 bytes[at] ^= flip;
-                assert_ne!(read::<Ask>(&mut &bytes[..]).await.ok(), Some(ask));
+                assert_ne!(read::<Request>(&mut &bytes[..]).await.ok(), Some(request));
             });
         }
     }

@@ -1,4 +1,4 @@
-//! Stores of images that share over real iroh endpoints on loopback.
+//! Integration tests of image stores that share content over real iroh endpoints on loopback.
 
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use engenho_content::testing::{Faults, TestImage, TestRegistry};
-use engenho_content::{CollectPolicy, Credentials, Digest, Images, ImagesOptions};
+use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions};
 use engenho_peers::{Exchange, Members, Peer, Recipients, Socket};
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -19,7 +19,7 @@ const BYTES: usize = 3 << 20;
 
 type Roster = Arc<Mutex<Vec<Peer>>>;
 
-/// The members of the class node.
+/// The members of class `node`, which are not trusted with private images.
 type Nodes = Arc<Mutex<Vec<MemberId>>>;
 
 struct View(MemberId, Roster, Nodes);
@@ -47,7 +47,7 @@ struct Machine {
 }
 
 impl Machine {
-    /// Bytes from peers, and from registries.
+    /// Returns the bytes received from peers and from registries.
     fn got(&self) -> (u64, u64) {
         let traffic = self.images.traffic();
         (
@@ -57,7 +57,7 @@ impl Machine {
     }
 }
 
-/// Some machines, and a registry with one image.
+/// Several members, and a registry with one image.
 struct World {
     machines: Vec<Machine>,
     roster: Roster,
@@ -147,7 +147,7 @@ async fn until(is_so: impl Fn() -> bool) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_copy_anywhere_does_for_all_without_the_registry() {
+async fn one_holder_serves_all_members_without_the_registry() {
     for bytes in [1_000, BYTES] {
         let world = World::new(4, bytes).await;
         world.pull(0).await;
@@ -158,7 +158,7 @@ async fn one_copy_anywhere_does_for_all_without_the_registry() {
         assert_eq!(
             world.layer(1).metadata().unwrap().nlink(),
             2,
-            "it came in verified pieces, and is there once"
+            "the layer arrived in verified pieces and is stored once"
         );
         let holdings = world.machines[0].exchange.holdings(&world.name).await.unwrap();
         assert!(
@@ -169,9 +169,9 @@ async fn one_copy_anywhere_does_for_all_without_the_registry() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_has_come_from_the_registry_so_far_is_sent_on() {
+async fn partial_registry_download_is_forwarded() {
     let world = World::new(2, BYTES).await;
-    // Also to a node, which gets only public images.
+    // The receiver is of class `node`, so it gets only public images.
     world.nodes.lock().push(world.machines[1].id);
     world.registry.fail(Faults {
         stall_bytes: Some(BYTES / 2),
@@ -181,7 +181,7 @@ async fn what_has_come_from_the_registry_so_far_is_sent_on() {
     let has_half = |machine: &Machine| machine.images.partial_bytes(world.image.largest().0) == BYTES as u64 / 2;
     let ahead = async {
         tokio::select! {
-            _ = world.pull(0) => panic!("the registry stalls"),
+            _ = world.pull(0) => panic!("the pull finished although the registry stalls"),
             () = until(|| has_half(second)) => world.registry.fail(Faults::default()),
         }
     };
@@ -194,7 +194,7 @@ async fn what_has_come_from_the_registry_so_far_is_sent_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_had_not_heard_of_the_one_before_leaves_the_registry_for_it() {
+async fn member_switches_from_registry_to_late_discovered_predecessor() {
     let world = World::new(2, BYTES).await;
     let (first, second, quarter) = (&world.machines[0], &world.machines[1], BYTES as u64 / 4);
     let stall_at = |quarters: u64| {
@@ -215,18 +215,18 @@ async fn who_had_not_heard_of_the_one_before_leaves_the_registry_for_it() {
             until(|| has(second, 2)).await;
         };
         tokio::select! {
-            _ = world.pull(1) => panic!("the registry stalls"),
+            _ = world.pull(1) => panic!("the pull finished although the registry stalls"),
             () = heard => {}
         }
     };
     tokio::select! {
-        _ = world.pull(0) => panic!("the registry stalls"),
+        _ = world.pull(0) => panic!("the pull finished although the registry stalls"),
         () = late => assert_eq!(second.got(), (quarter, quarter)),
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_download_goes_on_from_a_holder_when_the_one_before_gives_up() {
+async fn download_resumes_from_a_holder_when_the_predecessor_quits() {
     use engenho_content::Peers as _;
 
     let world = World::new(3, BYTES).await;
@@ -236,24 +236,24 @@ async fn a_download_goes_on_from_a_holder_when_the_one_before_gives_up() {
         ..Faults::default()
     });
     tokio::select! {
-        _ = world.pull(2) => panic!("the registry stalls"),
+        _ = world.pull(2) => panic!("the pull finished although the registry stalls"),
         () = until(|| last.images.partial_bytes(digest) == BYTES as u64 / 2) => {}
     }
-    until(|| last.exchange.figures().arriving == 0).await;
+    until(|| last.exchange.stats().arriving == 0).await;
     world.registry.fail(Faults::default());
     world.pull(0).await;
     world.close_registry();
     let wanted = before.exchange.want(digest);
     tokio::time::sleep(Duration::from_millis(5)).await;
     tokio::join!(world.pull(2), async {
-        // By then it is waited for, unless the machine is very busy.
+        // By then the last member is waiting for this one, unless the host is very busy.
         tokio::time::sleep(Duration::from_secs(1)).await;
         drop(wanted);
     });
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_names_the_hash_of_other_bytes_is_not_asked_again() {
+async fn member_that_advertises_a_wrong_hash_is_distrusted() {
     let world = World::new(2, BYTES).await;
     let liar = world.pull(0).await;
     world.layer(0).write_all_at(b"forged", 1 << 20).unwrap();
@@ -262,14 +262,14 @@ async fn who_names_the_hash_of_other_bytes_is_not_asked_again() {
         (honest.exchange.distrusted(), honest.got().1),
         (vec![liar.id], world.layer_bytes)
     );
-    let sent = liar.exchange.figures().sent_bytes;
+    let sent = liar.exchange.stats().sent_bytes;
     honest.images.remove(&world.name).await.unwrap();
     world.pull(1).await;
-    assert_eq!(liar.exchange.figures().sent_bytes, sent);
+    assert_eq!(liar.exchange.stats().sent_bytes, sent);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_sends_another_manifest_is_not_asked_again() {
+async fn member_that_sends_a_wrong_manifest_is_distrusted() {
     let world = World::new(2, 1_000).await;
     let (liar, honest) = (world.pull(0).await, &world.machines[1]);
     std::fs::write(liar.images.blob_path(&world.image.manifest).unwrap(), "forged").unwrap();
@@ -279,7 +279,7 @@ async fn who_sends_another_manifest_is_not_asked_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn keys_that_are_not_admitted_get_nothing() {
+async fn expelled_member_gets_no_content() {
     let world = World::new(2, BYTES).await;
     world.pull(0).await;
     world.close_registry();
@@ -290,7 +290,7 @@ async fn keys_that_are_not_admitted_get_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_image_that_needed_credentials_is_not_given_by_name() {
+async fn private_image_is_not_resolved_by_peers() {
     let world = World::new(2, BYTES).await;
     let credentials = Credentials::RegistryToken("secret".to_owned());
     world.machines[0]
@@ -306,7 +306,7 @@ async fn an_image_that_needed_credentials_is_not_given_by_name() {
     assert_eq!(
         world.pull(1).await.got(),
         (world.layer_bytes, 0),
-        "whom the registry lets in gets layers from peers"
+        "a member that the registry authorizes gets the layers from peers"
     );
 }
 
@@ -319,7 +319,7 @@ async fn node_gets_a_private_image_only_from_its_registry() {
     holder.images.pull(&world.name, credentials(), None).await.unwrap();
     node.images.pull(&world.name, credentials(), None).await.unwrap();
     assert_eq!(node.got(), (0, world.layer_bytes));
-    assert_eq!(holder.exchange.figures().sent_bytes, 0);
+    assert_eq!(holder.exchange.stats().sent_bytes, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -332,12 +332,12 @@ async fn node_gets_a_public_image_from_peers() {
     assert_eq!(
         world.layer(1).metadata().unwrap().nlink(),
         2,
-        "it came in verified pieces"
+        "the layer arrived in verified pieces"
     );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_registry_says_where_a_tag_has_moved() {
+async fn registry_is_authoritative_for_a_moved_tag() {
     let mut world = World::new(2, 1_000).await;
     world.pull(0).await;
     world.image = TestImage::noise(BYTES, 1);
@@ -346,14 +346,14 @@ async fn the_registry_says_where_a_tag_has_moved() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_collected_comes_back_and_leaves_nothing_behind() {
+async fn collected_image_can_be_pulled_again_and_leaves_no_files() {
     let world = World::new(2, BYTES).await;
     world.pull(0).await;
     world.close_registry();
-    let all = CollectPolicy {
+    let all = GcPolicy {
         bytes_max: Some(0),
         age_min: Duration::ZERO,
-        ..CollectPolicy::default()
+        ..GcPolicy::default()
     };
     let collect = async |machine: usize| {
         world.machines[machine]
@@ -374,14 +374,14 @@ async fn what_is_collected_comes_back_and_leaves_nothing_behind() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_another_member_is_getting_is_not_collected() {
+async fn image_being_sent_to_a_peer_is_not_collected() {
     let world = World::new(2, BYTES).await;
     let source = &world.pull(0).await.images;
     world.close_registry();
-    let all = CollectPolicy {
+    let all = GcPolicy {
         bytes_max: Some(0),
         age_min: Duration::from_secs(3),
-        ..CollectPolicy::default()
+        ..GcPolicy::default()
     };
     tokio::time::sleep(all.age_min).await;
     assert!(source.sent_within(Duration::MAX).is_empty());
@@ -394,14 +394,17 @@ async fn what_another_member_is_getting_is_not_collected() {
         .images
         .is_empty()
     {
-        assert!(began.elapsed() < Duration::from_secs(60), "it stays for ever");
+        assert!(
+            began.elapsed() < Duration::from_secs(60),
+            "the image was never collected"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(began.elapsed() >= all.age_min);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_long_line_leaves_the_replica_twice() {
+async fn replica_sends_a_large_watch_event_only_twice() {
     let (world, recipients) = (World::new(8, 1_000).await, Recipients::default());
     let line = bytes::Bytes::from("x".repeat(900_000));
     let sent: Vec<_> = world
@@ -410,28 +413,28 @@ async fn a_long_line_leaves_the_replica_twice() {
         .map(|machine| recipients.refer(line.clone(), machine.id))
         .collect();
     assert_eq!(sent.iter().filter(|sent| **sent == line).count(), 2);
-    // The last one asks before the one that it is led to has it, and gives up.
+    // The last member requests the event before its source has it, and times out.
     let last = &world.machines[7].exchange;
-    assert!(last.resolve_line(sent[7].clone()).await.is_err() && !last.takes_references());
+    assert!(last.resolve_event(sent[7].clone()).await.is_err() && !last.takes_references());
     for (machine, sent) in world.machines.iter().zip(sent) {
-        assert!(machine.exchange.resolve_line(sent).await.unwrap() == line);
+        assert!(machine.exchange.resolve_event(sent).await.unwrap() == line);
     }
     assert!(
         world
             .machines
             .iter()
-            .all(|machine| machine.exchange.figures().sent_bytes <= 1_800_000)
+            .all(|machine| machine.exchange.stats().sent_bytes <= 1_800_000)
     );
     for wrong in [
         "@",
         "@00 70000 00",
         &format!("@{0} 99999999999 {0}", world.machines[0].id),
     ] {
-        assert!(last.resolve_line(wrong.to_owned().into()).await.is_err());
+        assert!(last.resolve_event(wrong.to_owned().into()).await.is_err());
     }
 }
 
-/// Has every layer, and never gets far with it.
+/// Peers that claim every layer but never finish sending one.
 struct Slow;
 
 #[async_trait::async_trait]
@@ -467,7 +470,7 @@ impl engenho_content::Peers for Slow {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_registry_overtakes_slow_peers() {
+async fn slow_peers_fall_back_to_the_registry() {
     let (world, dir) = (World::new(0, BYTES).await, tempfile::tempdir().unwrap());
     let (images, slow) = (
         Images::open(ImagesOptions::new(dir.path())).unwrap(),
@@ -481,7 +484,7 @@ async fn the_registry_overtakes_slow_peers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_large_layer_is_hashed_before_anybody_asks() {
+async fn prepare_hashes_large_layers_in_advance() {
     let world = World::new(2, 64 << 20).await;
     let machine = world.pull(0).await;
     let trees = || {
@@ -494,7 +497,7 @@ async fn a_large_layer_is_hashed_before_anybody_asks() {
     assert_eq!(trees(), 1);
 }
 
-/// Passes datagrams between one member and `to`. After so many of them, all are lost for a few probe timeouts.
+/// Relays datagrams between one member and `to`. After `before_loss` datagrams, drops all for a few probe timeouts.
 async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize) {
     let (mut datagram, mut asker, mut lost_since) = ([0; 2048], to, None);
     for count in 0.. {
@@ -511,9 +514,9 @@ async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize
     }
 }
 
-/// What the library's loss probes may do is told in `window.rs`.
+/// Regression test for the loss probe panic that `window.rs` describes.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_connection_survives_loss_at_any_point_of_its_beginning() {
+async fn connection_survives_packet_loss_at_any_point_of_startup() {
     for _ in 0..4 {
         join_all((0..16).map(async |before_loss| {
             let world = World::new(2, 1_000).await;

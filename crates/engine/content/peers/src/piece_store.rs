@@ -1,7 +1,8 @@
-//! BLAKE3 trees of the blobs that are here, and the pieces of those on their way, in iroh-blobs' store.
+//! Piece store on iroh-blobs: BLAKE3 trees of complete blobs, and the pieces of blobs being downloaded.
 //!
-//! No blob is on the disk twice: one that came from elsewhere is only referred to, and one that came in pieces is linked into
-//! the store of images. A tag `whole/DIGEST` or `part/DIGEST` keeps an entry; all of it can be made again.
+//! No blob is on disk twice: a blob from another source is only referenced, and a blob that arrived in pieces is hard
+//! linked into the image store. A tag `whole/DIGEST` or `part/DIGEST` keeps an entry alive. Everything here can be
+//! rebuilt.
 
 use std::io;
 use std::num::NonZeroU64;
@@ -25,26 +26,26 @@ use iroh_blobs::{BlobFormat, Hash};
 use crate::plan::Blake3;
 use crate::wire::{FRAME_BYTES_MAX, PIECE_BYTES};
 
-/// How soon what has lost its tag is removed.
+/// Interval of iroh-blobs' garbage collection of untagged entries.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long that is waited for.
+/// Maximum wait for an untagged entry to be collected.
 const COLLECT_DEADLINE: Duration = Duration::from_secs(10);
-/// How long pieces are kept for a pull that may go on.
+/// Retention of the pieces of an interrupted pull.
 const PART_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 const WHOLE: &str = "whole";
 const PART: &str = "part";
 
-/// Why a piece was not stored.
-pub(crate) enum Refused {
-    /// It is not what the hash says.
-    Wrong,
-    /// It is of a blob of another size. The manifest may be what is wrong.
-    OtherSize,
-    /// This machine cannot.
-    Here(io::Error),
+/// Error of verifying or storing a piece.
+pub(crate) enum PieceError {
+    /// The piece does not match the BLAKE3 hash.
+    HashMismatch,
+    /// The piece belongs to a blob of another size. The manifest may be at fault.
+    SizeMismatch,
+    /// A local I/O error.
+    Local(io::Error),
 }
 
-pub(crate) struct Shelf {
+pub(crate) struct PieceStore {
     store: FsStore,
     paths: PathOptions,
     has_garbage: Arc<AtomicBool>,
@@ -55,27 +56,27 @@ pub(crate) fn chunks(piece: u64) -> ChunkRanges {
     ChunkRanges::from(begin(piece)..begin(piece.saturating_add(1)))
 }
 
-/// A piece that is what the hash of its blob says.
+/// A piece that was verified against its blob's BLAKE3 hash.
 pub(crate) struct Piece {
     hash: Blake3,
     size: NonZeroU64,
-    /// The part of its proof that no piece before it has.
+    /// The nodes of the Merkle proof that no earlier piece includes.
     parents: Vec<Parent>,
     offset: u64,
     pub bytes: Bytes,
 }
 
 impl Piece {
-    /// Verifies what [`Shelf::read`] gave elsewhere, for a blob of `size` bytes.
-    pub async fn verify(hash: Blake3, size: u64, number: u64, encoded: Bytes) -> Result<Self, Refused> {
+    /// Verifies the output of a peer's [`PieceStore::read`], for a blob of `size` bytes.
+    pub async fn verify(hash: Blake3, size: u64, number: u64, encoded: Bytes) -> Result<Self, PieceError> {
         let size = NonZeroU64::new(size)
             .filter(|_| size_in(&encoded) == Some(size))
-            .ok_or(Refused::OtherSize)?;
+            .ok_or(PieceError::SizeMismatch)?;
         let (tree, offset) = (BaoTree::new(size.get(), IROH_BLOCK_SIZE), number * PIECE_BYTES);
         let (mut parents, mut bytes) = (Vec::new(), Vec::with_capacity(encoded.len()));
         let mut decoder = ResponseDecoder::new(hash.into(), chunks(number), tree, encoded.slice(size_of::<u64>()..));
         while let ResponseDecoderNext::More((rest, item)) = decoder.next().await {
-            match item.map_err(|_| Refused::Wrong)? {
+            match item.map_err(|_| PieceError::HashMismatch)? {
                 BaoContentItem::Leaf(leaf) => bytes.extend_from_slice(&leaf.data),
                 BaoContentItem::Parent(parent) if parent.node.chunk_range().start.to_bytes() < offset => {}
                 BaoContentItem::Parent(parent) => parents.push(parent),
@@ -92,13 +93,13 @@ impl Piece {
     }
 }
 
-impl Shelf {
-    /// Opens it, or makes a new one in place of one that cannot be read.
+impl PieceStore {
+    /// Opens the store, or recreates it if it is unreadable.
     pub async fn open(dir: &Path) -> io::Result<Self> {
         let dir = std::path::absolute(dir)?;
         let has_garbage = Arc::new(AtomicBool::new(true));
         let mut options = Options::new(&dir);
-        // Every blob has to be a file.
+        // Disable inlining: every blob must be a file.
         options.inline.max_data_inlined = 0;
         let asked = Arc::clone(&has_garbage);
         options.gc = Some(GcConfig {
@@ -116,7 +117,11 @@ impl Shelf {
         let store = match load().await {
             Ok(store) => store,
             Err(error) => {
-                tracing::warn!(dir = %dir.display(), %error, "the hashes of layers cannot be read and are worked out anew");
+                tracing::warn!(
+                    dir = %dir.display(),
+                    %error,
+                    "failed to open the piece store; recreating it, and layer hashes will be recomputed"
+                );
                 tokio::fs::remove_dir_all(&dir).await?;
                 load().await.map_err(io::Error::other)?
             }
@@ -130,11 +135,11 @@ impl Shelf {
 
     pub async fn close(&self) {
         if let Err(error) = self.store.shutdown().await {
-            tracing::debug!(%error, "the store of pieces did not close");
+            tracing::debug!(%error, "failed to close the piece store");
         }
     }
 
-    /// The hash of a blob that is whole.
+    /// Returns the BLAKE3 hash of a complete blob, if it is known.
     pub async fn hash_of(&self, digest: &Digest) -> io::Result<Option<Blake3>> {
         let tag = self
             .store
@@ -154,7 +159,7 @@ impl Shelf {
         Ok(names.filter_map(|name| name.split_once('/')?.1.parse().ok()).collect())
     }
 
-    /// Works out the hash of a blob, which stays where it is.
+    /// Hashes a blob and references it in place.
     pub async fn add(&self, digest: &Digest, path: &Path) -> io::Result<()> {
         let options = AddPathOptions {
             path: std::path::absolute(path)?,
@@ -169,13 +174,13 @@ impl Shelf {
         added.map(drop).map_err(io::Error::other)
     }
 
-    /// The file that pieces go to.
+    /// Returns the file that a blob's pieces are written to.
     pub fn file(&self, hash: Blake3) -> PathBuf {
         self.paths.data_path(&hash.into())
     }
 
-    /// Makes ready for pieces. Gives the first that is missing, and what keeps the files open: the library syncs and closes
-    /// them whenever nobody uses them.
+    /// Prepares to receive pieces. Returns the number of the first missing piece, and a guard that keeps the files
+    /// open: iroh-blobs syncs and closes them whenever they are unused.
     pub async fn begin(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<(u64, impl Send + use<>)> {
         let is_known = async || {
             self.store
@@ -185,7 +190,7 @@ impl Shelf {
                 .map_err(io::Error::other)
         };
         if is_known().await? && !self.file(hash).exists() {
-            // It refers to the file of an image that was removed a moment ago.
+            // The entry refers to the file of an image that was just removed.
             self.forget(digest).await?;
             let collected = async {
                 while is_known().await? {
@@ -204,13 +209,13 @@ impl Shelf {
         let there = open
             .next()
             .await
-            .ok_or_else(|| io::Error::other("its pieces cannot be read"))?;
+            .ok_or_else(|| io::Error::other("failed to list the stored pieces of the blob"))?;
         let pieces = size.div_ceil(PIECE_BYTES);
         let missing = (0..pieces).find(|piece| !there.is_complete() && !chunks(*piece).is_subset(&there.ranges));
         Ok((missing.unwrap_or(pieces), open))
     }
 
-    /// A piece with its proof.
+    /// Returns a piece with its Merkle proof.
     pub async fn read(&self, hash: Blake3, piece: u64) -> io::Result<Bytes> {
         let mut encoded = Vec::with_capacity(FRAME_BYTES_MAX as usize);
         let export = self.store.export_bao(hash, chunks(piece));
@@ -218,7 +223,8 @@ impl Shelf {
         Ok(encoded.into())
     }
 
-    /// Stores a piece after all that come before it. As one leaf it takes one write, where those of its encoding take 32.
+    /// Stores a piece. All earlier pieces must be stored. Passing it as one leaf takes one write instead of the 32 of
+    /// its wire encoding.
     pub async fn write(&self, piece: Piece) -> io::Result<()> {
         let leaf = Leaf {
             offset: piece.offset,
@@ -235,11 +241,11 @@ impl Shelf {
         import.rx.await?.map_err(io::Error::other)
     }
 
-    /// Notes that all pieces are there, and are what the digest names.
+    /// Marks a blob as complete. The caller must have verified it against `digest`.
     pub async fn finish(&self, digest: &Digest, hash: Blake3, size: u64) -> io::Result<()> {
-        // The library drops the pieces of a blob that has come whole in another way meanwhile.
+        // iroh-blobs drops the pieces of a blob that was completed by other means in the meantime.
         if self.file(hash).metadata()?.len() != size {
-            return Err(io::Error::other("their file has another size"));
+            return Err(io::Error::other("the piece file does not have the size of the blob"));
         }
         self.store
             .tags()
@@ -248,7 +254,7 @@ impl Shelf {
             .map_err(io::Error::other)
     }
 
-    /// Removes all that there is of a blob.
+    /// Removes the complete and partial entries of a blob.
     pub async fn forget(&self, digest: &Digest) -> io::Result<()> {
         self.untag(format!("{PART}/{digest}").as_bytes()).await?;
         self.untag(format!("{WHOLE}/{digest}").as_bytes()).await
@@ -260,7 +266,8 @@ impl Shelf {
         Ok(())
     }
 
-    /// Removes what is not wanted and has gone from the store of images, and pieces that no pull will go on with.
+    /// Removes the entries of blobs that are neither wanted nor in the image store, and pieces that no pull will
+    /// resume.
     pub async fn sweep(
         &self,
         is_wanted: impl Fn(&Digest) -> bool,
@@ -277,7 +284,7 @@ impl Shelf {
                     .and_then(|file| file.modified());
                 written.is_ok_and(|written| written.elapsed().unwrap_or_default() < PART_AGE_MAX)
             };
-            // In this order: a blob is here before it is no longer wanted.
+            // The order matters: a blob is stored before it stops being wanted.
             let stays = match name.split_once('/').map(|(kind, digest)| (kind, digest.parse())) {
                 Some((WHOLE, Ok(digest))) => is_wanted(&digest) || is_here(&digest),
                 Some((PART, Ok(digest))) => is_wanted(&digest) || !is_here(&digest) && is_recent(),
@@ -286,7 +293,7 @@ impl Shelf {
             if !stays {
                 self.untag(tag.name.as_ref()).await?;
                 if name.starts_with(WHOLE) {
-                    // The library forgets the file of pieces of a blob that came whole in another way.
+                    // iroh-blobs leaks the piece file of a blob that was completed by other means.
                     let _ = tokio::fs::remove_file(self.paths.data_path(&tag.hash)).await;
                 }
             }
@@ -295,7 +302,7 @@ impl Shelf {
     }
 }
 
-/// The size of the blob that a piece is of.
+/// Returns the blob size in the header of an encoded piece.
 pub(crate) fn size_in(encoded: &[u8]) -> Option<u64> {
     encoded.first_chunk().copied().map(u64::from_le_bytes)
 }
@@ -306,13 +313,14 @@ mod tests {
 
     use super::*;
 
-    /// Takes a blob from one shelf to another. Each piece is also tried with one byte flipped, and cut short there.
+    /// Copies a blob between two piece stores. Each piece is also tried with one byte flipped, and truncated at that
+    /// byte.
     async fn pass_on(size: u64, at: prop::sample::Index) {
         let (dir, mut content) = (tempfile::tempdir().unwrap(), vec![0; size as usize]);
         bao_tree::blake3::Hasher::new().finalize_xof().fill(&mut content);
         let (digest, file) = (Digest::of(&content), dir.path().join("blob"));
         std::fs::write(&file, &content).unwrap();
-        let open = async |name| Shelf::open(&dir.path().join(name)).await.unwrap();
+        let open = async |name| PieceStore::open(&dir.path().join(name)).await.unwrap();
         let (from, to) = (open("from").await, open("to").await);
         from.add(&digest, &file).await.unwrap();
         let hash = from.hash_of(&digest).await.unwrap().unwrap();
@@ -338,7 +346,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(24))]
 
         #[test]
-        fn only_true_pieces_are_kept_and_they_are_passed_on_with_their_proofs(
+        fn only_valid_pieces_are_stored_and_forwarded_with_proofs(
             pieces in 0..5_u64,
             rest in prop_oneof![Just(PIECE_BYTES), 1..20_000_u64, 1..PIECE_BYTES],
             at: prop::sample::Index,
