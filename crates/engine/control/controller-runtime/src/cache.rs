@@ -1,8 +1,8 @@
-//! Objects that controllers share: decoded once, found by key, owner or place, and as new as the store.
+//! Shared informer cache with listers. Objects are decoded once and shared by all controllers.
 //!
-//! One task follows all changes of this replica in their order, so that the cache as a whole is at one revision at any
-//! time. [`Cache::current`] waits until that revision is the store's: whoever reads after it sees each write that was
-//! answered before, its own above all. That is why no controller has to remember what it created.
+//! One task applies all changes of this replica in order, so the whole cache is at a single revision at any time.
+//! [`Cache::wait_for_sync`] waits until that revision is the store's: a read after it sees every acknowledged write,
+//! including the controller's own. Controllers therefore need no expectations to remember objects that they created.
 
 use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,149 +16,169 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 
 use crate::error::ControlError;
+use crate::informer::{AnyInformer, Change, Informer};
 use crate::kinds::{Key, Kind, storage_prefix};
-use crate::table::{AnyTable, Change, Table};
 
-/// How long is waited for the cache to reach the store's revision.
-const CURRENT_WAIT: Duration = Duration::from_secs(10);
-/// How long is waited before everything is read again after the watch broke off.
-const RELOAD_PAUSE: Duration = Duration::from_millis(100);
-/// After so many events other tasks have their turn.
-const TURN_EVENTS: usize = 256;
-/// Where objects are stored.
+/// Timeout for the cache to reach the store's revision.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay before a relist after the list or the watch failed.
+const RELIST_DELAY: Duration = Duration::from_millis(100);
+/// Number of watch events after which the cache yields to other tasks.
+const YIELD_AFTER_EVENTS: usize = 256;
+/// Prefix of all storage keys of API objects.
 const REGISTRY: &str = "/registry/";
 
-/// A change of any stored object, also of kinds that nobody here knows.
+/// An undecoded change of a stored object of any kind, including custom resources.
 #[derive(Debug, Clone, Copy)]
 pub struct RawChange<'a> {
     /// The storage key: `/registry/<group, or "core">/<plural>/[<namespace>/]<name>`.
     pub key: &'a str,
-    /// The stored JSON with its revision, `None` when the object is gone.
+    /// The stored JSON with its revision; `None` for a deletion.
     pub value: Option<&'a Bytes>,
 }
 
 type RawSubscriber = Box<dyn Fn(&RawChange<'_>, &Cache) + Send + Sync>;
 
-/// The shared objects of one term of leadership.
+/// The shared informers of one leader term.
 pub struct Cache {
     storage: Storage,
-    /// By storage prefix.
-    tables: RwLock<BTreeMap<String, Arc<dyn AnyTable>>>,
+    /// Keyed by storage prefix.
+    informers: RwLock<BTreeMap<String, Arc<dyn AnyInformer>>>,
     by_type: RwLock<BTreeMap<TypeId, Arc<dyn Any + Send + Sync>>>,
     raw: RwLock<Vec<RawSubscriber>>,
-    /// Keys that raw subscribers know of, with their revision, for when everything has to be read again.
-    raw_known: parking_lot::Mutex<BTreeMap<Bytes, u64>>,
+    /// Revisions of the keys delivered to raw subscribers, so that a relist delivers only the differences.
+    raw_revisions: parking_lot::Mutex<BTreeMap<Bytes, u64>>,
     revision: watch::Sender<u64>,
 }
 
 impl Cache {
-    /// An empty cache over the objects in `storage`.
+    /// Creates an empty cache over `storage`.
     pub(crate) fn new(storage: Storage) -> Self {
         Self {
             storage,
-            tables: RwLock::default(),
+            informers: RwLock::default(),
             by_type: RwLock::default(),
             raw: RwLock::default(),
-            raw_known: parking_lot::Mutex::default(),
+            raw_revisions: parking_lot::Mutex::default(),
             revision: watch::Sender::new(0),
         }
     }
 
-    /// Keeps the objects of a kind. To be called before the cache is followed: by each controller for what it reads.
-    pub fn keep<T: Kind>(&self) -> Arc<Table<T>> {
-        if let Some(table) = self.find::<T>() {
-            return table;
+    /// Registers the informer for a kind, or returns the existing one. Each controller must register every kind that it
+    /// reads before the cache starts.
+    pub fn register<T: Kind>(&self) -> Arc<Informer<T>> {
+        if let Some(informer) = self.find::<T>() {
+            return informer;
         }
-        let table = Arc::new(Table::<T>::default());
-        self.tables.write().insert(storage_prefix::<T>(), table.clone());
-        self.by_type.write().insert(TypeId::of::<T>(), table.clone());
-        table
+        let informer = Arc::new(Informer::<T>::default());
+        self.insert_informer(
+            storage_prefix::<T>(),
+            TypeId::of::<T>(),
+            informer.clone(),
+            informer.clone(),
+        );
+        informer
     }
 
-    /// Calls `on_change` for each change of an object of the kind, in order, after the cache has taken it in. What is
-    /// there at the beginning comes as changes too. It must return quickly.
+    fn insert_informer(
+        &self,
+        prefix: String,
+        kind: TypeId,
+        erased: Arc<dyn AnyInformer>,
+        typed: Arc<dyn Any + Send + Sync>,
+    ) {
+        self.informers.write().insert(prefix, erased);
+        self.by_type.write().insert(kind, typed);
+    }
+
+    /// Adds an event handler for a kind. `on_change` is called in order, after the cache has been updated, and also for
+    /// each object of the initial list. It must return quickly.
     pub fn subscribe<T: Kind>(&self, on_change: impl Fn(&Change<T>, &Self) + Send + Sync + 'static) {
-        self.keep::<T>().subscribe(Arc::new(on_change));
+        self.register::<T>().subscribe(Arc::new(on_change));
     }
 
-    /// Calls `on_change` for each change of any object at all, like [`subscribe`](Self::subscribe).
+    /// Adds an event handler for objects of all kinds; otherwise like [`subscribe`](Self::subscribe).
     pub fn subscribe_raw(&self, on_change: impl Fn(&RawChange<'_>, &Self) + Send + Sync + 'static) {
         self.raw.write().push(Box::new(on_change));
     }
 
-    fn find<T: Kind>(&self) -> Option<Arc<Table<T>>> {
-        let table = self.by_type.read().get(&TypeId::of::<T>()).cloned()?;
-        table.downcast().ok()
+    fn find<T: Kind>(&self) -> Option<Arc<Informer<T>>> {
+        self.find_any(TypeId::of::<T>())?.downcast().ok()
     }
 
-    /// The objects of a kind that is kept.
+    fn find_any(&self, kind: TypeId) -> Option<Arc<dyn Any + Send + Sync>> {
+        self.by_type.read().get(&kind).cloned()
+    }
+
+    /// Returns the informer of a registered kind.
     ///
     /// # Panics
     ///
-    /// If no controller said [`keep`](Self::keep): an empty answer would be a lie.
-    pub fn table<T: Kind>(&self) -> Arc<Table<T>> {
-        let table = self.find::<T>();
-        table.unwrap_or_else(|| panic!("nobody keeps {} in the cache", T::KIND))
+    /// If no controller called [`register`](Self::register) for the kind: an empty result would be mistaken for an
+    /// empty cluster.
+    pub fn informer<T: Kind>(&self) -> Arc<Informer<T>> {
+        let informer = self.find::<T>();
+        informer.unwrap_or_else(|| panic!("no informer is registered for {}", T::KIND))
     }
 
-    /// One object.
+    /// Returns the object with this key.
     pub fn get<T: Kind>(&self, key: &Key) -> Option<Arc<T>> {
-        self.table::<T>().get(key)
+        self.informer::<T>().get(key)
     }
 
-    /// All objects of a kind, by key.
+    /// Lists all objects of a kind, sorted by key.
     pub fn all<T: Kind>(&self) -> Vec<Arc<T>> {
-        self.table::<T>().all()
+        self.informer::<T>().all()
     }
 
-    /// The objects of a kind in a namespace, by name.
-    pub fn within<T: Kind>(&self, namespace: &str) -> Vec<Arc<T>> {
-        self.table::<T>().within(namespace)
+    /// Lists the objects of a kind in a namespace, sorted by name.
+    pub fn in_namespace<T: Kind>(&self, namespace: &str) -> Vec<Arc<T>> {
+        self.informer::<T>().in_namespace(namespace)
     }
 
-    /// The objects of a kind whose controlling owner has this uid, by key.
+    /// Lists the objects of a kind whose controlling owner has this UID, sorted by key.
     pub fn owned<T: Kind>(&self, uid: &str) -> Vec<Arc<T>> {
-        self.table::<T>().owned(uid)
+        self.informer::<T>().owned(uid)
     }
 
-    /// The objects of a kind in a namespace that nobody controls, by name: what may be adopted.
-    pub fn strays<T: Kind>(&self, namespace: &str) -> Vec<Arc<T>> {
-        self.table::<T>().strays(namespace)
+    /// Lists the objects of a kind in a namespace that have no controlling owner and may be adopted, sorted by name.
+    pub fn orphans<T: Kind>(&self, namespace: &str) -> Vec<Arc<T>> {
+        self.informer::<T>().orphans(namespace)
     }
 
-    /// The objects of a kind at a [place](Kind::place), by key: Pods on a node, EndpointSlices of a Service.
-    pub fn placed<T: Kind>(&self, place: &str) -> Vec<Arc<T>> {
-        self.table::<T>().placed(place)
+    /// Lists objects by [`Kind::index_value`], sorted by key: the Pods on a node, or the EndpointSlices of a Service.
+    pub fn by_index<T: Kind>(&self, value: &str) -> Vec<Arc<T>> {
+        self.informer::<T>().by_index(value)
     }
 
-    /// The revision that the cache is at.
+    /// Returns the store revision that the cache reflects.
     pub fn revision(&self) -> u64 {
         *self.revision.borrow()
     }
 
-    /// Waits until the cache has seen everything that the store has now.
-    pub async fn current(&self) -> Result<(), ControlError> {
+    /// Waits until the cache has reached the store's current revision.
+    pub async fn wait_for_sync(&self) -> Result<(), ControlError> {
         let wanted = self.storage.client().store.revision();
         let mut revision = self.revision.subscribe();
-        let reached = tokio::time::timeout(CURRENT_WAIT, revision.wait_for(|at| *at >= wanted)).await;
+        let reached = tokio::time::timeout(SYNC_TIMEOUT, revision.wait_for(|at| *at >= wanted)).await;
         match reached {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(ControlError::Late {
+            _ => Err(ControlError::CacheNotSynced {
                 at: self.revision(),
                 wanted,
             }),
         }
     }
 
-    /// Follows the store until it closes or the caller drops this.
-    pub(crate) async fn follow(self: Arc<Self>) {
+    /// Lists and watches the store, like client-go's reflector, until the store closes or the future is dropped.
+    pub(crate) async fn list_and_watch(self: Arc<Self>) {
         let store = self.storage.client().store.clone();
         loop {
-            let from = match self.load() {
+            let from = match self.relist() {
                 Ok(from) => from,
                 Err(error) => {
-                    tracing::warn!(%error, "the objects for the controllers cannot be read; trying again");
-                    tokio::time::sleep(RELOAD_PAUSE).await;
+                    tracing::warn!(%error, "failed to list objects for the informer cache; retrying");
+                    tokio::time::sleep(RELIST_DELAY).await;
                     continue;
                 }
             };
@@ -167,7 +187,7 @@ impl Cache {
                 Ok(watcher) => watcher,
                 Err(WatchError::Closed) => return,
                 Err(WatchError::Compacted { .. }) => {
-                    tokio::time::sleep(RELOAD_PAUSE).await;
+                    tokio::time::sleep(RELIST_DELAY).await;
                     continue;
                 }
             };
@@ -176,8 +196,8 @@ impl Cache {
                     Ok(batch) => {
                         for (count, event) in batch.events.iter().enumerate() {
                             let value = (event.kind == EventKind::Put).then_some(&event.value);
-                            self.take(&event.key, value, event.mod_revision);
-                            if count % TURN_EVENTS == TURN_EVENTS - 1 {
+                            self.apply_event(&event.key, value, event.mod_revision);
+                            if count % YIELD_AFTER_EVENTS == YIELD_AFTER_EVENTS - 1 {
                                 tokio::task::yield_now().await;
                             }
                         }
@@ -187,111 +207,114 @@ impl Cache {
                     Err(WatchError::Compacted { .. }) => break,
                 }
             }
-            tracing::info!("the controllers' objects fell behind and are read again");
+            tracing::info!("informer cache fell behind compaction; relisting");
         }
     }
 
-    /// Reads everything at one revision and brings the tables in line with it.
-    fn load(&self) -> Result<u64, ControlError> {
+    /// Lists all objects at one revision, replaces the informers' contents, and returns that revision.
+    fn relist(&self) -> Result<u64, ControlError> {
         let read = self
             .storage
             .range(&RangeRequest::new(KeyRange::prefix(REGISTRY.as_bytes().to_vec())))?;
-        let tables = self.tables.read().clone();
+        let informers = self.informers.read().clone();
         let raw = self.raw.read();
-        let before = std::mem::take(&mut *self.raw_known.lock());
+        let before = std::mem::take(&mut *self.raw_revisions.lock());
         let mut known = BTreeMap::new();
-        let mut stays: BTreeMap<&str, BTreeSet<Key>> = BTreeMap::new();
+        let mut listed: BTreeMap<&str, BTreeSet<Key>> = BTreeMap::new();
         let (mut changes, mut raw_changes) = (Vec::new(), Vec::new());
-        // First everything is taken in, then told: who is told of one object may look at others.
+        // Store everything before notifying: an event handler may read other objects.
         for kv in &read.kvs {
             let Ok(key) = std::str::from_utf8(&kv.key) else {
                 continue;
             };
-            let place = table_of(&tables, key).and_then(|(prefix, table)| Some((prefix, table, key_in(prefix, key)?)));
+            let target = informer_for(&informers, key)
+                .and_then(|(prefix, informer)| Some((prefix, informer, key_in(prefix, key)?)));
             let mut is_new = false;
-            if let Some((prefix, table, name)) = &place {
-                stays.entry(prefix).or_default().insert(name.clone());
-                is_new = table.revision(name) != Some(kv.mod_revision);
+            if let Some((prefix, informer, name)) = &target {
+                listed.entry(prefix).or_default().insert(name.clone());
+                is_new = informer.revision(name) != Some(kv.mod_revision);
             }
-            let mut is_news = false;
+            let mut is_new_for_raw = false;
             if !raw.is_empty() {
-                is_news = before.get(&kv.key) != Some(&kv.mod_revision);
+                is_new_for_raw = before.get(&kv.key) != Some(&kv.mod_revision);
                 known.insert(kv.key.clone(), kv.mod_revision);
             }
-            if !(is_new || is_news) {
+            if !(is_new || is_new_for_raw) {
                 continue;
             }
             let Some(opened) = self.open(&kv.key, &kv.value, kv.mod_revision) else {
                 continue;
             };
-            if let Some((_, table, name)) = place.filter(|_| is_new) {
-                changes.extend(table.put(name, &opened, kv.mod_revision));
+            if let Some((_, informer, name)) = target.filter(|_| is_new) {
+                changes.extend(informer.put(name, &opened, kv.mod_revision));
             }
-            if is_news {
+            if is_new_for_raw {
                 raw_changes.push((&kv.key, opened));
             }
         }
-        for (prefix, table) in &tables {
+        for (prefix, informer) in &informers {
             let none = BTreeSet::new();
-            let stays = stays.get(prefix.as_str()).unwrap_or(&none);
-            changes.extend(table.retain(stays));
+            let listed = listed.get(prefix.as_str()).unwrap_or(&none);
+            let deleted = informer.keys().into_iter().filter(|key| !listed.contains(key));
+            changes.extend(deleted.filter_map(|key| informer.remove(&key)));
         }
         let gone: Vec<&Bytes> = before.keys().filter(|key| !known.contains_key(*key)).collect();
-        *self.raw_known.lock() = known;
+        *self.raw_revisions.lock() = known;
         for change in changes {
             change(self);
         }
         for (key, opened) in &raw_changes {
-            self.tell_raw(&raw, key, Some(opened));
+            self.notify_raw(&raw, key, Some(opened));
         }
         for key in gone {
-            self.tell_raw(&raw, key, None);
+            self.notify_raw(&raw, key, None);
         }
         Ok(read.revision)
     }
 
-    fn tell_raw(&self, raw: &[RawSubscriber], key: &Bytes, value: Option<&Bytes>) {
+    fn notify_raw(&self, raw: &[RawSubscriber], key: &Bytes, value: Option<&Bytes>) {
         let Ok(key) = std::str::from_utf8(key) else { return };
         for subscriber in raw {
             subscriber(&RawChange { key, value }, self);
         }
     }
 
-    /// Takes in one change and tells who wants to know.
-    fn take(&self, key: &Bytes, value: Option<&Bytes>, revision: u64) {
+    /// Applies one watch event and calls the event handlers.
+    fn apply_event(&self, key: &Bytes, value: Option<&Bytes>, revision: u64) {
         let Ok(text) = std::str::from_utf8(key) else { return };
         if !text.starts_with(REGISTRY) {
             return;
         }
-        let tables = self.tables.read();
-        let table = table_of(&tables, text).map(|(prefix, table)| (key_in(prefix, text), table.clone()));
-        drop(tables);
+        let informers = self.informers.read();
+        let informer =
+            informer_for(&informers, text).map(|(prefix, informer)| (key_in(prefix, text), informer.clone()));
+        drop(informers);
         let raw = self.raw.read();
         let opened = match value {
-            Some(value) if table.is_some() || !raw.is_empty() => match self.open(key, value, revision) {
+            Some(value) if informer.is_some() || !raw.is_empty() => match self.open(key, value, revision) {
                 Some(opened) => Some(opened),
                 None => return,
             },
             _ => None,
         };
-        if let Some((Some(name), table)) = table {
+        if let Some((Some(name), informer)) = informer {
             let change = match &opened {
-                Some(opened) => table.put(name, opened, revision),
-                None => table.remove(&name),
+                Some(opened) => informer.put(name, opened, revision),
+                None => informer.remove(&name),
             };
             if let Some(change) = change {
                 change(self);
             }
         }
         if !raw.is_empty() {
-            let mut known = self.raw_known.lock();
+            let mut known = self.raw_revisions.lock();
             if value.is_some() {
                 known.insert(key.clone(), revision);
             } else {
                 known.remove(key);
             }
             drop(known);
-            self.tell_raw(&raw, key, opened.as_ref());
+            self.notify_raw(&raw, key, opened.as_ref());
         }
     }
 
@@ -300,25 +323,25 @@ impl Cache {
             Ok(opened) => Some(opened),
             Err(status) => {
                 let key = String::from_utf8_lossy(key);
-                tracing::warn!(%key, reason = %status, "a stored object cannot be opened; controllers do not see it");
+                tracing::warn!(%key, reason = %status, "failed to decrypt or read a stored object; controllers will not see it");
                 None
             }
         }
     }
 }
 
-/// The table whose prefix a storage key has.
-fn table_of<'t>(
-    tables: &'t BTreeMap<String, Arc<dyn AnyTable>>,
+/// Returns the informer responsible for a storage key, with its prefix.
+fn informer_for<'t>(
+    informers: &'t BTreeMap<String, Arc<dyn AnyInformer>>,
     key: &str,
-) -> Option<(&'t str, &'t Arc<dyn AnyTable>)> {
+) -> Option<(&'t str, &'t Arc<dyn AnyInformer>)> {
     // `/registry/<group>/<plural>/`
     let end = key.match_indices('/').nth(3)?.0;
-    let (prefix, table) = tables.get_key_value(&key[..=end])?;
-    Some((prefix, table))
+    let (prefix, informer) = informers.get_key_value(&key[..=end])?;
+    Some((prefix, informer))
 }
 
-/// Namespace and name out of a storage key.
+/// Parses the namespace and name from a storage key.
 fn key_in(prefix: &str, key: &str) -> Option<Key> {
     let rest = key.strip_prefix(prefix)?;
     let (namespace, name) = rest.split_once('/').unwrap_or(("", rest));
@@ -330,7 +353,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_from_storage_keys() {
+    fn object_key_is_parsed_from_storage_key() {
         assert_eq!(
             key_in("/registry/core/pods/", "/registry/core/pods/a/b"),
             Some(Key::new("a", "b"))

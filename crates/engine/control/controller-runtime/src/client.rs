@@ -1,4 +1,4 @@
-//! The API as the controllers call it: in process, as JSON, fenced by the term.
+//! Untyped (dynamic) API client for controllers: in-process, JSON, fenced by the leader term.
 
 use std::time::Duration;
 
@@ -7,50 +7,51 @@ use engenho_apiserver::identity::authenticated;
 use engenho_apiserver::{ApiServer, Fence, Identity, body};
 use engenho_authz::{GROUP_MASTERS, service_account_identity};
 use engenho_store::KeyValue;
+use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::error::ControlError;
-use crate::objects::{Delete, Propagation};
+use crate::typed_client::{Delete, Propagation};
 
-/// For how long one request may take. The API gives up on consensus well before.
+/// Request timeout. The API server's consensus deadline is much shorter.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Most bytes of an answer.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// User of the controllers that upstream runs inside kube-apiserver, with its loopback client.
+/// Maximum size of a response body.
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// User of the controllers that upstream runs inside kube-apiserver with its loopback client.
 pub(crate) const CONTROL_USER: &str = "system:engenho:control";
-/// Content types of what is sent.
+/// Content types of request bodies.
 pub(crate) const JSON: &str = "application/json";
 pub(crate) const MERGE_PATCH: &str = "application/merge-patch+json";
-/// JSON is YAML.
+/// The body is JSON, which is valid YAML.
 const APPLY_PATCH: &str = "application/apply-patch+yaml";
 pub(crate) const STRATEGIC_PATCH: &str = "application/strategic-merge-patch+json";
 const SEGMENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
-/// A client of the API. Cheap to clone.
+/// An untyped API client. Cheap to clone.
 #[derive(Clone)]
 pub struct Client {
     api: ApiServer,
     identity: Identity,
     fence: Fence,
-    /// Sent as the user agent, and so the field manager of what is written.
+    /// The user agent, and therefore the default field manager.
     agent: &'static str,
 }
 
 impl Client {
-    /// A client with all rights.
+    /// Creates a client in `system:masters`.
     pub fn control(api: ApiServer, term: u64, agent: &'static str) -> Self {
         Self::account(api, term, agent, CONTROL_USER)
     }
 
-    /// A client with the rights that the bootstrap roles give to upstream's controller of that name.
+    /// Creates a client with the bootstrap RBAC permissions of upstream's controller named `agent`.
     pub fn service_account(api: ApiServer, term: u64, agent: &'static str) -> Self {
         Self::account(api, term, agent, agent)
     }
 
-    /// The same for a component whose account has another name: that of a controller's service account, or of a user
-    /// such as `system:kube-scheduler`.
+    /// Creates a client that acts as `account`: a ServiceAccount in kube-system, or a user such as
+    /// `system:kube-scheduler`.
     pub fn account(api: ApiServer, term: u64, agent: &'static str, account: &str) -> Self {
         let identity = if account.starts_with("system:") {
             Identity {
@@ -69,7 +70,7 @@ impl Client {
         }
     }
 
-    /// The server.
+    /// Returns the API server.
     pub fn api(&self) -> &ApiServer {
         &self.api
     }
@@ -84,16 +85,16 @@ impl Client {
         self.send(Method::PUT, path, Some(object)).await
     }
 
-    /// Applies what `manager` wants of the object at `path`, whoever else wants something of the same fields.
+    /// Applies `wanted` to the object at `path` with server-side apply as field manager `manager`, forcing conflicts.
     pub async fn apply(&self, path: &str, manager: &str, wanted: &Value) -> Result<Value, ControlError> {
         let path = format!("{path}?fieldManager={manager}&force=true");
-        let answer = self
+        let response = self
             .exchange(Method::PATCH, &path, APPLY_PATCH, Some(wanted.to_string()))
             .await?;
-        read(&path, &answer)
+        read(&path, &response)
     }
 
-    /// Deletes the object at `path`, in the background, if it still has `uid`. One that is gone is no error.
+    /// Deletes the object at `path` with a UID precondition and background propagation. NotFound is not an error.
     pub async fn delete(&self, path: &str, uid: &str) -> Result<(), ControlError> {
         let how = Delete {
             uid: Some(uid),
@@ -103,15 +104,15 @@ impl Client {
         self.delete_how(path, &how).await
     }
 
-    /// Changes the object at `path` by a JSON merge patch (RFC 7396).
+    /// Patches the object at `path` with a JSON merge patch (RFC 7396).
     pub async fn merge(&self, path: &str, patch: &Value) -> Result<Value, ControlError> {
-        let answer = self
+        let response = self
             .exchange(Method::PATCH, path, MERGE_PATCH, Some(patch.to_string()))
             .await?;
-        read(path, &answer)
+        read(path, &response)
     }
 
-    /// Deletes the object at `path`. One that is gone is no error.
+    /// Deletes the object at `path` with the given options. NotFound is not an error.
     pub async fn delete_how(&self, path: &str, how: &Delete<'_>) -> Result<(), ControlError> {
         match self
             .exchange(Method::DELETE, path, JSON, Some(how.options().to_string()))
@@ -127,18 +128,30 @@ impl Client {
         self.send(Method::GET, path, None).await
     }
 
-    async fn send(&self, method: Method, path: &str, sent: Option<&Value>) -> Result<Value, ControlError> {
-        let answer = self.exchange(method, path, JSON, sent.map(Value::to_string)).await?;
-        read(path, &answer)
+    async fn send(&self, method: Method, path: &str, payload: Option<&Value>) -> Result<Value, ControlError> {
+        let response = self.exchange(method, path, JSON, payload.map(Value::to_string)).await?;
+        read(path, &response)
     }
 
-    /// Sends one request with a body of that type and gives the body of a successful answer.
-    pub(crate) async fn exchange(
+    /// Sends one request and returns the body of a successful response.
+    ///
+    /// The future is boxed so that it is compiled here, not again in every crate that awaits it.
+    pub(crate) fn exchange<'a>(
+        &'a self,
+        method: Method,
+        path: &'a str,
+        content_type: &'static str,
+        payload: Option<String>,
+    ) -> BoxFuture<'a, Result<Bytes, ControlError>> {
+        Box::pin(self.round_trip(method, path, content_type, payload))
+    }
+
+    async fn round_trip(
         &self,
         method: Method,
         path: &str,
         content_type: &'static str,
-        sent: Option<String>,
+        payload: Option<String>,
     ) -> Result<Bytes, ControlError> {
         let name = match method {
             Method::POST => "POST",
@@ -158,17 +171,17 @@ impl Client {
             .header(header::USER_AGENT, HeaderValue::from_static(self.agent))
             .header(header::ACCEPT, HeaderValue::from_static(JSON))
             .header(header::CONTENT_TYPE, HeaderValue::from_static(content_type))
-            .body(sent.map_or_else(body::empty, body::full))
+            .body(payload.map_or_else(body::empty, body::full))
             .map_err(|error| protocol(error.to_string()))?;
         request.extensions_mut().insert(self.identity.clone());
         request.extensions_mut().insert(self.fence);
-        // Boxed: the futures of the pipeline are large.
-        let answer = Box::pin(async {
+        // Boxed because the future of the handler chain is large.
+        let response = Box::pin(async {
             let (head, incoming) = self.api.handle(request).await.into_parts();
-            let bytes = body::read(incoming, ANSWER_BYTES_MAX).await;
+            let bytes = body::read(incoming, RESPONSE_BYTES_MAX).await;
             (head.status, bytes)
         });
-        let Ok((code, bytes)) = tokio::time::timeout(TIMEOUT, answer).await else {
+        let Ok((code, bytes)) = tokio::time::timeout(TIMEOUT, response).await else {
             return Err(ControlError::Timeout {
                 method: name,
                 path: path.to_owned(),
@@ -179,53 +192,53 @@ impl Client {
         if code.is_success() {
             return Ok(bytes);
         }
-        // What an aggregated server, or the way to it, says need not be a Status.
-        let answer: Value = serde_json::from_slice(&bytes).unwrap_or_default();
-        let text = |field: &str| answer[field].as_str().unwrap_or_default().to_owned();
-        Err(ControlError::Refused {
+        // An error from an aggregated API server, or from the proxy to it, may not be a Status.
+        let response: Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        let text = |field: &str| response[field].as_str().unwrap_or_default().to_owned();
+        Err(ControlError::Api {
             method: name,
             path: path.to_owned(),
             code: code.as_u16(),
             reason: text("reason"),
             message: text("message"),
-            causes: causes(&answer),
+            causes: causes(&response),
         })
     }
 
-    /// The stored objects under a prefix of keys, as of this replica.
+    /// Lists the objects under a storage key prefix from the local replica, bypassing the API.
     pub fn stored(&self, prefix: &str) -> Result<Vec<Value>, ControlError> {
         self.stored_where(prefix, |_| true)
     }
 
-    /// Those of them that are worth reading, by their keys and bytes.
-    pub fn stored_where(&self, prefix: &str, matters: impl Fn(&KeyValue) -> bool) -> Result<Vec<Value>, ControlError> {
+    /// Like [`stored`](Self::stored), but decodes only the entries for which `filter` returns `true`.
+    pub fn stored_where(&self, prefix: &str, filter: impl Fn(&KeyValue) -> bool) -> Result<Vec<Value>, ControlError> {
         let storage = self.api.storage();
         let read = storage.list(prefix).map_err(|source| ControlError::Storage {
-            what: "listing stored objects",
+            what: "list stored objects",
             source,
         })?;
         read.kvs
             .iter()
-            .filter(|kv| matters(kv))
+            .filter(|kv| filter(kv))
             .map(|kv| self.open(kv))
             .collect()
     }
 
-    /// The stored object in a key, as of this replica, with the revision of its last write.
+    /// Reads the object with this storage key from the local replica, with its modification revision.
     pub fn stored_at(&self, key: &[u8]) -> Result<Option<(u64, Value)>, ControlError> {
         let found = self.api.storage().client().store.get(key);
         let opened = found.map(|kv| self.open(&kv).map(|object| (kv.mod_revision, object)));
         opened.transpose()
     }
 
-    /// Revision of the last write of a key, as of this replica.
+    /// Returns the modification revision of a storage key on the local replica.
     pub fn revision_of(&self, key: &str) -> Option<u64> {
         self.api.storage().revision_of(key)
     }
 
     fn open(&self, kv: &KeyValue) -> Result<Value, ControlError> {
         let stored = self.api.storage().open(kv).map_err(|source| ControlError::Storage {
-            what: "opening a stored object",
+            what: "decrypt or read a stored object",
             source,
         })?;
         serde_json::from_slice(&stored.bytes).map_err(|source| ControlError::Unreadable {
@@ -235,9 +248,9 @@ impl Client {
     }
 }
 
-/// The object in an answer.
-fn read(path: &str, answer: &[u8]) -> Result<Value, ControlError> {
-    serde_json::from_slice(answer).map_err(|source| ControlError::Unreadable {
+/// Decodes a response body.
+fn read(path: &str, response: &[u8]) -> Result<Value, ControlError> {
+    serde_json::from_slice(response).map_err(|source| ControlError::Unreadable {
         key: path.to_owned(),
         source,
     })
@@ -249,7 +262,7 @@ fn causes(status: &Value) -> Vec<String> {
     reasons.map(str::to_owned).collect()
 }
 
-/// One segment of a path, escaped.
+/// Percent-encodes one path segment.
 pub fn segment(name: &str) -> String {
     utf8_percent_encode(name, SEGMENT).to_string()
 }

@@ -1,105 +1,131 @@
-//! A controller and the loop that drives it.
+//! Singleton controllers, which reconcile all their objects at once without a work queue, and their reconcile loop.
 
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_store::{KeyRange, Store};
-use futures_util::future::{Either, pending, select};
+use futures_util::future::{BoxFuture, Either, pending, select};
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
 use crate::error::ControlError;
-use crate::frame::Frame;
-use crate::keyed::{STUCK_FAILURES, tell_stuck};
-use crate::wake::Wake;
+use crate::manager::ControllerContext;
+use crate::range_watch::RangeWatch;
+use crate::reconciler::{STUCK_FAILURES, record_stuck};
+use crate::trace::traced;
 
-/// Without any change a controller looks at everything again after this time.
+/// Resync period: the longest interval between two reconciles.
 const RESYNC: Duration = Duration::from_secs(600);
-/// At least so much time lies between two passes: changes that come together are dealt with together.
-const SPACING: Duration = Duration::from_millis(10);
-/// First and longest wait after a failure.
+/// Minimum interval between two reconciles, which batches bursts of changes.
+const DEBOUNCE: Duration = Duration::from_millis(10);
+/// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Longest wait for a change after a pass that failed at some objects.
-const BACKOFF_OF_SOME_MAX: Duration = Duration::from_millis(400);
-/// Deadline of bringing this replica up to date at the beginning.
+/// Longest time that a change is delayed by backoff after a reconcile failed for only some objects.
+const PARTIAL_BACKOFF_MAX: Duration = Duration::from_millis(400);
+/// Timeout of the linearizable read that catches this replica up at startup.
 pub(crate) const CATCH_UP: Duration = Duration::from_secs(5);
 
-/// When a controller wants to look again.
+/// Result of a successful reconcile: the trigger of the next one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Next {
-    /// When something changes.
+pub enum Requeue {
+    /// Reconcile again when a watched object changes.
     OnChange,
-    /// When something changes, or after this time.
+    /// Requeue after this delay, or earlier on a change (controller-runtime's `RequeueAfter`).
     After(Duration),
-    /// Never: its work is done for this term.
+    /// Stop a singleton controller for the rest of the leader term. For a keyed reconciler, the same as `OnChange`.
     Done,
 }
 
-/// Brings one aspect of the objects in line. Level-triggered: a pass looks at what is, never at what happened.
+/// A singleton controller. Level-triggered: a reconcile acts on the current state of all its objects, never on events.
 pub trait Controller: Send + 'static {
-    /// Its name, in logs and status.
+    /// Name in logs and status.
     const NAME: &'static str;
 
-    /// Keys whose change makes a new pass worthwhile. Asked after each pass.
+    /// Returns the storage key ranges whose changes trigger a reconcile. Called after each reconcile.
     fn ranges(&self) -> Vec<KeyRange> {
         Vec::new()
     }
 
-    /// A counter whose change makes a new pass worthwhile.
+    /// Returns a counter whose changes trigger a reconcile.
     fn signal(&self) -> Option<watch::Receiver<u64>> {
         None
     }
 
-    /// One pass.
-    fn reconcile(&mut self) -> impl Future<Output = Result<Next, ControlError>> + Send;
+    /// Reconciles all objects of this controller.
+    fn reconcile(&mut self) -> impl Future<Output = Result<Requeue, ControlError>> + Send;
 }
 
-/// What the loop needs.
-#[derive(Clone)]
-pub(crate) struct Loop {
-    pub frame: Frame,
+/// Object-safe [`Controller`], so that the loop is compiled once for all controllers.
+pub(crate) trait DynController: Send {
+    fn ranges_dyn(&self) -> Vec<KeyRange>;
+    fn signal_dyn(&self) -> Option<watch::Receiver<u64>>;
+    fn reconcile_dyn(&mut self) -> BoxFuture<'_, Result<Requeue, ControlError>>;
 }
 
-impl Loop {
-    /// Runs a controller until `stop`, the end of the term, or the end of its work.
-    pub async fn run<C: Controller>(self, controller: C, stop: CancellationToken) {
-        let work = Box::pin(self.passes(controller));
-        // Dropping the work drops its requests: what was proposed already is fenced.
+impl<C: Controller> DynController for C {
+    fn ranges_dyn(&self) -> Vec<KeyRange> {
+        C::ranges(self)
+    }
+
+    fn signal_dyn(&self) -> Option<watch::Receiver<u64>> {
+        C::signal(self)
+    }
+
+    fn reconcile_dyn(&mut self) -> BoxFuture<'_, Result<Requeue, ControlError>> {
+        Box::pin(C::reconcile(self))
+    }
+}
+
+/// The reconcile loop of one singleton controller.
+pub(crate) struct SingletonRunner {
+    pub name: &'static str,
+    pub context: ControllerContext,
+}
+
+impl SingletonRunner {
+    /// Runs a controller until `stop` is cancelled, the leader term ends, or it returns [`Requeue::Done`].
+    pub async fn run(self, controller: Box<dyn DynController>, stop: CancellationToken) {
+        let work = Box::pin(self.reconcile_loop(controller));
+        // Dropping the future cancels its requests. Writes that were already proposed are fenced.
         if let Either::Left(_) = select(Box::pin(stop.cancelled()), work).await {
-            tracing::debug!(controller = C::NAME, "stopped");
+            tracing::debug!(controller = self.name, "controller stopped");
         }
     }
 
-    async fn passes<C: Controller>(&self, mut controller: C) {
-        let (board, deps) = (self.frame.board(), &self.frame.deps);
+    async fn reconcile_loop(&self, mut controller: Box<dyn DynController>) {
+        let (name, health, deps) = (self.name, &self.context.health, &self.context.deps);
         let store: Arc<Store> = deps.store.store.clone();
-        let mut signal = controller.signal();
+        let mut signal = controller.signal_dyn();
         let mut failures: u32 = 0;
         let mut is_current = false;
         loop {
             if deps.store.consensus.status().term > deps.term {
-                return tracing::debug!(controller = C::NAME, term = deps.term, "the term is over");
+                return tracing::debug!(
+                    controller = name,
+                    term = deps.term,
+                    "leader term ended; stopping controller"
+                );
             }
             let revision = store.revision();
             if let Some(signal) = &mut signal {
                 signal.borrow_and_update();
             }
             let result = match self.catch_up(&mut is_current).await {
-                Ok(()) => crate::panics::as_error(controller.reconcile()).await,
+                Ok(()) => traced(name, None, crate::panics::as_error(controller.reconcile_dyn())).await,
                 Err(error) => Err(error),
             };
             let wait = match result {
-                Ok(Next::Done) => return board.succeeded(C::NAME),
-                Ok(next) => {
+                Ok(Requeue::Done) => return health.succeeded(name),
+                Ok(requeue) => {
                     if failures > 0 {
-                        tracing::info!(controller = C::NAME, failures, "works again");
+                        tracing::info!(controller = name, failures, "reconcile succeeded after failures");
                     }
                     failures = 0;
-                    board.succeeded(C::NAME);
-                    if let Next::After(wait) = next {
+                    health.succeeded(name);
+                    if let Requeue::After(wait) = requeue {
                         wait.min(RESYNC)
                     } else {
                         RESYNC
@@ -108,26 +134,22 @@ impl Loop {
                 Err(error) => {
                     let pause = backoff(failures);
                     failures = failures.saturating_add(1);
-                    // A conflict mends itself, and so do missing rights while a new cluster's roles are being made; of a
-                    // lasting failure it's enough to hear now and then.
-                    let mends = error.is_conflict() || error.is_forbidden();
-                    if !failures.is_power_of_two() || mends && failures <= 3 {
-                        tracing::debug!(controller = C::NAME, %error, failures, "a pass failed and is repeated");
+                    // Conflicts resolve on retry, as does a 403 while a new cluster's RBAC roles are being created.
+                    // Persistent failures are reported at exponentially growing intervals.
+                    let is_transient = error.is_conflict() || error.is_forbidden();
+                    if !failures.is_power_of_two() || is_transient && failures <= 3 {
+                        tracing::debug!(controller = name, %error, failures, "failed to reconcile; retrying");
                     } else {
-                        tracing::warn!(controller = C::NAME, %error, failures, "a pass failed and is repeated");
+                        tracing::warn!(controller = name, %error, failures, "failed to reconcile; retrying");
                     }
-                    board.failed(C::NAME, error.to_string());
+                    health.failed(name, error.to_string());
                     if failures >= STUCK_FAILURES && failures.is_power_of_two() {
-                        tell_stuck(
-                            &self.frame,
-                            C::NAME,
-                            None,
-                            format!("{} keeps failing: {error}", C::NAME),
-                        );
+                        let message = format!("{name} keeps failing to reconcile: {error}");
+                        record_stuck(&self.context, name, None, message);
                     }
-                    // Objects that keep failing do not hold up the changes of others.
-                    let least = if matches!(error, ControlError::Several { .. }) {
-                        pause.min(BACKOFF_OF_SOME_MAX)
+                    // Objects that keep failing must not delay changes to other objects.
+                    let least = if matches!(error, ControlError::Partial { .. }) {
+                        pause.min(PARTIAL_BACKOFF_MAX)
                     } else {
                         pause
                     };
@@ -135,17 +157,17 @@ impl Loop {
                     pause.saturating_sub(least)
                 }
             };
-            let mut wake = Wake::arm(&store, controller.ranges(), revision);
-            let changed = select(Box::pin(wake.changed()), Box::pin(signalled(&mut signal)));
+            let mut ranges = RangeWatch::new(&store, controller.ranges_dyn(), revision);
+            let changed = select(Box::pin(ranges.changed()), Box::pin(signalled(&mut signal)));
             let _ = tokio::time::timeout(wait, changed).await;
-            sleep(SPACING).await;
+            sleep(DEBOUNCE).await;
         }
     }
 
-    /// Before the first pass this replica must have what earlier leaders wrote.
+    /// Waits, before the first reconcile, until this replica has applied the writes of earlier leaders.
     async fn catch_up(&self, is_current: &mut bool) -> Result<(), ControlError> {
         if !*is_current {
-            self.frame.deps.store.linearizable(CATCH_UP).await?;
+            self.context.deps.store.linearizable(CATCH_UP).await?;
             *is_current = true;
         }
         Ok(())
@@ -161,7 +183,7 @@ async fn signalled(signal: &mut Option<watch::Receiver<u64>>) {
         if receiver.changed().await.is_ok() {
             return;
         }
-        // Nobody can change it any more.
+        // The sender was dropped.
         *signal = None;
     }
     pending().await
@@ -172,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn backoff_grows_to_a_bound() {
+    fn backoff_doubles_up_to_the_maximum() {
         assert_eq!(backoff(0), BACKOFF_MIN);
         assert_eq!(backoff(1), BACKOFF_MIN * 2);
         assert_eq!(backoff(u32::MAX), BACKOFF_MAX);

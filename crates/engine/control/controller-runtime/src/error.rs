@@ -1,16 +1,16 @@
-//! Why a controller could not do what it had to.
+//! Reconcile errors.
 
 use engenho_apiserver::Status;
 use engenho_authz::AggregateError;
 use engenho_store::{StoreError, WriteError};
 use revoada_core::consensus::ReadError;
 
-/// Why a pass of a controller failed. It is tried again.
+/// The error of a failed reconcile, which is then retried.
 #[derive(Debug, thiserror::Error)]
 pub enum ControlError {
-    /// The API refused a request.
-    #[error("{method} {path} was refused with {code} {reason}: {message}")]
-    Refused {
+    /// The API server returned an error status.
+    #[error("{method} {path} failed with {code} {reason}: {message}")]
+    Api {
         /// HTTP method.
         method: &'static str,
         /// Path of the request.
@@ -24,87 +24,87 @@ pub enum ControlError {
         /// `reason` of each cause in the Status.
         causes: Vec<String>,
     },
-    /// The API didn't answer in time.
-    #[error("{method} {path} was not answered within {waited_ms} ms")]
+    /// The request timed out.
+    #[error("{method} {path} timed out after {waited_ms} ms")]
     Timeout {
         /// HTTP method.
         method: &'static str,
         /// Path of the request.
         path: String,
-        /// How long was waited.
+        /// The timeout that expired.
         waited_ms: u64,
     },
-    /// A request or its answer is not what the protocol says.
-    #[error("{method} {path} went wrong: {reason}")]
+    /// The request could not be built, or the response could not be read.
+    #[error("{method} {path} failed: {reason}")]
     Protocol {
         /// HTTP method.
         method: &'static str,
         /// Path of the request.
         path: String,
-        /// What is wrong.
+        /// The underlying error.
         reason: String,
     },
-    /// A token could not be made.
-    #[error("a token of a service account could not be made: {source}")]
+    /// A ServiceAccount token could not be signed.
+    #[error("failed to issue a ServiceAccount token: {source}")]
     Token {
-        /// Why not.
+        /// The signing error.
         source: engenho_authn::KeysError,
     },
-    /// Work on stored objects failed.
-    #[error("{what} failed: {source}")]
+    /// A direct storage operation failed.
+    #[error("failed to {what}: {source}")]
     Storage {
-        /// What was being done.
+        /// The operation, as a verb phrase.
         what: &'static str,
-        /// What the storage says.
+        /// The storage error.
         #[source]
         source: Status,
     },
-    /// A stored object is no JSON.
-    #[error("the stored object {key} is unreadable: {source}")]
+    /// A stored object or a response could not be decoded.
+    #[error("failed to decode object {key}: {source}")]
     Unreadable {
-        /// Its key.
+        /// Storage key or request path.
         key: String,
-        /// What is wrong with it.
+        /// The decoding error.
         #[source]
         source: serde_json::Error,
     },
-    /// This replica can't be brought up to date.
+    /// The linearizable read that catches this replica up failed.
     #[error(transparent)]
     Behind(#[from] ReadError),
-    /// The controllers' copies of the objects are behind the store.
-    #[error("the controllers' objects are at revision {at}, the store at {wanted}")]
-    Late {
-        /// Where they are.
+    /// The informer cache did not reach the store's revision in time.
+    #[error("timed out waiting for the informer cache to sync: cache is at revision {at}, store at {wanted}")]
+    CacheNotSynced {
+        /// Revision of the cache.
         at: u64,
-        /// Where they should be.
+        /// Revision of the store.
         wanted: u64,
     },
-    /// An object can't be what a controller needs.
+    /// Any other failure, such as an object that the controller cannot process.
     #[error("{what}")]
-    Unfit {
-        /// What is wrong, and with what.
+    Other {
+        /// The error message.
         what: String,
     },
     /// The reconcile panicked.
     #[error("the reconcile panicked; the log has the details")]
     Panicked,
-    /// The store refused a write.
+    /// The store rejected a write.
     #[error(transparent)]
     Write(#[from] WriteError),
-    /// The store can't be read.
+    /// A store read failed.
     #[error(transparent)]
     Read(#[from] StoreError),
-    /// Cluster roles can't be aggregated.
+    /// ClusterRole aggregation failed.
     #[error(transparent)]
     Aggregate(#[from] AggregateError),
-    /// Several objects could not be dealt with.
-    #[error("{failed} of {of} {what} failed, the first: {first}")]
-    Several {
-        /// What they are.
+    /// The reconcile failed for some of its objects.
+    #[error("failed to reconcile {failed} of {of} {what}; first error: {first}")]
+    Partial {
+        /// Plural name of the objects.
         what: &'static str,
-        /// How many failed.
+        /// Number of failures.
         failed: usize,
-        /// Of how many.
+        /// Total number of objects.
         of: usize,
         /// The first failure.
         #[source]
@@ -113,42 +113,42 @@ pub enum ControlError {
 }
 
 impl ControlError {
-    /// Whether somebody else was faster: a new look helps at once.
+    /// Returns whether this is a 409 Conflict, which an immediate retry usually resolves.
     pub fn is_conflict(&self) -> bool {
         match self {
-            Self::Refused { code, .. } => *code == 409,
-            Self::Several { first, .. } => first.is_conflict(),
+            Self::Api { code, .. } => *code == 409,
+            Self::Partial { first, .. } => first.is_conflict(),
             _ => false,
         }
     }
 
-    /// Whether the controller may not do that.
+    /// Returns whether this is a 403 Forbidden.
     pub fn is_forbidden(&self) -> bool {
         match self {
-            Self::Refused { code, .. } => *code == 403,
-            Self::Several { first, .. } => first.is_forbidden(),
+            Self::Api { code, .. } => *code == 403,
+            Self::Partial { first, .. } => first.is_forbidden(),
             _ => false,
         }
     }
 
-    /// Whether the object isn't there.
+    /// Returns whether this is a 404 Not Found.
     pub fn is_not_found(&self) -> bool {
-        matches!(self, Self::Refused { code: 404, .. })
+        matches!(self, Self::Api { code: 404, .. })
     }
 
-    /// Whether nothing can be created in the Namespace, because it isn't there or won't be for long.
-    pub fn is_namespace_ending(&self) -> bool {
+    /// Returns whether a create failed because the Namespace is terminating or does not exist.
+    pub fn is_namespace_terminating(&self) -> bool {
         match self {
-            Self::Refused { code, causes, .. } => *code == 404 || causes.iter().any(|c| c == "NamespaceTerminating"),
+            Self::Api { code, causes, .. } => *code == 404 || causes.iter().any(|c| c == "NamespaceTerminating"),
             _ => false,
         }
     }
 
-    /// One error for those of several objects, `None` if there are none.
-    pub fn of_several(what: &'static str, of: usize, errors: Vec<ControlError>) -> Option<Self> {
+    /// Combines per-object errors into one. Returns `None` if `errors` is empty.
+    pub fn partial(what: &'static str, of: usize, errors: Vec<ControlError>) -> Option<Self> {
         let failed = errors.len();
         let first = Box::new(errors.into_iter().next()?);
-        Some(Self::Several {
+        Some(Self::Partial {
             what,
             failed,
             of,

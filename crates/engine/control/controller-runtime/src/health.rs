@@ -1,4 +1,4 @@
-//! How the controllers fare, for status and metrics.
+//! Health registry: reconcile results of each controller, for `engenho status` and metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,59 +8,59 @@ use revoada_core::env::Clock;
 
 use crate::error::ControlError;
 use crate::kinds::Key;
-use crate::queue::{Queue, QueueFigures};
+use crate::work_queue::{QueueStats, WorkQueue};
 
-/// How one controller fares.
+/// Health of one controller.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ControllerHealth {
-    /// Its name.
+    /// Controller name.
     pub name: &'static str,
-    /// Its newest failure in this term of leadership, which may be mended by now.
+    /// Latest error in this leader term. The controller may have recovered since.
     pub last_error: Option<LastError>,
-    /// When it last did all it had to, milliseconds since the Unix epoch.
+    /// Time of the last successful reconcile in Unix milliseconds.
     pub last_success_unix_ms: Option<u64>,
-    /// How often it failed since it last succeeded.
+    /// Number of failures since the last success.
     pub failures_in_row: u32,
-    /// How often it did all it had to, key by key if it works so.
+    /// Number of successful reconciles.
     pub succeeded: u64,
-    /// Keys that failed several times in a row, at most [`STUCK_MAX`].
+    /// Keys with repeated consecutive failures; at most [`STUCK_MAX`].
     pub stuck: Vec<StuckKey>,
-    /// How full its queue is, if it works key by key.
-    pub queue: Option<QueueFigures>,
+    /// Work queue statistics; `None` for a controller without a work queue.
+    pub queue: Option<QueueStats>,
 }
 
-/// Most keys that are told as stuck for one controller.
+/// Maximum number of stuck keys reported for one controller.
 pub const STUCK_MAX: usize = 20;
 
-/// A key that a controller cannot bring in line.
+/// A key whose reconcile keeps failing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StuckKey {
     /// `namespace/name`
     pub key: String,
-    /// How often it failed in a row.
+    /// Number of consecutive failures.
     pub failures: u32,
-    /// Its newest failure.
+    /// The latest error.
     pub error: LastError,
 }
 
-/// A failure.
+/// A reconcile error with its time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LastError {
-    /// When, milliseconds since the Unix epoch.
+    /// Time of the error in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// What happened, for people.
+    /// Human-readable error message.
     pub text: String,
 }
 
-/// Where the controllers write down how they fare. Cheap to clone.
+/// Registry in which controllers record their reconcile results. Cheap to clone.
 #[derive(Clone)]
-pub struct Board {
+pub struct HealthRegistry {
     clock: Arc<dyn Clock>,
     rows: Arc<Mutex<BTreeMap<&'static str, ControllerHealth>>>,
-    queues: Arc<Mutex<BTreeMap<&'static str, Arc<Queue>>>>,
+    queues: Arc<Mutex<BTreeMap<&'static str, Arc<WorkQueue>>>>,
 }
 
-impl Board {
+impl HealthRegistry {
     pub fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -69,12 +69,12 @@ impl Board {
         }
     }
 
-    pub fn register_queue(&self, name: &'static str, queue: Arc<Queue>) {
+    pub fn register_queue(&self, name: &'static str, queue: Arc<WorkQueue>) {
         self.register(name);
         self.queues.lock().insert(name, queue);
     }
 
-    /// One key was brought in line.
+    /// Records a successful reconcile of `key`, which is then no longer stuck.
     pub fn succeeded_with(&self, name: &'static str, key: &Key) {
         self.succeeded(name);
         self.row(name, |row| {
@@ -85,7 +85,7 @@ impl Board {
         });
     }
 
-    /// One key was not brought in line; `stuck` says how often in a row if that is worth telling.
+    /// Records a failed reconcile of `key`. `stuck` is the number of consecutive failures if the key counts as stuck.
     pub fn failed_with(&self, name: &'static str, key: &Key, error: &ControlError, stuck: Option<u32>) {
         let key = key.to_string();
         self.failed(name, format!("{key}: {error}"));
@@ -123,11 +123,11 @@ impl Board {
         });
     }
 
-    pub fn rows(&self) -> Vec<ControllerHealth> {
+    pub fn snapshot(&self) -> Vec<ControllerHealth> {
         let mut rows: Vec<ControllerHealth> = self.rows.lock().values().cloned().collect();
         let queues = self.queues.lock();
         for row in &mut rows {
-            row.queue = queues.get(row.name).map(|queue| queue.figures());
+            row.queue = queues.get(row.name).map(|queue| queue.stats());
         }
         rows
     }

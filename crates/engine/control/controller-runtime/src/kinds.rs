@@ -1,4 +1,4 @@
-//! The kinds that controllers read as typed objects.
+//! The built-in kinds that have typed informers, object keys, and controller owner references.
 
 use std::fmt::Debug;
 use std::sync::Arc;
@@ -22,25 +22,26 @@ use k8s_openapi::{Metadata, Resource};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// A built-in kind that can be kept in the shared [`Cache`](crate::Cache) and written through [`Objects`](crate::Objects).
+/// A built-in kind that can be read from the shared [`Cache`](crate::Cache) and written through a
+/// [`TypedClient`](crate::TypedClient).
 pub trait Kind:
     Resource + Metadata<Ty = ObjectMeta> + Serialize + DeserializeOwned + Clone + Debug + Send + Sync + 'static
 {
-    /// What objects of the kind can be found by besides their key and owner: Pods by their node, EndpointSlices by
-    /// their Service.
-    fn place(&self) -> Option<&str> {
+    /// Returns the value of the kind's field index: a Pod's node name, or an EndpointSlice's Service name.
+    fn index_value(&self) -> Option<&str> {
         None
     }
 
-    /// Reads the JSON of an object, but for its managed fields: no controller reads them, and an update without them leaves
-    /// them as they are.
+    /// Decodes an object without its `managedFields`. No controller reads them, and an update that omits them leaves
+    /// them unchanged.
     fn from_json(bytes: &[u8]) -> serde_json::Result<Self>;
 
-    /// The object as JSON.
+    /// Encodes the object as JSON.
     fn to_json(&self) -> serde_json::Result<String>;
 }
 
-// Reading and writing JSON is most of the code of a kind. It is made here, once, and not in each crate that uses the kind.
+// The JSON codec is most of a kind's code. These non-generic methods compile it once here, not in each crate that uses
+// the kind.
 macro_rules! codec {
     () => {
         fn from_json(bytes: &[u8]) -> serde_json::Result<Self> {
@@ -95,7 +96,7 @@ kinds!(
 impl Kind for Pod {
     codec!();
 
-    fn place(&self) -> Option<&str> {
+    fn index_value(&self) -> Option<&str> {
         self.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
     }
 }
@@ -103,7 +104,7 @@ impl Kind for Pod {
 impl Kind for EndpointSlice {
     codec!();
 
-    fn place(&self) -> Option<&str> {
+    fn index_value(&self) -> Option<&str> {
         self.metadata
             .labels
             .as_ref()?
@@ -112,7 +113,7 @@ impl Kind for EndpointSlice {
     }
 }
 
-/// Namespace and name of an object; the namespace is empty where the kind has none.
+/// Namespace and name of an object. The namespace is empty for cluster-scoped kinds.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     /// Namespace, or "".
@@ -122,7 +123,7 @@ pub struct Key {
 }
 
 impl Key {
-    /// A key of these parts.
+    /// Creates a key.
     pub fn new(namespace: &str, name: &str) -> Self {
         Self {
             namespace: namespace.into(),
@@ -130,12 +131,12 @@ impl Key {
         }
     }
 
-    /// The key of an object.
+    /// Returns the key of an object.
     pub fn of<T: Kind>(object: &T) -> Self {
         Self::of_metadata(object.metadata())
     }
 
-    /// The key of the object with these metadata.
+    /// Returns the key of the object with this metadata.
     pub fn of_metadata(metadata: &ObjectMeta) -> Self {
         Self::new(
             metadata.namespace.as_deref().unwrap_or_default(),
@@ -154,13 +155,13 @@ impl std::fmt::Display for Key {
     }
 }
 
-/// The owner that controls an object: the one reference that says `controller: true`.
+/// Returns the owner reference with `controller: true`, like `metav1.GetControllerOf`.
 pub fn controller_of(metadata: &ObjectMeta) -> Option<&OwnerReference> {
     let owners = metadata.owner_references.as_deref().unwrap_or_default();
     owners.iter().find(|owner| owner.controller == Some(true))
 }
 
-/// A reference from what an object controls to the object.
+/// Builds a controller owner reference to `owner`, like `metav1.NewControllerRef`.
 pub fn controller_reference<T: Kind>(owner: &T) -> OwnerReference {
     let metadata = owner.metadata();
     OwnerReference {
@@ -173,7 +174,7 @@ pub fn controller_reference<T: Kind>(owner: &T) -> OwnerReference {
     }
 }
 
-/// Prefix of the keys under which the objects of a kind are stored.
+/// Returns the storage key prefix of a kind.
 pub(crate) fn storage_prefix<T: Kind>() -> String {
     let group = if T::GROUP.is_empty() { "core" } else { T::GROUP };
     format!("/registry/{group}/{}/", T::URL_PATH_SEGMENT)

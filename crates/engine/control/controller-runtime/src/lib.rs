@@ -1,39 +1,59 @@
-//! What controllers are made of: shared caches, queues of keys, a typed client.
+//! Controller runtime: manager, shared informer cache, work queues, reconcile loops, API clients and event recorder.
 //!
-//! A controller is a [`Reconciler`]: it says which changes matter, looks at the [`Cache`], decides in a pure `plan.rs`,
-//! and writes through [`Objects`]. [`Starter`] runs all of them for one term of leadership. Every write carries that
-//! term as its fence, so that whatever is still under way when leadership ends is refused by the state machine.
+//! Most controllers implement [`Reconciler`]: they register watches, read from the shared [`Cache`], compute the
+//! desired state in a pure `plan.rs`, and write through a [`TypedClient`]. The [`Manager`] runs all controllers for one
+//! leader term. Every write carries that term as a fencing token, so the state machine rejects writes that are still
+//! in flight when leadership ends.
+//!
+//! | client-go, controller-runtime | here |
+//! |---|---|
+//! | Manager; ControllerContext | [`Manager`]; [`ControllerContext`] |
+//! | SharedInformerFactory, listers | [`Cache`] |
+//! | SharedIndexInformer, Indexer | [`Informer`] |
+//! | RateLimitingQueue | [`WorkQueue`] |
+//! | Builder: `For`, `Owns`, `Watches` | [`Watches`] |
+//! | Reconciler; `Result.RequeueAfter` | [`Reconciler`], or [`Controller`] without keys; [`Requeue::After`] |
+//! | EventRecorder | [`EventRecorder`] |
+//! | expectations | not needed: see [`Cache::wait_for_sync`] |
 
 mod cache;
 mod client;
+mod compat;
 mod controller;
 mod error;
-mod facts;
-mod frame;
 mod health;
-mod keyed;
+mod informer;
 mod kinds;
-mod objects;
+mod manager;
+mod members;
 mod panics;
-mod queue;
+mod range_watch;
+mod reconciler;
 mod recorder;
-mod table;
 #[cfg(feature = "testing")]
 pub mod testing;
 pub mod times;
-mod wake;
+mod trace;
+mod typed_client;
+mod work_queue;
 
 pub use cache::{Cache, RawChange};
 pub use client::{Client, segment};
-pub use controller::{Controller, Next};
+#[allow(deprecated)]
+pub use compat::{
+    AgentHealth, Board, Frame, Next, NodeFacts, Objects, Queue, QueueFigures, Recorder, Running, Starter, Table,
+    Watching,
+};
+pub use controller::{Controller, Requeue};
 pub use engenho_apiserver::roles;
 pub use error::ControlError;
-pub use facts::{AgentHealth, Capacity, Machine, Members, NodeFacts, NodeReport, NodeTaint, NodeVersions};
-pub use frame::{ControlDeps, Frame, Running, Starter};
-pub use health::{Board, ControllerHealth, LastError, STUCK_MAX, StuckKey};
-pub use keyed::{Reconciler, Watching};
+pub use health::{ControllerHealth, HealthRegistry, LastError, STUCK_MAX, StuckKey};
+pub use informer::{Change, Informer};
 pub use kinds::{Key, Kind, controller_of, controller_reference};
-pub use objects::{Delete, Objects, Propagation, path_of};
-pub use queue::{Queue, QueueFigures};
-pub use recorder::{EventKind, Recorder, reference};
-pub use table::{Change, Table};
+pub use manager::{ControlDeps, ControllerContext, Manager, ManagerHandle};
+pub use members::{Capacity, KubeletHealth, Machine, MemberInfo, Members, NodeReport, NodeTaint, NodeVersions};
+pub use reconciler::{Reconciler, Watches};
+pub use recorder::{EventKind, EventRecorder, reference};
+pub use trace::reconcile_span;
+pub use typed_client::{Delete, Propagation, TypedClient, path_of};
+pub use work_queue::{QueueStats, WorkQueue};

@@ -1,4 +1,4 @@
-//! Panics of controllers. One in a reconcile fails that reconcile; one anywhere else stops all controllers.
+//! Panic recovery. A panic in a reconcile fails that reconcile; a panic anywhere else stops all controllers.
 
 use std::panic::AssertUnwindSafe;
 
@@ -15,7 +15,7 @@ pub(crate) async fn as_error<T>(reconcile: impl Future<Output = Result<T, Contro
         .unwrap_or(Err(ControlError::Panicked))
 }
 
-/// Cancels `stop` if `task` panics, which tells the owner of the controllers.
+/// Cancels `stop` if `task` panics, which notifies the owner of the controllers.
 pub(crate) async fn stop_all(stop: CancellationToken, task: impl Future<Output = ()>) {
     if AssertUnwindSafe(task).catch_unwind().await.is_err() {
         stop.cancel();

@@ -1,7 +1,7 @@
-//! Events for users: what controllers did, and why they could not.
+//! Event recorder and the sink that writes Events to the API.
 //!
-//! Recording never waits: what doesn't fit the queue is dropped and counted. The same event again raises the count of
-//! the first one, as in client-go; see [`Correlator`].
+//! Recording never blocks: events that overflow the queue are dropped and counted. A repeated event increments the
+//! count of the existing Event, as in client-go; see [`Correlator`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,16 +15,16 @@ use tokio::sync::mpsc;
 
 use crate::client::{Client, MERGE_PATCH, segment};
 use crate::error::ControlError;
-use crate::frame::ControlDeps;
 use crate::kinds::Kind;
+use crate::manager::ControlDeps;
 use crate::times;
 
-/// Most events that wait to be written.
-const WAITING_MAX: usize = 1024;
+/// Capacity of the queue of unwritten events.
+const QUEUE_CAPACITY: usize = 1024;
 
 /// A recorded event that waits to be written.
 #[derive(Debug)]
-struct Seen {
+struct PendingEvent {
     component: &'static str,
     /// The ServiceAccount that writes the Event.
     account: &'static str,
@@ -34,7 +34,7 @@ struct Seen {
     message: String,
 }
 
-impl Seen {
+impl PendingEvent {
     fn occurrence(&self) -> Occurrence<'_> {
         Occurrence {
             component: self.component,
@@ -52,14 +52,14 @@ impl Seen {
 
 /// Records events of one component. Cheap to clone.
 #[derive(Clone)]
-pub struct Recorder {
+pub struct EventRecorder {
     component: &'static str,
-    /// The controller whose rights are used.
+    /// The ServiceAccount that writes the Events.
     account: &'static str,
     sink: Arc<Sink>,
 }
 
-impl Recorder {
+impl EventRecorder {
     pub(crate) fn new(component: &'static str, account: &'static str, sink: Arc<Sink>) -> Self {
         Self {
             component,
@@ -68,19 +68,19 @@ impl Recorder {
         }
     }
 
-    /// Something went as it should with `object`. Reasons are CamelCase, messages for people.
+    /// Records a Normal event on `object`. The reason is CamelCase and the message is human-readable.
     pub fn normal<T: Kind>(&self, object: &T, reason: &'static str, message: impl Into<String>) {
-        self.about(reference(object), EventKind::Normal, reason, message);
+        self.record(reference(object), EventKind::Normal, reason, message);
     }
 
-    /// Something went wrong with `object`.
+    /// Records a Warning event on `object`.
     pub fn warning<T: Kind>(&self, object: &T, reason: &'static str, message: impl Into<String>) {
-        self.about(reference(object), EventKind::Warning, reason, message);
+        self.record(reference(object), EventKind::Warning, reason, message);
     }
 
-    /// An event about an object, or a part of one, of any kind.
-    pub fn about(&self, object: ObjectReference, kind: EventKind, reason: &'static str, message: impl Into<String>) {
-        let seen = Seen {
+    /// Records an event on an object of any kind, or on a field of one.
+    pub fn record(&self, object: ObjectReference, kind: EventKind, reason: &'static str, message: impl Into<String>) {
+        let pending = PendingEvent {
             component: self.component,
             account: self.account,
             object,
@@ -88,13 +88,13 @@ impl Recorder {
             reason,
             message: message.into(),
         };
-        if self.sink.sender.try_send(seen).is_err() {
+        if self.sink.sender.try_send(pending).is_err() {
             self.sink.dropped.fetch_add(1, Ordering::Relaxed);
         }
     }
 }
 
-/// A reference to an object, as events carry it.
+/// Returns a reference to an object, for an Event's `involvedObject`.
 pub fn reference<T: Kind>(object: &T) -> ObjectReference {
     let metadata = object.metadata();
     ObjectReference {
@@ -108,17 +108,17 @@ pub fn reference<T: Kind>(object: &T) -> ObjectReference {
     }
 }
 
-/// Where events are written.
+/// Event sink: the queue between the recorders and the API server.
 pub(crate) struct Sink {
     deps: ControlDeps,
-    sender: mpsc::Sender<Seen>,
-    receiver: parking_lot::Mutex<Option<mpsc::Receiver<Seen>>>,
+    sender: mpsc::Sender<PendingEvent>,
+    receiver: parking_lot::Mutex<Option<mpsc::Receiver<PendingEvent>>>,
     dropped: AtomicU64,
 }
 
 impl Sink {
     pub fn new(deps: &ControlDeps) -> Self {
-        let (sender, receiver) = mpsc::channel(WAITING_MAX);
+        let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
         Self {
             deps: deps.clone(),
             sender,
@@ -127,38 +127,43 @@ impl Sink {
         }
     }
 
-    /// Writes what is recorded, one after the other. Returns at once when it was called before.
+    /// Writes recorded events one at a time. A second call returns immediately.
     pub async fn run(self: Arc<Self>) {
         let Some(mut receiver) = self.receiver.lock().take() else {
             return;
         };
         let mut correlator = Correlator::default();
         let mut clients: BTreeMap<&'static str, Client> = BTreeMap::new();
-        while let Some(seen) = receiver.recv().await {
+        while let Some(pending) = receiver.recv().await {
             let client = clients
-                .entry(seen.component)
-                .or_insert_with(|| Client::service_account(self.deps.api.clone(), self.deps.term, seen.account));
+                .entry(pending.component)
+                .or_insert_with(|| Client::service_account(self.deps.api.clone(), self.deps.term, pending.account));
             let now = self.deps.clock.unix_ms();
-            if let Err(error) = write(client, &mut correlator, &seen, now).await {
-                tracing::debug!(%error, reason = seen.reason, "an event was not written");
+            if let Err(error) = write(client, &mut correlator, &pending, now).await {
+                tracing::debug!(%error, reason = pending.reason, "failed to write Event");
             }
             let dropped = self.dropped.swap(0, Ordering::Relaxed);
             if dropped > 0 {
-                tracing::debug!(dropped, "events came faster than they could be written");
+                tracing::debug!(dropped, "event queue is full; dropped events");
             }
         }
     }
 }
 
-async fn write(client: &Client, correlator: &mut Correlator, seen: &Seen, now: u64) -> Result<(), ControlError> {
-    let namespace = seen
+async fn write(
+    client: &Client,
+    correlator: &mut Correlator,
+    pending: &PendingEvent,
+    now: u64,
+) -> Result<(), ControlError> {
+    let namespace = pending
         .object
         .namespace
         .as_deref()
         .filter(|n| !n.is_empty())
         .unwrap_or("default");
     let collection = format!("/api/v1/namespaces/{}/events", segment(namespace));
-    let action = correlator.correlate(&seen.occurrence(), now);
+    let action = correlator.correlate(&pending.occurrence(), now);
     match action {
         Action::Drop => Ok(()),
         Action::Update { name, count, message } => {
@@ -166,35 +171,35 @@ async fn write(client: &Client, correlator: &mut Correlator, seen: &Seen, now: u
             let path = format!("{collection}/{}", segment(&name));
             let sent = client.exchange(http::Method::PATCH, &path, MERGE_PATCH, Some(patch.to_string()));
             match sent.await {
-                // Its hour is over, or somebody deleted it.
+                // The Event expired or was deleted.
                 Err(error) if error.is_not_found() => {
-                    let event = event(seen, namespace, &name, &message, count, now);
+                    let event = event(pending, namespace, &name, &message, count, now);
                     client.create(&collection, &event).await.map(drop)
                 }
                 other => other.map(drop),
             }
         }
         Action::Create { name, message } => {
-            let event = event(seen, namespace, &name, &message, 1, now);
+            let event = event(pending, namespace, &name, &message, 1, now);
             client.create(&collection, &event).await.map(drop)
         }
     }
 }
 
-fn event(seen: &Seen, namespace: &str, name: &str, message: &str, count: i32, now_unix_ms: u64) -> Value {
+fn event(pending: &PendingEvent, namespace: &str, name: &str, message: &str, count: i32, now_unix_ms: u64) -> Value {
     let now = times::text(now_unix_ms);
     json!({
         "kind": "Event",
         "apiVersion": "v1",
         "metadata": {"name": name, "namespace": namespace},
-        "involvedObject": seen.object,
-        "reason": seen.reason,
+        "involvedObject": pending.object,
+        "reason": pending.reason,
         "message": message,
-        "source": {"component": seen.component},
-        "reportingComponent": seen.component,
+        "source": {"component": pending.component},
+        "reportingComponent": pending.component,
         "firstTimestamp": now,
         "lastTimestamp": now,
         "count": count,
-        "type": format!("{:?}", seen.kind),
+        "type": format!("{:?}", pending.kind),
     })
 }

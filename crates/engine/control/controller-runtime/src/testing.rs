@@ -1,4 +1,4 @@
-//! A cluster in one process, for tests: store, API, controllers, and members that a test moves.
+//! In-process test cluster, like envtest: store, API server, controllers, and a membership that the test controls.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -22,13 +22,14 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    Capacity, ControlDeps, ControllerHealth, Machine, Members, NodeFacts, NodeReport, NodeVersions, Running, Starter,
+    Capacity, ControlDeps, ControllerHealth, Machine, Manager, ManagerHandle, MemberInfo, Members, NodeReport,
+    NodeVersions,
 };
 
-/// What clients of the API are to trust.
+/// Placeholder for the cluster's CA bundle.
 pub const ROOT_CA: &str = "-----BEGIN CERTIFICATE-----\nAA==\n-----END CERTIFICATE-----\n";
 const DEADLINE: Duration = Duration::from_secs(8);
-/// A store without a new revision for so long is at rest.
+/// The store counts as quiescent after this long without a new revision.
 const REST: Duration = Duration::from_millis(150);
 
 pub struct TestClock(pub AtomicU64);
@@ -44,7 +45,7 @@ struct Counter(AtomicU64);
 impl Entropy for Counter {
     fn fill(&self, out: &mut [u8]) {
         for byte in out {
-            // splitmix64: no two uids of a test are the same.
+            // splitmix64, so that UIDs within a test are distinct.
             let n = self.0.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::SeqCst);
             let n = (n ^ (n >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
             let n = (n ^ (n >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -53,7 +54,7 @@ impl Entropy for Counter {
     }
 }
 
-/// Turns the bits of what it seals: enough to be told from JSON.
+/// Fake encryption at rest. Inverts the bits, so that stored values are not valid JSON.
 struct Flip;
 
 impl Sealer for Flip {
@@ -67,7 +68,7 @@ impl Sealer for Flip {
 }
 
 pub struct TestMembers {
-    nodes: Mutex<Vec<NodeFacts>>,
+    nodes: Mutex<Vec<MemberInfo>>,
     counter: watch::Sender<u64>,
 }
 
@@ -76,20 +77,20 @@ impl Members for TestMembers {
         self.counter.subscribe()
     }
 
-    fn nodes(&self) -> Vec<NodeFacts> {
+    fn nodes(&self) -> Vec<MemberInfo> {
         self.nodes.lock().clone()
     }
 }
 
 impl TestMembers {
-    pub fn change(&self, change: impl FnOnce(&mut Vec<NodeFacts>)) {
+    pub fn change(&self, change: impl FnOnce(&mut Vec<MemberInfo>)) {
         change(&mut self.nodes.lock());
         self.counter.send_modify(|n| *n += 1);
     }
 }
 
-pub fn member(number: u8, role: Role) -> NodeFacts {
-    NodeFacts {
+pub fn member(number: u8, role: Role) -> MemberInfo {
+    MemberInfo {
         name: format!("n{number}"),
         member_id: MemberId([number; 32]),
         role,
@@ -131,7 +132,7 @@ pub struct World {
 
 /// The controllers of one term.
 pub struct Term {
-    pub controllers: Running,
+    pub controllers: ManagerHandle,
     pub stop: CancellationToken,
     pub tasks: TaskTracker,
 }
@@ -145,7 +146,7 @@ impl Term {
             .unwrap()
     }
 
-    /// Stops the controllers; they have a second for it.
+    /// Stops the controllers. Panics if that takes more than a second.
     pub async fn stop(self) {
         self.stop.cancel();
         self.tasks.close();
@@ -156,7 +157,7 @@ impl Term {
 }
 
 impl World {
-    pub fn new(nodes: Vec<NodeFacts>) -> Self {
+    pub fn new(nodes: Vec<MemberInfo>) -> Self {
         let store = Store::open(engenho_store::StoreOptions::default());
         let consensus = SingleNode::new(store.clone());
         let client = StoreClient::new(store.clone(), consensus.clone());
@@ -200,18 +201,18 @@ impl World {
     }
 
     /// Starts the controllers that `add` adds, for one term.
-    pub fn run(&self, term: u64, add: impl FnOnce(&mut Starter)) -> Term {
+    pub fn run(&self, term: u64, add: impl FnOnce(&mut Manager)) -> Term {
         let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let mut starter = Starter::new(self.deps(term), stop.clone(), &tasks);
-        add(&mut starter);
+        let mut manager = Manager::new(self.deps(term), stop.clone(), &tasks);
+        add(&mut manager);
         Term {
-            controllers: starter.run(),
+            controllers: manager.run(),
             stop,
             tasks,
         }
     }
 
-    /// What the controllers of a term work with.
+    /// Returns the controllers' dependencies for a term.
     pub fn deps(&self, term: u64) -> ControlDeps {
         ControlDeps {
             api: self.api.clone(),
@@ -278,13 +279,13 @@ impl World {
         self.get(&format!("/api/v1/nodes/{name}")).await
     }
 
-    /// Waits until all controllers are content and none of them has anything to write, and gives the revision.
+    /// Waits until every controller has succeeded and writes have stopped. Returns the store's revision.
     pub async fn settled(&self, running: &Term) -> u64 {
         until("all controllers to succeed", || async {
             let rows = running.controllers.health();
             rows.iter()
                 .all(|row| {
-                    // Who works key by key may have no key at all.
+                    // A keyed reconciler may never have received a key.
                     let is_idle = row.queue.is_some_and(|queue| queue.added == 0);
                     (is_idle || row.last_success_unix_ms.is_some()) && row.failures_in_row == 0
                 })
@@ -294,7 +295,7 @@ impl World {
         let end = Instant::now() + DEADLINE;
         let mut last = (0, Instant::now());
         while last.1.elapsed() < REST {
-            assert!(Instant::now() < end, "the store never rests");
+            assert!(Instant::now() < end, "timed out waiting for writes to stop");
             let revision = self.store.store.revision();
             if revision != last.0 {
                 last = (revision, Instant::now());
@@ -305,14 +306,14 @@ impl World {
     }
 }
 
-/// Waits until `check` gives something.
+/// Polls `check` until it returns `Some`. Panics on timeout.
 pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut check: impl FnMut() -> F) -> T {
     let end = Instant::now() + DEADLINE;
     loop {
         if let Some(found) = check().await {
             return found;
         }
-        assert!(Instant::now() < end, "waited too long for {what}");
+        assert!(Instant::now() < end, "timed out waiting for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

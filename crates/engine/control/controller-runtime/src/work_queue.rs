@@ -1,7 +1,7 @@
-//! Keys that wait for their turn: each once, one worker at a time for each, later after failures.
+//! Rate-limited work queue with the semantics of client-go's `workqueue`.
 //!
-//! The rules are those of client-go's rate-limited work queues. A key that changes while it is worked on has another
-//! turn afterwards.
+//! Keys are deduplicated, a key is processed by one worker at a time, and failures are retried with exponential
+//! backoff. A key that is added while it is being processed is queued again afterwards.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -12,13 +12,13 @@ use tokio::time::Instant;
 
 use crate::kinds::Key;
 
-/// First and longest wait after a failure.
+/// Initial and maximum backoff after a failure.
 const BACKOFF_MIN: Duration = Duration::from_millis(10);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
 
-/// A queue of keys.
+/// A deduplicating, delaying and rate-limited queue of object keys.
 #[derive(Default)]
-pub struct Queue {
+pub struct WorkQueue {
     state: Mutex<State>,
     wake: Notify,
 }
@@ -26,29 +26,29 @@ pub struct Queue {
 #[derive(Default)]
 struct State {
     ready: VecDeque<Key>,
-    /// What is in `ready`, or will be when its worker is done.
+    /// Keys that are in `ready`, or that return to it when their worker is done.
     dirty: BTreeSet<Key>,
     busy: BTreeSet<Key>,
     later: BTreeSet<(Instant, Key)>,
-    /// When a key of `later` is due; the earliest wish wins.
+    /// Deadline of each key in `later`. The earliest requested deadline wins.
     due: BTreeMap<Key, Instant>,
     failures: BTreeMap<Key, u32>,
     added: u64,
     retried: u64,
 }
 
-/// How full a queue is.
+/// Depth and counters of a work queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct QueueFigures {
-    /// Keys whose turn it is.
+pub struct QueueStats {
+    /// Number of keys waiting for a worker.
     pub ready: usize,
-    /// Keys that are worked on.
+    /// Number of keys being processed.
     pub busy: usize,
-    /// Keys that wait for a time.
+    /// Number of delayed keys.
     pub later: usize,
-    /// Keys that were ever added.
+    /// Total number of adds.
     pub added: u64,
-    /// Keys that were added again after a failure.
+    /// Total number of retries after a failure.
     pub retried: u64,
 }
 
@@ -77,8 +77,8 @@ impl State {
         self.later.insert((at, key));
     }
 
-    /// Moves what is due; gives the time of the next one.
-    fn ripen(&mut self, now: Instant) -> Option<Instant> {
+    /// Queues the delayed keys that are due, and returns the next deadline.
+    fn promote_due(&mut self, now: Instant) -> Option<Instant> {
         while let Some((at, _)) = self.later.first() {
             if *at > now {
                 return Some(*at);
@@ -92,15 +92,15 @@ impl State {
     }
 }
 
-impl Queue {
-    /// Adds a key, unless it waits already.
+impl WorkQueue {
+    /// Adds a key unless it is already queued.
     pub fn add(&self, key: Key) {
         if self.state.lock().add(key) {
             self.wake.notify_one();
         }
     }
 
-    /// Adds a key after a time, or earlier if it was already to come earlier.
+    /// Adds a key after a delay. An earlier pending deadline for the key is kept.
     pub fn add_after(&self, key: Key, wait: Duration) {
         if wait.is_zero() {
             return self.add(key);
@@ -109,12 +109,12 @@ impl Queue {
         self.wake.notify_one();
     }
 
-    /// The next key, once there is one. Safe to cancel. It must be given back with [`done`](Self::done).
+    /// Waits for the next key. Cancel-safe. The caller must call [`done`](Self::done) afterwards.
     pub async fn take(&self) -> Key {
         loop {
             let next = {
                 let mut state = self.state.lock();
-                let next = state.ripen(Instant::now());
+                let next = state.promote_due(Instant::now());
                 if let Some(key) = state.ready.pop_front() {
                     state.dirty.remove(&key);
                     state.busy.insert(key.clone());
@@ -136,7 +136,7 @@ impl Queue {
         }
     }
 
-    /// A worker is done with a key.
+    /// Marks a key as processed, and requeues it if it was added in the meantime.
     pub fn done(&self, key: &Key) {
         let mut state = self.state.lock();
         state.busy.remove(key);
@@ -147,12 +147,12 @@ impl Queue {
         }
     }
 
-    /// Forgets the failures of a key.
+    /// Resets the backoff of a key.
     pub fn forget(&self, key: &Key) {
         self.state.lock().failures.remove(key);
     }
 
-    /// Notes a failure, adds the key again after a wait that doubles each time, and says how often it failed in a row.
+    /// Requeues a key with exponential backoff (`AddRateLimited`). Returns the number of consecutive failures.
     pub fn retry(&self, key: &Key) -> u32 {
         let failures = {
             let mut state = self.state.lock();
@@ -165,10 +165,10 @@ impl Queue {
         failures
     }
 
-    /// How full it is.
-    pub fn figures(&self) -> QueueFigures {
+    /// Returns the queue's depth and counters.
+    pub fn stats(&self) -> QueueStats {
         let state = self.state.lock();
-        QueueFigures {
+        QueueStats {
             ready: state.ready.len(),
             busy: state.busy.len(),
             later: state.later.len(),
@@ -191,8 +191,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_key_has_one_worker_at_a_time_and_another_turn_when_it_changed() {
-        let queue = Queue::default();
+    async fn key_added_while_processing_is_requeued_after_done() {
+        let queue = WorkQueue::default();
         queue.add(key("a"));
         queue.add(key("a"));
         queue.add(key("b"));
@@ -208,13 +208,13 @@ mod tests {
         assert_eq!(queue.take().await, key("a"));
         queue.done(&key("a"));
         queue.done(&key("b"));
-        assert_eq!(queue.figures().busy, 0);
-        assert_eq!(queue.figures().added, 3);
+        assert_eq!(queue.stats().busy, 0);
+        assert_eq!(queue.stats().added, 3);
     }
 
     #[tokio::test]
-    async fn the_earliest_time_wins() {
-        let queue = Queue::default();
+    async fn add_after_keeps_the_earliest_deadline() {
+        let queue = WorkQueue::default();
         let began = Instant::now();
         queue.add_after(key("a"), Duration::from_secs(90));
         queue.add_after(key("a"), Duration::from_millis(30));
@@ -230,8 +230,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn failures_wait_longer_each_time() {
-        let queue = Queue::default();
+    async fn retry_backs_off_exponentially_until_forget() {
+        let queue = WorkQueue::default();
         for wait_ms in [10, 20, 40] {
             let began = Instant::now();
             queue.retry(&key("a"));

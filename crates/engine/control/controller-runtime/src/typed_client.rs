@@ -1,4 +1,4 @@
-//! Typed objects, written through the API as one of upstream's controllers, fenced by the term.
+//! Typed API client. It acts as one of upstream's controllers and is fenced by the leader term.
 
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -8,32 +8,32 @@ use crate::client::{Client, JSON, MERGE_PATCH, STRATEGIC_PATCH, segment};
 use crate::error::ControlError;
 use crate::kinds::{Key, Kind};
 
-/// What becomes of the dependents of an object that is deleted.
+/// Deletion propagation policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Propagation {
-    /// They go after it.
+    /// Dependents are deleted after the owner.
     Background,
-    /// They go before it.
+    /// Dependents are deleted before the owner.
     Foreground,
-    /// They stay.
+    /// Dependents are orphaned.
     Orphan,
 }
 
-/// How an object is deleted.
+/// Options of a delete request (`DeleteOptions`).
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Delete<'a> {
-    /// Only if it still has this uid.
+    /// UID precondition.
     pub uid: Option<&'a str>,
-    /// Only if it still has this resourceVersion.
+    /// resourceVersion precondition.
     pub resource_version: Option<&'a str>,
-    /// Seconds that it has to end; `None` leaves that to the object.
+    /// Grace period in seconds; `None` uses the object's default.
     pub grace_s: Option<i64>,
-    /// What becomes of its dependents; `None` leaves that to the kind.
+    /// Propagation policy; `None` uses the kind's default.
     pub propagation: Option<Propagation>,
 }
 
 impl Delete<'_> {
-    /// The DeleteOptions that say so.
+    /// Returns the `DeleteOptions` request body.
     pub(crate) fn options(&self) -> Value {
         let mut options = json!({"kind": "DeleteOptions", "apiVersion": "v1"});
         if let Some(uid) = self.uid {
@@ -54,27 +54,27 @@ impl Delete<'_> {
 
 /// A typed client. Cheap to clone.
 #[derive(Clone)]
-pub struct Objects {
+pub struct TypedClient {
     client: Client,
 }
 
-impl Objects {
+impl TypedClient {
     pub(crate) fn new(client: Client) -> Self {
         Self { client }
     }
 
-    /// The client below, for kinds without a type.
+    /// Returns the underlying untyped client, for kinds without a Rust type.
     pub fn client(&self) -> &Client {
         &self.client
     }
 
-    /// Creates an object where its metadata say.
+    /// Creates an object in the namespace given by its metadata.
     pub async fn create<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = collection::<T>(object.metadata());
         self.exchange(Method::POST, &path, JSON, text(object)?).await
     }
 
-    /// Replaces an object; its resourceVersion guards it if there is one.
+    /// Replaces an object. Its resourceVersion, if set, is a precondition.
     pub async fn replace<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = path_of::<T>(&Key::of(object), "");
         self.exchange(Method::PUT, &path, JSON, text(object)?).await
@@ -86,7 +86,7 @@ impl Objects {
         self.exchange(Method::PUT, &path, JSON, text(object)?).await
     }
 
-    /// The same, for who does not need the outcome.
+    /// Like [`replace_status`](Self::replace_status), but does not decode the response.
     pub async fn set_status<T: Kind>(&self, object: &T) -> Result<(), ControlError> {
         let path = path_of::<T>(&Key::of(object), "/status");
         self.client
@@ -95,27 +95,27 @@ impl Objects {
             .map(drop)
     }
 
-    /// Changes an object by a JSON merge patch (RFC 7396) of `subresource`, "" for the object itself.
+    /// Applies a JSON merge patch (RFC 7396) to `subresource`, or to the object itself if `subresource` is empty.
     pub async fn merge<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
         let path = path_below::<T>(key, subresource);
         self.exchange(Method::PATCH, &path, MERGE_PATCH, patch.to_string())
             .await
     }
 
-    /// Changes an object, or a subresource of it, by a strategic merge patch: lists with a key are merged by it.
+    /// Applies a strategic merge patch to an object or its subresource. Lists with a merge key are merged by that key.
     pub async fn strategic<T: Kind>(&self, key: &Key, subresource: &str, patch: &Value) -> Result<T, ControlError> {
         let path = path_below::<T>(key, subresource);
         self.exchange(Method::PATCH, &path, STRATEGIC_PATCH, patch.to_string())
             .await
     }
 
-    /// Sends an object of another kind to a subresource: a Binding, an Eviction, a Scale.
-    pub async fn post_to<T: Kind>(&self, key: &Key, subresource: &str, sent: &Value) -> Result<Value, ControlError> {
+    /// POSTs an object of another kind, such as a Binding or an Eviction, to a subresource.
+    pub async fn post_to<T: Kind>(&self, key: &Key, subresource: &str, payload: &Value) -> Result<Value, ControlError> {
         let path = path_below::<T>(key, subresource);
-        self.client.create(&path, sent).await
+        self.client.create(&path, payload).await
     }
 
-    /// Reads an object from the API and not from the cache.
+    /// Gets an object from the API server, bypassing the cache.
     pub async fn get<T: Kind>(&self, key: &Key) -> Result<Option<T>, ControlError> {
         let path = path_of::<T>(key, "");
         match self.client.exchange(Method::GET, &path, JSON, None).await {
@@ -125,7 +125,7 @@ impl Objects {
         }
     }
 
-    /// Deletes an object. One that is gone is no error.
+    /// Deletes an object. NotFound is not an error.
     pub async fn delete<T: Kind>(&self, key: &Key, how: &Delete<'_>) -> Result<(), ControlError> {
         self.client.delete_how(&path_of::<T>(key, ""), how).await
     }
@@ -135,33 +135,36 @@ impl Objects {
         method: Method,
         path: &str,
         content_type: &'static str,
-        sent: String,
+        payload: String,
     ) -> Result<T, ControlError> {
-        let answer = self.client.exchange(method, path, content_type, Some(sent)).await?;
-        read(path, &answer)
+        let response = self.client.exchange(method, path, content_type, Some(payload)).await?;
+        read(path, &response)
     }
 }
 
-fn read<T: Kind>(path: &str, answer: &[u8]) -> Result<T, ControlError> {
-    T::from_json(answer).map_err(|source| ControlError::Unreadable {
+fn read<T: Kind>(path: &str, response: &[u8]) -> Result<T, ControlError> {
+    T::from_json(response).map_err(|source| ControlError::Unreadable {
         key: path.to_owned(),
         source,
     })
 }
 
 fn text<T: Kind>(object: &T) -> Result<String, ControlError> {
-    object.to_json().map_err(|error| ControlError::Unfit {
-        what: format!("{} {} cannot be written as JSON: {error}", T::KIND, Key::of(object)),
+    object.to_json().map_err(|error| ControlError::Other {
+        what: format!("failed to encode {} {} as JSON: {error}", T::KIND, Key::of(object)),
     })
 }
 
 fn base<T: Kind>(namespace: &str) -> String {
-    let root = if T::GROUP.is_empty() { "/api" } else { "/apis" };
-    let plural = T::URL_PATH_SEGMENT;
+    collection_path(T::GROUP, T::API_VERSION, T::URL_PATH_SEGMENT, namespace)
+}
+
+fn collection_path(group: &str, api_version: &str, plural: &str, namespace: &str) -> String {
+    let root = if group.is_empty() { "/api" } else { "/apis" };
     if namespace.is_empty() {
-        format!("{root}/{}/{plural}", T::API_VERSION)
+        format!("{root}/{api_version}/{plural}")
     } else {
-        format!("{root}/{}/namespaces/{}/{plural}", T::API_VERSION, segment(namespace))
+        format!("{root}/{api_version}/namespaces/{}/{plural}", segment(namespace))
     }
 }
 
@@ -177,7 +180,7 @@ fn collection<T: Kind>(metadata: &ObjectMeta) -> String {
     base::<T>(metadata.namespace.as_deref().unwrap_or_default())
 }
 
-/// The path of an object in the API, with what is below it.
+/// Returns the API path of an object, with `below` appended.
 pub fn path_of<T: Kind>(key: &Key, below: &str) -> String {
     format!("{}/{}{below}", base::<T>(&key.namespace), segment(&key.name))
 }
@@ -190,7 +193,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_are_those_of_the_api() {
+    fn path_of_builds_namespaced_and_cluster_scoped_paths() {
         let path = path_of::<ReplicaSet>(&Key::new("ns", "a"), "/status");
         assert_eq!(path, "/apis/apps/v1/namespaces/ns/replicasets/a/status");
         assert_eq!(path_of::<Node>(&Key::new("", "n"), ""), "/api/v1/nodes/n");

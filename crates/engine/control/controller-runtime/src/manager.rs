@@ -1,0 +1,205 @@
+//! Controller manager: starts the shared cache, the event sink and all controllers for one leader term.
+
+use std::sync::Arc;
+
+use engenho_apiserver::ApiServer;
+use engenho_store::StoreClient;
+use futures_util::future::BoxFuture;
+use revoada_core::env::Clock;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::cache::Cache;
+use crate::client::Client;
+use crate::controller::{Controller, DynController, SingletonRunner};
+use crate::health::{ControllerHealth, HealthRegistry};
+use crate::members::Members;
+use crate::panics::stop_all;
+use crate::reconciler::{DynReconciler, Reconciler, Runner};
+use crate::recorder::{EventRecorder, Sink};
+use crate::typed_client::TypedClient;
+
+/// External dependencies of the controllers.
+#[derive(Clone)]
+pub struct ControlDeps {
+    /// This member's API server.
+    pub api: ApiServer,
+    /// The store behind the API server.
+    pub store: StoreClient,
+    /// Cluster membership.
+    pub members: Arc<dyn Members>,
+    /// Wall clock.
+    pub clock: Arc<dyn Clock>,
+    /// PEM bundle of the CA certificates that API clients must trust. Constant for the life of a cluster.
+    pub root_ca_pem: Arc<str>,
+    /// PEM certificate of the front-proxy CA, which aggregated API servers use to authenticate the aggregator.
+    pub front_proxy_ca_pem: Option<Arc<str>>,
+    /// Cluster pod CIDRs, comma-separated for dual-stack.
+    pub pod_cidr: Arc<str>,
+    /// This member's leader term, which fences every write.
+    pub term: u64,
+}
+
+/// Shared state from which controllers get their clients, cache and event recorders. Cheap to clone.
+#[derive(Clone)]
+pub struct ControllerContext {
+    /// External dependencies.
+    pub deps: ControlDeps,
+    /// The shared informer cache.
+    pub cache: Arc<Cache>,
+    pub(crate) health: HealthRegistry,
+    pub(crate) sink: Arc<Sink>,
+}
+
+impl ControllerContext {
+    /// Returns a typed client with the bootstrap RBAC permissions of upstream's controller of that name.
+    pub fn client(&self, controller: &'static str) -> TypedClient {
+        let deps = &self.deps;
+        TypedClient::new(Client::service_account(deps.api.clone(), deps.term, controller))
+    }
+
+    /// Returns a typed client that acts as `account`: a ServiceAccount in kube-system, or a `system:` user.
+    pub fn client_as(&self, component: &'static str, account: &str) -> TypedClient {
+        let deps = &self.deps;
+        TypedClient::new(Client::account(deps.api.clone(), deps.term, component, account))
+    }
+
+    /// Returns the registry in which controllers record successes and failures.
+    pub fn health_registry(&self) -> &HealthRegistry {
+        &self.health
+    }
+
+    /// Returns a typed client in `system:masters`, for controllers that upstream runs inside kube-apiserver.
+    pub fn privileged_client(&self, agent: &'static str) -> TypedClient {
+        let deps = &self.deps;
+        TypedClient::new(Client::control(deps.api.clone(), deps.term, agent))
+    }
+
+    /// Returns an event recorder that writes as the ServiceAccount named `component`.
+    pub fn recorder(&self, component: &'static str) -> EventRecorder {
+        self.recorder_as(component, component)
+    }
+
+    /// Returns an event recorder for a component that has no ServiceAccount of its own name.
+    pub fn recorder_as(&self, component: &'static str, account: &'static str) -> EventRecorder {
+        EventRecorder::new(component, account, self.sink.clone())
+    }
+
+    /// Returns the wall-clock time in Unix milliseconds.
+    pub fn now_unix_ms(&self) -> u64 {
+        self.deps.clock.unix_ms()
+    }
+}
+
+/// Collects controllers, then starts them together with the shared cache.
+pub struct Manager {
+    context: ControllerContext,
+    stop: CancellationToken,
+    tasks: TaskTracker,
+    /// Tasks that [`run`](Self::run) spawns, in order. Boxed, so that spawning is compiled once.
+    runnables: Vec<BoxFuture<'static, ()>>,
+}
+
+impl Manager {
+    /// Creates a manager for one leader term. Its controllers exit when `stop` is cancelled or they observe a newer
+    /// term. Until then, the fence rejects their stale writes.
+    pub fn new(deps: ControlDeps, stop: CancellationToken, tasks: &TaskTracker) -> Self {
+        let health = HealthRegistry::new(deps.clock.clone());
+        let sink = Arc::new(Sink::new(&deps));
+        let context = ControllerContext {
+            cache: Arc::new(Cache::new(deps.api.storage().clone())),
+            health,
+            sink,
+            deps,
+        };
+        Self {
+            context,
+            stop,
+            tasks: tasks.clone(),
+            runnables: Vec::new(),
+        }
+    }
+
+    /// Returns the context that controllers are built from.
+    pub fn context(&self) -> &ControllerContext {
+        &self.context
+    }
+
+    /// Adds a singleton controller, which reconciles all its objects at once.
+    pub fn add_controller<C: Controller>(&mut self, controller: C) {
+        self.add_dyn_controller(C::NAME, Box::new(controller));
+    }
+
+    fn add_dyn_controller(&mut self, name: &'static str, controller: Box<dyn DynController>) {
+        self.context.health.register(name);
+        let runner = SingletonRunner {
+            name,
+            context: self.context.clone(),
+        };
+        let task = runner.run(controller, self.stop.clone());
+        self.runnables.push(Box::pin(task));
+    }
+
+    /// Adds a keyed reconciler with its own work queue and workers.
+    pub fn add_reconciler<R: Reconciler>(&mut self, reconciler: R) {
+        self.add_dyn_reconciler(R::NAME, R::WORKERS, Arc::new(reconciler));
+    }
+
+    fn add_dyn_reconciler(&mut self, name: &'static str, workers: usize, reconciler: Arc<dyn DynReconciler>) {
+        let runner = Arc::new(Runner::new(name, reconciler, &self.context));
+        for _ in 0..workers {
+            let task = Arc::clone(&runner).work(self.stop.clone());
+            self.runnables.push(Box::pin(task));
+        }
+    }
+
+    /// Adds a background task. The task must exit promptly when its token is cancelled.
+    pub fn add_task<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(CancellationToken) -> F) {
+        let task = task(self.stop.clone());
+        self.runnables.push(Box::pin(task));
+    }
+
+    /// Starts the cache, the event sink and all controllers. A panic outside a reconcile cancels the stop token.
+    pub fn run(self) -> ManagerHandle {
+        let ControllerContext { cache, deps, sink, .. } = self.context.clone();
+        let stop = self.stop.clone();
+        self.tasks.spawn(async move {
+            let work = async {
+                // This replica must apply the writes of earlier leaders before the cache is filled.
+                while let Err(error) = deps.store.linearizable(crate::controller::CATCH_UP).await {
+                    tracing::debug!(%error, "waiting for this replica to catch up before starting the informers");
+                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+                }
+                cache.list_and_watch().await;
+            };
+            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), work))).await;
+        });
+        let stop = self.stop.clone();
+        self.tasks.spawn(async move {
+            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), sink.run())))
+                .await;
+        });
+        for task in self.runnables {
+            self.tasks.spawn(stop_all(self.stop.clone(), task));
+        }
+        ManagerHandle { context: self.context }
+    }
+}
+
+/// Handle to the running controllers of one term. Dropping the handle does not stop them; cancel the token.
+#[derive(Clone)]
+pub struct ManagerHandle {
+    context: ControllerContext,
+}
+
+impl ManagerHandle {
+    /// Returns the health of each controller, sorted by name.
+    pub fn health(&self) -> Vec<ControllerHealth> {
+        self.context.health.snapshot()
+    }
+
+    /// Returns the context that the controllers share.
+    pub fn context(&self) -> &ControllerContext {
+        &self.context
+    }
+}
