@@ -1,7 +1,8 @@
-//! What a decision costs, and how much memory a large cluster takes.
+//! Benchmark of scheduling latency and of the snapshot's memory for a large cluster.
 //!
-//! `cargo bench -p engenho-scheduler`, on Linux. Each line is the mean over a run in which every pod is decided, counted
-//! on its node, and later removed, as a driver does. It is processor time, whatever else the machine does.
+//! Run `cargo bench -p engenho-scheduler` on Linux. Each line is the mean over a run in which every pod is scheduled,
+//! assumed on its node, and later removed, as the scheduler's loop does. Times are CPU time, so other load on the
+//! machine does not count.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
 const DECISIONS: usize = 10_000;
-/// Of each app, so many pods run at a time.
+/// Number of concurrently running pods per app.
 const REPLICAS: usize = 100;
 const APPS: usize = 50;
 
@@ -88,14 +89,14 @@ fn measure(name: &str, nodes: usize, owned: bool, spec: &Value) {
     println!("{name:<42} {nodes:>5} nodes {each:>10.1?} a pod, {placed} of {DECISIONS} placed");
 }
 
-/// How long this process has run on a processor.
+/// Returns the CPU time that this process has used.
 fn processor_time() -> Duration {
     let times = std::fs::read_to_string("/proc/self/schedstat").unwrap_or_default();
     let running = times.split(' ').next().and_then(|running| running.parse().ok());
     Duration::from_nanos(running.unwrap_or(0))
 }
 
-/// Resident memory of this process in MiB.
+/// Returns the RSS of this process in MiB.
 fn resident_mib() -> u64 {
     let status = std::fs::read_to_string("/proc/self/statm").unwrap_or_default();
     let pages: u64 = status
@@ -106,7 +107,7 @@ fn resident_mib() -> u64 {
     pages * 4096 / (1 << 20)
 }
 
-/// How much a large cluster takes. Called first, while nothing that was freed can be used again.
+/// Measures the memory of a large snapshot. Runs first, before the allocator has freed memory to reuse.
 fn measure_memory() {
     let before = resident_mib();
     let mut cluster = cluster(5_000);

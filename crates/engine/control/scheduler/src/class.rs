@@ -1,7 +1,7 @@
-//! What the scheduler keeps of a pod: a class, which all pods of one template share.
+//! Pod equivalence classes: the scheduling-relevant fields that all pods of one template share.
 //!
-//! A hundred thousand pods are mostly copies of a few templates. What a decision asks of them (labels, requests,
-//! affinity) is kept once a class, with a count for each node, so that a rule is evaluated once a class, not once a pod.
+//! A hundred thousand pods are mostly copies of a few templates. Their labels, requests and affinity are stored once
+//! per class, with a pod count for each node, so a rule is evaluated once per class instead of once per pod.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use engenho_apimachinery::label_selector;
 use engenho_apimachinery::selector::{Labels, Selector};
 use k8s_openapi::api::core::v1::{Container, Pod, PodAffinityTerm, Volume, WeightedPodAffinityTerm};
 
-use crate::resources::Needs;
+use crate::resources::PodRequests;
 
-/// A port that a pod takes of its node.
+/// A host port.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Port {
     ip: String,
@@ -21,23 +21,23 @@ pub struct Port {
 }
 
 impl Port {
-    /// Whether two pods cannot have both on one node.
+    /// Returns whether two host ports conflict on one node.
     pub fn conflicts(&self, other: &Self) -> bool {
         let any = |port: &Self| port.ip == "0.0.0.0";
         self.port == other.port && self.protocol == other.protocol && (self.ip == other.ip || any(self) || any(other))
     }
 }
 
-/// A disk that not every pair of pods can share on one node.
+/// An in-tree disk volume with restrictions on sharing between the pods of a node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Disk {
-    /// A disk of GCE by name; read only.
+    /// GCE persistent disk: name and read-only flag.
     Gce(String, bool),
-    /// A volume of EBS by id.
+    /// AWS EBS volume: ID.
     Ebs(String),
-    /// A target of iSCSI by name; read only.
+    /// iSCSI target: IQN and read-only flag.
     Iscsi(String, bool),
-    /// An image of Ceph: monitors, pool and image; read only.
+    /// Ceph RBD image: monitors, pool, image and read-only flag.
     Rbd(BTreeSet<String>, String, String, bool),
 }
 
@@ -59,7 +59,7 @@ impl Disk {
         Some(Self::Rbd(monitors, pool, disk.image.clone(), only(disk.read_only)))
     }
 
-    /// Whether two pods cannot use both on one node.
+    /// Returns whether two disks conflict on one node.
     pub fn conflicts(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Gce(a, read), Self::Gce(b, also)) | (Self::Iscsi(a, read), Self::Iscsi(b, also)) => {
@@ -74,10 +74,10 @@ impl Disk {
     }
 }
 
-/// Pods that another pod wants near or far.
+/// A compiled pod affinity or anti-affinity term.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Term {
-    /// The label of nodes whose equal values are one place.
+    /// The `topologyKey`.
     pub topology: String,
     selector: Selector,
     namespaces: BTreeSet<String>,
@@ -101,7 +101,7 @@ impl Term {
         }
     }
 
-    /// Whether pods with these labels in this namespace are meant.
+    /// Returns whether the term matches a pod with these labels. `of_namespace` are the labels of its namespace.
     pub fn matches(&self, namespace: &str, of_namespace: &Labels, labels: &Labels) -> bool {
         let here = self.namespaces.contains(namespace)
             || self
@@ -111,27 +111,27 @@ impl Term {
         here && self.selector.matches(labels)
     }
 
-    /// Whether such pods might be meant when the labels of their namespace are not known.
+    /// Like [`matches`](Self::matches), but assumes that any namespace selector matches.
     pub fn may_match(&self, namespace: &str, labels: &Labels) -> bool {
         (self.namespace_selector.is_some() || self.namespaces.contains(namespace)) && self.selector.matches(labels)
     }
 }
 
-/// Which pods a pod wants near or far.
+/// A pod's inter-pod affinity and anti-affinity.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Affinity {
-    /// Must be near.
-    pub near: Vec<Term>,
-    /// Must be far.
-    pub far: Vec<Term>,
-    /// Should be near (a positive weight) or far (a negative one).
+    /// Required affinity terms.
+    pub required: Vec<Term>,
+    /// Required anti-affinity terms.
+    pub required_anti: Vec<Term>,
+    /// Preferred terms with their weights, which are negative for anti-affinity.
     pub preferred: Vec<(i64, Term)>,
 }
 
 impl Affinity {
     fn new(pod: &Pod, namespace: &str) -> Option<Arc<Self>> {
         let affinity = pod.spec.as_ref()?.affinity.as_ref()?;
-        let (near, far) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
+        let (required, required_anti) = (affinity.pod_affinity.as_ref(), affinity.pod_anti_affinity.as_ref());
         let terms = |terms: Option<&Vec<PodAffinityTerm>>| -> Vec<Term> {
             terms
                 .into_iter()
@@ -149,52 +149,62 @@ impl Affinity {
             terms.into_iter().flatten().map(one).collect()
         };
         let mut preferred = weighted(
-            near.and_then(|near| near.preferred_during_scheduling_ignored_during_execution.as_ref()),
+            required.and_then(|required| required.preferred_during_scheduling_ignored_during_execution.as_ref()),
             1,
         );
         preferred.extend(weighted(
-            far.and_then(|far| far.preferred_during_scheduling_ignored_during_execution.as_ref()),
+            required_anti.and_then(|required_anti| {
+                required_anti
+                    .preferred_during_scheduling_ignored_during_execution
+                    .as_ref()
+            }),
             -1,
         ));
         let all = Self {
-            near: terms(near.and_then(|near| near.required_during_scheduling_ignored_during_execution.as_ref())),
-            far: terms(far.and_then(|far| far.required_during_scheduling_ignored_during_execution.as_ref())),
+            required: terms(
+                required.and_then(|required| required.required_during_scheduling_ignored_during_execution.as_ref()),
+            ),
+            required_anti: terms(required_anti.and_then(|required_anti| {
+                required_anti
+                    .required_during_scheduling_ignored_during_execution
+                    .as_ref()
+            })),
             preferred,
         };
         (all != Self::default()).then(|| Arc::new(all))
     }
 
-    /// The topologies that the terms speak of.
+    /// Returns the topology keys of all terms.
     pub fn topologies(&self) -> impl Iterator<Item = &str> {
         let preferred = self.preferred.iter().map(|(_, term)| term);
-        let terms = self.near.iter().chain(&self.far).chain(preferred);
+        let terms = self.required.iter().chain(&self.required_anti).chain(preferred);
         terms.map(|term| term.topology.as_str())
     }
 }
 
-/// What decisions ask of a pod.
+/// The fields of a pod that scheduling reads.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Class {
-    /// Its namespace.
+    /// Namespace.
     pub namespace: String,
-    /// Its labels.
+    /// Labels.
     pub labels: Labels,
-    /// Its priority.
+    /// Priority.
     pub priority: i32,
-    /// Whether it is being deleted.
+    /// Set if the pod is terminating.
     pub leaving: bool,
-    /// What it needs.
-    pub needs: Needs,
-    /// The ports that it takes of its node.
+    /// Resource requests.
+    pub needs: PodRequests,
+    /// Host ports.
     pub ports: Vec<Port>,
-    /// Its disks that are not shared freely.
+    /// Disks with sharing restrictions.
     pub disks: Vec<Disk>,
-    /// Which pods it wants near or far.
+    /// Inter-pod affinity, if any.
     pub affinity: Option<Arc<Affinity>>,
 }
 
 impl Class {
-    /// The class of a pod.
+    /// Extracts the class of a pod.
     pub fn new(pod: &Pod) -> Self {
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let spec = pod.spec.as_ref();
@@ -203,7 +213,7 @@ impl Class {
             labels: pod.metadata.labels.clone().unwrap_or_default(),
             priority: spec.and_then(|spec| spec.priority).unwrap_or(0),
             leaving: pod.metadata.deletion_timestamp.is_some(),
-            needs: Needs::new(pod),
+            needs: PodRequests::new(pod),
             ports: host_ports(pod),
             disks: volumes.filter_map(Disk::new).collect(),
             affinity: Affinity::new(pod, &namespace),
@@ -212,7 +222,7 @@ impl Class {
     }
 }
 
-/// The ports of the node that containers and sidecars take.
+/// Returns the host ports of a pod's containers and sidecars.
 fn host_ports(pod: &Pod) -> Vec<Port> {
     let Some(spec) = &pod.spec else {
         return Vec::new();
@@ -239,16 +249,16 @@ fn host_ports(pod: &Pod) -> Vec<Port> {
         .collect()
 }
 
-/// A claim that a pod uses.
+/// A PersistentVolumeClaim that a pod uses.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClaimUse {
-    /// Its name, in the pod's namespace.
+    /// Name of the claim, in the pod's namespace.
     pub name: String,
-    /// Whether it is made for the pod and lives as long.
+    /// Set for the claim of a generic ephemeral volume.
     pub ephemeral: bool,
 }
 
-/// The claims of a pod's volumes.
+/// Returns the PersistentVolumeClaims of a pod's volumes.
 pub fn claims_of(pod: &Pod) -> Vec<ClaimUse> {
     let volumes = pod
         .spec

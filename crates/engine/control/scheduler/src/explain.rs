@@ -1,64 +1,65 @@
-//! Says of every node why it would not take a pod, or how good it would be.
+//! Scheduling diagnostics: the filter and score results of every node for one pod.
 
 use k8s_openapi::api::core::v1::Pod;
 use serde::Serialize;
 
 use crate::cluster::{Cluster, NodeId};
-use crate::decide::{make_ready, scorers, scores};
-use crate::framework::{Incoming, Plugin};
+use crate::cycle_state::{CycleState, listed};
+use crate::framework::{IncomingPod, Plugin};
 use crate::profile::Profile;
-use crate::search::{Search, listed};
+use crate::schedule_one::{refresh_indexes, scorers, scores};
 
-/// What one plugin's score adds.
+/// One plugin's score for a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct PluginScore {
     /// The plugin.
     pub plugin: Plugin,
-    /// From 0 to 100.
+    /// Normalized score, from 0 to 100.
     pub score: i64,
-    /// How often it counts.
+    /// The plugin's weight.
     pub weight: i64,
 }
 
-/// What a decision would make of a node.
+/// Filter and score result of a node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "verdict", rename_all = "camelCase")]
 pub enum Verdict {
-    /// It will not do.
+    /// A filter rejected the node.
     #[serde(rename_all = "camelCase")]
     Rejected {
-        /// The first plugin that says so.
+        /// The first plugin that rejected the node.
         plugin: Plugin,
-        /// Why.
+        /// The plugin's reasons.
         reasons: Vec<String>,
-        /// Whether it might do if pods left it.
+        /// Set if preempting pods on the node might make it feasible.
         preemption_may_help: bool,
     },
-    /// It will do.
+    /// The node passed all filters.
     Feasible {
         /// The sum of weighted scores; the highest wins.
         total: i64,
-        /// Plugins that have a preference.
+        /// Scores of the plugins that apply to the pod.
         scores: Vec<PluginScore>,
     },
 }
 
-/// A node and what a decision would make of it.
+/// A node with its result.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct NodeVerdict {
-    /// Its name.
+    /// Node name.
     pub node: String,
-    /// What is made of it.
+    /// The node's result.
     #[serde(flatten)]
     pub verdict: Verdict,
 }
 
-/// What a decision would make of every node: those that will do first, the best first; then by name.
+/// Evaluates every node for a pod. Feasible nodes come first, by descending score; ties and rejected nodes are sorted
+/// by name.
 pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeVerdict> {
-    let pod = Incoming::new(pod);
-    make_ready(cluster, profile, &pod);
+    let pod = IncomingPod::new(pod);
+    refresh_indexes(cluster, profile, &pod);
     let (mut feasible, mut all): (Vec<NodeId>, _) = (Vec::new(), Vec::new());
-    let search = Search::new(cluster, profile, &pod);
+    let state = CycleState::new(cluster, profile, &pod);
     for node in cluster.present() {
         let rejected = |plugin: Plugin, reasons: Vec<String>, preemption_may_help: bool| NodeVerdict {
             node: node.name.to_string(),
@@ -69,17 +70,17 @@ pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeV
             },
         };
         let text = |reasons: &[std::borrow::Cow<'static, str>]| reasons.iter().map(ToString::to_string).collect();
-        match &search {
+        match &state {
             Err(refused) => {
                 let plugin = refused.plugins.first().copied().unwrap_or(Plugin::NodeAffinity);
                 all.push(rejected(plugin, text(&refused.rejection.reasons), false));
             }
-            Ok(search) if search.nodes.as_ref().is_some_and(|nodes| !nodes.contains(&*node.name)) => {
-                let plugin = search.narrowed_by.first().copied().unwrap_or(Plugin::NodeAffinity);
-                let reason = format!("node(s) didn't satisfy plugin(s) {}", listed(&search.narrowed_by));
+            Ok(state) if state.nodes.as_ref().is_some_and(|nodes| !nodes.contains(&*node.name)) => {
+                let plugin = state.narrowed_by.first().copied().unwrap_or(Plugin::NodeAffinity);
+                let reason = format!("node(s) didn't satisfy plugin(s) {}", listed(&state.narrowed_by));
                 all.push(rejected(plugin, vec![reason], false));
             }
-            Ok(search) => match search.check(cluster, node) {
+            Ok(state) => match state.check(cluster, node) {
                 Ok(()) => feasible.push(node.id),
                 Err((plugin, rejection)) => all.push(rejected(plugin, text(&rejection.reasons), rejection.resolvable)),
             },
@@ -94,7 +95,7 @@ pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeV
     all
 }
 
-fn scored(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, nodes: &[NodeId]) -> Vec<NodeVerdict> {
+fn scored(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>, nodes: &[NodeId]) -> Vec<NodeVerdict> {
     let (mut own, mut by_node) = (Vec::new(), vec![Vec::new(); nodes.len()]);
     for (plugin, weight, score) in scorers(cluster, profile, pod, nodes) {
         scores(cluster, &*score, nodes, &mut own);

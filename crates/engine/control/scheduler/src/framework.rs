@@ -1,7 +1,8 @@
-//! What a plugin can do, and in which order a decision asks.
+//! The scheduling framework: plugin names, extension points, and the filter and score plugin traits.
 //!
-//! The extension points are upstream's. A plugin looks at the pod once (PreFilter, PreScore) and gives back a [`Filter`]
-//! or a [`Score`] that is asked once a node; one that has nothing to say about the pod gives back none.
+//! The extension points are upstream's. In PreFilter or PreScore a plugin examines the pod once and returns a
+//! [`Filter`] or a [`Score`], which is then called for each node. A plugin that does not apply to the pod returns
+//! neither.
 
 use std::borrow::Cow;
 use std::collections::BTreeSet;
@@ -11,10 +12,10 @@ use std::rc::Rc;
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::class::{ClaimUse, Class, claims_of};
-use crate::cluster::{Cluster, NodeId, NodeRow};
+use crate::cluster::{Cluster, NodeId, NodeInfo};
 use crate::plugins::dynamic_resources::DeviceClaims;
 
-/// The best score of a node.
+/// Maximum normalized score of a node.
 pub const SCORE_MAX: i64 = 100;
 
 macro_rules! named {
@@ -24,15 +25,15 @@ macro_rules! named {
         pub enum $kind { $(#[doc = $text] $name,)* }
 
         impl $kind {
-            /// All of them, in order.
+            /// All values, in order.
             pub const ALL: &'static [Self] = &[$(Self::$name,)*];
 
-            /// Its name in configurations.
+            /// Returns the name used in the scheduler configuration.
             pub fn name(self) -> &'static str {
                 match self { $(Self::$name => $text,)* }
             }
 
-            /// By its name in configurations.
+            /// Parses a name used in the scheduler configuration.
             pub fn from_name(name: &str) -> Option<Self> {
                 Self::ALL.iter().copied().find(|one| one.name() == name)
             }
@@ -53,7 +54,7 @@ macro_rules! named {
 }
 
 named! {
-    /// A plugin, in the order in which a profile has them by default.
+    /// A built-in plugin. The order is that of the default profile.
     Plugin {
         SchedulingGates = "SchedulingGates",
         PrioritySort = "PrioritySort",
@@ -78,8 +79,8 @@ named! {
 }
 
 named! {
-    /// Where plugins take part in a decision.
-    Point {
+    /// An extension point of the scheduling framework.
+    ExtensionPoint {
         PreEnqueue = "preEnqueue",
         QueueSort = "queueSort",
         PreFilter = "preFilter",
@@ -96,9 +97,11 @@ named! {
 }
 
 impl Plugin {
-    /// Where a plugin takes part.
-    pub fn points(self) -> &'static [Point] {
-        use Point::{Bind, Filter, PostFilter, PreBind, PreEnqueue, PreFilter, PreScore, QueueSort, Reserve, Score};
+    /// Returns the extension points that the plugin implements.
+    pub fn points(self) -> &'static [ExtensionPoint] {
+        use ExtensionPoint::{
+            Bind, Filter, PostFilter, PreBind, PreEnqueue, PreFilter, PreScore, QueueSort, Reserve, Score,
+        };
         match self {
             Self::SchedulingGates => &[PreEnqueue],
             Self::PrioritySort => &[QueueSort],
@@ -119,20 +122,20 @@ impl Plugin {
     }
 }
 
-/// Why a node, or every node, will not do.
+/// A plugin's rejection of one node or of all nodes (upstream's `Status`).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rejection {
-    /// Whether it might do without some of its pods.
+    /// Set if preemption might make the node feasible.
     pub resolvable: bool,
-    /// As a user reads them.
+    /// Human-readable reasons.
     pub reasons: Vec<Cow<'static, str>>,
-    /// True if the filter itself failed. That aborts the scheduling attempt, whatever other nodes would say.
+    /// True if the filter itself failed. That aborts the scheduling attempt, regardless of other nodes.
     pub is_error: bool,
 }
 
 impl Rejection {
-    /// Preempting pods might help.
-    pub fn for_now(reason: impl Into<Cow<'static, str>>) -> Self {
+    /// Creates an `Unschedulable` rejection: preemption might help.
+    pub fn unschedulable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
             resolvable: true,
             reasons: vec![reason.into()],
@@ -140,8 +143,8 @@ impl Rejection {
         }
     }
 
-    /// Preempting pods cannot help.
-    pub fn for_good(reason: impl Into<Cow<'static, str>>) -> Self {
+    /// Creates an `UnschedulableAndUnresolvable` rejection: preemption cannot help.
+    pub fn unresolvable(reason: impl Into<Cow<'static, str>>) -> Self {
         Self {
             resolvable: false,
             reasons: vec![reason.into()],
@@ -149,28 +152,28 @@ impl Rejection {
         }
     }
 
-    /// The filter failed.
+    /// Creates an `Error` status: the filter failed.
     pub fn error(message: String) -> Self {
         Self {
             is_error: true,
-            ..Self::for_good(message)
+            ..Self::unresolvable(message)
         }
     }
 }
 
-/// The pod that a node is sought for.
+/// The pod being scheduled.
 #[derive(Debug)]
-pub struct Incoming<'a> {
-    /// Its object.
+pub struct IncomingPod<'a> {
+    /// The Pod object.
     pub pod: &'a Pod,
-    /// What other pods see of it.
+    /// The pod's equivalence class.
     pub class: Class,
-    /// Its claims.
+    /// The pod's PersistentVolumeClaims.
     pub claims: Vec<ClaimUse>,
 }
 
-impl<'a> Incoming<'a> {
-    /// Reads what decisions ask of a pod.
+impl<'a> IncomingPod<'a> {
+    /// Extracts the fields of a pod that plugins read.
     pub fn new(pod: &'a Pod) -> Self {
         Self {
             pod,
@@ -179,54 +182,55 @@ impl<'a> Incoming<'a> {
         }
     }
 
-    /// The key of one of its claims: `namespace/name`.
+    /// Returns `namespace/name` of one of the pod's claims.
     pub fn claim_key(&self, name: &str) -> String {
         format!("{}/{name}", self.class.namespace)
     }
 }
 
-/// Another pod that, in thought, comes to a node or leaves it.
+/// A pod that is hypothetically added to or removed from a node, for preemption or as a nominated pod.
 #[derive(Debug, Clone, Copy)]
-pub struct Guest<'a> {
-    /// What it is like.
+pub struct OtherPod<'a> {
+    /// The pod's equivalence class.
     pub class: &'a Class,
-    /// Its claims: `namespace/name`.
+    /// The pod's PersistentVolumeClaims, as `namespace/name`.
     pub claims: &'a [std::sync::Arc<str>],
 }
 
-/// Says which nodes will do for one pod.
+/// A filter plugin, prepared for one pod.
 pub trait Filter {
-    /// Whether a node will do.
+    /// Checks whether the pod fits on a node.
     ///
     /// # Errors
-    /// It will not, and why.
-    fn check(&self, cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection>;
+    /// The reasons that the node is infeasible.
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection>;
 
-    /// Takes into account that another pod comes to a node (`by` is 1) or leaves it (-1).
-    fn changed(&mut self, _cluster: &Cluster, _guest: Guest<'_>, _node: &NodeRow, _by: i64) {}
+    /// Updates the plugin's state for a pod added to a node (`by` is 1) or removed from it (-1), like upstream's
+    /// `AddPod` and `RemovePod`.
+    fn changed(&mut self, _cluster: &Cluster, _guest: OtherPod<'_>, _node: &NodeInfo, _by: i64) {}
 
-    /// A copy that can be changed alone.
+    /// Clones the plugin's state for a dry run.
     fn copy(&self) -> Box<dyn Filter>;
 }
 
-/// What a plugin has to say before nodes are looked at.
+/// Result of a plugin's PreFilter.
 #[derive(Default)]
-pub struct Prepared {
-    /// What asks each node; none if every node will do.
+pub struct PreFilterResult {
+    /// The filter to run on each node; `None` skips the plugin.
     pub filter: Option<Box<dyn Filter>>,
-    /// The only nodes that can do.
+    /// If set, only these nodes are candidates.
     pub nodes: Option<BTreeSet<String>>,
     /// The state of DynamicResources, which PostFilter and Reserve read.
     pub device_claims: Option<Rc<DeviceClaims>>,
 }
 
-impl Prepared {
-    /// Every node will do.
+impl PreFilterResult {
+    /// Skips the plugin: every node passes.
     pub fn skip() -> Self {
         Self::default()
     }
 
-    /// Each node is asked.
+    /// Runs `filter` on each node.
     pub fn filter(filter: impl Filter + 'static) -> Self {
         Self {
             filter: Some(Box::new(filter)),
@@ -235,24 +239,25 @@ impl Prepared {
     }
 }
 
-/// Says how good nodes are for one pod.
+/// A score plugin, prepared for one pod.
 pub trait Score {
-    /// How good a node is, in the plugin's own measure.
-    fn score(&self, cluster: &Cluster, node: &NodeRow) -> i64;
+    /// Returns a node's raw score.
+    fn score(&self, cluster: &Cluster, node: &NodeInfo) -> i64;
 
-    /// Brings the scores of all nodes between 0 and [`SCORE_MAX`].
+    /// Normalizes the scores of all nodes to the range from 0 to [`SCORE_MAX`].
     fn normalize(&self, _nodes: &[NodeId], _scores: &mut [i64]) {}
 }
 
-/// Scales scores to at most [`SCORE_MAX`] by the largest; the other way round if little is good.
-pub fn scale(scores: &mut [i64], little_is_good: bool) {
+/// Scales scores so that the largest is [`SCORE_MAX`], like upstream's `DefaultNormalizeScore`. With `reverse`, low raw
+/// scores are best.
+pub fn scale(scores: &mut [i64], reverse: bool) {
     let most = scores.iter().copied().max().unwrap_or(0);
     for score in scores {
         if most == 0 {
-            *score = if little_is_good { SCORE_MAX } else { *score };
+            *score = if reverse { SCORE_MAX } else { *score };
             continue;
         }
         let scaled = SCORE_MAX * *score / most;
-        *score = if little_is_good { SCORE_MAX - scaled } else { scaled };
+        *score = if reverse { SCORE_MAX - scaled } else { scaled };
     }
 }

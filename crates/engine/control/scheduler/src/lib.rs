@@ -1,35 +1,39 @@
-//! Which node a pod runs on, and why: upstream's scheduling framework as pure functions.
+//! Upstream's scheduling framework and default plugins, as pure functions.
 //!
-//! A caller keeps a [`Cluster`] up to date, asks [`schedule`] for each pod that the [`Queue`] hands out, and carries out
-//! the [`Decision`]. Nothing here reads a clock, a socket or a random number: time and seeds are arguments, so every
-//! decision can be made again, and [`explain`] tells what became of each node.
+//! The caller keeps a [`Cluster`] snapshot up to date, calls [`schedule`] for each pod that it pops from the
+//! [`SchedulingQueue`], and carries out the [`Decision`]. This crate reads no clock, socket or random number: times and
+//! seeds are arguments, so every decision is reproducible. [`explain`] reports the filter and score results of each
+//! node.
 
 mod class;
 mod cluster;
+mod compat;
 mod config;
-mod decide;
+mod cycle_state;
 mod dra;
 mod explain;
 mod framework;
-mod hints;
 mod message;
 mod plugins;
-mod preempt;
+mod preemption;
 mod profile;
 mod queue;
+mod queueing_hints;
 mod resources;
-mod search;
+mod schedule_one;
 
 pub use cluster::devices::Devices;
-pub use cluster::storage::{ClaimRow, ClassRow as StorageClassRow, SELECTED_NODE, Storage, VolumeRow};
-pub use cluster::{Cluster, NodeRow, OwnerKind, Owners, key_of};
+pub use cluster::storage::{ClassInfo as StorageClassInfo, PvInfo, PvcInfo, SELECTED_NODE, Storage};
+pub use cluster::{Cluster, NodeInfo, OwnerKind, Owners, key_of};
+#[allow(deprecated)]
+pub use compat::{ClaimRow, Figures, NodeRow, Point, Queue, Refusal, StorageClassRow, VolumeRow};
 pub use config::{Config, ConfigError};
-pub use decide::{Decision, Nominated, Nomination, Placement, Refusal, Victim, Volumes, schedule};
 pub use dra::claims as resource_claims;
 pub use engenho_apimachinery::selector::{Labels, Selector};
 pub use explain::{NodeVerdict, PluginScore, Verdict, explain};
-pub use framework::{Plugin, Point};
-pub use hints::Event;
+pub use framework::{ExtensionPoint, Plugin};
 pub use plugins::awaits_claims;
 pub use profile::{Args, DEFAULT_SCHEDULER, Profile};
-pub use queue::{Figures, Queue};
+pub use queue::{QueueStats, SchedulingQueue};
+pub use queueing_hints::Event;
+pub use schedule_one::{Decision, FitError, Nominated, Nomination, Placement, Victim, Volumes, schedule};

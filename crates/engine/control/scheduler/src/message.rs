@@ -1,23 +1,23 @@
-//! Why no node took a pod, in the words that users and tools know from upstream.
+//! FailedScheduling messages in upstream's format.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use crate::framework::Rejection;
 
-/// How many nodes gave each reason.
+/// Number of nodes by rejection reason.
 #[derive(Debug, Default)]
 pub struct Reasons(BTreeMap<Cow<'static, str>, usize>);
 
 impl Reasons {
-    /// Counts a node's reasons.
+    /// Counts the reasons of one node.
     pub fn add(&mut self, rejection: &Rejection) {
         for reason in &rejection.reasons {
             self.count(reason.clone(), 1);
         }
     }
 
-    /// Counts a reason of several nodes.
+    /// Counts one reason for several nodes.
     pub fn count(&mut self, reason: impl Into<Cow<'static, str>>, nodes: usize) {
         if nodes > 0 {
             *self.0.entry(reason.into()).or_default() += nodes;
@@ -25,7 +25,8 @@ impl Reasons {
     }
 }
 
-/// `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`, and what was said after.
+/// Formats `0/3 nodes are available: 1 Insufficient cpu, 2 node(s) were unschedulable.`, followed by the PostFilter
+/// message.
 pub fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
     let mut all: Vec<_> = reasons
         .0
@@ -36,7 +37,7 @@ pub fn unavailable(nodes: usize, reasons: &Reasons, after: &str) -> String {
     written(nodes, &all.join(", "), after)
 }
 
-/// `0/3 nodes are available: REASON.`, and what was said after.
+/// Formats `0/3 nodes are available: REASON.`, followed by the PostFilter message.
 pub fn refused(nodes: usize, rejection: &Rejection, after: &str) -> String {
     written(nodes, &rejection.reasons.join(", "), after)
 }

@@ -1,62 +1,62 @@
-//! A profile: which plugins decide for the pods of one `schedulerName`, and with which settings.
+//! Scheduling profiles: the plugins and plugin arguments for one `schedulerName`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::selector::RequiredNodes;
 use k8s_openapi::api::core::v1::{PreferredSchedulingTerm, TopologySpreadConstraint};
 
-use crate::framework::{Plugin, Point};
+use crate::framework::{ExtensionPoint, Plugin};
 
-/// The profile that pods get that name no other.
+/// The `schedulerName` of pods that specify none.
 pub const DEFAULT_SCHEDULER: &str = "default-scheduler";
 
-/// How the room that is left on nodes counts.
+/// Scoring strategy of NodeResourcesFit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Strategy {
-    /// Emptier nodes are better.
+    /// Prefers emptier nodes.
     LeastAllocated,
-    /// Fuller nodes are better.
+    /// Prefers fuller nodes.
     MostAllocated,
-    /// By a line through points: percent in use, and a score up to 100.
+    /// Scores by a piecewise linear function, given as points of utilization percent and score up to 100.
     RequestedToCapacityRatio(Vec<(i64, i64)>),
 }
 
-/// The settings of plugins.
+/// Plugin arguments (`pluginConfig`).
 #[derive(Debug, Clone, PartialEq)]
 pub struct Args {
-    /// NodeAffinity: what every pod requires besides.
+    /// NodeAffinity: required terms of `addedAffinity`.
     pub added_affinity: RequiredNodes,
-    /// NodeAffinity: what every pod prefers besides.
+    /// NodeAffinity: preferred terms of `addedAffinity`.
     pub added_preferences: Vec<PreferredSchedulingTerm>,
-    /// NodeResourcesFit: extended resources that need no room.
+    /// NodeResourcesFit: `ignoredResources`.
     pub ignored_resources: BTreeSet<String>,
-    /// NodeResourcesFit: the same for all of a group.
+    /// NodeResourcesFit: `ignoredResourceGroups`.
     pub ignored_groups: BTreeSet<String>,
-    /// NodeResourcesFit: resources that count, with weights.
+    /// NodeResourcesFit: scored resources with their weights.
     pub fit_resources: Vec<(String, i64)>,
-    /// NodeResourcesFit: how they count.
+    /// NodeResourcesFit: scoring strategy.
     pub strategy: Strategy,
-    /// NodeResourcesBalancedAllocation: resources that should be used evenly.
+    /// NodeResourcesBalancedAllocation: the resources to balance.
     pub balanced_resources: Vec<(String, i64)>,
-    /// PodTopologySpread: constraints for pods that have none.
+    /// PodTopologySpread: `defaultConstraints`, for pods that have none.
     pub spread_constraints: Vec<TopologySpreadConstraint>,
-    /// PodTopologySpread: whether those are the built-in ones.
+    /// PodTopologySpread: set if `defaultingType` is `System`.
     pub spread_is_default: bool,
-    /// InterPodAffinity: how much a running pod's required affinity draws.
+    /// InterPodAffinity: `hardPodAffinityWeight`.
     pub hard_affinity_weight: i64,
-    /// InterPodAffinity: whether pods without preferences ignore those of others.
+    /// InterPodAffinity: `ignorePreferredTermsOfExistingPods`.
     pub ignores_preferences_of_others: bool,
-    /// DefaultPreemption: how many nodes are tried, in percent of those that might help.
+    /// DefaultPreemption: `minCandidateNodesPercentage`.
     pub candidates_percent: usize,
-    /// DefaultPreemption: how many nodes are tried at least.
+    /// DefaultPreemption: `minCandidateNodesAbsolute`.
     pub candidates_min: usize,
-    /// VolumeBinding: how long to wait for volumes.
+    /// VolumeBinding: `bindTimeoutSeconds`.
     pub bind_timeout_seconds: u64,
     /// DynamicResources: `filterTimeout`, which sets the budget of the search for devices.
     pub filter_timeout_ms: u64,
 }
 
-/// A built-in constraint: pods should spread over the values of a label.
+/// Builds a system default spread constraint.
 fn spread(topology: &str, skew_max: i32) -> TopologySpreadConstraint {
     TopologySpreadConstraint {
         max_skew: skew_max,
@@ -92,19 +92,19 @@ impl Default for Args {
     }
 }
 
-/// Plugins by where they take part, in order, with the weights of their scores.
-pub type Points = BTreeMap<Point, Vec<(Plugin, i64)>>;
+/// The ordered plugins of each extension point, with their score weights.
+pub type Points = BTreeMap<ExtensionPoint, Vec<(Plugin, i64)>>;
 
-/// Which plugins decide, and how.
+/// A scheduling profile.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Profile {
-    /// The `schedulerName` of its pods.
+    /// The `schedulerName` that selects this profile.
     pub name: String,
-    /// How many nodes are enough to choose from, in percent; none: fewer the more nodes there are.
+    /// `percentageOfNodesToScore`; `None` adapts it to the cluster's size.
     pub nodes_percent: Option<usize>,
-    /// Its plugins.
+    /// The enabled plugins.
     pub points: Points,
-    /// Their settings.
+    /// Plugin arguments.
     pub args: Args,
 }
 
@@ -129,18 +129,18 @@ impl Default for Profile {
 }
 
 impl Profile {
-    /// The plugins that take part somewhere.
-    pub fn at(&self, point: Point) -> &[(Plugin, i64)] {
+    /// Returns the plugins enabled at an extension point.
+    pub fn at(&self, point: ExtensionPoint) -> &[(Plugin, i64)] {
         self.points.get(&point).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// Whether a plugin takes part somewhere.
-    pub fn has(&self, point: Point, plugin: Plugin) -> bool {
+    /// Returns whether a plugin is enabled at an extension point.
+    pub fn has(&self, point: ExtensionPoint, plugin: Plugin) -> bool {
         self.at(point).iter().any(|(other, _)| *other == plugin)
     }
 }
 
-/// What a plugin's scores count by default.
+/// Returns a plugin's default score weight.
 pub fn default_weight(plugin: Plugin) -> i64 {
     match plugin {
         Plugin::TaintToleration => 3,

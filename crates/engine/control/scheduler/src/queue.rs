@@ -1,9 +1,8 @@
-//! Pods that wait for a decision.
+//! The scheduling queue.
 //!
-//! A pod is *active* when it can be decided, in *backoff* for a while after a failure, *unschedulable* until a change
-//! can help it, and *gated* while its own spec says so or one of its ResourceClaims is missing.
-//! Time comes in as an argument, in milliseconds of any clock that
-//! does not go back.
+//! A pod is *active* when it is ready to be scheduled, in *backoff* after a failure, *unschedulable* until a cluster
+//! event may help it, and *gated* while it has scheduling gates or one of its ResourceClaims is missing. Times are
+//! arguments, in milliseconds of any monotonic clock.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -14,82 +13,83 @@ use k8s_openapi::api::core::v1::Pod;
 use crate::cluster::key_of;
 use crate::config::Config;
 use crate::dra::claims;
-use crate::framework::{Plugin, Point};
-use crate::hints::{Change, Event};
+use crate::framework::{ExtensionPoint, Plugin};
+use crate::queueing_hints::{Change, Event};
 
-/// After this long an unschedulable pod is tried again whatever happened.
+/// Maximum time in the unschedulable set, after which a pod is retried without an event.
 const UNSCHEDULABLE_MAX_MS: u64 = 5 * 60 * 1_000;
 /// Pods whose backoff ends within the same window are ordered by priority.
 const WINDOW_MS: u64 = 1_000;
 
-/// Where a pod is. The numbers are its place in the order there.
+/// The sub-queue that holds a pod. The values locate its entry there.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Place {
+enum Location {
     Gated,
     Active,
-    /// Until a time; whether because something failed that has nothing to do with the pod.
+    /// In backoff until this time. The flag is set if the cause was an error rather than a rejection.
     Backoff(u64, bool),
-    /// Since a time.
+    /// Unschedulable since this time.
     Unschedulable(u64),
-    /// It is being decided or bound, since so many changes. Those that came later may concern it.
-    Out(u64),
+    /// Being scheduled or bound. The value is the event count at the pop; later events may affect the pod.
+    InFlight(u64),
 }
 
 #[derive(Debug, Clone)]
-struct Waiting {
+struct QueuedPod {
     pod: Arc<Pod>,
     priority: i32,
-    place: Place,
-    /// Since when it waits to be decided.
+    location: Location,
+    /// Time at which the pod was last queued.
     since_ms: u64,
-    /// Times it was refused.
+    /// Number of unschedulable attempts.
     refusals: u32,
-    /// Times in a row that something failed.
+    /// Number of consecutive errors.
     errors: u32,
     refused_by: BTreeSet<Plugin>,
 }
 
-/// Not a number of changes: the pod itself changed while it was out.
+/// Sentinel event count: the pod itself was updated while in flight.
 const CHANGED_ITSELF: u64 = u64::MAX;
 
-/// The most important first, then who waits longest.
+/// Queue order: highest priority first, then earliest queued.
 type Order = (Reverse<i32>, u64, String);
 
-/// How many pods wait where.
+/// Number of pods in each sub-queue.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Figures {
-    /// To be decided.
+pub struct QueueStats {
+    /// Pods ready to be scheduled.
     pub active: usize,
-    /// For a moment, after a failure.
+    /// Pods in backoff.
     pub backoff: usize,
-    /// For a change that can help.
+    /// Pods waiting for a cluster event.
     pub unschedulable: usize,
-    /// For their gates.
+    /// Pods blocked by scheduling gates or missing ResourceClaims.
     pub gated: usize,
 }
 
-/// Pods that wait for a decision.
+/// Priority queue of pending pods.
 #[derive(Debug, Clone)]
-pub struct Queue {
+pub struct SchedulingQueue {
     first_ms: u64,
     max_ms: u64,
-    /// Names of schedulers that do not heed gates.
+    /// Names of the profiles that disable SchedulingGates.
     ungated: BTreeSet<String>,
-    pods: BTreeMap<String, Waiting>,
+    pods: BTreeMap<String, QueuedPod>,
     active: BTreeSet<Order>,
     backoff: BTreeSet<(u64, Order)>,
     unschedulable: BTreeSet<(u64, String)>,
     gated: usize,
     /// The gated pods that wait for a ResourceClaim.
     awaiting_claims: BTreeSet<String>,
-    /// Changes so far that any plugin asks for.
+    /// Number of relevant cluster events so far.
     changes: u64,
 }
 
-impl Queue {
-    /// An empty queue.
+impl SchedulingQueue {
+    /// Creates an empty queue.
     pub fn new(config: &Config) -> Self {
-        let heeds = |profile: &&crate::profile::Profile| !profile.has(Point::PreEnqueue, Plugin::SchedulingGates);
+        let heeds =
+            |profile: &&crate::profile::Profile| !profile.has(ExtensionPoint::PreEnqueue, Plugin::SchedulingGates);
         Self {
             first_ms: config.backoff_first_ms,
             max_ms: config.backoff_max_ms,
@@ -120,7 +120,7 @@ impl Queue {
                 .is_some_and(|name| self.ungated.contains(name))
     }
 
-    /// Takes over a pod that has no node. One that changed what it asks for is tried again.
+    /// Adds or updates a pending pod. An unschedulable pod whose spec, labels or claims changed is retried.
     pub fn upsert(&mut self, pod: Arc<Pod>, now_ms: u64) {
         let key = key_of(&pod);
         let gated = self.is_gated(&pod);
@@ -131,10 +131,10 @@ impl Queue {
             .filter(|known| known.pod.metadata.uid == pod.metadata.uid);
         let Some(known) = known else {
             self.remove(&key);
-            let waiting = Waiting {
+            let waiting = QueuedPod {
                 pod,
                 priority,
-                place: Place::Gated,
+                location: Location::Gated,
                 since_ms: now_ms,
                 refusals: 0,
                 errors: 0,
@@ -143,122 +143,126 @@ impl Queue {
             self.gated += 1;
             self.pods.insert(key.clone(), waiting);
             if !gated {
-                self.put(&key, Place::Active);
+                self.put(&key, Location::Active);
             }
             return;
         };
         let changed = known.pod.spec != pod.spec
             || known.pod.metadata.labels != pod.metadata.labels
             || !claims::names(&known.pod).eq(claims::names(&pod));
-        let place = match known.place {
-            Place::Gated if !gated => Place::Active,
-            Place::Unschedulable(_) if changed => self.retry(known, now_ms),
-            Place::Out(_) if changed => Place::Out(CHANGED_ITSELF),
-            place => place,
+        let location = match known.location {
+            Location::Gated if !gated => Location::Active,
+            Location::Unschedulable(_) if changed => self.retry(known, now_ms),
+            Location::InFlight(_) if changed => Location::InFlight(CHANGED_ITSELF),
+            location => location,
         };
-        if place == known.place && known.priority == priority {
+        if location == known.location && known.priority == priority {
             if let Some(known) = self.pods.get_mut(&key) {
                 known.pod = pod;
             }
             return;
         }
-        // Taken out of the order under its old priority first.
-        self.put(&key, Place::Out(self.changes));
+        // Remove the entry under its old priority first.
+        self.put(&key, Location::InFlight(self.changes));
         if let Some(known) = self.pods.get_mut(&key) {
             (known.pod, known.priority) = (pod, priority);
         }
-        self.put(&key, place);
+        self.put(&key, location);
     }
 
-    /// Forgets a pod: it has a node, is gone, or is not ours.
+    /// Removes a pod that was bound, was deleted, or belongs to another scheduler.
     pub fn remove(&mut self, key: &str) {
-        self.put(key, Place::Out(self.changes));
+        self.put(key, Location::InFlight(self.changes));
         self.pods.remove(key);
     }
 
-    /// Moves a pod.
-    fn put(&mut self, key: &str, place: Place) {
+    /// Moves a pod to another sub-queue.
+    fn put(&mut self, key: &str, location: Location) {
         let Some(waiting) = self.pods.get_mut(key) else {
             return;
         };
-        let order = |waiting: &Waiting| (Reverse(waiting.priority), waiting.since_ms, key.to_owned());
-        match waiting.place {
-            Place::Gated => {
+        let order = |waiting: &QueuedPod| (Reverse(waiting.priority), waiting.since_ms, key.to_owned());
+        match waiting.location {
+            Location::Gated => {
                 self.gated -= 1;
                 self.awaiting_claims.remove(key);
             }
-            Place::Active => _ = self.active.remove(&order(waiting)),
-            Place::Backoff(until, _) => _ = self.backoff.remove(&(until, order(waiting))),
-            Place::Unschedulable(since) => _ = self.unschedulable.remove(&(since, key.to_owned())),
-            Place::Out(_) => {}
+            Location::Active => _ = self.active.remove(&order(waiting)),
+            Location::Backoff(until, _) => _ = self.backoff.remove(&(until, order(waiting))),
+            Location::Unschedulable(since) => _ = self.unschedulable.remove(&(since, key.to_owned())),
+            Location::InFlight(_) => {}
         }
-        waiting.place = place;
-        match place {
-            Place::Gated => self.gated += 1,
-            Place::Active => _ = self.active.insert(order(waiting)),
-            Place::Backoff(until, _) => _ = self.backoff.insert((until, order(waiting))),
-            Place::Unschedulable(since) => _ = self.unschedulable.insert((since, key.to_owned())),
-            Place::Out(_) => {}
+        waiting.location = location;
+        match location {
+            Location::Gated => self.gated += 1,
+            Location::Active => _ = self.active.insert(order(waiting)),
+            Location::Backoff(until, _) => _ = self.backoff.insert((until, order(waiting))),
+            Location::Unschedulable(since) => _ = self.unschedulable.insert((since, key.to_owned())),
+            Location::InFlight(_) => {}
         }
     }
 
-    /// How long a pod waits after the `failures`th failure.
+    /// Returns the backoff after this number of failures.
     fn backoff_ms(&self, failures: u32) -> u64 {
         let doubled = 1_u64.checked_shl(failures.saturating_sub(1)).unwrap_or(u64::MAX);
         self.first_ms.saturating_mul(doubled).min(self.max_ms)
     }
 
-    /// Where a refused pod goes that is worth another try: its backoff counts from when it was refused.
-    fn retry(&self, waiting: &Waiting, now_ms: u64) -> Place {
-        let since = match waiting.place {
-            Place::Unschedulable(since) => since,
+    /// Returns the sub-queue for an unschedulable pod that should be retried. Its backoff counts from the rejection.
+    fn retry(&self, waiting: &QueuedPod, now_ms: u64) -> Location {
+        let since = match waiting.location {
+            Location::Unschedulable(since) => since,
             _ => now_ms,
         };
-        // Rounded up to a window, within which priority decides.
+        // Round up to a window, within which pods are ordered by priority.
         let until = (since + self.backoff_ms(waiting.refusals)).next_multiple_of(WINDOW_MS);
         if until <= now_ms {
-            Place::Active
+            Location::Active
         } else {
-            Place::Backoff(until, false)
+            Location::Backoff(until, false)
         }
     }
 
-    /// The next pod to decide. It stays known until it is removed, refused or failed.
+    /// Pops the next pod. It stays in flight until it is removed, or returned by `refused`, `failed` or `gate`.
     pub fn pop(&mut self, now_ms: u64) -> Option<Arc<Pod>> {
         self.flush(now_ms);
         let key = match self.active.first() {
             Some((_, _, key)) => key.clone(),
-            // With nothing else to do, a pod need not wait longer, unless something is failing.
+            // If the active queue is empty, pop from the backoff queue early, except for pods in error backoff.
             None => {
                 let idle = self.backoff.iter().map(|(_, (_, _, key))| key);
-                let fit =
-                    |key: &&String| matches!(self.pods.get(*key).map(|w| w.place), Some(Place::Backoff(_, false)));
+                let fit = |key: &&String| {
+                    matches!(
+                        self.pods.get(*key).map(|w| w.location),
+                        Some(Location::Backoff(_, false))
+                    )
+                };
                 idle.into_iter().find(fit)?.clone()
             }
         };
-        self.put(&key, Place::Out(self.changes));
+        self.put(&key, Location::InFlight(self.changes));
         self.pods.get(&key).map(|waiting| Arc::clone(&waiting.pod))
     }
 
-    /// Moves on the pods whose time has come.
+    /// Activates the pods whose backoff or unschedulable timeout has expired.
     fn flush(&mut self, now_ms: u64) {
         while let Some((until, (_, _, key))) = self.backoff.first() {
             if *until > now_ms {
                 break;
             }
             let key = key.clone();
-            self.put(&key, Place::Active);
+            self.put(&key, Location::Active);
         }
         while let Some((since, key)) = self.unschedulable.first() {
             if since + UNSCHEDULABLE_MAX_MS > now_ms {
                 break;
             }
             let key = key.clone();
-            self.put(&key, Place::Active);
+            self.put(&key, Location::Active);
         }
     }
 
-    /// When a pod's time comes next, if nothing happens before.
+    /// Returns the next time at which a backoff or unschedulable timeout expires.
     pub fn next_ms(&self) -> Option<u64> {
         let backoff = self.backoff.first().map(|(until, _)| *until);
         let unschedulable = self
@@ -268,7 +272,8 @@ impl Queue {
         backoff.into_iter().chain(unschedulable).min()
     }
 
-    /// Takes back a pod that no node took. It waits for a change that can help; without plugins it is tried again soon.
+    /// Requeues a pod as unschedulable until an event may help it. Without rejecting plugins, it goes into error
+    /// backoff.
     pub fn refused(&mut self, key: &str, plugins: BTreeSet<Plugin>, now_ms: u64) {
         if plugins.is_empty() {
             return self.failed(key, now_ms);
@@ -278,25 +283,26 @@ impl Queue {
         };
         waiting.refusals += 1;
         (waiting.errors, waiting.since_ms, waiting.refused_by) = (0, now_ms, plugins);
-        let changed = matches!(waiting.place, Place::Out(before) if before != self.changes);
+        let changed = matches!(waiting.location, Location::InFlight(before) if before != self.changes);
         let waiting = &self.pods[key];
-        let place = if changed {
+        let location = if changed {
             self.retry(waiting, now_ms)
         } else {
-            Place::Unschedulable(now_ms)
+            Location::Unschedulable(now_ms)
         };
-        self.put(key, place);
+        self.put(key, location);
     }
 
-    /// Takes back a popped pod that [awaits claims](crate::awaits_claims). It is gated until it or one of them changes.
+    /// Requeues a popped pod that [awaits claims](crate::awaits_claims). It is gated until it or one of the claims
+    /// changes.
     pub fn gate(&mut self, key: &str) {
         if self.has(key) {
-            self.put(key, Place::Gated);
+            self.put(key, Location::Gated);
             self.awaiting_claims.insert(key.to_owned());
         }
     }
 
-    /// Takes back a pod for which something else failed.
+    /// Requeues a pod with backoff after an error.
     pub fn failed(&mut self, key: &str, now_ms: u64) {
         let Some(waiting) = self.pods.get_mut(key) else {
             return;
@@ -305,10 +311,10 @@ impl Queue {
         (waiting.since_ms, waiting.refused_by) = (now_ms, BTreeSet::new());
         let errors = waiting.errors;
         let until = now_ms + self.backoff_ms(errors);
-        self.put(key, Place::Backoff(until, true));
+        self.put(key, Location::Backoff(until, true));
     }
 
-    /// Brings back the pods that a change can help. Says how many.
+    /// Requeues the pods that an event may help, and returns their number.
     pub fn changed(&mut self, event: Event<'_>, now_ms: u64) -> usize {
         let Some(change) = Change::new(event) else {
             return 0;
@@ -327,29 +333,29 @@ impl Queue {
             }
         }
         if matches!(change, Change::ResourceClaim(_)) {
-            let uses = |waiting: &Waiting| change.may_help(Plugin::DynamicResources, &waiting.pod);
+            let uses = |waiting: &QueuedPod| change.may_help(Plugin::DynamicResources, &waiting.pod);
             let users = self
                 .awaiting_claims
                 .iter()
                 .filter(|key| self.pods.get(*key).is_some_and(uses));
-            helped.extend(users.map(|key| (key.clone(), Place::Active)));
+            helped.extend(users.map(|key| (key.clone(), Location::Active)));
         }
-        for (key, place) in &helped {
-            self.put(key, *place);
+        for (key, location) in &helped {
+            self.put(key, *location);
         }
-        // Which plugins will refuse the pods that are out is not known yet: they are compared with this.
+        // In-flight pods have no rejecting plugins yet. They compare this counter when they are requeued.
         self.changes += 1;
         helped.len()
     }
 
-    /// Whether a pod is known.
+    /// Returns whether a pod is queued or in flight.
     pub fn has(&self, key: &str) -> bool {
         self.pods.contains_key(key)
     }
 
-    /// How many pods wait where.
-    pub fn figures(&self) -> Figures {
-        Figures {
+    /// Number of pods in each sub-queue.
+    pub fn stats(&self) -> QueueStats {
+        QueueStats {
             active: self.active.len(),
             backoff: self.backoff.len(),
             unschedulable: self.unschedulable.len(),

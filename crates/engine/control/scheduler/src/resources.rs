@@ -1,4 +1,4 @@
-//! Amounts of resources as integers, and what a pod needs of them.
+//! Resource quantities as integers, and the effective requests of a pod.
 
 use std::collections::BTreeMap;
 
@@ -7,16 +7,16 @@ use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodCondition};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as Written;
 
-/// What a container without a request counts for when nodes are scored.
-const UNASKED_CPU: &str = "100m";
-const UNASKED_MEMORY: &str = "200Mi";
+/// Requests assumed for scoring when a container has none.
+const DEFAULT_CPU_REQUEST: &str = "100m";
+const DEFAULT_MEMORY_REQUEST: &str = "200Mi";
 
 /// Amounts of resources.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Resources {
-    /// Thousandths of a core.
+    /// CPU in millicores.
     pub cpu: i64,
-    /// Bytes.
+    /// Memory in bytes.
     pub memory: i64,
     /// Bytes of ephemeral storage.
     pub storage: i64,
@@ -25,7 +25,7 @@ pub struct Resources {
 }
 
 impl Resources {
-    /// Amounts by name as integers. Names that the scheduler does not count are left out.
+    /// Converts a resource list, skipping resources that the scheduler does not track.
     pub fn new(amounts: &Amounts) -> Self {
         let mut resources = Self::default();
         for (name, amount) in amounts {
@@ -42,12 +42,12 @@ impl Resources {
         resources
     }
 
-    /// Whether nothing is asked for.
+    /// Returns whether all amounts are zero or absent.
     pub fn is_nothing(&self) -> bool {
         self.cpu == 0 && self.memory == 0 && self.storage == 0 && self.others.is_empty()
     }
 
-    /// Adds another's amounts `by` times: once, or minus once.
+    /// Adds `other` if `by` is 1, or subtracts it if `by` is -1.
     pub fn change(&mut self, other: &Self, by: i64) {
         self.cpu = self.cpu.saturating_add(other.cpu.saturating_mul(by));
         self.memory = self.memory.saturating_add(other.memory.saturating_mul(by));
@@ -58,7 +58,7 @@ impl Resources {
         }
     }
 
-    /// The amount of one resource; nothing of what is not there.
+    /// Returns the amount of a resource, or 0 if it is absent.
     pub fn of(&self, name: &str) -> i64 {
         match name {
             "cpu" => self.cpu,
@@ -69,42 +69,42 @@ impl Resources {
     }
 }
 
-/// Whether a resource beyond the three common ones is counted.
+/// Returns whether a resource other than CPU, memory and ephemeral storage is tracked.
 pub fn counts(name: &str) -> bool {
     name.contains('/') || name.starts_with("hugepages-") || name.starts_with("attachable-volumes-")
 }
 
-/// Amounts as objects hold them; what cannot be read is left out.
+/// Parses a resource list, skipping invalid quantities.
 pub fn read(written: Option<&BTreeMap<String, Written>>) -> Amounts {
     let all = written.into_iter().flatten();
     all.filter_map(|(name, amount)| Some((name.clone(), Quantity::parse(&amount.0).ok()?)))
         .collect()
 }
 
-/// What a pod needs.
+/// Effective resource requests of a pod.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Needs {
-    /// The sum of requests, which nodes must have room for.
+pub struct PodRequests {
+    /// The requests that must fit on the node.
     pub requests: Resources,
-    /// Thousandths of a core, where containers that ask for none count for some.
+    /// Millicores for scoring, with a default for containers without a request.
     pub cpu_scored: i64,
-    /// Bytes, where containers that ask for none count for some.
+    /// Memory bytes for scoring, with a default for containers without a request.
     pub memory_scored: i64,
 }
 
-impl Needs {
-    /// What a pod needs: containers at once, or the largest of what runs before them; a pod's own requests, what a
-    /// resize is about to change, and the runtime's overhead count.
+impl PodRequests {
+    /// Computes a pod's requests: the larger of its containers' sum and its init containers' peak, taking into account
+    /// pod-level requests, in-place resizes and the runtime overhead.
     pub fn new(pod: &Pod) -> Self {
         let asked = requests(pod, &Amounts::new());
-        let mut unasked = Amounts::new();
+        let mut defaults = Amounts::new();
         let pod_level = !pod_requests(pod).is_empty();
-        for (name, amount) in [("cpu", UNASKED_CPU), ("memory", UNASKED_MEMORY)] {
+        for (name, amount) in [("cpu", DEFAULT_CPU_REQUEST), ("memory", DEFAULT_MEMORY_REQUEST)] {
             if !pod_level || !asked.contains_key(name) {
-                unasked.insert(name.to_owned(), Quantity::parse(amount).unwrap_or(Quantity::ZERO));
+                defaults.insert(name.to_owned(), Quantity::parse(amount).unwrap_or(Quantity::ZERO));
             }
         }
-        let scored = Resources::new(&requests(pod, &unasked));
+        let scored = Resources::new(&requests(pod, &defaults));
         Self {
             requests: Resources::new(&asked),
             cpu_scored: scored.cpu,
@@ -113,7 +113,7 @@ impl Needs {
     }
 }
 
-/// The requests of the pod as a whole, which replace the sum of its containers'.
+/// Returns the pod-level requests, which override the sum of the containers'.
 fn pod_requests(pod: &Pod) -> Amounts {
     let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let mut own = read(resources.and_then(|resources| resources.requests.as_ref()));
@@ -121,8 +121,8 @@ fn pod_requests(pod: &Pod) -> Amounts {
     own
 }
 
-/// The sum of requests, with `unasked` for containers that lack one.
-fn requests(pod: &Pod, unasked: &Amounts) -> Amounts {
+/// Sums the pod's requests, using `defaults` for containers that lack one.
+fn requests(pod: &Pod, defaults: &Amounts) -> Amounts {
     let Some(spec) = &pod.spec else {
         return Amounts::new();
     };
@@ -137,7 +137,7 @@ fn requests(pod: &Pod, unasked: &Amounts) -> Amounts {
     let infeasible = status.is_some_and(|status| status.conditions.iter().flatten().any(is_infeasible));
     let of = |container: &Container, statuses: &[ContainerStatus]| {
         let mut own = in_force(container, statuses, infeasible);
-        for (name, amount) in unasked {
+        for (name, amount) in defaults {
             own.entry(name.clone()).or_insert(*amount);
         }
         own
@@ -165,13 +165,13 @@ fn requests(pod: &Pod, unasked: &Amounts) -> Amounts {
     total
 }
 
-/// Whether a condition says that the node has no room for a resize.
+/// Returns whether a condition marks an in-place resize as infeasible.
 fn is_infeasible(condition: &PodCondition) -> bool {
     condition.type_ == "PodResizePending" && condition.reason.as_deref() == Some("Infeasible")
 }
 
-/// What a container holds or is about to: the largest of what is asked for, what the node granted, and what is set. A
-/// resize that cannot be is not counted.
+/// Returns the maximum of a container's desired, allocated and actual requests. The desired ones are ignored if the
+/// resize is infeasible.
 fn in_force(container: &Container, statuses: &[ContainerStatus], infeasible: bool) -> Amounts {
     let asked = || {
         read(
@@ -198,8 +198,8 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn needs(spec: Value, status: Value) -> Needs {
-        Needs::new(&serde_json::from_value(json!({"spec": spec, "status": status})).unwrap())
+    fn needs(spec: Value, status: Value) -> PodRequests {
+        PodRequests::new(&serde_json::from_value(json!({"spec": spec, "status": status})).unwrap())
     }
 
     fn container(name: &str, cpu: &str, memory: &str) -> Value {
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_without_requests_is_scored_as_if_it_had_some() {
+    fn pod_without_requests_is_scored_with_defaults() {
         let needs = needs(json!({"containers": [{"name": "a"}, {"name": "b"}]}), json!({}));
         assert!(needs.requests.is_nothing());
         assert_eq!((needs.cpu_scored, needs.memory_scored), (200, 400 << 20));

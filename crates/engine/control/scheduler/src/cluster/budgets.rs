@@ -1,4 +1,4 @@
-//! Disruption budgets: how many pods may be evicted.
+//! PodDisruptionBudgets in the snapshot, for preemption.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +8,21 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 
 use super::Cluster;
 
-/// A disruption budget.
+/// The fields of a PodDisruptionBudget that preemption reads.
 #[derive(Debug, Clone)]
 pub struct Budget {
-    /// Its namespace.
+    /// Namespace.
     pub namespace: String,
-    /// The pods it covers.
+    /// Pod selector.
     pub selector: Selector,
-    /// How many of them may still be evicted.
+    /// `status.disruptionsAllowed`.
     pub allowed: i32,
     /// Pods whose eviction is already counted.
     pub disrupted: BTreeSet<String>,
 }
 
 impl Cluster {
-    /// Takes over a disruption budget.
+    /// Adds or updates a PodDisruptionBudget.
     pub fn upsert_budget(&mut self, budget: &PodDisruptionBudget) {
         let namespace = budget.metadata.namespace.clone().unwrap_or_default();
         let key = format!("{namespace}/{}", budget.metadata.name.as_deref().unwrap_or_default());
@@ -31,7 +31,7 @@ impl Cluster {
         let disrupted = status.and_then(|status| status.disrupted_pods.as_ref());
         let row = Budget {
             namespace,
-            // One that asks for nothing covers nothing here, as upstream has it.
+            // As in upstream's preemption, an empty selector matches nothing.
             selector: if selector.is_everything() {
                 Selector::NOTHING
             } else {
@@ -43,7 +43,7 @@ impl Cluster {
         self.budgets.insert(key, row);
     }
 
-    /// Forgets a disruption budget by `namespace/name`.
+    /// Removes a PodDisruptionBudget by `namespace/name`.
     pub fn remove_budget(&mut self, key: &str) {
         self.budgets.remove(key);
     }

@@ -1,4 +1,4 @@
-//! The classes of the pods that run, and on which nodes how many of each do.
+//! Equivalence classes of the assigned pods, with per-node pod counts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -6,35 +6,35 @@ use std::sync::Arc;
 use super::node::NodeId;
 use crate::class::{Affinity, Class};
 
-/// Where a class is in the table.
+/// Index of a class in the table.
 pub type ClassId = u32;
 
 /// A class and its pods.
 #[derive(Debug, Clone)]
-pub struct ClassRow {
-    /// What its pods have in common.
+pub struct ClassInfo {
+    /// The fields that the pods share.
     pub class: Arc<Class>,
-    /// Pods by node.
+    /// Number of pods by node.
     pub on: BTreeMap<NodeId, u32>,
 }
 
 /// All classes that have a pod.
 #[derive(Debug, Clone, Default)]
 pub struct Classes {
-    rows: Vec<Option<ClassRow>>,
+    rows: Vec<Option<ClassInfo>>,
     free: Vec<ClassId>,
     index: BTreeMap<Arc<Class>, ClassId>,
     by_namespace: BTreeMap<String, BTreeSet<ClassId>>,
-    /// What pods want near or far, and on which nodes how many pods want that.
+    /// Each distinct inter-pod affinity, with its number of pods by node.
     attached: BTreeMap<Arc<Affinity>, BTreeMap<NodeId, u32>>,
-    /// The labels that those wishes speak of, with the number of wishes.
+    /// Topology keys of those affinities, with reference counts.
     topologies: BTreeMap<String, u32>,
-    /// Classes by priority.
+    /// Number of classes by priority.
     by_priority: BTreeMap<i32, u32>,
 }
 
 impl Classes {
-    /// Counts one more pod of a class on a node.
+    /// Adds a pod of a class to a node.
     pub fn add(&mut self, class: Class, node: NodeId) -> ClassId {
         let id = match self.index.get(&class) {
             Some(id) => *id,
@@ -50,7 +50,7 @@ impl Classes {
     }
 
     fn insert(&mut self, class: Arc<Class>) -> ClassId {
-        let row = ClassRow {
+        let row = ClassInfo {
             class: Arc::clone(&class),
             on: BTreeMap::new(),
         };
@@ -69,7 +69,7 @@ impl Classes {
         id
     }
 
-    /// Counts one pod of a class less on a node.
+    /// Removes a pod of a class from a node.
     pub fn remove(&mut self, id: ClassId, node: NodeId) {
         let Some(row) = self.rows.get_mut(id as usize).and_then(Option::as_mut) else {
             return;
@@ -118,39 +118,39 @@ impl Classes {
         }
     }
 
-    /// A class by its place.
-    pub fn get(&self, id: ClassId) -> Option<&ClassRow> {
+    /// Returns a class by ID.
+    pub fn get(&self, id: ClassId) -> Option<&ClassInfo> {
         self.rows.get(id as usize)?.as_ref()
     }
 
-    /// The classes of a namespace.
-    pub fn of_namespace(&self, namespace: &str) -> impl Iterator<Item = &ClassRow> {
+    /// Iterates over the classes of a namespace.
+    pub fn of_namespace(&self, namespace: &str) -> impl Iterator<Item = &ClassInfo> {
         let ids = self.by_namespace.get(namespace).into_iter().flatten();
         ids.filter_map(|id| self.get(*id))
     }
 
-    /// What running pods want near or far, and on which nodes how many want that.
+    /// Iterates over the affinities of assigned pods, each with its number of pods by node.
     pub fn attached(&self) -> impl Iterator<Item = (&Affinity, &BTreeMap<NodeId, u32>)> {
         self.attached.iter().map(|(affinity, on)| (&**affinity, on))
     }
 
-    /// The labels of nodes that those wishes speak of.
+    /// Iterates over the topology keys of those affinities.
     pub fn topologies(&self) -> impl Iterator<Item = &str> + Clone {
         self.topologies.keys().map(String::as_str)
     }
 
-    /// All classes.
-    pub fn all(&self) -> impl Iterator<Item = &ClassRow> {
+    /// Iterates over all classes.
+    pub fn all(&self) -> impl Iterator<Item = &ClassInfo> {
         self.rows.iter().flatten()
     }
 
-    /// The lowest priority of any pod.
+    /// Returns the lowest priority of any assigned pod.
     pub fn lowest_priority(&self) -> Option<i32> {
         self.by_priority.keys().next().copied()
     }
 }
 
-/// Counts one less, and drops what has none left.
+/// Decrements a count, and removes the entry at zero.
 fn take_one<K: Ord + std::borrow::Borrow<Q>, Q: Ord + ?Sized>(counts: &mut BTreeMap<K, u32>, key: &Q) {
     if let Some(count) = counts.get_mut(key) {
         *count -= 1;

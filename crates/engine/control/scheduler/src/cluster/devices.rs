@@ -1,4 +1,4 @@
-//! ResourceClaims, ResourceSlices and DeviceClasses, and which claim holds which device.
+//! DRA state of the snapshot: ResourceClaims, ResourceSlices, DeviceClasses, and the claim that holds each device.
 //!
 //! A device is held from the decision that allocates it. The in-flight hold ends only when the write of the allocation
 //! has shown up in the claim or can no longer succeed, so no device is allocated twice. A new leader needs none of this
@@ -14,7 +14,7 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, Device, DeviceAttribute, DeviceClass, ResourceClaim, ResourceSlice,
 };
 
-use super::NodeRow;
+use super::NodeInfo;
 use crate::dra::Expression;
 use crate::dra::claims::{self, ClaimBinding};
 
@@ -23,14 +23,14 @@ const SHARED: &str = "";
 
 /// A DeviceClass and its selectors.
 #[derive(Debug)]
-pub struct ClassRow {
+pub struct ClassInfo {
     pub object: Arc<DeviceClass>,
     pub selectors: Vec<Expression>,
 }
 
 /// A ResourceSlice, prepared for allocation.
 #[derive(Debug)]
-pub struct SliceRow {
+pub struct SliceInfo {
     pub object: Arc<ResourceSlice>,
     /// Unique among all versions of all slices.
     pub serial: u64,
@@ -43,7 +43,7 @@ pub struct SliceRow {
 /// One device of a slice.
 #[derive(Clone, Copy)]
 pub struct DeviceRef<'a> {
-    pub slice: &'a SliceRow,
+    pub slice: &'a SliceInfo,
     /// Position in `spec.devices`.
     pub index: usize,
     pub device: &'a Device,
@@ -63,8 +63,8 @@ struct InFlight {
 pub struct Devices {
     /// By `namespace/name`.
     claims: BTreeMap<String, Arc<ResourceClaim>>,
-    classes: BTreeMap<String, Arc<ClassRow>>,
-    slices: BTreeMap<String, Arc<SliceRow>>,
+    classes: BTreeMap<String, Arc<ClassInfo>>,
+    slices: BTreeMap<String, Arc<SliceInfo>>,
     /// Slice names by `spec.nodeName`, or under [`SHARED`].
     by_node: BTreeMap<String, BTreeSet<String>>,
     serial: u64,
@@ -91,7 +91,7 @@ fn exclusive_devices(allocation: Option<&AllocationResult>) -> Vec<String> {
         .collect()
 }
 
-impl SliceRow {
+impl SliceInfo {
     /// Returns the slice's devices in their published order.
     pub fn devices(&self) -> impl Iterator<Item = DeviceRef<'_>> {
         let devices = self.object.spec.devices.iter().flatten().enumerate();
@@ -150,7 +150,7 @@ impl Devices {
         if let Some(object) = class {
             let selectors = Expression::list(object.spec.selectors.as_deref());
             self.classes
-                .insert(name.to_owned(), Arc::new(ClassRow { object, selectors }));
+                .insert(name.to_owned(), Arc::new(ClassInfo { object, selectors }));
         }
     }
 
@@ -171,7 +171,7 @@ impl Devices {
         let spec = &object.spec;
         let entry = |device: &Device| (device_id(&spec.driver, &spec.pool.name, &device.name), OnceLock::new());
         self.serial += 1;
-        let row = SliceRow {
+        let row = SliceInfo {
             serial: self.serial,
             terms: spec
                 .node_selector
@@ -186,7 +186,8 @@ impl Devices {
         self.slices.insert(name.to_owned(), Arc::new(row));
     }
 
-    /// Adds, replaces or (with `None`) removes the ResourceClaim `namespace/name`. Returns whether a device became free.
+    /// Adds, replaces or (with `None`) removes the ResourceClaim `namespace/name`. Returns whether a device became
+    /// free.
     pub fn set_claim(&mut self, key: &str, claim: Option<Arc<ResourceClaim>>) -> bool {
         let old = match claim {
             Some(claim) => {
@@ -282,7 +283,7 @@ impl Devices {
         self.claims.get(key)
     }
 
-    pub(crate) fn class(&self, name: &str) -> Option<&Arc<ClassRow>> {
+    pub(crate) fn class(&self, name: &str) -> Option<&Arc<ClassInfo>> {
         self.classes.get(name)
     }
 
@@ -303,12 +304,12 @@ impl Devices {
     }
 
     /// Returns the slices whose devices a node can reach.
-    pub(crate) fn slices_of<'a>(&'a self, node: &NodeRow) -> Vec<&'a SliceRow> {
+    pub(crate) fn slices_of<'a>(&'a self, node: &NodeInfo) -> Vec<&'a SliceInfo> {
         let under = |key: &str| {
             let names = self.by_node.get(key).into_iter().flatten();
             names.filter_map(|name| self.slices.get(name)).map(|row| &**row)
         };
-        let reaches = |slice: &&SliceRow| {
+        let reaches = |slice: &&SliceInfo| {
             slice.object.spec.all_nodes == Some(true)
                 || slice.terms.iter().any(|term| term.matches(&node.name, &node.labels))
         };

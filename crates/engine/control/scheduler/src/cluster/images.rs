@@ -1,4 +1,4 @@
-//! Which nodes have which container images.
+//! Index of the container images on each node, for ImageLocality.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ pub struct Images {
 }
 
 impl Images {
-    /// Takes over the images of a node: bytes by name.
+    /// Replaces a node's images, given as size in bytes by name.
     pub fn set(&mut self, node: NodeId, images: BTreeMap<String, i64>) {
         let before = self.by_node.get(&node).map(Vec::as_slice).unwrap_or_default();
         let same = before.len() == images.len()
@@ -47,13 +47,13 @@ impl Images {
         }
     }
 
-    /// The nodes that have an image, with its size in bytes.
+    /// Returns the nodes that have an image, with its size in bytes.
     pub fn holders(&self, name: &str) -> Option<&BTreeMap<NodeId, i64>> {
         self.by_name.get(name)
     }
 }
 
-/// A name without what goes without saying: `nginx:1` for `docker.io/library/nginx:1`.
+/// Strips the default registry and namespace: `docker.io/library/nginx:1` becomes `nginx:1`.
 pub(super) fn familiar(image: &str) -> &str {
     let image = image.strip_prefix("docker.io/").unwrap_or(image);
     image.strip_prefix("library/").unwrap_or(image)

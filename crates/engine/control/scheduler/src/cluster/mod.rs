@@ -1,7 +1,7 @@
-//! What the scheduler knows of the cluster, kept up to date change by change.
+//! The scheduler's cluster snapshot (upstream's scheduler cache), updated incrementally.
 //!
-//! The tables hold what decisions ask for and nothing else: sums a node, classes of pods, a small record a pod. A
-//! decision reads them; [`Cluster::assume`] and [`Cluster::forget`] write down what was decided until the API says so.
+//! It holds only the data that plugins read: per-node totals, pod equivalence classes, and a small record per pod.
+//! [`Cluster::assume`] records a decision until the API confirms it, and [`Cluster::forget`] reverts it.
 
 mod budgets;
 mod classes;
@@ -22,31 +22,31 @@ use k8s_openapi::api::core::v1::Node;
 pub use budgets::Budget;
 pub use classes::Classes;
 pub use images::Images;
-pub use node::{NodeId, NodeRow, Taint};
+pub use node::{NodeId, NodeInfo, Taint};
 pub use owners::{OwnerKind, Owners};
-pub use pods::{Nominee, Resident, key_of};
+pub use pods::{NominatedPod, PodInfo, key_of};
 pub use storage::Storage;
 pub use topology::{Topologies, Topology};
 
-/// A snapshot that decisions are made on.
+/// The snapshot on which scheduling cycles run.
 #[derive(Debug, Clone, Default)]
 pub struct Cluster {
-    nodes: Vec<Option<NodeRow>>,
+    nodes: Vec<Option<NodeInfo>>,
     free_nodes: Vec<NodeId>,
     by_name: BTreeMap<Arc<str>, NodeId>,
-    /// Nodes in the order they are looked at: one of each zone in turn.
+    /// Node evaluation order: round-robin across zones.
     order: Vec<NodeId>,
     order_is_old: bool,
-    /// Where the next search begins.
+    /// Index in `order` at which the next cycle starts.
     pub(crate) next_start: usize,
     pub(crate) classes: Classes,
     pub(crate) topologies: Topologies,
     pub(crate) images: Images,
-    /// What gossip says of images: by name, the names of nodes and the bytes on each.
+    /// Images reported through gossip: size in bytes by image name and node name.
     announced: BTreeMap<String, BTreeMap<String, i64>>,
     pub(crate) owners: Owners,
     pub(crate) budgets: BTreeMap<String, Budget>,
-    /// Claims, volumes, storage classes.
+    /// PersistentVolumeClaims, PersistentVolumes, StorageClasses and CSI objects.
     pub storage: Storage,
     /// ResourceClaims, ResourceSlices, DeviceClasses.
     pub devices: devices::Devices,
@@ -55,7 +55,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Takes over a node.
+    /// Adds or updates a node.
     pub fn upsert_node(&mut self, node: &Node) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let id = self.node_id(name);
@@ -73,8 +73,8 @@ impl Cluster {
         }
     }
 
-    /// Takes over all that members say of their images: node, image and bytes. That is known before a Node's status has it,
-    /// and includes what its runtime has yet to take from the member's store.
+    /// Replaces the images reported through gossip, as (node, image, bytes). They are known before a Node's status
+    /// lists them, and include images that the runtime has not yet imported from the member's store.
     pub fn announce_images<'a>(&mut self, all: impl IntoIterator<Item = (&'a str, &'a str, u64)>) {
         self.announced.clear();
         for (node, image, bytes) in all {
@@ -83,7 +83,7 @@ impl Cluster {
         }
     }
 
-    /// The nodes that have an image, by their status or by gossip, with its bytes.
+    /// Returns the nodes that have an image, according to their status or gossip, with its size in bytes.
     pub(crate) fn image_holders(&self, image: &str) -> BTreeMap<NodeId, i64> {
         let mut holders = self.images.holders(image).cloned().unwrap_or_default();
         let announced = self.announced.get(images::familiar(image)).into_iter().flatten();
@@ -91,7 +91,7 @@ impl Cluster {
         holders
     }
 
-    /// Forgets a node. Its pods stay until they are removed.
+    /// Removes a node. Its pods stay until they are removed individually.
     pub fn remove_node(&mut self, name: &str) {
         let Some(id) = self.by_name.get(name).copied() else {
             return;
@@ -100,42 +100,42 @@ impl Cluster {
         self.topologies.update(id, None);
         self.order_is_old = true;
         if let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) {
-            let gone = NodeRow::unknown(id, Arc::clone(&row.name));
+            let gone = NodeInfo::unknown(id, Arc::clone(&row.name));
             row.present = false;
             (row.labels, row.taints) = (gone.labels, gone.taints);
         }
         self.drop_if_empty(id);
     }
 
-    /// Takes over a namespace's labels.
+    /// Sets a namespace's labels.
     pub fn upsert_namespace(&mut self, name: &str, labels: Labels) {
         self.namespaces.insert(name.to_owned(), labels);
     }
 
-    /// Forgets a namespace.
+    /// Removes a namespace.
     pub fn remove_namespace(&mut self, name: &str) {
         self.namespaces.remove(name);
     }
 
-    /// Selectors of services and workloads, to be kept up to date.
+    /// Returns the selectors of Services and workloads, for updating.
     pub fn owners_mut(&mut self) -> &mut Owners {
         &mut self.owners
     }
 
-    /// A namespace's labels.
+    /// Returns a namespace's labels.
     pub(crate) fn namespace(&self, name: &str) -> &Labels {
         static NONE: Labels = Labels::new();
         self.namespaces.get(name).unwrap_or(&NONE)
     }
 
-    /// The place of a node's row, which is made if there is none.
+    /// Returns a node's ID, creating a placeholder entry if necessary.
     fn node_id(&mut self, name: &str) -> NodeId {
         if let Some(id) = self.by_name.get(name) {
             return *id;
         }
         let name: Arc<str> = name.into();
         let id = self.free_nodes.pop().unwrap_or(self.nodes.len() as NodeId);
-        let row = Some(NodeRow::unknown(id, Arc::clone(&name)));
+        let row = Some(NodeInfo::unknown(id, Arc::clone(&name)));
         if id as usize == self.nodes.len() {
             self.nodes.push(row);
         } else {
@@ -145,9 +145,9 @@ impl Cluster {
         id
     }
 
-    /// Frees the row of a node that is gone and has no pods left.
+    /// Frees the entry of a deleted node that has no pods left.
     fn drop_if_empty(&mut self, id: NodeId) {
-        let empty = |row: &&NodeRow| !row.present && row.pods.is_empty();
+        let empty = |row: &&NodeInfo| !row.present && row.pods.is_empty();
         if let Some(row) = self.nodes.get(id as usize).and_then(Option::as_ref).filter(empty) {
             self.by_name.remove(&row.name);
             self.nodes[id as usize] = None;
@@ -155,22 +155,22 @@ impl Cluster {
         }
     }
 
-    /// A node by its place.
-    pub(crate) fn node(&self, id: NodeId) -> Option<&NodeRow> {
+    /// Returns a node by ID.
+    pub(crate) fn node(&self, id: NodeId) -> Option<&NodeInfo> {
         self.nodes.get(id as usize)?.as_ref()
     }
 
-    /// A node by name, if it is there.
-    pub fn node_named(&self, name: &str) -> Option<&NodeRow> {
+    /// Returns an existing node by name.
+    pub fn node_named(&self, name: &str) -> Option<&NodeInfo> {
         self.node(*self.by_name.get(name)?).filter(|node| node.present)
     }
 
-    /// One more than the largest place of a node.
+    /// Returns the exclusive upper bound of node IDs.
     pub(crate) fn nodes_end(&self) -> usize {
         self.nodes.len()
     }
 
-    /// How many nodes there are.
+    /// Returns the number of existing nodes.
     pub fn node_count(&self) -> usize {
         if self.order_is_old {
             return self.nodes.iter().flatten().filter(|node| node.present).count();
@@ -178,19 +178,19 @@ impl Cluster {
         self.order.len()
     }
 
-    /// Nodes in the order they are looked at. [`Cluster::make_ready`] brings it up to date.
+    /// Returns the nodes in evaluation order, as of the last [`Cluster::refresh_indexes`].
     pub(crate) fn order(&self) -> &[NodeId] {
         &self.order
     }
 
-    /// All nodes that are there.
-    pub(crate) fn present(&self) -> impl Iterator<Item = &NodeRow> {
+    /// Iterates over the existing nodes.
+    pub(crate) fn present(&self) -> impl Iterator<Item = &NodeInfo> {
         self.order.iter().filter_map(|id| self.node(*id))
     }
 
-    /// Brings up to date what is only made when asked for: the order of nodes, and the places of these labels and of
-    /// those that rules of running pods speak of.
-    pub(crate) fn make_ready(&mut self, topologies: &[&str]) {
+    /// Refreshes the lazily built indexes: the node order, and the topology domains of `topologies` and of the keys
+    /// that existing pods' affinity terms use.
+    pub(crate) fn refresh_indexes(&mut self, topologies: &[&str]) {
         if self.order_is_old {
             self.order = self.in_turn();
             self.order_is_old = false;
@@ -204,7 +204,7 @@ impl Cluster {
         self.topologies.ensure(keys, &self.nodes);
     }
 
-    /// One node of each zone in turn, zones and nodes by name.
+    /// Orders the nodes round-robin across zones, with zones and nodes sorted by name.
     fn in_turn(&self) -> Vec<NodeId> {
         let mut zones: BTreeMap<(&str, &str), Vec<NodeId>> = BTreeMap::new();
         for id in self.by_name.values() {

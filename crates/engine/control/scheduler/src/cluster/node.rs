@@ -1,4 +1,4 @@
-//! A node as the scheduler sees it: what it has, what its pods take.
+//! `NodeInfo`: a node's allocatable resources, labels and taints, and the totals of its pods.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,22 +9,22 @@ use k8s_openapi::api::core::v1::{Node, Taint as Written};
 use crate::class::{Class, Disk, Port};
 use crate::resources::{self, Resources};
 
-/// Where a node is in the cluster's table.
+/// Index of a node in the snapshot's table.
 pub type NodeId = u32;
 
-/// Keeps pods off that do not tolerate it.
+/// A node taint.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Taint {
-    /// Its name.
+    /// Taint key.
     pub key: String,
-    /// Its value, often empty.
+    /// Taint value, often empty.
     pub value: String,
     /// `NoSchedule`, `PreferNoSchedule` or `NoExecute`.
     pub effect: String,
 }
 
 impl Taint {
-    /// A taint as nodes hold it.
+    /// Converts an API taint.
     pub fn new(taint: &Written) -> Self {
         Self {
             key: taint.key.clone(),
@@ -34,43 +34,43 @@ impl Taint {
     }
 }
 
-/// A node and the sums over its pods. Cheap to copy, so that a decision can try what would be without some pods.
+/// A node with the totals of its pods. Cheap to clone, for preemption dry runs.
 #[derive(Debug, Clone)]
-pub struct NodeRow {
-    /// Its place in the table.
+pub struct NodeInfo {
+    /// Index in the node table.
     pub id: NodeId,
-    /// Its name.
+    /// Node name.
     pub name: Arc<str>,
-    /// Whether the node is there; pods can outlive theirs.
+    /// False for a missing node that still has pods.
     pub present: bool,
-    /// Whether it was cordoned.
+    /// Set if the node is cordoned.
     pub unschedulable: bool,
-    /// How many pods it takes.
+    /// Allocatable number of pods.
     pub pods_max: i64,
-    /// What it has for pods.
+    /// Allocatable resources.
     pub allocatable: Resources,
-    /// What its pods ask for.
+    /// Total requests of the node's pods.
     pub requested: Resources,
-    /// Thousandths of a core, where containers that ask for none count for some.
+    /// Total millicores for scoring, with a default for containers without a request.
     pub cpu_scored: i64,
-    /// Bytes, where containers that ask for none count for some.
+    /// Total memory bytes for scoring, with a default for containers without a request.
     pub memory_scored: i64,
-    /// Its taints.
+    /// Taints.
     pub taints: Arc<[Taint]>,
-    /// Its labels.
+    /// Labels.
     pub labels: Arc<Labels>,
-    /// Ports taken by its pods.
+    /// Host ports in use.
     pub ports: Vec<Port>,
-    /// Disks of its pods that are not shared freely.
+    /// Disks in use that have sharing restrictions.
     pub disks: Vec<Disk>,
-    /// Its pods' places in the table of pods.
+    /// Indexes of the node's pods in the pod table.
     pub pods: Vec<u32>,
-    /// How many pods are counted in the sums.
+    /// Number of pods included in the totals.
     pub pod_count: i64,
 }
 
-impl NodeRow {
-    /// A node of which nothing is known but that pods run there.
+impl NodeInfo {
+    /// Creates a placeholder for a node whose object has not been seen.
     pub fn unknown(id: NodeId, name: Arc<str>) -> Self {
         Self {
             id,
@@ -91,7 +91,7 @@ impl NodeRow {
         }
     }
 
-    /// Takes over what the node's object says. Says whether anything that is kept differs.
+    /// Updates the fields from a Node object. Returns whether any of them changed.
     pub fn describe(&mut self, node: &Node) -> bool {
         let spec = node.spec.as_ref();
         let status = node.status.as_ref();
@@ -123,14 +123,14 @@ impl NodeRow {
         true
     }
 
-    /// Counts a pod's needs in.
+    /// Adds a pod's requests, ports and disks.
     pub fn add(&mut self, class: &Class) {
         self.count(class, 1);
         self.ports.extend(class.ports.iter().cloned());
         self.disks.extend(class.disks.iter().cloned());
     }
 
-    /// Counts a pod's needs out.
+    /// Subtracts a pod's requests, ports and disks.
     pub fn remove(&mut self, class: &Class) {
         self.count(class, -1);
         forget(&mut self.ports, &class.ports);
@@ -148,13 +148,13 @@ impl NodeRow {
             .saturating_add(class.needs.memory_scored.saturating_mul(by));
     }
 
-    /// The value of one of its labels.
+    /// Returns the value of a label.
     pub fn label(&self, key: &str) -> Option<&str> {
         self.labels.get(key).map(String::as_str)
     }
 }
 
-/// Takes one of each of `gone` out of a list.
+/// Removes one occurrence of each item of `gone` from a list.
 fn forget<T: PartialEq>(list: &mut Vec<T>, gone: &[T]) {
     for one in gone {
         if let Some(at) = list.iter().position(|other| other == one) {
@@ -163,7 +163,7 @@ fn forget<T: PartialEq>(list: &mut Vec<T>, gone: &[T]) {
     }
 }
 
-/// The images that a node has: bytes by name.
+/// Returns the images in a Node's status, as size in bytes by name.
 pub fn images_of(node: &Node) -> BTreeMap<String, i64> {
     let images = node
         .status

@@ -1,11 +1,11 @@
-//! Services and workloads, whose selectors say which pods belong together when a pod says nothing itself.
+//! Selectors of Services and workloads, from which the default topology spread constraints are derived.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::selector::{Labels, Selector};
 use k8s_openapi::api::core::v1::Pod;
 
-/// A workload that controls pods.
+/// Kind of a workload that controls pods.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OwnerKind {
     /// `v1`
@@ -35,7 +35,7 @@ pub struct Owners {
 }
 
 impl Owners {
-    /// Takes over a service's selector.
+    /// Sets a Service's selector.
     pub fn upsert_service(&mut self, namespace: &str, name: &str, selector: Option<&Labels>) {
         let services = self.services.entry(namespace.to_owned()).or_default();
         match selector.filter(|selector| !selector.is_empty()) {
@@ -44,7 +44,7 @@ impl Owners {
         };
     }
 
-    /// Forgets a service.
+    /// Removes a Service.
     pub fn remove_service(&mut self, namespace: &str, name: &str) {
         if let Some(services) = self.services.get_mut(namespace) {
             services.remove(name);
@@ -54,17 +54,18 @@ impl Owners {
         }
     }
 
-    /// Takes over a workload's selector. `key` is `namespace/name`.
+    /// Sets a workload's selector. `key` is `namespace/name`.
     pub fn upsert_workload(&mut self, kind: OwnerKind, key: &str, selector: Selector) {
         self.workloads.insert((kind, key.to_owned()), selector);
     }
 
-    /// Forgets a workload.
+    /// Removes a workload.
     pub fn remove_workload(&mut self, kind: OwnerKind, key: &str) {
         self.workloads.remove(&(kind, key.to_owned()));
     }
 
-    /// The pods that a pod belongs with: those of its services and of what controls it; none if it has neither.
+    /// Returns the combined selector of a pod's Services and its controller (upstream's `DefaultSelector`), or `None`
+    /// if it has neither.
     pub fn siblings(&self, pod: &Pod) -> Option<Selector> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let empty = Labels::new();

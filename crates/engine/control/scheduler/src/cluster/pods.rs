@@ -1,4 +1,4 @@
-//! Pods on nodes: those that run there, those that were just decided to, and those that wait for room there.
+//! Pods in the snapshot: assigned, assumed and nominated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,53 +8,53 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use super::Cluster;
 use super::node::NodeId;
 use crate::class::{Class, claims_of};
-use crate::decide::Volumes;
+use crate::schedule_one::Volumes;
 
-/// A pod on a node.
+/// An assigned or assumed pod.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Resident {
+pub struct PodInfo {
     /// `namespace/name`.
     pub key: Arc<str>,
-    /// Its uid.
+    /// UID of the pod.
     pub uid: Arc<str>,
-    /// The place of its class.
+    /// ID of the pod's class.
     pub class: u32,
-    /// The place of its node.
+    /// ID of the pod's node.
     pub node: NodeId,
-    /// When it started, in milliseconds since 1970; none if it has not.
+    /// Start time in Unix milliseconds; `None` if the pod has not started.
     pub started_ms: Option<i64>,
-    /// Its claims: `namespace/name`.
+    /// The pod's PersistentVolumeClaims, as `namespace/name`.
     pub claims: Box<[Arc<str>]>,
-    /// Whether it leaves because the scheduler preempted it.
+    /// Set if the pod is terminating because the scheduler preempted it.
     pub preempted: bool,
 }
 
-/// A pod that waits for room on a node.
+/// A pending pod with a nominated node.
 #[derive(Debug, Clone)]
-pub struct Nominee {
+pub struct NominatedPod {
     /// `namespace/name`.
     pub key: String,
-    /// Its uid.
+    /// UID of the pod.
     pub uid: String,
-    /// What it is like.
+    /// The pod's equivalence class.
     pub class: Arc<Class>,
-    /// Its claims: `namespace/name`.
+    /// The pod's PersistentVolumeClaims, as `namespace/name`.
     pub claims: Box<[Arc<str>]>,
 }
 
 /// The table of pods.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Pods {
-    rows: Vec<Option<Resident>>,
+    rows: Vec<Option<PodInfo>>,
     free: Vec<u32>,
     by_key: BTreeMap<Arc<str>, u32>,
-    /// Users of each claim.
+    /// Number of pods that use each PersistentVolumeClaim.
     users: BTreeMap<Arc<str>, u32>,
-    nominees: BTreeMap<String, Vec<Nominee>>,
+    nominees: BTreeMap<String, Vec<NominatedPod>>,
     nominated: BTreeMap<String, String>,
 }
 
-/// Where a pod is kept: `namespace/name`.
+/// Returns a pod's key, `namespace/name`.
 pub fn key_of(pod: &Pod) -> String {
     let metadata = &pod.metadata;
     format!(
@@ -64,12 +64,12 @@ pub fn key_of(pod: &Pod) -> String {
     )
 }
 
-/// Whether a pod has come to its end.
-fn is_over(status: &PodStatus) -> bool {
+/// Returns whether a pod's phase is `Succeeded` or `Failed`.
+fn is_terminal(status: &PodStatus) -> bool {
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
 }
 
-/// Whether a pod leaves because the scheduler made room.
+/// Returns whether a pod is terminating because the scheduler preempted it.
 fn is_preempted(pod: &Pod) -> bool {
     let conditions = pod.status.as_ref().and_then(|status| status.conditions.as_ref());
     let target = conditions
@@ -82,15 +82,15 @@ fn is_preempted(pod: &Pod) -> bool {
 }
 
 impl Cluster {
-    /// Takes over a pod. One that has no node yet, or is over, holds nothing; one that was assumed is confirmed.
+    /// Adds or updates a pod, confirming an assumed one. An unassigned or terminal pod uses no resources.
     pub fn upsert_pod(&mut self, pod: &Pod) {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
-        let over = pod.status.as_ref().is_some_and(is_over);
+        let over = pod.status.as_ref().is_some_and(is_terminal);
         match node.filter(|node| !node.is_empty() && !over) {
             Some(node) => self.put(pod, node),
             None => {
                 let key = key_of(pod);
-                // Another pod of the same name, whose predecessor is gone.
+                // A different UID means that the pod was recreated under the same name.
                 if over
                     || self
                         .uid_of(&key)
@@ -102,7 +102,7 @@ impl Cluster {
         }
     }
 
-    /// Counts a pod on a node, and its volumes as bound, until the API says so or [`Cluster::forget`] is called.
+    /// Assumes a pod on a node and its volumes as bound, until the API confirms it or [`Cluster::forget`] is called.
     pub fn assume(&mut self, pod: &Pod, node: &str, volumes: &Volumes) {
         self.put(pod, node);
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -125,7 +125,7 @@ impl Cluster {
         }
     }
 
-    /// Takes back [`Cluster::assume`]. `volumes` are those that were not bound after all.
+    /// Reverts [`Cluster::assume`]. `volumes` are the bindings to undo.
     pub fn forget(&mut self, pod: &Pod, volumes: &Volumes) {
         self.remove_pod(&key_of(pod));
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -162,7 +162,7 @@ impl Cluster {
             }
             self.remove_pod(&key);
         }
-        self.denominate(uid);
+        self.clear_nomination(uid);
         let claims = self.claim_keys(pod);
         for claim in &claims {
             *self.pods.users.entry(Arc::clone(claim)).or_default() += 1;
@@ -171,7 +171,7 @@ impl Cluster {
         if let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) {
             row.add(&class);
         }
-        let resident = Resident {
+        let resident = PodInfo {
             key: key.into(),
             uid: uid.into(),
             class: self.classes.add(class, id),
@@ -192,7 +192,7 @@ impl Cluster {
         }
     }
 
-    /// Forgets a pod by `namespace/name`.
+    /// Removes a pod by `namespace/name`.
     pub fn remove_pod(&mut self, key: &str) {
         let Some(at) = self.pods.by_key.remove(key) else {
             return;
@@ -232,17 +232,17 @@ impl Cluster {
             .collect()
     }
 
-    /// Notes that a pod without a node waits for room on one. An empty name: on none any more.
+    /// Sets a pending pod's nominated node. An empty name clears it.
     pub fn nominate(&mut self, pod: &Pod, node: &str) {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         if self.pods.nominated.get(&uid).map_or("", String::as_str) == node {
             return;
         }
-        self.denominate(&uid);
+        self.clear_nomination(&uid);
         if node.is_empty() {
             return;
         }
-        let nominee = Nominee {
+        let nominee = NominatedPod {
             key: key_of(pod),
             uid: uid.clone(),
             class: Arc::new(Class::new(pod)),
@@ -252,8 +252,8 @@ impl Cluster {
         self.pods.nominated.insert(uid, node.to_owned());
     }
 
-    /// Notes that a pod, by its uid, waits for room no more.
-    pub fn denominate(&mut self, uid: &str) {
+    /// Clears the nominated node of the pod with this UID.
+    pub fn clear_nomination(&mut self, uid: &str) {
         let Some(node) = self.pods.nominated.remove(uid) else {
             return;
         };
@@ -265,20 +265,20 @@ impl Cluster {
         }
     }
 
-    /// The pods that wait for room on a node.
-    pub(crate) fn nominees(&self, node: &str) -> &[Nominee] {
+    /// Returns the pods nominated for a node.
+    pub(crate) fn nominees(&self, node: &str) -> &[NominatedPod] {
         if self.pods.nominees.is_empty() {
             return &[];
         }
         self.pods.nominees.get(node).map(Vec::as_slice).unwrap_or_default()
     }
 
-    /// A pod by its place.
-    pub(crate) fn resident(&self, at: u32) -> Option<&Resident> {
+    /// Returns a pod by its index.
+    pub(crate) fn resident(&self, at: u32) -> Option<&PodInfo> {
         self.pods.rows.get(at as usize)?.as_ref()
     }
 
-    /// Whether a pod has a node here, assumed or confirmed.
+    /// Returns whether a pod is assigned or assumed.
     pub fn holds(&self, key: &str) -> bool {
         self.pods.by_key.contains_key(key)
     }
@@ -288,12 +288,12 @@ impl Cluster {
         self.resident(*at).map(|resident| &*resident.uid)
     }
 
-    /// How many pods use a claim.
+    /// Returns the number of pods that use a PersistentVolumeClaim.
     pub(crate) fn users_of(&self, claim: &str) -> u32 {
         self.pods.users.get(claim).copied().unwrap_or(0)
     }
 
-    /// How many pods are on nodes.
+    /// Returns the number of assigned and assumed pods.
     pub fn pod_count(&self) -> usize {
         self.pods.by_key.len()
     }

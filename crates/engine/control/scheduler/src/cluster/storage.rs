@@ -1,4 +1,4 @@
-//! Claims, volumes and what provisions them, as far as decisions ask.
+//! Storage state of the snapshot: PVCs, PVs, StorageClasses, CSI attach limits and CSI storage capacity.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,11 +11,11 @@ use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, Stor
 
 use crate::resources;
 
-/// Where the class of a volume or claim stood before it had a field.
+/// Legacy annotation for the storage class of a PV or PVC.
 const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
-/// The node that a claim is to be provisioned for.
+/// PVC annotation that names the node to provision a volume for.
 pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// The labels that say where a volume is.
+/// Zone and region labels of volumes and nodes.
 pub const ZONE_LABELS: [&str; 4] = [
     "failure-domain.beta.kubernetes.io/zone",
     "failure-domain.beta.kubernetes.io/region",
@@ -23,98 +23,98 @@ pub const ZONE_LABELS: [&str; 4] = [
     "topology.kubernetes.io/region",
 ];
 
-/// A claim.
+/// The scheduling-relevant fields of a PersistentVolumeClaim.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ClaimRow {
-    /// Its uid.
+pub struct PvcInfo {
+    /// UID of the claim.
     pub uid: String,
-    /// The volume that it names; empty if none yet.
+    /// `spec.volumeName`; empty if unset.
     pub volume: String,
-    /// Whether both sides of the binding are written.
+    /// Set once the binding is complete on both the PV and the PVC.
     pub bound: bool,
-    /// Whether its volume is gone.
+    /// Set if the phase is `Lost`.
     pub lost: bool,
-    /// Whether it is being deleted.
+    /// Set if the object is terminating.
     pub leaving: bool,
-    /// Its storage class; none if it names none, empty if it wants no class.
+    /// Storage class name; `None` if unset, empty if the claim requests no class.
     pub class: Option<String>,
-    /// Bytes.
+    /// Size in bytes.
     pub requested: i64,
-    /// Its access modes.
+    /// Access modes.
     pub modes: BTreeSet<String>,
     /// `Filesystem` or `Block`.
     pub volume_mode: String,
-    /// Its attributes class.
+    /// VolumeAttributesClass name.
     pub attributes: String,
-    /// The volumes that it accepts; none asks for nothing.
+    /// Label selector for volumes; `None` accepts any.
     pub selector: Option<Selector>,
-    /// The node that it is being provisioned for; empty if none.
+    /// The selected-node annotation; empty if unset.
     pub selected_node: String,
-    /// The uid of the object that controls it.
+    /// UID of the controlling owner.
     pub owner: Option<String>,
 }
 
-/// A volume.
+/// The scheduling-relevant fields of a PersistentVolume.
 #[derive(Debug, Clone, PartialEq)]
-pub struct VolumeRow {
-    /// Its storage class; empty if it has none.
+pub struct PvInfo {
+    /// Storage class name; empty if unset.
     pub class: String,
-    /// Bytes.
+    /// Size in bytes.
     pub capacity: i64,
-    /// Its access modes.
+    /// Access modes.
     pub modes: BTreeSet<String>,
     /// `Filesystem` or `Block`.
     pub volume_mode: String,
-    /// Its attributes class.
+    /// VolumeAttributesClass name.
     pub attributes: String,
-    /// Whether it can be bound.
+    /// Set if the phase is `Available`.
     pub available: bool,
-    /// Whether it is being deleted.
+    /// Set if the object is terminating.
     pub leaving: bool,
-    /// The claim it is for: `namespace/name` and uid, which is empty until the claim is known.
+    /// `spec.claimRef` as `namespace/name` and UID. The UID is empty for a pre-bound volume.
     pub claim: Option<(String, String)>,
-    /// The nodes that reach it; none: all do.
+    /// Required node affinity; `None` allows all nodes.
     pub nodes: Option<Vec<NodeTerm>>,
-    /// Its labels.
+    /// Labels.
     pub labels: Labels,
-    /// Its driver and handle, if it is one of CSI.
+    /// CSI driver and volume handle, for a CSI volume.
     pub csi: Option<(String, String)>,
 }
 
-/// A storage class.
+/// The scheduling-relevant fields of a StorageClass.
 #[derive(Debug, Clone, PartialEq)]
-pub struct ClassRow {
-    /// What makes its volumes.
+pub struct ClassInfo {
+    /// Name of the provisioner.
     pub provisioner: String,
-    /// Whether volumes are bound when a pod needs them.
+    /// Set if the binding mode is `WaitForFirstConsumer`.
     pub waits: bool,
-    /// Where it makes volumes: alternatives of labels and their values; none: everywhere.
+    /// `allowedTopologies`: alternatives of label keys with their allowed values. Empty allows all nodes.
     pub topologies: Vec<BTreeMap<String, BTreeSet<String>>>,
 }
 
-/// How much a driver can still make, and for which nodes.
+/// The scheduling-relevant fields of a CSIStorageCapacity.
 #[derive(Debug, Clone, PartialEq)]
-pub struct CapacityRow {
+pub struct CapacityInfo {
     class: String,
     nodes: Selector,
-    /// Bytes of the largest volume that can be made; none if nothing can.
+    /// Maximum size in bytes of a new volume; `None` if none can be provisioned.
     largest: Option<i64>,
 }
 
-/// Everything about storage.
+/// All storage objects of the snapshot.
 #[derive(Debug, Clone, Default)]
 pub struct Storage {
     /// Claims by `namespace/name`.
-    pub claims: BTreeMap<String, ClaimRow>,
+    pub claims: BTreeMap<String, PvcInfo>,
     /// Volumes by name.
-    pub volumes: BTreeMap<String, VolumeRow>,
+    pub volumes: BTreeMap<String, PvInfo>,
     /// Storage classes by name.
-    pub classes: BTreeMap<String, ClassRow>,
-    /// How many volumes each driver attaches, by node.
+    pub classes: BTreeMap<String, ClassInfo>,
+    /// Attach limits by node and CSI driver.
     pub limits: BTreeMap<String, BTreeMap<String, i64>>,
-    /// Drivers that publish how much they can still make.
+    /// CSI drivers with `storageCapacity: true`.
     pub measured: BTreeSet<String>,
-    capacities: BTreeMap<String, CapacityRow>,
+    capacities: BTreeMap<String, CapacityInfo>,
 }
 
 fn bytes(amounts: &Amounts) -> i64 {
@@ -129,8 +129,8 @@ fn mode(mode: Option<&String>) -> String {
     mode.cloned().unwrap_or_else(|| "Filesystem".to_owned())
 }
 
-impl ClaimRow {
-    /// A claim as its object says.
+impl PvcInfo {
+    /// Extracts the fields of a PersistentVolumeClaim.
     pub fn new(claim: &PersistentVolumeClaim) -> Self {
         let spec = claim.spec.as_ref();
         let annotation = |name: &str| claim.metadata.annotations.as_ref().and_then(|all| all.get(name));
@@ -168,8 +168,8 @@ impl ClaimRow {
     }
 }
 
-impl VolumeRow {
-    /// A volume as its object says.
+impl PvInfo {
+    /// Extracts the fields of a PersistentVolume.
     pub fn new(volume: &PersistentVolume) -> Self {
         let spec = volume.spec.as_ref();
         let annotation = |name: &str| volume.metadata.annotations.as_ref().and_then(|all| all.get(name));
@@ -205,7 +205,7 @@ impl VolumeRow {
         }
     }
 
-    /// Whether a node reaches the volume.
+    /// Returns whether a node matches the volume's node affinity.
     pub fn reached_from(&self, node: &str, labels: &Labels) -> bool {
         self.nodes
             .as_ref()
@@ -213,8 +213,8 @@ impl VolumeRow {
     }
 }
 
-impl ClassRow {
-    /// A storage class as its object says.
+impl ClassInfo {
+    /// Extracts the fields of a StorageClass.
     pub fn new(class: &StorageClass) -> Self {
         let term = |term: &TopologySelectorTerm| {
             let asked = term.match_label_expressions.iter().flatten();
@@ -229,7 +229,7 @@ impl ClassRow {
         }
     }
 
-    /// Whether volumes can be made for a node with these labels.
+    /// Returns whether a node with these labels is within `allowedTopologies`.
     pub fn serves(&self, labels: &Labels) -> bool {
         let serves = |term: &BTreeMap<String, BTreeSet<String>>| {
             !term.is_empty()
@@ -242,7 +242,7 @@ impl ClassRow {
 }
 
 impl Storage {
-    /// Takes over how many volumes a node attaches.
+    /// Sets a node's attach limits from its CSINode.
     pub fn upsert_csi_node(&mut self, node: &CSINode) {
         let drivers = node.spec.drivers.iter();
         let limits = drivers.filter_map(|driver| {
@@ -253,7 +253,7 @@ impl Storage {
         self.limits.insert(name, limits.collect());
     }
 
-    /// Takes over whether a driver publishes its capacity.
+    /// Records whether a CSI driver publishes its storage capacity.
     pub fn upsert_csi_driver(&mut self, driver: &CSIDriver) {
         let name = driver.metadata.name.clone().unwrap_or_default();
         if driver.spec.storage_capacity == Some(true) {
@@ -263,10 +263,10 @@ impl Storage {
         }
     }
 
-    /// Takes over how much a driver can still make. `key` is `namespace/name`.
+    /// Adds or updates a CSIStorageCapacity. `key` is `namespace/name`.
     pub fn upsert_capacity(&mut self, key: String, capacity: &CSIStorageCapacity) {
         let amount = capacity.maximum_volume_size.as_ref().or(capacity.capacity.as_ref());
-        let row = CapacityRow {
+        let row = CapacityInfo {
             class: capacity.storage_class_name.clone(),
             nodes: label_selector!(capacity.node_topology.as_ref()),
             largest: amount
@@ -276,15 +276,15 @@ impl Storage {
         self.capacities.insert(key, row);
     }
 
-    /// Forgets how much a driver can make.
+    /// Removes a CSIStorageCapacity.
     pub fn remove_capacity(&mut self, key: &str) {
         self.capacities.remove(key);
     }
 
-    /// Whether a volume of that many bytes can be made for a node with these labels. Drivers that do not publish their
-    /// capacity are believed to have it.
+    /// Returns whether a volume of this size can be provisioned for a node with these labels. Always true for a driver
+    /// that does not publish its capacity.
     pub fn has_room(&self, class: &str, provisioner: &str, bytes: i64, labels: &Labels) -> bool {
-        let fits = |row: &CapacityRow| {
+        let fits = |row: &CapacityInfo| {
             row.class == class && row.largest.is_some_and(|largest| largest >= bytes) && row.nodes.matches(labels)
         };
         !self.measured.contains(provisioner) || self.capacities.values().any(fits)

@@ -1,66 +1,66 @@
-//! Places: nodes with the same value of a label, numbered so that counts by place are plain arrays.
+//! Topology domains: groups of nodes with the same label value, numbered so that per-domain counts are plain arrays.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::node::{NodeId, NodeRow};
+use super::node::{NodeId, NodeInfo};
 
-/// How many labels are kept numbered at a time.
+/// Maximum number of topology keys indexed at a time.
 const KEPT_MAX: usize = 64;
-/// The number of a node that lacks the label.
-const NOWHERE: u32 = u32::MAX;
+/// Domain number of a node that lacks the label.
+const NO_DOMAIN: u32 = u32::MAX;
 
-/// The places that one label makes.
+/// The domains of one topology key.
 #[derive(Debug, Clone, Default)]
 pub struct Topology {
-    places: BTreeMap<String, u32>,
+    domains: BTreeMap<String, u32>,
     of_node: Vec<u32>,
 }
 
 impl Topology {
-    /// The place of a node; none if it lacks the label.
-    pub fn place(&self, node: NodeId) -> Option<usize> {
-        let place = *self.of_node.get(node as usize)?;
-        (place != NOWHERE).then_some(place as usize)
+    /// Returns a node's domain, or `None` if it lacks the label.
+    pub fn domain(&self, node: NodeId) -> Option<usize> {
+        let domain = *self.of_node.get(node as usize)?;
+        (domain != NO_DOMAIN).then_some(domain as usize)
     }
 
-    /// The place of the nodes whose label has this value.
-    pub fn place_named(&self, value: &str) -> Option<usize> {
-        self.places.get(value).map(|place| *place as usize)
+    /// Returns the domain with this label value.
+    pub fn domain_named(&self, value: &str) -> Option<usize> {
+        self.domains.get(value).map(|domain| *domain as usize)
     }
 
-    /// One more than the largest place.
+    /// Returns the exclusive upper bound of domain numbers.
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.domains.len()
     }
 
     fn set(&mut self, node: NodeId, value: Option<&str>) {
         let at = node as usize;
         if self.of_node.len() <= at {
-            self.of_node.resize(at + 1, NOWHERE);
+            self.of_node.resize(at + 1, NO_DOMAIN);
         }
         self.of_node[at] = match value {
-            None => NOWHERE,
-            Some(value) => match self.places.get(value) {
-                Some(place) => *place,
+            None => NO_DOMAIN,
+            Some(value) => match self.domains.get(value) {
+                Some(domain) => *domain,
                 None => {
-                    let place = self.places.len() as u32;
-                    self.places.insert(value.to_owned(), place);
-                    place
+                    let domain = self.domains.len() as u32;
+                    self.domains.insert(value.to_owned(), domain);
+                    domain
                 }
             },
         };
     }
 }
 
-/// The labels that rules speak of. A decision holds on to what it needs of them.
+/// Domain indexes by topology key. A scheduling cycle holds references to those that it needs.
 #[derive(Debug, Clone, Default)]
 pub struct Topologies(BTreeMap<String, Arc<Topology>>);
 
 impl Topologies {
-    /// Numbers the places of a label if they are not. When too many labels are kept, all are dropped first, so a caller
-    /// asks for those it needs until [`Topologies::has`] holds for each.
-    pub fn ensure<'a>(&mut self, keys: impl Iterator<Item = &'a str> + Clone, nodes: &[Option<NodeRow>]) {
+    /// Builds the indexes of the keys that have none. If that would exceed the limit, all indexes are dropped first, so
+    /// pass every key that is needed in one call.
+    pub fn ensure<'a>(&mut self, keys: impl Iterator<Item = &'a str> + Clone, nodes: &[Option<NodeInfo>]) {
         let missing = keys.clone().filter(|key| !self.0.contains_key(*key)).count();
         if missing == 0 {
             return;
@@ -80,17 +80,17 @@ impl Topologies {
         }
     }
 
-    /// The places of a label that was asked for; no node has one that was not.
+    /// Returns the index of a key. For a key that was not ensured, no node has a domain.
     pub fn get(&self, key: &str) -> Arc<Topology> {
         self.0.get(key).cloned().unwrap_or_default()
     }
 
-    /// Takes over a node's labels; `None` when it is gone.
-    pub fn update(&mut self, id: NodeId, node: Option<&NodeRow>) {
+    /// Updates a node's domains, or removes the node if `node` is `None`.
+    pub fn update(&mut self, id: NodeId, node: Option<&NodeInfo>) {
         self.0.retain(|key, topology| {
             Arc::make_mut(topology).set(id, node.and_then(|node| node.label(key)));
-            // Values that no node has any more are only dropped by numbering anew.
-            topology.places.len() <= 2 * topology.of_node.len() + KEPT_MAX
+            // Unused label values are reclaimed only by rebuilding the index.
+            topology.domains.len() <= 2 * topology.of_node.len() + KEPT_MAX
         });
     }
 }

@@ -1,4 +1,4 @@
-//! The settings of plugins.
+//! Parser of plugin arguments (`pluginConfig`).
 
 use engenho_apimachinery::required_nodes;
 use k8s_openapi::api::core::v1::{Affinity, NodeAffinity, PodSpec, TopologySpreadConstraint};
@@ -8,7 +8,7 @@ use super::reader::{ConfigError, Fields, flag, invalid, list, name, names, objec
 use crate::framework::{Plugin, SCORE_MAX};
 use crate::profile::{Args, Strategy};
 
-/// The best score in the points of a line.
+/// Maximum score of a point in a `RequestedToCapacityRatio` shape.
 const POINT_MAX: i64 = 10;
 /// Longest `filterTimeout`, and the meaning of 0. Other controllers wait while the scheduler searches.
 const FILTER_TIMEOUT_MAX_MS: u64 = 100_000;
@@ -22,9 +22,9 @@ pub fn read(path: &str, value: &Value, args: &mut Args) -> Result<(), ConfigErro
             return Err(invalid(&format!("{path}.name"), "is required"));
         };
         let text = name(&at, value)?;
-        let plugin = Plugin::from_name(text).ok_or_else(|| invalid(&at, &format!("{text} is no plugin")))?;
+        let plugin = Plugin::from_name(text).ok_or_else(|| invalid(&at, &format!("unknown plugin {text}")))?;
         if seen.contains(&plugin) {
-            return Err(invalid(&at, &format!("{plugin} has settings already")));
+            return Err(invalid(&at, &format!("repeated config for plugin {plugin}")));
         }
         seen.push(plugin);
         if let Some((path, value)) = fields.take("args") {
@@ -104,7 +104,7 @@ fn add_affinity(added: NodeAffinity, args: &mut Args) {
     });
 }
 
-/// Resources with their weights.
+/// Parses a list of resources with weights.
 fn resources(path: &str, value: &Value) -> Result<Vec<(String, i64)>, ConfigError> {
     let one = |(at, value): (usize, &Value)| {
         let path = format!("{path}[{at}]");
@@ -145,13 +145,13 @@ fn fit(fields: &mut Fields<'_>, args: &mut Args) -> Result<(), ConfigError> {
                 };
                 Strategy::RequestedToCapacityRatio(shape(&path, value)?)
             }
-            other => return Err(invalid(&at, &format!("{other} is no strategy"))),
+            other => return Err(invalid(&at, &format!("unknown scoring strategy {other}"))),
         },
     };
     fields.done()
 }
 
-/// The points of a line, from left to right.
+/// Parses a `RequestedToCapacityRatio` shape, in order of increasing utilization.
 fn shape(path: &str, value: &Value) -> Result<Vec<(i64, i64)>, ConfigError> {
     let mut fields = Fields::new(path, value)?;
     let Some((path, value)) = fields.take("shape") else {
@@ -198,14 +198,14 @@ fn spread(fields: &mut Fields<'_>, args: &mut Args) -> Result<(), ConfigError> {
     };
     if system && !own.is_empty() {
         let path = constraints.map(|(path, _)| path).unwrap_or_default();
-        return Err(invalid(&path, "when .defaultingType is System, there can be none"));
+        return Err(invalid(&path, "must be empty when defaultingType is System"));
     }
     for (at, constraint) in own.iter().enumerate() {
         let path = format!("{}[{at}]", constraints.as_ref().map_or("", |(path, _)| path));
         if constraint.label_selector.is_some() {
             return Err(invalid(
                 &format!("{path}.labelSelector"),
-                "is made from the pod's services and owner",
+                "must not be set; it is derived from each pod's Services and controller",
             ));
         }
         whole(

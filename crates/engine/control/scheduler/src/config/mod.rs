@@ -1,4 +1,4 @@
-//! `KubeSchedulerConfiguration` as upstream's `kubescheduler.config.k8s.io/v1` has it.
+//! Parser of `KubeSchedulerConfiguration` (`kubescheduler.config.k8s.io/v1`).
 
 mod args;
 mod plugins;
@@ -10,18 +10,18 @@ use serde_json::Value;
 
 pub use reader::ConfigError;
 
-use crate::framework::{Plugin, Point};
+use crate::framework::{ExtensionPoint, Plugin};
 use crate::profile::{DEFAULT_SCHEDULER, Profile};
 use reader::{Fields, invalid, list, name, whole};
 
-/// What the scheduler was told.
+/// Scheduler configuration.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Config {
-    /// One profile a `schedulerName`.
+    /// One profile per `schedulerName`.
     pub profiles: Vec<Profile>,
-    /// How long a pod waits after its first failure.
+    /// `podInitialBackoffSeconds`, in milliseconds.
     pub backoff_first_ms: u64,
-    /// How long a pod waits at most.
+    /// `podMaxBackoffSeconds`, in milliseconds.
     pub backoff_max_ms: u64,
 }
 
@@ -36,15 +36,15 @@ impl Default for Config {
 }
 
 impl Config {
-    /// Reads a configuration.
+    /// Parses a configuration.
     ///
     /// # Errors
-    /// A field is unknown, of the wrong type, or cannot be had; the error names it.
+    /// A field is unknown, has the wrong type, or has an invalid or unsupported value. The error names the field.
     pub fn read(value: &Value) -> Result<Self, ConfigError> {
         let mut fields = Fields::new("", value)?;
         expect(&mut fields, "apiVersion", "kubescheduler.config.k8s.io/v1")?;
         expect(&mut fields, "kind", "KubeSchedulerConfiguration")?;
-        // How the process of upstream's scheduler connects, elects and profiles; here there is no such process.
+        // These fields configure the kube-scheduler process, which does not exist here. They are accepted and ignored.
         for unused in [
             "leaderElection",
             "clientConnection",
@@ -60,10 +60,7 @@ impl Config {
         if let Some((path, extenders)) = fields.take("extenders")
             && !list(&path, extenders)?.is_empty()
         {
-            return Err(invalid(
-                &path,
-                "extenders are not supported: the scheduler asks no other process",
-            ));
+            return Err(invalid(&path, "scheduler extenders are not supported"));
         }
         let percent = fields.whole("percentageOfNodesToScore", 0, 100)?;
         let first = fields
@@ -96,7 +93,7 @@ impl Config {
             if !names.insert(profile.name.as_str()) {
                 return Err(invalid(
                     &format!("profiles[{at}].schedulerName"),
-                    "is the name of another profile",
+                    "duplicate profile name",
                 ));
             }
         }
@@ -108,7 +105,7 @@ impl Config {
         })
     }
 
-    /// The profile of a pod, by its `schedulerName`.
+    /// Returns the profile for a pod's `schedulerName`.
     pub fn profile(&self, name: Option<&str>) -> Option<&Profile> {
         let name = name.filter(|name| !name.is_empty()).unwrap_or(DEFAULT_SCHEDULER);
         self.profiles.iter().find(|profile| profile.name == name)
@@ -122,7 +119,7 @@ fn default_profile(percent: Option<i64>) -> Profile {
     }
 }
 
-/// Nothing and zero: as many as suit the number of nodes.
+/// An unset or zero percentage selects the adaptive default.
 fn nodes_percent(percent: Option<i64>) -> Option<usize> {
     percent
         .and_then(|percent| usize::try_from(percent).ok())
@@ -150,12 +147,15 @@ fn read_profile(path: &str, value: &Value, percent: Option<i64>) -> Result<Profi
         args::read(&path, value, &mut profile.args)?;
     }
     fields.done()?;
-    let at = |point: Point| format!("{path}.plugins.{point}");
-    if profile.at(Point::QueueSort) != [(Plugin::PrioritySort, 1)] {
-        return Err(invalid(&at(Point::QueueSort), "exactly one plugin must sort the queue"));
+    let at = |point: ExtensionPoint| format!("{path}.plugins.{point}");
+    if profile.at(ExtensionPoint::QueueSort) != [(Plugin::PrioritySort, 1)] {
+        return Err(invalid(
+            &at(ExtensionPoint::QueueSort),
+            "exactly one queue sort plugin is required",
+        ));
     }
-    if profile.at(Point::Bind).is_empty() {
-        return Err(invalid(&at(Point::Bind), "at least one bind plugin is needed"));
+    if profile.at(ExtensionPoint::Bind).is_empty() {
+        return Err(invalid(&at(ExtensionPoint::Bind), "at least one bind plugin is needed"));
     }
     Ok(profile)
 }

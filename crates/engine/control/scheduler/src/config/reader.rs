@@ -1,30 +1,30 @@
-//! Reads fields strictly: what is unknown or of the wrong type is an error that says where.
+//! Strict JSON field reader. An unknown field or a wrong type is an error with the field's path.
 
 use serde_json::{Map, Value};
 
-/// A configuration that cannot be used.
+/// Error in a scheduler configuration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// Nothing reads the field.
+    /// The field is unknown.
     #[error("{field}: unknown field")]
     Unknown {
-        /// Its path.
+        /// Path of the field.
         field: String,
     },
-    /// The field holds something else than it should.
+    /// The field has the wrong type.
     #[error("{field}: must be {expected}")]
     Type {
-        /// Its path.
+        /// Path of the field.
         field: String,
-        /// What it should hold.
+        /// The expected type.
         expected: &'static str,
     },
-    /// The field's value cannot be had.
+    /// The field's value is invalid or unsupported.
     #[error("{field}: {reason}")]
     Invalid {
-        /// Its path.
+        /// Path of the field.
         field: String,
-        /// Why not.
+        /// The problem with the value.
         reason: String,
     },
 }
@@ -43,7 +43,7 @@ fn wrong(field: &str, expected: &'static str) -> ConfigError {
     }
 }
 
-/// The fields of an object that are not read yet.
+/// A JSON object that tracks which of its fields have been read.
 pub struct Fields<'a> {
     path: String,
     map: &'a Map<String, Value>,
@@ -67,20 +67,20 @@ impl<'a> Fields<'a> {
         format!("{}.{field}", self.path)
     }
 
-    /// A field with its path; none if it is missing or null.
+    /// Returns a field's path and value, or `None` if it is missing or null.
     pub fn take(&mut self, field: &str) -> Option<(String, &'a Value)> {
         self.read.push(field.to_owned());
         let value = self.map.get(field).filter(|value| !value.is_null())?;
         Some((self.at(field), value))
     }
 
-    /// A whole number from `least` to `most`.
+    /// Reads an integer from `least` to `most`, inclusive.
     pub fn whole(&mut self, field: &str, least: i64, most: i64) -> Result<Option<i64>, ConfigError> {
         let field = self.take(field);
         field.map(|(path, value)| whole(&path, value, least, most)).transpose()
     }
 
-    /// Refuses fields that nobody took.
+    /// Fails if any field has not been read.
     pub fn done(self) -> Result<(), ConfigError> {
         match self.map.keys().find(|field| !self.read.contains(field)) {
             Some(field) => Err(ConfigError::Unknown { field: self.at(field) }),
@@ -116,7 +116,7 @@ pub fn whole(path: &str, value: &Value, least: i64, most: i64) -> Result<i64, Co
     Ok(number)
 }
 
-/// An object of the API.
+/// Deserializes an API type.
 pub fn object<T: serde::de::DeserializeOwned>(path: &str, value: &Value) -> Result<T, ConfigError> {
     T::deserialize(value).map_err(|error| invalid(path, &error.to_string()))
 }

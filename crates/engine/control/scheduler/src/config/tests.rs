@@ -1,4 +1,4 @@
-//! Configurations, and what they come to.
+//! Tests of scheduler configuration parsing.
 
 use serde_json::{Value, json};
 
@@ -23,7 +23,7 @@ fn profile(profile: Value) -> Profile {
 }
 
 #[test]
-fn nothing_said_is_the_default() {
+fn empty_configuration_equals_the_default() {
     assert_eq!(
         read(json!({"leaderElection": {"leaderElect": true}})),
         Ok(Config::default())
@@ -46,19 +46,19 @@ fn errors_name_the_field() {
         ),
         (
             json!({"extenders": [{"urlPrefix": "http://x"}]}),
-            "extenders: extenders are not supported: the scheduler asks no other process",
+            "extenders: scheduler extenders are not supported",
         ),
         (
             json!({"profiles": [{}, {}]}),
-            "profiles[1].schedulerName: is the name of another profile",
+            "profiles[1].schedulerName: duplicate profile name",
         ),
         (
             plugins(json!({"score": {"enabled": [{"name": "Nope"}]}})),
-            "profiles[0].plugins.score.enabled[0].name: Nope is no plugin",
+            "profiles[0].plugins.score.enabled[0].name: unknown plugin Nope",
         ),
         (
             plugins(json!({"score": {"enabled": [{"name": "NodeName"}]}})),
-            "profiles[0].plugins.score.enabled[0].name: NodeName takes no part there",
+            "profiles[0].plugins.score.enabled[0].name: NodeName does not implement this extension point",
         ),
         (
             plugins(json!({"bind": {"disabled": [{"name": "*"}]}})),
@@ -66,7 +66,7 @@ fn errors_name_the_field() {
         ),
         (
             plugins(json!({"queueSort": {"disabled": [{"name": "PrioritySort"}]}})),
-            "profiles[0].plugins.queueSort: exactly one plugin must sort the queue",
+            "profiles[0].plugins.queueSort: exactly one queue sort plugin is required",
         ),
         (
             args("InterPodAffinity", json!({"hardPodAffinityWeight": 101})),
@@ -74,7 +74,7 @@ fn errors_name_the_field() {
         ),
         (
             args("NodeResourcesFit", json!({"scoringStrategy": {"type": "Most"}})),
-            "profiles[0].pluginConfig[0].args.scoringStrategy.type: Most is no strategy",
+            "profiles[0].pluginConfig[0].args.scoringStrategy.type: unknown scoring strategy Most",
         ),
     ];
     for (text, expected) in table {
@@ -86,7 +86,7 @@ fn errors_name_the_field() {
 }
 
 #[test]
-fn plugins_are_turned_off_and_weighed_anew() {
+fn plugins_can_be_disabled_and_reweighted() {
     let profile = profile(json!({"schedulerName": "packed", "plugins": {
         "multiPoint": {"disabled": [{"name": "ImageLocality"}], "enabled": [{"name": "NodeAffinity", "weight": 7}]},
         "score": {"disabled": [{"name": "PodTopologySpread"}], "enabled": [{"name": "InterPodAffinity", "weight": 9}]},
@@ -98,21 +98,21 @@ fn plugins_are_turned_off_and_weighed_anew() {
         (Plugin::NodeResourcesFit, 1),
         (Plugin::NodeResourcesBalancedAllocation, 1),
     ];
-    assert_eq!(profile.at(Point::Score), expected);
-    assert!(profile.has(Point::Filter, Plugin::PodTopologySpread));
+    assert_eq!(profile.at(ExtensionPoint::Score), expected);
+    assert!(profile.has(ExtensionPoint::Filter, Plugin::PodTopologySpread));
 }
 
 #[test]
-fn only_what_is_named_is_left() {
+fn wildcard_disables_all_but_enabled_plugins() {
     let profile = profile(json!({"plugins": {"score": {
         "disabled": [{"name": "*"}],
         "enabled": [{"name": "NodeResourcesFit"}],
     }}}));
-    assert_eq!(profile.at(Point::Score), [(Plugin::NodeResourcesFit, 1)]);
+    assert_eq!(profile.at(ExtensionPoint::Score), [(Plugin::NodeResourcesFit, 1)]);
 }
 
 #[test]
-fn settings_reach_the_plugins() {
+fn plugin_args_are_parsed() {
     let shape = json!([{"utilization": 0, "score": 0}, {"utilization": 100, "score": 10}]);
     let profile = profile(json!({"pluginConfig": [
         {"name": "NodeResourcesFit", "args": {"ignoredResources": ["example.com/a"], "scoringStrategy": {

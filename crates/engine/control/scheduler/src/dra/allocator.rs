@@ -1,4 +1,5 @@
-//! The allocator of one scheduling attempt: a pod's unallocated claims as a flat list of requests, and the search budget.
+//! The allocator of one scheduling attempt: a pod's unallocated claims as a flat list of requests, and the search
+//! budget.
 //!
 //! Upstream bounds the search by a timeout. This crate reads no clock, so the bound is a number of steps.
 
@@ -14,14 +15,14 @@ use k8s_openapi::api::resource::v1::{
 use super::pools::Pools;
 use super::search::Search;
 use super::{Expression, claims, result};
-use crate::cluster::NodeRow;
-use crate::cluster::devices::{ClassRow, DeviceRef, Devices};
+use crate::cluster::NodeInfo;
+use crate::cluster::devices::{ClassInfo, DeviceRef, Devices};
 
-/// Steps of the budget for each millisecond of `filterTimeout`. One step is one look at one device.
+/// Steps of the budget for each millisecond of `filterTimeout`. One step is one check of one device.
 const STEPS_PER_MS: u64 = 200;
 /// Steps that a node gets even when earlier nodes have used up the budget.
 const NODE_STEPS_MIN: u64 = 20_000;
-/// Further steps for each of its devices.
+/// Additional guaranteed steps for each of the node's devices.
 const DEVICE_STEPS_MIN: u64 = 4;
 /// Steps charged for evaluating a selector, and the units of its estimated CEL cost that add one more.
 const EVALUATION_STEPS: u64 = 10;
@@ -32,7 +33,7 @@ const COMPILATION_STEPS_PER_BYTE: u64 = 20;
 /// Cause of a failed allocation on a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Failure {
-    /// The node's free devices do not satisfy them.
+    /// The node's free devices do not satisfy the claims.
     NoSolution,
     /// The search budget ran out.
     TimedOut,
@@ -46,7 +47,7 @@ pub(super) struct Alternative {
     pub claim: usize,
     /// `request` or `request/subrequest`.
     pub name: String,
-    pub class: Arc<ClassRow>,
+    pub class: Arc<ClassInfo>,
     selectors: Vec<Expression>,
     /// `None` for allocation mode `All`.
     pub count: Option<usize>,
@@ -115,7 +116,7 @@ impl Allocator {
     /// Reads the requests of unallocated claims.
     ///
     /// # Errors
-    /// A class is missing, or a claim uses something unknown. The message says which.
+    /// A class is missing, or a claim uses an unsupported feature. The message names it.
     pub fn new(devices: &Devices, claims: Vec<Arc<ResourceClaim>>, timeout_ms: u64) -> Result<Self, String> {
         let mut allocator = Self {
             claims: Vec::new(),
@@ -204,7 +205,7 @@ impl Allocator {
     ///
     /// # Errors
     /// There is no allocation for all claims together, or the search did not finish.
-    pub fn allocate(&self, devices: &Devices, node: &NodeRow) -> Result<Vec<AllocationResult>, Failure> {
+    pub fn allocate(&self, devices: &Devices, node: &NodeInfo) -> Result<Vec<AllocationResult>, Failure> {
         if self.claims.is_empty() {
             return Ok(Vec::new());
         }
@@ -251,7 +252,8 @@ impl Allocator {
         let class_name = || format!("class {}", class.object.metadata.name.as_deref().unwrap_or_default());
         let mut selected = self.evaluate(&class.selectors, found, class_name)?;
         if selected {
-            // Class selectors stay compiled between attempts. Charging for them would make the outcome depend on history.
+            // Class selectors stay compiled between attempts. Charging for them would make the outcome depend on
+            // history.
             let bytes: usize = alternative.selectors.iter().map(Expression::uncompiled_bytes).sum();
             self.spend(COMPILATION_STEPS_PER_BYTE * bytes as u64)?;
             alternative

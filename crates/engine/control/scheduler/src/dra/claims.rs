@@ -15,7 +15,7 @@ pub enum ClaimName<'a> {
     External(&'a str),
     /// The claim was generated from a template, and the pod must own it.
     Generated(&'a str),
-    /// The pod's status says that the entry needs no claim.
+    /// The pod's status records that the entry needs no claim.
     NotNeeded,
     /// The claim has not been generated yet.
     NotCreated,

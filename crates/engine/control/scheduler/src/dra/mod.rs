@@ -1,4 +1,5 @@
-//! Dynamic resource allocation with structured parameters (KEP-4381): picks devices from ResourceSlices for ResourceClaims.
+//! Dynamic resource allocation (DRA) with structured parameters (KEP-4381): picks devices from ResourceSlices for
+//! ResourceClaims.
 
 mod allocator;
 pub mod claims;

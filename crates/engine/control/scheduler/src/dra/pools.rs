@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::NodeRow;
-use crate::cluster::devices::{DeviceRef, Devices, SliceRow};
+use crate::cluster::NodeInfo;
+use crate::cluster::devices::{DeviceRef, Devices, SliceInfo};
 
 /// The devices of all valid pools, and the first fault of each kind.
 #[derive(Default)]
@@ -23,8 +23,8 @@ pub struct InvalidPool<'a> {
 }
 
 impl<'a> Pools<'a> {
-    pub fn gather(devices: &'a Devices, node: &NodeRow) -> Self {
-        let mut by_pool: BTreeMap<(&str, &str), Vec<&SliceRow>> = BTreeMap::new();
+    pub fn gather(devices: &'a Devices, node: &NodeInfo) -> Self {
+        let mut by_pool: BTreeMap<(&str, &str), Vec<&SliceInfo>> = BTreeMap::new();
         for slice in devices.slices_of(node) {
             let spec = &slice.object.spec;
             by_pool.entry((&spec.driver, &spec.pool.name)).or_default().push(slice);
@@ -45,7 +45,7 @@ impl<'a> Pools<'a> {
                         duplicate,
                     })
                 }
-                None => pools.devices.extend(slices.into_iter().flat_map(SliceRow::devices)),
+                None => pools.devices.extend(slices.into_iter().flat_map(SliceInfo::devices)),
             }
         }
         pools
@@ -53,12 +53,12 @@ impl<'a> Pools<'a> {
 }
 
 /// Returns a device name that occurs twice. Within one slice, validation rules that out.
-fn duplicate<'a>(slices: &[&'a SliceRow]) -> Option<&'a str> {
+fn duplicate<'a>(slices: &[&'a SliceInfo]) -> Option<&'a str> {
     if slices.len() < 2 {
         return None;
     }
     let mut seen = BTreeSet::new();
-    let devices = slices.iter().copied().flat_map(SliceRow::devices);
+    let devices = slices.iter().copied().flat_map(SliceInfo::devices);
     devices
         .map(|found| found.device.name.as_str())
         .find(|name| !seen.insert(*name))

@@ -1,4 +1,5 @@
-//! DynamicResources: a node must reach the devices of a pod's allocated ResourceClaims and have devices for the rest.
+//! DynamicResources (DRA) plugin: a node must reach the devices of a pod's allocated ResourceClaims and have devices
+//! for the rest.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,10 +11,10 @@ use engenho_apimachinery::selector::NodeTerm;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
 
-use crate::cluster::{Cluster, NodeId, NodeRow};
+use crate::cluster::{Cluster, NodeId, NodeInfo};
 use crate::dra::claims::{self, ClaimBinding, ClaimName, Deallocation};
 use crate::dra::{Allocator, Failure};
-use crate::framework::{Filter, Incoming, Plugin, Point, Prepared, Rejection};
+use crate::framework::{ExtensionPoint, Filter, IncomingPod, Plugin, PreFilterResult, Rejection};
 use crate::profile::{Args, Profile};
 
 /// The plugin's state for one scheduling attempt.
@@ -21,7 +22,7 @@ pub struct DeviceClaims {
     /// Claims that are allocated already, each with the nodes that reach its devices (`None`: all).
     allocated: Vec<(Arc<ResourceClaim>, Option<Vec<NodeTerm>>)>,
     allocator: Allocator,
-    /// The allocator's answer for each node so far. Preemption asks again, and evicting pods does not change it.
+    /// Cached allocator result for each node. Preemption filters again, and evicting pods does not change the result.
     by_node: RefCell<BTreeMap<NodeId, Result<Vec<AllocationResult>, Failure>>>,
     /// Indexes of the allocated claims that ruled out a node.
     unavailable: RefCell<BTreeSet<usize>>,
@@ -63,21 +64,21 @@ fn resolve<'a>(cluster: &'a Cluster, pod: &Pod) -> Result<Vec<&'a Arc<ResourceCl
 /// PreEnqueue: returns whether a pod must stay gated because one of its ResourceClaims is missing or unusable.
 pub fn awaits_claims(cluster: &Cluster, profile: &Profile, pod: &Pod) -> bool {
     !claims::entries(pod).is_empty()
-        && profile.has(Point::PreEnqueue, Plugin::DynamicResources)
+        && profile.has(ExtensionPoint::PreEnqueue, Plugin::DynamicResources)
         && resolve(cluster, pod).is_err()
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Prepared, Rejection> {
-    let found = resolve(cluster, pod.pod).map_err(Rejection::for_good)?;
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
+    let found = resolve(cluster, pod.pod).map_err(Rejection::unresolvable)?;
     if found.is_empty() {
-        return Ok(Prepared::skip());
+        return Ok(PreFilterResult::skip());
     }
     let (mut allocated, mut pending) = (Vec::new(), Vec::new());
     for claim in found {
         if let Some(allocation) = claims::allocation(claim) {
             if claims::reserved_for(claim).len() >= claims::RESERVED_FOR_MAX && !claims::is_reserved_for(claim, pod.pod)
             {
-                return Err(Rejection::for_good("resourceclaim in use"));
+                return Err(Rejection::unresolvable("resourceclaim in use"));
             }
             allocated.push((
                 Arc::clone(claim),
@@ -87,7 +88,7 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Pre
         }
         let key = claims::key_of(claim);
         if cluster.devices.is_being_allocated(&key, claims::uid_of(claim)) {
-            return Err(Rejection::for_good(format!(
+            return Err(Rejection::unresolvable(format!(
                 "resource claim {key} is in the process of being allocated"
             )));
         }
@@ -95,25 +96,26 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Pre
     }
     let state = Rc::new(DeviceClaims {
         allocated,
-        allocator: Allocator::new(&cluster.devices, pending, args.filter_timeout_ms).map_err(Rejection::for_good)?,
+        allocator: Allocator::new(&cluster.devices, pending, args.filter_timeout_ms)
+            .map_err(Rejection::unresolvable)?,
         by_node: RefCell::default(),
         unavailable: RefCell::default(),
     });
-    Ok(Prepared {
+    Ok(PreFilterResult {
         device_claims: Some(Rc::clone(&state)),
-        ..Prepared::filter(state)
+        ..PreFilterResult::filter(state)
     })
 }
 
 impl Filter for Rc<DeviceClaims> {
-    fn check(&self, cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         self.allocate(cluster, node)?;
         let mut result = Ok(());
         for (index, (_, terms)) in self.allocated.iter().enumerate() {
             let reaches = |terms: &Vec<NodeTerm>| terms.iter().any(|term| term.matches(&node.name, &node.labels));
             if !terms.as_ref().is_none_or(reaches) {
                 self.unavailable.borrow_mut().insert(index);
-                result = Err(Rejection::for_good("resourceclaim not available on the node"));
+                result = Err(Rejection::unresolvable("resourceclaim not available on the node"));
             }
         }
         result
@@ -125,18 +127,18 @@ impl Filter for Rc<DeviceClaims> {
 }
 
 impl DeviceClaims {
-    fn allocate(&self, cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn allocate(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         let mut by_node = self.by_node.borrow_mut();
         let answer = by_node.entry(node.id);
         match answer.or_insert_with(|| self.allocator.allocate(&cluster.devices, node)) {
             Ok(_) => Ok(()),
-            Err(Failure::NoSolution) => Err(Rejection::for_good("cannot allocate all claims")),
-            Err(Failure::TimedOut) => Err(Rejection::for_good("timed out trying to allocate devices")),
+            Err(Failure::NoSolution) => Err(Rejection::unresolvable("cannot allocate all claims")),
+            Err(Failure::TimedOut) => Err(Rejection::unresolvable("timed out trying to allocate devices")),
             Err(Failure::Error(message)) => Err(Rejection::error(message.clone())),
         }
     }
 
-    /// Reserve: returns what PreBind has to write for a node that passed the filter.
+    /// Reserve: returns the bindings that PreBind must write for a node that passed the filter.
     pub fn bindings(&self, node: NodeId) -> Vec<ClaimBinding> {
         let binding = |claim: &ResourceClaim, allocation: &AllocationResult, is_new: bool| ClaimBinding {
             key: claims::key_of(claim),

@@ -1,21 +1,21 @@
-//! ImageLocality: nodes that have a pod's images start it sooner.
+//! ImageLocality score plugin: prefers nodes that already have a pod's images.
 
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Container;
 
-use crate::cluster::{Cluster, NodeId, NodeRow};
-use crate::framework::{Incoming, SCORE_MAX, Score};
+use crate::cluster::{Cluster, NodeId, NodeInfo};
+use crate::framework::{IncomingPod, SCORE_MAX, Score};
 
-/// Images of fewer bytes do not matter.
+/// Total image size up to which the score is 0.
 const LEAST_BYTES: i64 = 23 << 20;
-/// More bytes a container do not matter any more.
+/// Image size per container at which the score reaches its maximum.
 const MOST_BYTES: i64 = 1000 << 20;
 
-/// Scores of the nodes that have some image; the others have none.
+/// Scores of the nodes that have any of the images. Other nodes score 0.
 struct Images(BTreeMap<NodeId, i64>);
 
-pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>) -> Box<dyn Score> {
+pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>) -> Box<dyn Score> {
     let mut bytes: BTreeMap<NodeId, i64> = BTreeMap::new();
     let containers: Vec<&Container> = pod.pod.spec.as_ref().map_or_else(Vec::new, |spec| {
         spec.containers
@@ -26,7 +26,7 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>) -> Box<dyn Score> {
     let nodes = cluster.node_count().max(1) as f64;
     for container in &containers {
         let holders = cluster.image_holders(&full_name(container.image.as_deref().unwrap_or_default()));
-        // An image that few nodes have draws less, so that its pods do not gather there.
+        // Scale by the fraction of nodes that have the image, so that pods do not pile up on those few.
         let spread = holders.len() as f64 / nodes;
         for (node, size) in holders {
             let sum = bytes.entry(node).or_default();
@@ -40,7 +40,7 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>) -> Box<dyn Score> {
     ))
 }
 
-/// An image's name with its tag.
+/// Appends `:latest` to an image name without a tag.
 fn full_name(image: &str) -> String {
     if image.rfind(':') <= image.rfind('/') {
         return format!("{image}:latest");
@@ -49,7 +49,7 @@ fn full_name(image: &str) -> String {
 }
 
 impl Score for Images {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
         self.0.get(&node.id).copied().unwrap_or(0)
     }
 }
@@ -57,7 +57,7 @@ impl Score for Images {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn names_get_their_tag() {
+    fn untagged_image_gets_latest() {
         let table = [
             ("nginx", "nginx:latest"),
             ("r:5000/a", "r:5000/a:latest"),

@@ -1,4 +1,4 @@
-//! The plugins, one a file. Names, rules and reasons are upstream's.
+//! The built-in filter and score plugins, one per file. Names, rules and reasons are upstream's.
 
 pub(crate) mod dynamic_resources;
 mod image_locality;
@@ -21,54 +21,53 @@ pub(crate) use pod_topology_spread::topologies as spread_topologies;
 pub(crate) use taint_toleration::tolerates_node;
 
 use crate::cluster::{Cluster, NodeId};
-use crate::framework::{Incoming, Plugin, Prepared, Rejection, Score};
+use crate::framework::{IncomingPod, Plugin, PreFilterResult, Rejection, Score};
 use crate::profile::Args;
 
-/// PreFilter: looks at the pod, and gives back what asks each node.
+/// Runs a plugin's PreFilter and returns its per-node filter.
 ///
 /// # Errors
-/// No node will do.
-pub(crate) fn prepare(
+/// The pod fits on no node.
+pub(crate) fn pre_filter(
     plugin: Plugin,
     cluster: &Cluster,
-    pod: &Incoming<'_>,
+    pod: &IncomingPod<'_>,
     args: &Args,
-) -> Result<Prepared, Rejection> {
+) -> Result<PreFilterResult, Rejection> {
     match plugin {
-        Plugin::NodeUnschedulable => Ok(node_unschedulable::prepare(pod)),
-        Plugin::NodeName => Ok(node_name::prepare(pod)),
-        Plugin::TaintToleration => Ok(taint_toleration::prepare(pod)),
-        Plugin::NodeAffinity => node_affinity::prepare(cluster, pod, args),
-        Plugin::NodePorts => Ok(node_ports::prepare(pod)),
-        Plugin::NodeResourcesFit => Ok(node_resources::prepare(pod, args)),
-        Plugin::VolumeRestrictions => volume_restrictions::prepare(cluster, pod),
-        Plugin::NodeVolumeLimits => Ok(node_volume_limits::prepare(cluster, pod)),
-        Plugin::VolumeBinding => volume_binding::prepare(cluster, pod),
-        Plugin::VolumeZone => volume_zone::prepare(cluster, pod),
-        Plugin::PodTopologySpread => Ok(pod_topology_spread::prepare(cluster, pod, args)),
-        Plugin::InterPodAffinity => Ok(inter_pod_affinity::prepare(cluster, pod)),
-        Plugin::DynamicResources => dynamic_resources::prepare(cluster, pod, args),
-        _ => Ok(Prepared::skip()),
+        Plugin::NodeUnschedulable => Ok(node_unschedulable::pre_filter(pod)),
+        Plugin::NodeName => Ok(node_name::pre_filter(pod)),
+        Plugin::TaintToleration => Ok(taint_toleration::pre_filter(pod)),
+        Plugin::NodeAffinity => node_affinity::pre_filter(cluster, pod, args),
+        Plugin::NodePorts => Ok(node_ports::pre_filter(pod)),
+        Plugin::NodeResourcesFit => Ok(node_resources::pre_filter(pod, args)),
+        Plugin::VolumeRestrictions => volume_restrictions::pre_filter(cluster, pod),
+        Plugin::NodeVolumeLimits => Ok(node_volume_limits::pre_filter(cluster, pod)),
+        Plugin::VolumeBinding => volume_binding::pre_filter(cluster, pod),
+        Plugin::VolumeZone => volume_zone::pre_filter(cluster, pod),
+        Plugin::PodTopologySpread => Ok(pod_topology_spread::pre_filter(cluster, pod, args)),
+        Plugin::InterPodAffinity => Ok(inter_pod_affinity::pre_filter(cluster, pod)),
+        Plugin::DynamicResources => dynamic_resources::pre_filter(cluster, pod, args),
+        _ => Ok(PreFilterResult::skip()),
     }
 }
 
-/// PreScore: looks at the pod and the nodes that will do, and gives back what scores them; none if the plugin has no
-/// preference.
-pub(crate) fn scorer(
+/// Runs a plugin's PreScore on the feasible nodes and returns its scorer, or `None` to skip the plugin.
+pub(crate) fn pre_score(
     plugin: Plugin,
     cluster: &Cluster,
-    pod: &Incoming<'_>,
+    pod: &IncomingPod<'_>,
     nodes: &[NodeId],
     args: &Args,
 ) -> Option<Box<dyn Score>> {
     match plugin {
-        Plugin::TaintToleration => Some(taint_toleration::scorer(pod)),
-        Plugin::NodeAffinity => node_affinity::scorer(pod, args),
-        Plugin::NodeResourcesFit => Some(node_resources::scorer(pod, args)),
+        Plugin::TaintToleration => Some(taint_toleration::pre_score(pod)),
+        Plugin::NodeAffinity => node_affinity::pre_score(pod, args),
+        Plugin::NodeResourcesFit => Some(node_resources::pre_score(pod, args)),
         Plugin::NodeResourcesBalancedAllocation => node_resources::balance(pod, args),
-        Plugin::PodTopologySpread => pod_topology_spread::scorer(cluster, pod, nodes, args),
-        Plugin::InterPodAffinity => inter_pod_affinity::scorer(cluster, pod, args),
-        Plugin::ImageLocality => Some(image_locality::scorer(cluster, pod)),
+        Plugin::PodTopologySpread => pod_topology_spread::pre_score(cluster, pod, nodes, args),
+        Plugin::InterPodAffinity => inter_pod_affinity::pre_score(cluster, pod, args),
+        Plugin::ImageLocality => Some(image_locality::pre_score(cluster, pod)),
         _ => None,
     }
 }

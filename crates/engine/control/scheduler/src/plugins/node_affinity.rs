@@ -1,4 +1,4 @@
-//! NodeAffinity: the nodes that a pod requires or prefers by name and labels.
+//! NodeAffinity filter and score plugin: `nodeSelector`, and required and preferred node affinity.
 
 use std::sync::Arc;
 
@@ -6,14 +6,14 @@ use engenho_apimachinery::selector::{NodeTerm, RequiredNodes};
 use engenho_apimachinery::{node_term, required_nodes};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
-use crate::framework::{Filter, Incoming, Prepared, Rejection, Score, scale};
+use crate::cluster::{Cluster, NodeId, NodeInfo, Topology};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, Score, scale};
 use crate::profile::Args;
 
-/// The labels of a `nodeSelector` of at most so many are numbered, like those that pods spread over.
+/// A `nodeSelector` with at most this many labels is matched through the topology domain indexes.
 const NUMBERED_MAX: usize = 4;
 
-/// The labels of nodes that [`Selection`] needs numbered.
+/// Returns the node label keys that [`Selection`] needs indexed.
 pub fn topologies(pod: &Pod) -> impl Iterator<Item = &str> {
     let selector = pod.spec.as_ref().and_then(|spec| spec.node_selector.as_ref());
     selector
@@ -23,10 +23,11 @@ pub fn topologies(pod: &Pod) -> impl Iterator<Item = &str> {
         .map(|(key, _)| key.as_str())
 }
 
-/// The nodes that a pod requires. Hundreds are looked at for each pod, and numbers compare faster than texts.
+/// A pod's required node affinity and selector. Hundreds of nodes are checked per pod, and domain numbers compare
+/// faster than strings.
 #[derive(Clone)]
 pub(super) struct Selection {
-    places: Vec<(Option<usize>, Arc<Topology>)>,
+    domains: Vec<(Option<usize>, Arc<Topology>)>,
     rest: RequiredNodes,
 }
 
@@ -34,24 +35,24 @@ impl Selection {
     pub fn new(cluster: &Cluster, pod: &Pod) -> Self {
         let mut rest = pod.spec.as_ref().map(|spec| required_nodes!(spec)).unwrap_or_default();
         let numbered = topologies(pod).next().map(|_| rest.take_labels());
-        let places = numbered.into_iter().flatten().map(|(key, value)| {
+        let domains = numbered.into_iter().flatten().map(|(key, value)| {
             let topology = cluster.topologies.get(&key);
-            (topology.place_named(&value), topology)
+            (topology.domain_named(&value), topology)
         });
         Self {
-            places: places.collect(),
+            domains: domains.collect(),
             rest,
         }
     }
 
     pub fn is_any(&self) -> bool {
-        self.places.is_empty() && self.rest.is_any()
+        self.domains.is_empty() && self.rest.is_any()
     }
 
-    pub fn has(&self, node: &NodeRow) -> bool {
-        self.places
+    pub fn has(&self, node: &NodeInfo) -> bool {
+        self.domains
             .iter()
-            .all(|(place, topology)| place.is_some() && topology.place(node.id) == *place)
+            .all(|(domain, topology)| domain.is_some() && topology.domain(node.id) == *domain)
             && self.rest.matches(&node.name, &node.labels)
     }
 }
@@ -62,30 +63,32 @@ struct Required {
     added: RequiredNodes,
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Result<Prepared, Rejection> {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> Result<PreFilterResult, Rejection> {
     let own = Selection::new(cluster, pod.pod);
     if own.is_any() && args.added_affinity.is_any() {
-        return Ok(Prepared::skip());
+        return Ok(PreFilterResult::skip());
     }
     let nodes = own.rest.named();
     if nodes.as_ref().is_some_and(std::collections::BTreeSet::is_empty) {
-        return Err(Rejection::for_good("pod affinity terms conflict"));
+        return Err(Rejection::unresolvable("pod affinity terms conflict"));
     }
     let added = args.added_affinity.clone();
-    let mut prepared = Prepared::filter(Required { own, added });
+    let mut prepared = PreFilterResult::filter(Required { own, added });
     prepared.nodes = nodes;
     Ok(prepared)
 }
 
 impl Filter for Required {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if !self.added.matches(&node.name, &node.labels) {
-            return Err(Rejection::for_good(
+            return Err(Rejection::unresolvable(
                 "node(s) didn't match scheduler-enforced node affinity",
             ));
         }
         if !self.own.has(node) {
-            return Err(Rejection::for_good("node(s) didn't match Pod's node affinity/selector"));
+            return Err(Rejection::unresolvable(
+                "node(s) didn't match Pod's node affinity/selector",
+            ));
         }
         Ok(())
     }
@@ -98,7 +101,7 @@ impl Filter for Required {
 /// Terms with their weights.
 struct Preferred(Vec<(i64, NodeTerm)>);
 
-pub fn scorer(pod: &Incoming<'_>, args: &Args) -> Option<Box<dyn Score>> {
+pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
     let affinity = pod.pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
     let own = affinity.and_then(|affinity| affinity.node_affinity.as_ref());
     let own = own.and_then(|own| own.preferred_during_scheduling_ignored_during_execution.as_ref());
@@ -110,7 +113,7 @@ pub fn scorer(pod: &Incoming<'_>, args: &Args) -> Option<Box<dyn Score>> {
 }
 
 impl Score for Preferred {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
         let met = self.0.iter().filter(|(_, term)| term.matches(&node.name, &node.labels));
         met.map(|(weight, _)| weight).sum()
     }

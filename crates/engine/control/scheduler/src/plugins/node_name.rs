@@ -1,12 +1,12 @@
-//! NodeName: a pod that names its node runs there or nowhere.
+//! NodeName filter plugin: a pod with `spec.nodeName` fits only on that node.
 
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 
 #[derive(Clone)]
 struct Named(String);
 
-pub fn prepare(pod: &Incoming<'_>) -> Prepared {
+pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     let name = pod
         .pod
         .spec
@@ -14,17 +14,17 @@ pub fn prepare(pod: &Incoming<'_>) -> Prepared {
         .and_then(|spec| spec.node_name.clone())
         .unwrap_or_default();
     if name.is_empty() {
-        return Prepared::skip();
+        return PreFilterResult::skip();
     }
-    Prepared::filter(Named(name))
+    PreFilterResult::filter(Named(name))
 }
 
 impl Filter for Named {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if *node.name == *self.0 {
             return Ok(());
         }
-        Err(Rejection::for_good("node(s) didn't match the requested node name"))
+        Err(Rejection::unresolvable("node(s) didn't match the requested node name"))
     }
 
     fn copy(&self) -> Box<dyn Filter> {

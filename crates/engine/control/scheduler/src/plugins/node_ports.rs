@@ -1,25 +1,25 @@
-//! NodePorts: two pods cannot have the same port of a node.
+//! NodePorts filter plugin: rejects nodes on which a requested host port is in use.
 
 use crate::class::Port;
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 
 #[derive(Clone)]
 struct Ports(Vec<Port>);
 
-pub fn prepare(pod: &Incoming<'_>) -> Prepared {
+pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     if pod.class.ports.is_empty() {
-        return Prepared::skip();
+        return PreFilterResult::skip();
     }
-    Prepared::filter(Ports(pod.class.ports.clone()))
+    PreFilterResult::filter(Ports(pod.class.ports.clone()))
 }
 
 impl Filter for Ports {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         let taken = |port: &Port| node.ports.iter().any(|other| port.conflicts(other));
         if self.0.iter().any(taken) {
             let reason = "node(s) didn't have free ports for the requested pod ports";
-            return Err(Rejection::for_now(reason));
+            return Err(Rejection::unschedulable(reason));
         }
         Ok(())
     }

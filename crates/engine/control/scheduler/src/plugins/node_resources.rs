@@ -1,27 +1,27 @@
-//! NodeResourcesFit and NodeResourcesBalancedAllocation: room on nodes, and how it is best used.
+//! NodeResourcesFit filter and score plugin, and the NodeResourcesBalancedAllocation score plugin.
 
 use std::collections::BTreeSet;
 
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Incoming, Prepared, Rejection, SCORE_MAX, Score};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, SCORE_MAX, Score};
 use crate::profile::{Args, Strategy};
 use crate::resources::Resources;
 
 #[derive(Clone)]
-struct Room {
+struct Fit {
     needs: Resources,
 }
 
-pub fn prepare(pod: &Incoming<'_>, args: &Args) -> Prepared {
+pub fn pre_filter(pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
     let mut needs = pod.class.needs.requests.clone();
     let ignored = |name: &str| args.ignored_resources.contains(name) || is_of_group(name, &args.ignored_groups);
     needs
         .others
         .retain(|name, amount| *amount != 0 && !(is_extended(name) && ignored(name)));
-    Prepared::filter(Room { needs })
+    PreFilterResult::filter(Fit { needs })
 }
 
-/// Whether a resource is one that somebody outside Kubernetes defined.
+/// Returns whether a resource is an extended resource.
 fn is_extended(name: &str) -> bool {
     name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.")
 }
@@ -30,8 +30,8 @@ fn is_of_group(name: &str, groups: &BTreeSet<String>) -> bool {
     name.split_once('/').is_some_and(|(group, _)| groups.contains(group))
 }
 
-impl Filter for Room {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+impl Filter for Fit {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         let (needs, has, taken) = (&self.needs, &node.allocatable, &node.requested);
         let fits = |needed: i64, has: i64, taken: i64| needed <= 0 || needed <= has.saturating_sub(taken);
         let full = node.pod_count + 1 > node.pods_max;
@@ -61,7 +61,7 @@ impl Filter for Room {
         for (needed, has, taken, reason) in common {
             if !fits(needed, has, taken) {
                 rejection.reasons.push(reason.into());
-                // An empty node would be too small as well.
+                // Preemption cannot help if the request exceeds the node's allocatable.
                 rejection.resolvable &= needed <= has;
             }
         }
@@ -83,39 +83,40 @@ impl Filter for Room {
     }
 }
 
-enum Which {
+enum ResourceName {
     Cpu,
     Memory,
     Storage,
     Other(String),
 }
 
-/// A resource that counts for a score.
-struct Counted {
-    which: Which,
+/// A resource that contributes to a score, with its weight and the pod's request.
+struct ScoredResource {
+    which: ResourceName,
     weight: i64,
     needed: i64,
 }
 
-impl Counted {
+impl ScoredResource {
     fn new(name: &str, weight: i64, needed: i64) -> Self {
         let which = match name {
-            "cpu" => Which::Cpu,
-            "memory" => Which::Memory,
-            "ephemeral-storage" => Which::Storage,
-            other => Which::Other(other.to_owned()),
+            "cpu" => ResourceName::Cpu,
+            "memory" => ResourceName::Memory,
+            "ephemeral-storage" => ResourceName::Storage,
+            other => ResourceName::Other(other.to_owned()),
         };
         Self { which, weight, needed }
     }
 
-    /// What a node has of it, and what would be taken with the pod; none if it does not count there.
-    fn on(&self, node: &NodeRow, scored: bool) -> Option<(i64, i64)> {
+    /// Returns a node's allocatable and its requested total including the pod, or `None` if the resource is not scored
+    /// there.
+    fn on(&self, node: &NodeInfo, scored: bool) -> Option<(i64, i64)> {
         let (has, taken) = match &self.which {
-            Which::Cpu => (
+            ResourceName::Cpu => (
                 node.allocatable.cpu,
                 if scored { node.cpu_scored } else { node.requested.cpu },
             ),
-            Which::Memory => {
+            ResourceName::Memory => {
                 let taken = if scored {
                     node.memory_scored
                 } else {
@@ -123,21 +124,21 @@ impl Counted {
                 };
                 (node.allocatable.memory, taken)
             }
-            Which::Storage => (node.allocatable.storage, node.requested.storage),
-            Which::Other(_) if self.needed == 0 => return None,
-            Which::Other(name) => (node.allocatable.of(name), node.requested.of(name)),
+            ResourceName::Storage => (node.allocatable.storage, node.requested.storage),
+            ResourceName::Other(_) if self.needed == 0 => return None,
+            ResourceName::Other(name) => (node.allocatable.of(name), node.requested.of(name)),
         };
         (has > 0).then(|| (has, taken.saturating_add(self.needed)))
     }
 }
 
-/// Scores by how full nodes would be.
-struct Fullness {
-    resources: Vec<Counted>,
+/// Scores nodes by their allocation, according to the scoring strategy.
+struct AllocationScore {
+    resources: Vec<ScoredResource>,
     strategy: Strategy,
 }
 
-pub fn scorer(pod: &Incoming<'_>, args: &Args) -> Box<dyn Score> {
+pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Box<dyn Score> {
     let needs = &pod.class.needs;
     let counted = |(name, weight): &(String, i64)| {
         let needed = match name.as_str() {
@@ -145,16 +146,16 @@ pub fn scorer(pod: &Incoming<'_>, args: &Args) -> Box<dyn Score> {
             "memory" => needs.memory_scored,
             _ => needs.requests.of(name),
         };
-        Counted::new(name, *weight, needed)
+        ScoredResource::new(name, *weight, needed)
     };
-    Box::new(Fullness {
+    Box::new(AllocationScore {
         resources: args.fit_resources.iter().map(counted).collect(),
         strategy: args.strategy.clone(),
     })
 }
 
-/// The height of a line through points, at a place; flat before the first and after the last.
-fn height(points: &[(i64, i64)], at: i64) -> i64 {
+/// Evaluates a piecewise linear function, which is constant before the first point and after the last.
+fn interpolate(points: &[(i64, i64)], at: i64) -> i64 {
     match points.iter().position(|(x, _)| at <= *x) {
         Some(0) => points[0].1,
         None => points.last().map_or(0, |(_, y)| *y),
@@ -165,8 +166,8 @@ fn height(points: &[(i64, i64)], at: i64) -> i64 {
     }
 }
 
-impl Score for Fullness {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
+impl Score for AllocationScore {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for resource in &self.resources {
             let Some((has, taken)) = resource.on(node, true) else {
@@ -177,7 +178,7 @@ impl Score for Fullness {
                 Strategy::LeastAllocated => (has - taken) * SCORE_MAX / has,
                 Strategy::MostAllocated => taken.min(has) * SCORE_MAX / has,
                 Strategy::RequestedToCapacityRatio(shape) => {
-                    let score = height(shape, if taken > has { 100 } else { taken * 100 / has });
+                    let score = interpolate(shape, if taken > has { 100 } else { taken * 100 / has });
                     if score <= 0 {
                         continue;
                     }
@@ -195,20 +196,21 @@ impl Score for Fullness {
     }
 }
 
-/// Scores by how evenly the resources of nodes would be used.
-struct Balance(Vec<Counted>);
+/// Scores nodes by how evenly their resources would be allocated.
+struct Balance(Vec<ScoredResource>);
 
-pub fn balance(pod: &Incoming<'_>, args: &Args) -> Option<Box<dyn Score>> {
-    let counted = |(name, weight): &(String, i64)| Counted::new(name, *weight, pod.class.needs.requests.of(name));
+pub fn balance(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
+    let counted =
+        |(name, weight): &(String, i64)| ScoredResource::new(name, *weight, pod.class.needs.requests.of(name));
     let resources: Vec<_> = args.balanced_resources.iter().map(counted).collect();
-    // Pods that ask for nothing would all gather on the one node that is most even.
+    // Skip pods without requests. They would all go to the most balanced node.
     let asks = resources.iter().any(|resource| resource.needed != 0);
     asks.then(|| Box::new(Balance(resources)) as Box<dyn Score>)
 }
 
 impl Score for Balance {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
-        let used = |resource: &Counted| {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
+        let used = |resource: &ScoredResource| {
             let (has, taken) = resource.on(node, false)?;
             Some((taken as f64 / has as f64).min(1.0))
         };
@@ -234,12 +236,12 @@ impl Score for Balance {
 
 #[cfg(test)]
 mod tests {
-    use super::height;
+    use super::interpolate;
 
     #[test]
-    fn a_line_through_points() {
+    fn shape_is_interpolated_linearly() {
         let points = [(0, 0), (40, 100), (100, 0)];
-        let heights = [0, 20, 40, 70, 100, 200].map(|at| height(&points, at));
+        let heights = [0, 20, 40, 70, 100, 200].map(|at| interpolate(&points, at));
         assert_eq!(heights, [0, 50, 100, 50, 0, 0]);
     }
 }

@@ -1,28 +1,28 @@
-//! NodeUnschedulable: cordoned nodes take only pods that tolerate it.
+//! NodeUnschedulable filter plugin: rejects cordoned nodes unless the pod tolerates the unschedulable taint.
 
 use super::taint_toleration::Tolerations;
-use crate::cluster::{Cluster, NodeRow, Taint};
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo, Taint};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 
 #[derive(Clone)]
 struct Cordons;
 
-pub fn prepare(pod: &Incoming<'_>) -> Prepared {
+pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
     let cordon = Taint {
         key: "node.kubernetes.io/unschedulable".to_owned(),
         value: String::new(),
         effect: "NoSchedule".to_owned(),
     };
     if Tolerations::new(pod.pod).tolerate(&cordon) {
-        return Prepared::skip();
+        return PreFilterResult::skip();
     }
-    Prepared::filter(Cordons)
+    PreFilterResult::filter(Cordons)
 }
 
 impl Filter for Cordons {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if node.unschedulable {
-            return Err(Rejection::for_good("node(s) were unschedulable"));
+            return Err(Rejection::unresolvable("node(s) were unschedulable"));
         }
         Ok(())
     }

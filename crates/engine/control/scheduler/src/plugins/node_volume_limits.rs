@@ -1,15 +1,16 @@
-//! NodeVolumeLimits: a driver attaches only so many volumes to a node.
+//! NodeVolumeLimits filter plugin: enforces each CSI driver's attach limit on a node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 
-/// The volumes of the pod: driver and handle.
+/// The pod's volumes, as CSI driver and volume handle.
 #[derive(Clone)]
 struct Attached(BTreeSet<(String, String)>);
 
-/// The driver and handle of a claim's volume. Volumes that are yet to be made count by the claim's name.
+/// Returns the driver and handle of a claim's volume. A volume that is not provisioned yet is identified by the claim's
+/// name.
 fn volume_of(cluster: &Cluster, claim: &str) -> Option<(String, String)> {
     let row = cluster.storage.claims.get(claim)?;
     if let Some(volume) = cluster.storage.volumes.get(&row.volume) {
@@ -19,17 +20,17 @@ fn volume_of(cluster: &Cluster, claim: &str) -> Option<(String, String)> {
     Some((class.provisioner.clone(), format!("claim {claim}")))
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Prepared {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> PreFilterResult {
     let claims = pod.claims.iter().map(|claim| pod.claim_key(&claim.name));
     let volumes: BTreeSet<_> = claims.filter_map(|claim| volume_of(cluster, &claim)).collect();
     if volumes.is_empty() {
-        return Prepared::skip();
+        return PreFilterResult::skip();
     }
-    Prepared::filter(Attached(volumes))
+    PreFilterResult::filter(Attached(volumes))
 }
 
 impl Filter for Attached {
-    fn check(&self, cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         let Some(limits) = cluster
             .storage
             .limits
@@ -49,7 +50,7 @@ impl Filter for Attached {
         }
         let over = |driver: &String| limits.get(driver).is_some_and(|most| counts[driver.as_str()] > *most);
         if fresh.iter().any(over) {
-            return Err(Rejection::for_now("node(s) exceed max volume count"));
+            return Err(Rejection::unschedulable("node(s) exceed max volume count"));
         }
         Ok(())
     }

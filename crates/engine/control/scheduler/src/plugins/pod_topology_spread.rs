@@ -1,4 +1,4 @@
-//! PodTopologySpread: pods of one kind spread over zones, nodes, or whatever a label tells apart.
+//! PodTopologySpread filter and score plugin: spreads matching pods across topology domains such as zones and nodes.
 
 use std::sync::Arc;
 
@@ -8,23 +8,23 @@ use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 
 use super::node_affinity::Selection;
 use super::taint_toleration::Tolerations;
-use crate::cluster::{Cluster, NodeId, NodeRow, Topology};
-use crate::framework::{Filter, Guest, Incoming, Prepared, Rejection, SCORE_MAX, Score};
+use crate::cluster::{Cluster, NodeId, NodeInfo, Topology};
+use crate::framework::{Filter, IncomingPod, OtherPod, PreFilterResult, Rejection, SCORE_MAX, Score};
 use crate::profile::Args;
 
-/// The label that tells every node apart.
+/// The topology key with one domain per node.
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// A constraint, read.
+/// A compiled topology spread constraint.
 #[derive(Debug, Clone)]
 struct Constraint {
     topology: String,
     skew_max: i64,
     domains_min: usize,
     selector: Selector,
-    /// Only nodes that the pod may run on by affinity count.
+    /// `nodeAffinityPolicy: Honor`: only nodes that match the pod's node affinity count.
     honors_affinity: bool,
-    /// Only nodes whose taints the pod tolerates count.
+    /// `nodeTaintsPolicy: Honor`: only nodes whose taints the pod tolerates count.
     honors_taints: bool,
 }
 
@@ -47,9 +47,9 @@ impl Constraint {
     }
 }
 
-/// The constraints of a pod that must (`DoNotSchedule`) or should (`ScheduleAnyway`) hold. A pod that has none at all
-/// gets the default ones, over the pods that it belongs with.
-fn constraints(cluster: &Cluster, pod: &Incoming<'_>, args: &Args, action: &str) -> Vec<Constraint> {
+/// Returns a pod's constraints with `whenUnsatisfiable` equal to `action`. A pod without any constraints gets the
+/// defaults, with the selector of its Services and controller.
+fn constraints(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args, action: &str) -> Vec<Constraint> {
     let read = |all: &[TopologySpreadConstraint]| -> Vec<Constraint> {
         let meant = all.iter().filter(|constraint| constraint.when_unsatisfiable == action);
         meant
@@ -77,13 +77,13 @@ fn own_constraints(pod: &Pod) -> Option<&[TopologySpreadConstraint]> {
     (!own.is_empty()).then_some(own)
 }
 
-/// The labels of nodes that a pod's constraints speak of.
+/// Returns the topology keys of a pod's constraints.
 pub fn topologies<'a>(pod: &'a Pod, args: &'a Args) -> impl Iterator<Item = &'a str> {
     let constraints = own_constraints(pod).unwrap_or(&args.spread_constraints);
     constraints.iter().map(|constraint| constraint.topology_key.as_str())
 }
 
-/// Which nodes count for a constraint.
+/// Applies a constraint's node inclusion policies.
 struct Eligible {
     required: Selection,
     tolerations: Tolerations,
@@ -110,13 +110,13 @@ impl Eligible {
     }
 }
 
-/// The places that constraints speak of.
-fn places(cluster: &Cluster, constraints: &[Constraint]) -> Vec<Arc<Topology>> {
-    let places = |constraint: &Constraint| cluster.topologies.get(&constraint.topology);
-    constraints.iter().map(places).collect()
+/// Returns the domain index of each constraint.
+fn domains(cluster: &Cluster, constraints: &[Constraint]) -> Vec<Arc<Topology>> {
+    let domains = |constraint: &Constraint| cluster.topologies.get(&constraint.topology);
+    constraints.iter().map(domains).collect()
 }
 
-/// Pods of a namespace that a selector matches, by node. Pods that are leaving don't count.
+/// Counts the non-terminating pods of a namespace that match a selector, by node.
 fn matching(cluster: &Cluster, namespace: &str, selector: &Selector) -> Vec<u32> {
     let mut counts = vec![0; cluster.nodes_end()];
     for row in cluster.classes.of_namespace(namespace) {
@@ -129,51 +129,51 @@ fn matching(cluster: &Cluster, namespace: &str, selector: &Selector) -> Vec<u32>
     counts
 }
 
-/// How many matching pods each place has.
+/// Counts of matching pods by domain, for one hard constraint.
 #[derive(Clone)]
 struct Spread {
     constraint: Constraint,
     topology: Arc<Topology>,
-    /// By place; none where no node counts.
+    /// Indexed by domain; `None` for a domain without eligible nodes.
     counts: Vec<Option<i64>>,
-    /// Whether the pod itself matches.
+    /// 1 if the incoming pod matches the selector, else 0.
     own: i64,
 }
 
 impl Spread {
-    /// The fewest pods of any place; nothing while there are fewer places than wanted.
+    /// Returns the global minimum count, or 0 while there are fewer domains than `minDomains`.
     fn least(&self) -> i64 {
-        let places = self.counts.iter().flatten();
-        if places.clone().count() < self.constraint.domains_min {
+        let domains = self.counts.iter().flatten();
+        if domains.clone().count() < self.constraint.domains_min {
             return 0;
         }
-        places.copied().min().unwrap_or(0)
+        domains.copied().min().unwrap_or(0)
     }
 }
 
 #[derive(Clone)]
 struct Hard {
     spreads: Vec<Spread>,
-    /// The fewest pods of any place, by constraint.
+    /// The global minimum of each constraint.
     least: Vec<i64>,
     namespace: String,
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Prepared {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
     let constraints = constraints(cluster, pod, args, "DoNotSchedule");
     if constraints.is_empty() {
-        return Prepared::skip();
+        return PreFilterResult::skip();
     }
     let eligible = Eligible::new(cluster, pod.pod);
-    let places = places(cluster, &constraints);
-    let everywhere = |node: &NodeId| places.iter().all(|topology| topology.place(*node).is_some());
+    let domains = domains(cluster, &constraints);
+    let everywhere = |node: &NodeId| domains.iter().all(|topology| topology.domain(*node).is_some());
     let nodes: Vec<NodeId> = cluster.order().iter().copied().filter(everywhere).collect();
     let spread = |(constraint, topology): (Constraint, &Arc<Topology>)| {
         let matching = matching(cluster, &pod.class.namespace, &constraint.selector);
         let mut counts = vec![None; topology.len()];
         for node in nodes.iter().filter(|node| eligible.has(cluster, **node, &constraint)) {
-            if let Some(place) = topology.place(*node) {
-                *counts[place].get_or_insert(0) += i64::from(matching[*node as usize]);
+            if let Some(domain) = topology.domain(*node) {
+                *counts[domain].get_or_insert(0) += i64::from(matching[*node as usize]);
             }
         }
         Spread {
@@ -183,8 +183,8 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Prepared {
             counts,
         }
     };
-    let spreads: Vec<_> = constraints.into_iter().zip(&places).map(spread).collect();
-    Prepared::filter(Hard {
+    let spreads: Vec<_> = constraints.into_iter().zip(&domains).map(spread).collect();
+    PreFilterResult::filter(Hard {
         least: spreads.iter().map(Spread::least).collect(),
         spreads,
         namespace: pod.class.namespace.clone(),
@@ -192,32 +192,32 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>, args: &Args) -> Prepared {
 }
 
 impl Filter for Hard {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         for (spread, least) in self.spreads.iter().zip(&self.least) {
-            let Some(place) = spread.topology.place(node.id) else {
+            let Some(domain) = spread.topology.domain(node.id) else {
                 let reason = "node(s) didn't match pod topology spread constraints (missing required label)";
-                return Err(Rejection::for_good(reason));
+                return Err(Rejection::unresolvable(reason));
             };
-            let there = spread.counts.get(place).copied().flatten().unwrap_or(0);
+            let there = spread.counts.get(domain).copied().flatten().unwrap_or(0);
             if there + spread.own - least > spread.constraint.skew_max {
                 let reason = "node(s) didn't match pod topology spread constraints";
-                return Err(Rejection::for_now(reason));
+                return Err(Rejection::unschedulable(reason));
             }
         }
         Ok(())
     }
 
-    fn changed(&mut self, _cluster: &Cluster, guest: Guest<'_>, node: &NodeRow, by: i64) {
-        if guest.class.namespace != self.namespace || guest.class.leaving {
+    fn changed(&mut self, _cluster: &Cluster, other_pod: OtherPod<'_>, node: &NodeInfo, by: i64) {
+        if other_pod.class.namespace != self.namespace || other_pod.class.leaving {
             return;
         }
         for (spread, least) in self.spreads.iter_mut().zip(&mut self.least) {
-            let place = spread.topology.place(node.id);
-            if !spread.constraint.selector.matches(&guest.class.labels) {
+            let domain = spread.topology.domain(node.id);
+            if !spread.constraint.selector.matches(&other_pod.class.labels) {
                 continue;
             }
-            // Where no node counts, neither do its pods.
-            if let Some(Some(count)) = place.and_then(|place| spread.counts.get_mut(place)) {
+            // Pods in a domain without eligible nodes do not count.
+            if let Some(Some(count)) = domain.and_then(|domain| spread.counts.get_mut(domain)) {
                 *count += by;
                 *least = spread.least();
             }
@@ -229,31 +229,31 @@ impl Filter for Hard {
     }
 }
 
-/// A constraint that should hold.
-struct Wish {
+/// State of one `ScheduleAnyway` constraint.
+struct SoftConstraint {
     topology: Arc<Topology>,
     skew_max: i64,
     weight: f64,
-    /// By node for hostnames, by place for all other labels.
+    /// Indexed by node for the hostname key, and by domain for all other keys.
     counts: Vec<i64>,
     by_node: bool,
 }
 
 struct Soft {
-    wishes: Vec<Wish>,
-    /// By node: whether it is left out, since it lacks a label.
+    soft_constraints: Vec<SoftConstraint>,
+    /// Indexed by node: set if the node is ignored because it lacks a topology label.
     left_out: Vec<bool>,
 }
 
-pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Args) -> Option<Box<dyn Score>> {
+pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Option<Box<dyn Score>> {
     let constraints = constraints(cluster, pod, args, "ScheduleAnyway");
     if constraints.is_empty() {
         return None;
     }
-    // The default constraints also spread over the nodes that have no zone.
+    // The system default constraints also apply to nodes without a zone label.
     let all_labels = own_constraints(pod.pod).is_some() || !args.spread_is_default;
-    let places = places(cluster, &constraints);
-    let everywhere = |node: NodeId| places.iter().all(|topology| topology.place(node).is_some());
+    let domains = domains(cluster, &constraints);
+    let everywhere = |node: NodeId| domains.iter().all(|topology| topology.domain(node).is_some());
     let mut left_out = vec![false; cluster.nodes_end()];
     if all_labels {
         nodes
@@ -262,9 +262,9 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Ar
     }
     let counted: Vec<NodeId> = nodes.iter().copied().filter(|node| !left_out[*node as usize]).collect();
     let eligible = Eligible::new(cluster, pod.pod);
-    let mut wishes = Vec::with_capacity(constraints.len());
+    let mut soft_constraints = Vec::with_capacity(constraints.len());
     let mut known: Option<(&Selector, Vec<u32>)> = None;
-    for (constraint, topology) in constraints.iter().zip(&places) {
+    for (constraint, topology) in constraints.iter().zip(&domains) {
         let matching = match known.take() {
             Some((selector, matching)) if *selector == constraint.selector => matching,
             _ => matching(cluster, &pod.class.namespace, &constraint.selector),
@@ -273,10 +273,10 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Ar
         let (counts, size) = if by_node {
             (matching.iter().map(|count| i64::from(*count)).collect(), counted.len())
         } else {
-            // The last place is that of nodes without the label.
-            let place = |node: NodeId| topology.place(node).unwrap_or(topology.len());
+            // An extra last domain holds the nodes without the label.
+            let domain = |node: NodeId| topology.domain(node).unwrap_or(topology.len());
             let mut there = vec![false; topology.len() + 1];
-            counted.iter().for_each(|node| there[place(*node)] = true);
+            counted.iter().for_each(|node| there[domain(*node)] = true);
             let mut counts = vec![0; topology.len() + 1];
             for node in cluster
                 .order()
@@ -284,15 +284,15 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Ar
                 .copied()
                 .filter(|node| matching[*node as usize] > 0)
             {
-                let counts_here = (!all_labels || everywhere(node)) && there[place(node)];
+                let counts_here = (!all_labels || everywhere(node)) && there[domain(node)];
                 if counts_here && eligible.has(cluster, node, constraint) {
-                    counts[place(node)] += i64::from(matching[node as usize]);
+                    counts[domain(node)] += i64::from(matching[node as usize]);
                 }
             }
             (counts, there.iter().filter(|there| **there).count())
         };
         known = Some((&constraint.selector, matching));
-        wishes.push(Wish {
+        soft_constraints.push(SoftConstraint {
             topology: Arc::clone(topology),
             skew_max: constraint.skew_max,
             weight: ((size + 2) as f64).ln(),
@@ -300,22 +300,25 @@ pub fn scorer(cluster: &Cluster, pod: &Incoming<'_>, nodes: &[NodeId], args: &Ar
             by_node,
         });
     }
-    Some(Box::new(Soft { wishes, left_out }))
+    Some(Box::new(Soft {
+        soft_constraints,
+        left_out,
+    }))
 }
 
 impl Score for Soft {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
         if self.left_out[node.id as usize] {
             return 0;
         }
         let mut score = 0.0;
-        for wish in &self.wishes {
-            let Some(place) = wish.topology.place(node.id) else {
+        for soft in &self.soft_constraints {
+            let Some(domain) = soft.topology.domain(node.id) else {
                 continue;
             };
-            let at = if wish.by_node { node.id as usize } else { place };
-            let count = wish.counts.get(at).copied().unwrap_or(0);
-            score += count as f64 * wish.weight + (wish.skew_max - 1) as f64;
+            let at = if soft.by_node { node.id as usize } else { domain };
+            let count = soft.counts.get(at).copied().unwrap_or(0);
+            score += count as f64 * soft.weight + (soft.skew_max - 1) as f64;
         }
         score.round() as i64
     }

@@ -1,16 +1,16 @@
-//! TaintToleration: taints keep pods off that do not tolerate them.
+//! TaintToleration filter and score plugin.
 
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 
-use crate::cluster::{Cluster, NodeId, NodeRow, Taint};
-use crate::framework::{Filter, Incoming, Prepared, Rejection, Score, scale};
+use crate::cluster::{Cluster, NodeId, NodeInfo, Taint};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, Score, scale};
 
-/// What a pod tolerates.
+/// A pod's tolerations.
 #[derive(Debug, Clone)]
 pub struct Tolerations(Vec<Toleration>);
 
 impl Tolerations {
-    /// Those of a pod.
+    /// Extracts a pod's tolerations.
     pub fn new(pod: &Pod) -> Self {
         Self(
             pod.spec
@@ -20,13 +20,13 @@ impl Tolerations {
         )
     }
 
-    /// Whether a taint is tolerated.
+    /// Returns whether a taint is tolerated.
     pub fn tolerate(&self, taint: &Taint) -> bool {
         self.0.iter().any(|toleration| tolerates(toleration, taint))
     }
 
-    /// The first taint of a node that keeps pods off and is not tolerated.
-    pub fn kept_off<'a>(&self, node: &'a NodeRow) -> Option<&'a Taint> {
+    /// Returns a node's first untolerated NoSchedule or NoExecute taint.
+    pub fn kept_off<'a>(&self, node: &'a NodeInfo) -> Option<&'a Taint> {
         let keeps_off = |taint: &&Taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute");
         node.taints.iter().filter(keeps_off).find(|taint| !self.tolerate(taint))
     }
@@ -45,26 +45,26 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     }
 }
 
-/// Whether no taint of a node keeps a pod off.
-pub fn tolerates_node(pod: &Pod, node: &NodeRow) -> bool {
+/// Returns whether a pod tolerates all NoSchedule and NoExecute taints of a node.
+pub fn tolerates_node(pod: &Pod, node: &NodeInfo) -> bool {
     Tolerations::new(pod).kept_off(node).is_none()
 }
 
 #[derive(Clone)]
 struct Taints(Tolerations);
 
-pub fn prepare(pod: &Incoming<'_>) -> Prepared {
-    Prepared::filter(Taints(Tolerations::new(pod.pod)))
+pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
+    PreFilterResult::filter(Taints(Tolerations::new(pod.pod)))
 }
 
 impl Filter for Taints {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if node.taints.is_empty() {
             return Ok(());
         }
         self.0.kept_off(node).map_or(Ok(()), |taint| {
             let reason = format!("node(s) had untolerated taint {{{}: {}}}", taint.key, taint.value);
-            Err(Rejection::for_good(reason))
+            Err(Rejection::unresolvable(reason))
         })
     }
 
@@ -73,10 +73,10 @@ impl Filter for Taints {
     }
 }
 
-/// Counts the taints that would rather keep the pod off.
-struct Reluctance(Tolerations);
+/// Scores nodes by their number of untolerated PreferNoSchedule taints.
+struct TaintScore(Tolerations);
 
-pub fn scorer(pod: &Incoming<'_>) -> Box<dyn Score> {
+pub fn pre_score(pod: &IncomingPod<'_>) -> Box<dyn Score> {
     let mut tolerations = Tolerations::new(pod.pod);
     let soft = |toleration: &Toleration| {
         matches!(
@@ -85,11 +85,11 @@ pub fn scorer(pod: &Incoming<'_>) -> Box<dyn Score> {
         )
     };
     tolerations.0.retain(soft);
-    Box::new(Reluctance(tolerations))
+    Box::new(TaintScore(tolerations))
 }
 
-impl Score for Reluctance {
-    fn score(&self, _cluster: &Cluster, node: &NodeRow) -> i64 {
+impl Score for TaintScore {
+    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
         let soft = node.taints.iter().filter(|taint| taint.effect == "PreferNoSchedule");
         soft.filter(|taint| !self.0.tolerate(taint)).count() as i64
     }

@@ -1,39 +1,40 @@
-//! VolumeBinding: nodes reach a pod's volumes, or volumes can be bound or made for them.
+//! VolumeBinding filter plugin: bound volumes must be reachable from the node, and unbound claims must be bindable or
+//! provisionable there.
 
 use std::collections::BTreeSet;
 
-use crate::cluster::storage::{ClaimRow, VolumeRow};
-use crate::cluster::{Cluster, NodeRow, Storage};
-use crate::decide::Volumes;
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::storage::{PvInfo, PvcInfo};
+use crate::cluster::{Cluster, NodeInfo, Storage};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
+use crate::schedule_one::Volumes;
 
-/// A class with this provisioner makes nothing: its volumes are there or they are not.
+/// The provisioner of StorageClasses without dynamic provisioning.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 
-/// A claim that is bound when its pod has a node.
+/// An unbound claim with binding mode `WaitForFirstConsumer`.
 #[derive(Clone)]
 struct Waiting {
     name: String,
     key: String,
     bytes: i64,
-    /// The only node that it is made for, once that was said.
+    /// The node already selected for provisioning; empty if none.
     selected_node: String,
-    /// The volume that is kept for it.
+    /// The volume pre-bound to the claim, if any.
     kept: Option<String>,
-    /// Volumes that would do, the smallest first.
+    /// Matching available volumes, smallest first.
     fitting: Vec<String>,
 }
 
-/// The claims of one pod.
+/// The PersistentVolumeClaims of one pod.
 #[derive(Clone, Default)]
 pub struct Claims {
-    /// Volumes that are bound.
+    /// Names of the volumes of bound claims.
     bound: Vec<String>,
     waiting: Vec<Waiting>,
 }
 
-/// Why a pod's claims keep it off every node.
-fn trouble(storage: &Storage, pod: &Incoming<'_>) -> Option<String> {
+/// Returns the error if one of a pod's claims is missing, lost, terminating or not owned by the pod.
+fn claim_error(storage: &Storage, pod: &IncomingPod<'_>) -> Option<String> {
     for claim in &pod.claims {
         let name = &claim.name;
         let Some(row) = storage.claims.get(&pod.claim_key(name)) else {
@@ -64,14 +65,14 @@ fn trouble(storage: &Storage, pod: &Incoming<'_>) -> Option<String> {
 }
 
 impl Claims {
-    /// Looks at the claims of a pod.
+    /// Classifies a pod's claims as bound or waiting.
     ///
     /// # Errors
-    /// They keep it off every node.
-    pub fn new(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Self, Rejection> {
+    /// A claim makes the pod unschedulable on every node.
+    pub fn new(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<Self, Rejection> {
         let storage = &cluster.storage;
-        if let Some(trouble) = trouble(storage, pod) {
-            return Err(Rejection::for_good(trouble));
+        if let Some(claim_error) = claim_error(storage, pod) {
+            return Err(Rejection::unresolvable(claim_error));
         }
         let mut claims = Self::default();
         for claim in &pod.claims {
@@ -85,20 +86,22 @@ impl Claims {
             }
             let class = storage.classes.get(row.class.as_deref().unwrap_or_default());
             if !row.volume.is_empty() || !class.is_some_and(|class| class.waits) {
-                return Err(Rejection::for_good("pod has unbound immediate PersistentVolumeClaims"));
+                return Err(Rejection::unresolvable(
+                    "pod has unbound immediate PersistentVolumeClaims",
+                ));
             }
             claims.waiting.push(Waiting::new(storage, claim.name.clone(), key, row));
         }
-        // The smallest first, so that none takes a volume that only a larger one needs.
+        // Smallest request first, so that no claim takes a volume that only a larger one needs.
         claims.waiting.sort_by_key(|claim| claim.bytes);
         Ok(claims)
     }
 
-    /// Which volumes to bind and which to make for a node.
+    /// Returns the volumes to bind and the claims to provision on a node.
     ///
     /// # Errors
-    /// The node does not reach a volume, or none can be had there.
-    pub fn plan(&self, storage: &Storage, node: &NodeRow) -> Result<Volumes, Rejection> {
+    /// The node cannot reach a bound volume, or a claim cannot be satisfied there.
+    pub fn plan(&self, storage: &Storage, node: &NodeInfo) -> Result<Volumes, Rejection> {
         let (mut missing, mut unreached, mut unbound, mut no_room) = (false, false, false, false);
         for name in &self.bound {
             match storage.volumes.get(name) {
@@ -119,10 +122,10 @@ impl Claims {
                 volumes.bind.push((volume.to_owned(), claim.name.clone()));
                 continue;
             }
-            match claim.can_be_made(storage, node) {
-                Made::Yes => volumes.provision.push(claim.name.clone()),
-                Made::Never => unbound = true,
-                Made::NoRoom => no_room = true,
+            match claim.can_provision(storage, node) {
+                Provisioning::Yes => volumes.provision.push(claim.name.clone()),
+                Provisioning::Never => unbound = true,
+                Provisioning::NoRoom => no_room = true,
             }
         }
         let reasons = [
@@ -150,14 +153,14 @@ impl Claims {
     }
 }
 
-enum Made {
+enum Provisioning {
     Yes,
     Never,
     NoRoom,
 }
 
 impl Waiting {
-    fn new(storage: &Storage, name: String, key: String, row: &ClaimRow) -> Self {
+    fn new(storage: &Storage, name: String, key: String, row: &PvcInfo) -> Self {
         let (mut kept, mut fitting) = (None, Vec::new());
         for (volume, candidate) in &storage.volumes {
             if candidate.leaving || !fits(candidate, row) {
@@ -185,8 +188,8 @@ impl Waiting {
         }
     }
 
-    /// The volume that the claim gets on a node. One that is kept for it excludes all others.
-    fn volume_on<'a>(&'a self, storage: &Storage, node: &NodeRow, taken: &BTreeSet<&str>) -> Option<&'a str> {
+    /// Returns the volume that the claim would bind to on a node. A pre-bound volume excludes all others.
+    fn volume_on<'a>(&'a self, storage: &Storage, node: &NodeInfo, taken: &BTreeSet<&str>) -> Option<&'a str> {
         let reached = |name: &&str| {
             let volume = storage.volumes.get(*name);
             volume.is_some_and(|volume| volume.reached_from(&node.name, &node.labels))
@@ -202,30 +205,30 @@ impl Waiting {
         free.into_iter().find(reached)
     }
 
-    fn can_be_made(&self, storage: &Storage, node: &NodeRow) -> Made {
+    fn can_provision(&self, storage: &Storage, node: &NodeInfo) -> Provisioning {
         let name = storage.claims.get(&self.key).and_then(|claim| claim.class.as_deref());
         let Some((name, class)) = name.and_then(|name| Some((name, storage.classes.get(name)?))) else {
-            return Made::Never;
+            return Provisioning::Never;
         };
         if matches!(class.provisioner.as_str(), "" | NO_PROVISIONER) || !class.serves(&node.labels) {
-            return Made::Never;
+            return Provisioning::Never;
         }
         if self.bytes > 0 && !storage.has_room(name, &class.provisioner, self.bytes, &node.labels) {
-            return Made::NoRoom;
+            return Provisioning::NoRoom;
         }
-        Made::Yes
+        Provisioning::Yes
     }
 }
 
-/// Whether a volume could hold what is claimed, whoever it is for.
-fn fits(volume: &VolumeRow, claim: &ClaimRow) -> bool {
+/// Returns whether a volume's capacity, volume mode and attributes class fit a claim.
+fn fits(volume: &PvInfo, claim: &PvcInfo) -> bool {
     volume.capacity >= claim.requested
         && volume.volume_mode == claim.volume_mode
         && volume.attributes == claim.attributes
 }
 
-/// Whether a volume that nobody has is one that a claim accepts.
-fn suits(volume: &VolumeRow, claim: &ClaimRow) -> bool {
+/// Returns whether an unclaimed volume's class, access modes and labels match a claim.
+fn suits(volume: &PvInfo, claim: &PvcInfo) -> bool {
     volume.class == claim.class.as_deref().unwrap_or_default()
         && claim.modes.is_subset(&volume.modes)
         && claim
@@ -234,15 +237,15 @@ fn suits(volume: &VolumeRow, claim: &ClaimRow) -> bool {
             .is_none_or(|selector| selector.matches(&volume.labels))
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Rejection> {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     if pod.claims.is_empty() {
-        return Ok(Prepared::skip());
+        return Ok(PreFilterResult::skip());
     }
-    Claims::new(cluster, pod).map(Prepared::filter)
+    Claims::new(cluster, pod).map(PreFilterResult::filter)
 }
 
 impl Filter for Claims {
-    fn check(&self, cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         self.plan(&cluster.storage, node).map(drop)
     }
 

@@ -1,26 +1,26 @@
-//! VolumeRestrictions: disks that one node cannot give to two pods, and claims that one pod has to itself.
+//! VolumeRestrictions filter plugin: conflicts of in-tree disks on a node, and ReadWriteOncePod claims.
 
 use std::sync::Arc;
 
 use crate::class::Disk;
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Guest, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, OtherPod, PreFilterResult, Rejection};
 
 #[derive(Clone)]
 struct Restrictions {
     disks: Vec<Disk>,
-    /// Claims of the pod that only one pod may use.
+    /// The pod's ReadWriteOncePod claims.
     alone: Vec<Arc<str>>,
-    /// How often others use those.
+    /// Number of uses of those claims by other pods.
     users: i64,
 }
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Rejection> {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     let mut alone: Vec<Arc<str>> = Vec::new();
     for claim in pod.claims.iter().filter(|claim| !claim.ephemeral) {
         let key = pod.claim_key(&claim.name);
         let Some(row) = cluster.storage.claims.get(&key) else {
-            return Err(Rejection::for_good(format!(
+            return Err(Rejection::unresolvable(format!(
                 "persistentvolumeclaim \"{}\" not found",
                 claim.name
             )));
@@ -30,28 +30,32 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Reject
         }
     }
     if alone.is_empty() && pod.class.disks.is_empty() {
-        return Ok(Prepared::skip());
+        return Ok(PreFilterResult::skip());
     }
     let users = alone.iter().map(|claim| i64::from(cluster.users_of(claim))).sum();
     let disks = pod.class.disks.clone();
-    Ok(Prepared::filter(Restrictions { disks, alone, users }))
+    Ok(PreFilterResult::filter(Restrictions { disks, alone, users }))
 }
 
 impl Filter for Restrictions {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         let taken = |disk: &Disk| node.disks.iter().any(|other| disk.conflicts(other));
         if self.disks.iter().any(taken) {
-            return Err(Rejection::for_now("node(s) had no available disk"));
+            return Err(Rejection::unschedulable("node(s) had no available disk"));
         }
         if self.users > 0 {
             let reason = "node has pod using PersistentVolumeClaim with the same name and ReadWriteOncePod access mode";
-            return Err(Rejection::for_now(reason));
+            return Err(Rejection::unschedulable(reason));
         }
         Ok(())
     }
 
-    fn changed(&mut self, _cluster: &Cluster, guest: Guest<'_>, _node: &NodeRow, by: i64) {
-        let shared = guest.claims.iter().filter(|claim| self.alone.contains(claim)).count();
+    fn changed(&mut self, _cluster: &Cluster, other_pod: OtherPod<'_>, _node: &NodeInfo, by: i64) {
+        let shared = other_pod
+            .claims
+            .iter()
+            .filter(|claim| self.alone.contains(claim))
+            .count();
         self.users += by * shared as i64;
     }
 

@@ -1,20 +1,20 @@
-//! VolumeZone: a pod runs in the zone of its volumes.
+//! VolumeZone filter plugin: a node must match the zone and region labels of a pod's volumes.
 
 use std::collections::BTreeSet;
 
 use crate::cluster::storage::ZONE_LABELS;
-use crate::cluster::{Cluster, NodeRow};
-use crate::framework::{Filter, Incoming, Prepared, Rejection};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection};
 
-/// Labels with the values that a node may have.
+/// Label keys, each with the values allowed on a node.
 #[derive(Clone)]
 struct Zones(Vec<(&'static str, BTreeSet<String>)>);
 
-pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Rejection> {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>) -> Result<PreFilterResult, Rejection> {
     let (mut zones, storage) = (Vec::new(), &cluster.storage);
     for claim in pod.claims.iter().filter(|claim| !claim.ephemeral) {
         let Some(row) = storage.claims.get(&pod.claim_key(&claim.name)) else {
-            return Err(Rejection::for_good(format!(
+            return Err(Rejection::unresolvable(format!(
                 "persistentvolumeclaim \"{}\" not found",
                 claim.name
             )));
@@ -23,19 +23,19 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Reject
             let name = row.class.as_deref().unwrap_or_default();
             if name.is_empty() {
                 let reason = "PersistentVolumeClaim had no pv name and storageClass name";
-                return Err(Rejection::for_good(reason));
+                return Err(Rejection::unresolvable(reason));
             }
             match storage.classes.get(name) {
                 None => {
                     let reason = format!("storageclass.storage.k8s.io \"{name}\" not found");
-                    return Err(Rejection::for_good(reason));
+                    return Err(Rejection::unresolvable(reason));
                 }
-                Some(class) if !class.waits => return Err(Rejection::for_good("PersistentVolume had no name")),
+                Some(class) if !class.waits => return Err(Rejection::unresolvable("PersistentVolume had no name")),
                 Some(_) => continue,
             }
         }
         let Some(volume) = storage.volumes.get(&row.volume) else {
-            return Err(Rejection::for_good(format!(
+            return Err(Rejection::unresolvable(format!(
                 "persistentvolume \"{}\" not found",
                 row.volume
             )));
@@ -47,12 +47,12 @@ pub fn prepare(cluster: &Cluster, pod: &Incoming<'_>) -> Result<Prepared, Reject
         }
     }
     if zones.is_empty() {
-        return Ok(Prepared::skip());
+        return Ok(PreFilterResult::skip());
     }
-    Ok(Prepared::filter(Zones(zones)))
+    Ok(PreFilterResult::filter(Zones(zones)))
 }
 
-/// The label that replaced an older one.
+/// Maps a beta zone or region label to its replacement.
 fn newer(key: &str) -> &str {
     let [old_zone, old_region, zone, region] = ZONE_LABELS;
     match key {
@@ -63,8 +63,8 @@ fn newer(key: &str) -> &str {
 }
 
 impl Filter for Zones {
-    fn check(&self, _cluster: &Cluster, node: &NodeRow) -> Result<(), Rejection> {
-        // A node without any such label is taken to be in the only zone there is.
+    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
+        // A node without any zone or region label is assumed to be in a single-zone cluster.
         if ZONE_LABELS.iter().all(|key| node.label(key).is_none()) {
             return Ok(());
         }
@@ -73,7 +73,7 @@ impl Filter for Zones {
             value.is_none_or(|value| !values.contains(value))
         };
         if self.0.iter().any(elsewhere) {
-            return Err(Rejection::for_good("node(s) had no available volume zone"));
+            return Err(Rejection::unresolvable("node(s) had no available volume zone"));
         }
         Ok(())
     }

@@ -1,10 +1,10 @@
-//! DynamicResources: which devices claims get, and what keeps a pod waiting.
+//! DynamicResources plugin: device allocation and its failure reasons.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_scheduler::resource_claims::ClaimBinding;
-use engenho_scheduler::{Config, Decision, Event, Placement, Plugin, Queue, Refusal, awaits_claims};
+use engenho_scheduler::{Config, Decision, Event, FitError, Placement, Plugin, SchedulingQueue, awaits_claims};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use proptest::prelude::*;
@@ -108,7 +108,7 @@ fn placed(world: &mut World, pod: &Pod) -> Placement {
     }
 }
 
-fn refused(world: &mut World, pod: &Pod) -> Refusal {
+fn refused(world: &mut World, pod: &Pod) -> FitError {
     match world.decide(pod) {
         Decision::Placed(placement) => panic!("placed on {}", placement.node),
         Decision::Unschedulable(refusal) => refusal,
@@ -317,7 +317,7 @@ fn selector_error_on_one_node_aborts_the_attempt() {
         "any",
         json!({"selectors": [{"cel": {"expression": expression}}]}),
     );
-    assert_eq!(world.told(&pod), "a");
+    assert_eq!(world.node_or_message(&pod), "a");
 }
 
 #[test]
@@ -395,16 +395,19 @@ fn allocated_claim_is_shared_or_deallocated_when_unused() {
         (&["uid-p"], "deallocation of ResourceClaim completed"),
         (&[], "deallocation of ResourceClaim completed"),
     ];
-    for (consumers, said) in table {
+    for (consumers, post_filter) in table {
         store(&mut world, reserved(consumers));
         let refusal = refused(&mut world, &user(&["c"]));
         let expected = format!(
-            "0/1 nodes are available: 1 resourceclaim not available on the node. {said}, preemption: 0/1 nodes are \
+            "0/1 nodes are available: 1 resourceclaim not available on the node. {post_filter}, preemption: 0/1 nodes are \
              available: 1 Preemption is not helpful for scheduling."
         );
         assert_eq!(refusal.message, expected);
         let version = refusal.deallocate.map(|claim| claim.resource_version);
-        assert_eq!(version.as_deref(), said.starts_with("deallocation").then_some("2"));
+        assert_eq!(
+            version.as_deref(),
+            post_filter.starts_with("deallocation").then_some("2")
+        );
     }
 }
 
@@ -428,7 +431,7 @@ fn search_proves_a_shortage_of_equal_devices_and_gives_up_on_a_hard_problem() {
 #[test]
 fn pod_is_gated_until_its_claim_exists_and_requeued_by_device_events() {
     let (mut world, pod) = (one_node(&[0]), Arc::new(user(&["c"])));
-    let mut queue = Queue::new(&Config::default());
+    let mut queue = SchedulingQueue::new(&Config::default());
     queue.upsert(Arc::clone(&pod), 0);
     assert!(queue.pop(0).is_some() && awaits_claims(&world.cluster, &world.profile, &pod));
     queue.gate("default/p");
@@ -440,7 +443,7 @@ fn pod_is_gated_until_its_claim_exists_and_requeued_by_device_events() {
         queue.changed(Event::Devices, 0) + queue.changed(Event::ResourceClaim(&other), 0),
         0
     );
-    assert_eq!((queue.pop(0).is_some(), queue.figures().gated), (false, 1));
+    assert_eq!((queue.pop(0).is_some(), queue.stats().gated), (false, 1));
     store(&mut world, Arc::clone(&own));
     assert_eq!(queue.changed(Event::ResourceClaim(&own), 0), 1);
     assert!(!awaits_claims(&world.cluster, &world.profile, &pod));
@@ -507,7 +510,7 @@ proptest! {
         let names = ["c0", "c1", "c2", "c3"];
         let spec = |at: usize| json!({"requests": [exactly("r", 1 + at % 2, "")]});
         let pods: Vec<Pod> = (0..4).map(|at| claiming(&mut world, names[at], spec(at))).collect();
-        // The API server: each claim's version and allocation. Then what is under way.
+        // The API server's state: each claim's version and allocation. Then the in-flight bindings, writes and events.
         let mut stored: Vec<(u64, Option<ClaimBinding>)> = vec![(1, None); 4];
         let (mut binding, mut sent, mut events) = (BTreeMap::new(), Vec::new(), Vec::new());
         for (step, at) in steps {

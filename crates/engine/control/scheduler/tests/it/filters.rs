@@ -1,8 +1,8 @@
-//! What each plugin refuses, and the message that a user gets.
+//! Filter plugins and their rejection messages.
 
 use serde_json::{Value, json};
 
-use crate::world::{World, asking, full_pod, node, pod, texts};
+use crate::world::{World, full_pod, node, pod, requesting, texts};
 
 fn labels(labels: Value) -> Value {
     json!({"metadata": {"labels": labels}})
@@ -21,20 +21,23 @@ fn a_message_counts_nodes_by_reason() {
         "a",
         pod(
             "busy",
-            json!({"containers": asking(json!({"cpu": "3", "memory": "8Gi"}))}),
+            json!({"containers": requesting(json!({"cpu": "3", "memory": "8Gi"}))}),
         ),
     );
     let big = pod(
         "big",
-        json!({"containers": asking(json!({"cpu": "2", "memory": "1Gi"}))}),
+        json!({"containers": requesting(json!({"cpu": "2", "memory": "1Gi"}))}),
     );
     assert_eq!(
-        world.told(&big),
+        world.node_or_message(&big),
         "0/4 nodes are available: 1 Insufficient memory, 1 node(s) had untolerated taint {gpu: yes}, 1 node(s) were \
          unschedulable, 2 Insufficient cpu. no new claims to deallocate, preemption: 0/4 nodes are available: 1 No \
          preemption victims found for incoming pod, 3 Preemption is not helpful for scheduling."
     );
-    assert_eq!(World::new([]).told(&big), "no nodes available to schedule pods");
+    assert_eq!(
+        World::new([]).node_or_message(&big),
+        "no nodes available to schedule pods"
+    );
 }
 
 #[test]
@@ -88,9 +91,9 @@ fn nodes_are_required_by_labels_and_name() {
             json!({"affinity": {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": terms}}}),
         )
     };
-    assert_eq!(world.told(&only(json!(["b"]))), "b");
+    assert_eq!(world.node_or_message(&only(json!(["b"]))), "b");
     assert_eq!(
-        world.told(&only(json!(["c"]))),
+        world.node_or_message(&only(json!(["c"]))),
         "0/2 nodes are available: 2 node(s) didn't satisfy plugin(s) [NodeAffinity]. no new claims to deallocate, \
          preemption: 0/2 nodes are available: 2 Preemption is not helpful for scheduling."
     );
@@ -107,7 +110,7 @@ fn nodes_are_required_by_labels_and_name() {
 }
 
 #[test]
-fn ports_are_taken_by_address_and_protocol() {
+fn host_ports_conflict_by_address_and_protocol() {
     let port = |ip: Value, protocol: &str| {
         let port = json!({"containerPort": 80, "hostPort": 80, "hostIP": ip, "protocol": protocol});
         json!({"containers": [{"name": "main", "ports": [port]}]})
@@ -130,7 +133,7 @@ fn ports_are_taken_by_address_and_protocol() {
 }
 
 #[test]
-fn room_is_needed_of_each_resource() {
+fn each_resource_request_must_fit() {
     let small = json!({"status": {"allocatable": {"pods": "1", "example.com/gpu": "2"}}});
     let mut world = World::new([node("a", small)]);
     let table = [
@@ -145,7 +148,7 @@ fn room_is_needed_of_each_resource() {
         ),
     ];
     for (requests, expected) in table {
-        let pod = pod("p", json!({"containers": asking(requests.clone())}));
+        let pod = pod("p", json!({"containers": requesting(requests.clone())}));
         assert_eq!(world.verdicts(&pod), texts([("a", expected)]), "{requests}");
     }
     let mut world = world.run("a", pod("other", json!({})));
@@ -153,8 +156,8 @@ fn room_is_needed_of_each_resource() {
     assert_eq!(world.verdicts(&pod("p", json!({}))), full);
     let args = json!({"ignoredResourceGroups": ["example.com"]});
     let mut world = World::new([node("a", json!({}))]).with_args("NodeResourcesFit", args);
-    let gpu = pod("p", json!({"containers": asking(json!({"example.com/gpu": "1"}))}));
-    assert_eq!(world.told(&gpu), "a");
+    let gpu = pod("p", json!({"containers": requesting(json!({"example.com/gpu": "1"}))}));
+    assert_eq!(world.node_or_message(&gpu), "a");
 }
 
 fn web(name: &str, spec: Value) -> k8s_openapi::api::core::v1::Pod {
@@ -209,7 +212,7 @@ fn pods_spread_over_zones() {
 }
 
 #[test]
-fn the_emptiest_zone_counts() {
+fn skew_is_measured_against_the_emptiest_zone() {
     let constraint = json!({"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone",
         "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"app": "web"}}});
     let next = web("p", json!({"topologySpreadConstraints": [constraint]}));
@@ -223,7 +226,7 @@ fn the_emptiest_zone_counts() {
 }
 
 #[test]
-fn pods_keep_near_and_far() {
+fn required_pod_affinity_and_anti_affinity_filter_nodes() {
     let term = |app: &str, topology: &str| {
         json!({"requiredDuringSchedulingIgnoredDuringExecution":
             [{"labelSelector": {"matchLabels": {"app": app}}, "topologyKey": topology}]})
@@ -248,7 +251,7 @@ fn pods_keep_near_and_far() {
             with("db", "podAntiAffinity", term("none", zone)),
             [kept_off, "ok", "ok"],
         ),
-        // The first of its kind joins nobody; one that waits for others does.
+        // The first pod with affinity to itself fits anywhere. A pod with affinity to absent pods fits nowhere.
         (with("new", "podAffinity", term("new", zone)), ["ok", "ok", "ok"]),
         (with("new", "podAffinity", term("other", zone)), [near, near, near]),
     ];
@@ -275,15 +278,15 @@ fn affinity_reaches_other_namespaces_by_selector() {
     world
         .cluster
         .upsert_namespace("shop", [("team".to_owned(), "one".to_owned())].into());
-    assert!(world.told(&term(json!({}))).starts_with("0/2"));
-    assert_eq!(world.told(&term(json!({"namespaces": ["shop"]}))), "b");
+    assert!(world.node_or_message(&term(json!({}))).starts_with("0/2"));
+    assert_eq!(world.node_or_message(&term(json!({"namespaces": ["shop"]}))), "b");
     assert_eq!(
-        world.told(&term(json!({"namespaceSelector": {"matchLabels": {"team": "one"}}}))),
+        world.node_or_message(&term(json!({"namespaceSelector": {"matchLabels": {"team": "one"}}}))),
         "b"
     );
     assert!(
         world
-            .told(&term(json!({"namespaceSelector": {"matchLabels": {"team": "two"}}})))
+            .node_or_message(&term(json!({"namespaceSelector": {"matchLabels": {"team": "two"}}})))
             .starts_with("0/2")
     );
 }
@@ -296,17 +299,17 @@ fn pod_with_a_missing_resource_claim_is_refused() {
         json!({"resourceClaims": [{"name": "gpu", "resourceClaimName": "gpu"}]}),
     );
     assert_eq!(
-        world.told(&pod),
+        world.node_or_message(&pod),
         "0/1 nodes are available: could not find ResourceClaim \"default/gpu\". no new claims to \
          deallocate, preemption: 0/1 nodes are available: 1 Preemption is not helpful for scheduling."
     );
 }
 
 #[test]
-fn a_pod_that_names_its_node_takes_no_other() {
-    let told = World::new([node("a", json!({}))]).told(&pod("p", json!({"nodeName": "b"})));
+fn node_name_rejects_other_nodes() {
+    let node_or_message = World::new([node("a", json!({}))]).node_or_message(&pod("p", json!({"nodeName": "b"})));
     assert!(
-        told.contains("1 node(s) didn't match the requested node name"),
-        "{told}"
+        node_or_message.contains("1 node(s) didn't match the requested node name"),
+        "{node_or_message}"
     );
 }

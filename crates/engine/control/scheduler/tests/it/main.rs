@@ -1,4 +1,4 @@
-//! Decisions on small clusters: what goes in, what comes out.
+//! Scheduling tests on small in-memory clusters.
 
 mod devices;
 mod filters;

@@ -1,17 +1,17 @@
-//! Who has to leave so that a more important pod has room.
+//! Preemption: victim selection and nominated nodes.
 
 use engenho_scheduler::{Decision, Nominated, Nomination};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use serde_json::{Value, json};
 
-use crate::world::{World, asking, full_pod, node, over, pod};
+use crate::world::{World, full_pod, node, over, pod, requesting};
 
-/// A pod of some priority that asks for so many cores.
+/// Builds a pod with a priority and a CPU request.
 fn ranked(name: &str, priority: i32, cpu: &str, other: Value) -> Pod {
     let mut pod = json!({
         "metadata": {"labels": {"app": name}},
-        "spec": {"priority": priority, "containers": asking(json!({"cpu": cpu}))},
+        "spec": {"priority": priority, "containers": requesting(json!({"cpu": cpu}))},
         "status": {"startTime": "2026-01-01T00:00:00Z"},
     });
     over(&mut pod, &other);
@@ -47,7 +47,7 @@ fn budget(app: &str, allowed: i32) -> PodDisruptionBudget {
 }
 
 #[test]
-fn as_few_and_as_unimportant_as_possible_leave() {
+fn fewest_and_least_important_victims_are_chosen() {
     let mut world = World::new([node("a", json!({}))])
         .run("a", ranked("low", 1, "1", json!({})))
         .run("a", ranked("mid", 5, "1", json!({})))
@@ -65,23 +65,23 @@ fn as_few_and_as_unimportant_as_possible_leave() {
         victims(&mut world, &ranked("p", 10, "2", json!({}))),
         ("a".into(), both)
     );
-    let message = world.told(&ranked("p", 10, "2", json!({})));
+    let message = world.node_or_message(&ranked("p", 10, "2", json!({})));
     assert_eq!(message, "0/1 nodes are available: 1 Insufficient cpu.");
 }
 
 #[test]
-fn the_least_harm_decides_where() {
+fn least_disruptive_node_is_nominated() {
     let start = |at: &str| json!({"status": {"startTime": at}});
     let table = [
-        // Fewer budgets broken, however important the others are.
+        // Fewer PodDisruptionBudget violations win, regardless of priority.
         (
             vec![("a", "kept", 1, json!({}))],
             vec![("b", "free", 9, json!({}))],
             "b",
         ),
-        // The lowest of the highest priorities.
+        // Then the lowest highest victim priority.
         (vec![("a", "x", 5, json!({}))], vec![("b", "y", 4, json!({}))], "b"),
-        // What ran for the shortest time.
+        // Then the latest start time.
         (
             vec![("a", "x", 5, start("2026-01-02T00:00:00Z"))],
             vec![("b", "y", 5, start("2026-01-01T00:00:00Z"))],
@@ -99,7 +99,7 @@ fn the_least_harm_decides_where() {
 }
 
 #[test]
-fn budgets_are_kept_where_others_can_leave() {
+fn victims_without_pdb_violation_are_preferred() {
     let mut world = World::new([node("a", json!({}))])
         .run("a", ranked("kept", 1, "2", json!({})))
         .run("a", ranked("free", 5, "2", json!({})));
@@ -115,14 +115,14 @@ fn not_every_pod_may_preempt() {
     let no_claims = "0/1 nodes are available: 1 Insufficient cpu. no new claims to deallocate, preemption:";
     let polite = ranked("p", 10, "4", json!({"spec": {"preemptionPolicy": "Never"}}));
     let reason = "not eligible due to preemptionPolicy=Never.";
-    assert_eq!(world.told(&polite), format!("{no_claims} {reason}"));
+    assert_eq!(world.node_or_message(&polite), format!("{no_claims} {reason}"));
     let equal = ranked("p", 1, "4", json!({}));
     let reason = "0/1 nodes are available: 1 No preemption victims found for incoming pod.";
-    assert_eq!(world.told(&equal), format!("{no_claims} {reason}"));
+    assert_eq!(world.node_or_message(&equal), format!("{no_claims} {reason}"));
 }
 
 #[test]
-fn a_pod_waits_for_those_that_it_made_leave() {
+fn pod_does_not_preempt_again_while_victims_terminate() {
     let leaving = json!({
         "metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"},
         "status": {"conditions": [{"type": "DisruptionTarget", "status": "True", "reason": "PreemptionByScheduler"}]},
@@ -132,34 +132,34 @@ fn a_pod_waits_for_those_that_it_made_leave() {
         .run("b", ranked("other", 1, "4", json!({})));
     let nominated = ranked("p", 10, "4", json!({"status": {"nominatedNodeName": "a"}}));
     let expected = "preemption: not eligible due to a terminating pod on the nominated node.";
-    assert!(world.told(&nominated).ends_with(expected));
+    assert!(world.node_or_message(&nominated).ends_with(expected));
     assert!(nomination(&mut world, &ranked("q", 10, "4", json!({}))).is_some());
 }
 
 #[test]
-fn room_that_was_made_is_kept_for_its_pod() {
+fn nominated_pod_reserves_its_resources() {
     let mut world = World::new([node("a", json!({}))]);
     let important = ranked("p", 10, "4", json!({"status": {"nominatedNodeName": "a"}}));
     world.cluster.nominate(&important, "a");
     let lesser = ranked("q", 1, "1", json!({}));
     assert!(
         world
-            .told(&lesser)
+            .node_or_message(&lesser)
             .starts_with("0/1 nodes are available: 1 Insufficient cpu.")
     );
     assert_eq!(
-        world.told(&ranked("r", 11, "1", json!({}))),
+        world.node_or_message(&ranked("r", 11, "1", json!({}))),
         "a",
         "what matters more goes first"
     );
     assert_eq!(world.place(&important), "a");
-    assert!(world.told(&lesser).starts_with("0/1 nodes"));
+    assert!(world.node_or_message(&lesser).starts_with("0/1 nodes"));
     world.cluster.remove_pod("default/p");
-    assert_eq!(world.told(&lesser), "a");
+    assert_eq!(world.node_or_message(&lesser), "a");
 }
 
 #[test]
-fn lesser_pods_that_waited_there_look_elsewhere() {
+fn lower_priority_nominations_are_displaced() {
     let mut world = World::new([node("a", json!({}))]).run("a", ranked("low", 1, "4", json!({})));
     world.cluster.nominate(&ranked("waiting", 5, "4", json!({})), "a");
     let nomination = nomination(&mut world, &ranked("p", 10, "4", json!({}))).unwrap();
@@ -167,7 +167,7 @@ fn lesser_pods_that_waited_there_look_elsewhere() {
 }
 
 #[test]
-fn pods_leave_for_spreading_and_distance_too() {
+fn anti_affinity_conflict_is_resolved_by_preemption() {
     let far = json!({"labelSelector": {"matchLabels": {"app": "low"}}, "topologyKey": "kubernetes.io/hostname"});
     let lonely = json!({"spec": {"affinity": {"podAntiAffinity":
         {"requiredDuringSchedulingIgnoredDuringExecution": [far]}}}});
@@ -176,5 +176,5 @@ fn pods_leave_for_spreading_and_distance_too() {
         .run("a", ranked("other", 1, "1", json!({})));
     assert_eq!(victims(&mut world, &ranked("p", 10, "1", lonely)).1, ["low"]);
     let plain = pod("q", json!({}));
-    assert_eq!(world.told(&plain), "a");
+    assert_eq!(world.node_or_message(&plain), "a");
 }

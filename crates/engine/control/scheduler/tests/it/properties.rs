@@ -1,4 +1,4 @@
-//! What holds for any cluster.
+//! Property tests of scheduling and preemption.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use proptest::prelude::*;
 use serde_json::json;
 
-use crate::world::{World, asking, full_pod, node};
+use crate::world::{World, full_pod, node, requesting};
 
 #[derive(Debug, Clone)]
 struct Asked {
@@ -30,7 +30,7 @@ fn pod(at: usize, asked: &Asked) -> Pod {
             "metadata": {"labels": {"app": asked.app.to_string()}},
             "spec": {
                 "priority": asked.priority,
-                "containers": asking(json!({"cpu": asked.cores.to_string()})),
+                "containers": requesting(json!({"cpu": asked.cores.to_string()})),
                 "topologySpreadConstraints": if asked.app == 0 { spread } else { json!([]) },
             },
         }),
@@ -54,7 +54,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn no_node_is_overfull_and_nothing_is_left_behind(
+    fn no_node_is_overcommitted_and_removal_restores_totals(
         nodes in 1_usize..6,
         pods in prop::collection::vec(asked(), 0..24),
         seed: u64,
@@ -84,10 +84,10 @@ proptest! {
         prop_assert_eq!(world.cluster.pod_count(), 0);
     }
 
-    /// Evicting exactly the victims makes room; none of them matters as much; and a budget is broken only if every way
-    /// to make room on that node breaks one.
+    /// Removing the victims makes the pod fit, all victims have lower priority, and a PodDisruptionBudget is violated
+    /// only if that is unavoidable on the node.
     #[test]
-    fn preemption_makes_room_and_keeps_budgets_that_it_can_keep(
+    fn preemption_fits_the_pod_and_avoids_needless_pdb_violations(
         residents in prop::collection::vec(asked(), 1..5),
         incoming in 1_i64..5,
         allowed in 0_i32..2,
@@ -121,7 +121,8 @@ proptest! {
                 budgeted.sort_by_key(|cores| -cores);
                 let allowed_sum: i64 = budgeted.iter().take(allowed as usize).sum();
                 let could = free + others.map(|(_, asked)| asked.cores).sum::<i64>() + allowed_sum >= incoming;
-                // Which pods a budget covers is decided by importance, not by size: only what needs none is certain.
+                // Victims are chosen by importance, not size, so the result is predictable only when the budget allows
+                // no disruption.
                 if allowed == 0 {
                     prop_assert_eq!(broken, !could);
                 }

@@ -1,23 +1,23 @@
-//! Who is decided next, and who waits for what.
+//! The scheduling queue: order, gates, backoff and queueing hints.
 
 use std::sync::Arc;
 
-use engenho_scheduler::{Config, Event, Figures, Plugin, Queue};
+use engenho_scheduler::{Config, Event, Plugin, QueueStats, SchedulingQueue};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
-use crate::world::{asking, full_pod, node, pod};
+use crate::world::{full_pod, node, pod, requesting};
 
 fn ranked(name: &str, priority: i32) -> Arc<Pod> {
     Arc::new(pod(name, json!({"priority": priority})))
 }
 
-fn next(queue: &mut Queue, now_ms: u64) -> Option<String> {
+fn next(queue: &mut SchedulingQueue, now_ms: u64) -> Option<String> {
     queue.pop(now_ms).and_then(|pod| pod.metadata.name.clone())
 }
 
-fn figures(active: usize, backoff: usize, unschedulable: usize, gated: usize) -> Figures {
-    Figures {
+fn stats(active: usize, backoff: usize, unschedulable: usize, gated: usize) -> QueueStats {
+    QueueStats {
         active,
         backoff,
         unschedulable,
@@ -26,8 +26,8 @@ fn figures(active: usize, backoff: usize, unschedulable: usize, gated: usize) ->
 }
 
 #[test]
-fn the_most_important_first_then_who_waits_longest() {
-    let mut queue = Queue::new(&Config::default());
+fn pods_are_popped_by_priority_then_age() {
+    let mut queue = SchedulingQueue::new(&Config::default());
     for (at, (name, priority)) in [("b", 1), ("a", 1), ("c", 2)].into_iter().enumerate() {
         queue.upsert(ranked(name, priority), at as u64);
     }
@@ -43,17 +43,17 @@ fn the_most_important_first_then_who_waits_longest() {
 
 #[test]
 fn gated_pods_wait_until_their_gates_are_gone() {
-    let mut queue = Queue::new(&Config::default());
+    let mut queue = SchedulingQueue::new(&Config::default());
     let gated = |gates: Value| Arc::new(pod("p", json!({"schedulingGates": gates})));
     queue.upsert(gated(json!([{"name": "quota"}])), 0);
-    assert_eq!((next(&mut queue, 0), queue.figures()), (None, figures(0, 0, 0, 1)));
+    assert_eq!((next(&mut queue, 0), queue.stats()), (None, stats(0, 0, 0, 1)));
     queue.upsert(gated(json!([])), 1);
     assert_eq!(next(&mut queue, 1).as_deref(), Some("p"));
 }
 
 #[test]
-fn failures_wait_longer_each_time() {
-    let mut queue = Queue::new(&Config::default());
+fn error_backoff_doubles_up_to_the_maximum() {
+    let mut queue = SchedulingQueue::new(&Config::default());
     queue.upsert(ranked("p", 0), 0);
     let mut now = 0;
     for wait in [1_000, 2_000, 4_000, 8_000, 10_000, 10_000] {
@@ -66,8 +66,8 @@ fn failures_wait_longer_each_time() {
 }
 
 #[test]
-fn refused_pods_wait_for_what_can_help() {
-    let big = Arc::new(pod("p", json!({"containers": asking(json!({"cpu": "4"}))})));
+fn only_relevant_events_requeue_unschedulable_pods() {
+    let big = Arc::new(pod("p", json!({"containers": requesting(json!({"cpu": "4"}))})));
     let small = json!({"status": {"allocatable": {"cpu": "1"}}});
     let (left, came) = (full_pod("x", json!({})), node("n", json!({})));
     let tiny = node("n", small);
@@ -119,31 +119,31 @@ fn refused_pods_wait_for_what_can_help() {
         (Plugin::NodeAffinity, Event::Volume, 0),
     ];
     for (plugin, event, helped) in table {
-        let mut queue = Queue::new(&Config::default());
+        let mut queue = SchedulingQueue::new(&Config::default());
         queue.upsert(Arc::clone(&big), 0);
         assert!(next(&mut queue, 0).is_some());
         queue.refused("default/p", [plugin].into(), 0);
-        assert_eq!(queue.figures(), figures(0, 0, 1, 0));
+        assert_eq!(queue.stats(), stats(0, 0, 1, 0));
         assert_eq!(queue.changed(event, 100), helped, "{plugin} {event:?}");
-        assert_eq!(queue.figures(), figures(0, helped, 1 - helped, 0));
+        assert_eq!(queue.stats(), stats(0, helped, 1 - helped, 0));
     }
 }
 
 #[test]
-fn what_happens_meanwhile_is_not_missed() {
-    let mut queue = Queue::new(&Config::default());
+fn event_during_scheduling_requeues_the_pod() {
+    let mut queue = SchedulingQueue::new(&Config::default());
     queue.upsert(ranked("p", 0), 0);
     assert!(next(&mut queue, 0).is_some());
     queue.changed(Event::Volume, 1);
     queue.refused("default/p", [Plugin::VolumeBinding].into(), 2);
-    assert_eq!(queue.figures(), figures(0, 1, 0, 0));
-    // With nothing else to do it is tried at once.
+    assert_eq!(queue.stats(), stats(0, 1, 0, 0));
+    // With an empty active queue, the pod is popped from backoff immediately.
     assert_eq!(next(&mut queue, 3).as_deref(), Some("p"));
 }
 
 #[test]
-fn unschedulable_pods_are_tried_again_after_five_minutes_or_a_change_of_their_own() {
-    let mut queue = Queue::new(&Config::default());
+fn unschedulable_pod_is_retried_after_five_minutes_or_an_update() {
+    let mut queue = SchedulingQueue::new(&Config::default());
     queue.upsert(ranked("p", 0), 0);
     assert!(next(&mut queue, 0).is_some());
     queue.refused("default/p", [Plugin::NodeAffinity].into(), 0);
@@ -152,5 +152,5 @@ fn unschedulable_pods_are_tried_again_after_five_minutes_or_a_change_of_their_ow
     queue.refused("default/p", [Plugin::NodeAffinity].into(), 300_000);
     let changed = pod("p", json!({"tolerations": [{"operator": "Exists"}]}));
     queue.upsert(Arc::new(changed), 310_000);
-    assert_eq!(queue.figures(), figures(1, 0, 0, 0));
+    assert_eq!(queue.stats(), stats(1, 0, 0, 0));
 }

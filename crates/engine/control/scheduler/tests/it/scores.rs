@@ -1,18 +1,18 @@
-//! How good plugins find nodes.
+//! Score plugins.
 
 use serde_json::{Value, json};
 
-use crate::world::{World, asking, full_pod, node, numbers, pod};
+use crate::world::{World, full_pod, node, numbers, pod, requesting};
 
 fn busy(cpu: &str, memory: &str) -> k8s_openapi::api::core::v1::Pod {
     pod(
         &format!("busy-{cpu}-{memory}"),
-        json!({"containers": asking(json!({"cpu": cpu, "memory": memory}))}),
+        json!({"containers": requesting(json!({"cpu": cpu, "memory": memory}))}),
     )
 }
 
 #[test]
-fn room_counts_by_strategy() {
+fn resource_score_follows_the_strategy() {
     let world = || World::new([node("a", json!({})), node("b", json!({}))]).run("a", busy("2", "4Gi"));
     let fresh = busy("1", "2Gi");
     let strategy = |strategy: Value| json!({"scoringStrategy": strategy});
@@ -37,7 +37,7 @@ fn room_counts_by_strategy() {
 }
 
 #[test]
-fn even_use_is_better() {
+fn balanced_allocation_scores_higher() {
     let mut world = World::new([node("a", json!({})), node("b", json!({}))])
         .run("a", busy("3", "1Gi"))
         .run("b", busy("1", "2Gi"));
@@ -70,14 +70,14 @@ fn taints_and_preferred_labels_count() {
         world.scores("NodeAffinity", &pod),
         numbers([("a", 0), ("b", 25), ("c", 100)])
     );
-    assert_eq!(world.told(&pod), "c");
+    assert_eq!(world.node_or_message(&pod), "c");
 }
 
 #[test]
-fn images_draw_pods() {
+fn nodes_with_the_image_score_higher() {
     let images = json!({"status": {"images": [{"names": ["busybox:latest"], "sizeBytes": 1_048_576_000}]}});
     let mut world = World::new([node("a", images), node("b", json!({}))]);
-    // Half of the nodes have it, so half of its size counts: 500 MiB between 23 and 1000.
+    // Half of the nodes have the image, so half of its size counts: 500 MiB on the scale from 23 to 1000.
     assert_eq!(
         world.scores("ImageLocality", &pod("p", json!({}))),
         numbers([("a", 48), ("b", 0)])
@@ -124,7 +124,7 @@ fn replicas_spread_by_default() {
 }
 
 #[test]
-fn preferred_neighbours_draw_and_repel() {
+fn preferred_pod_affinity_raises_and_anti_affinity_lowers_scores() {
     let labelled = |name: &str, app: &str, spec: Value| {
         full_pod(name, json!({"metadata": {"labels": {"app": app}}, "spec": spec}))
     };

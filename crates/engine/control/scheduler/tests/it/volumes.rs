@@ -1,6 +1,6 @@
-//! Volumes that decide where pods run, and what is to be bound for them.
+//! Volume plugins: VolumeBinding, NodeVolumeLimits, VolumeZone and VolumeRestrictions.
 
-use engenho_scheduler::{ClaimRow, Decision, StorageClassRow, VolumeRow, Volumes};
+use engenho_scheduler::{Decision, PvInfo, PvcInfo, StorageClassInfo, Volumes};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
@@ -14,7 +14,7 @@ impl World {
                 "resources": {"requests": {"storage": "1Gi"}}},
         });
         over(&mut claim, &other);
-        let row = ClaimRow::new(&serde_json::from_value(claim).unwrap());
+        let row = PvcInfo::new(&serde_json::from_value(claim).unwrap());
         self.cluster.storage.claims.insert(format!("default/{name}"), row);
         self
     }
@@ -28,14 +28,14 @@ impl World {
             "status": {"phase": "Available"},
         });
         over(&mut volume, &other);
-        let row = VolumeRow::new(&serde_json::from_value(volume).unwrap());
+        let row = PvInfo::new(&serde_json::from_value(volume).unwrap());
         self.cluster.storage.volumes.insert(name.to_owned(), row);
         self
     }
 
     fn class(mut self, name: &str, provisioner: &str, mode: &str) -> Self {
         let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": mode});
-        let row = StorageClassRow::new(&serde_json::from_value(class).unwrap());
+        let row = StorageClassInfo::new(&serde_json::from_value(class).unwrap());
         self.cluster.storage.classes.insert(name.to_owned(), row);
         self
     }
@@ -65,7 +65,7 @@ fn volumes(world: &mut World, pod: &Pod) -> (String, Volumes) {
 }
 
 #[test]
-fn what_is_wrong_with_a_claim_is_said() {
+fn claim_errors_are_reported() {
     let mut world = world()
         .claim("now", json!({"spec": {"storageClassName": "now"}}))
         .claim(
@@ -86,18 +86,18 @@ fn what_is_wrong_with_a_claim_is_said() {
         ),
     ];
     for (claim, reason) in table {
-        // Upstream's plugin for device claims has not seen the pod then, and says so.
+        // "not found" is upstream's PostFilter message of DynamicResources when its PreFilter has not run.
         let expected = format!("0/2 nodes are available: {reason}. not found");
-        assert_eq!(world.told(&using("p", &[claim])), expected);
+        assert_eq!(world.node_or_message(&using("p", &[claim])), expected);
     }
     let ephemeral = json!({"volumes": [{"name": "tmp", "ephemeral": {}}]});
     let expected = "0/2 nodes are available: waiting for ephemeral volume controller to create the \
                     persistentvolumeclaim \"p-tmp\". not found";
-    assert_eq!(world.told(&pod("p", ephemeral)), expected);
+    assert_eq!(world.node_or_message(&pod("p", ephemeral)), expected);
 }
 
 #[test]
-fn pods_follow_their_volumes() {
+fn bound_volume_restricts_nodes_by_affinity() {
     let mut world = world().volume("v", "b", json!({})).claim("data", bound("v"));
     let no = "VolumeBinding: node(s) didn't match PersistentVolume's node affinity";
     assert_eq!(world.verdicts(&using("p", &["data"])), texts([("a", no), ("b", "ok")]));
@@ -131,7 +131,7 @@ fn volumes_are_bound_with_the_decision() {
 }
 
 #[test]
-fn volumes_are_made_where_there_is_room() {
+fn provisioning_requires_storage_capacity() {
     let mut world = world().claim("new", json!({"spec": {"storageClassName": "made"}}));
     let pod = using("p", &["new"]);
     assert_eq!(volumes(&mut world, &pod).1.provision, ["new"]);
@@ -151,7 +151,7 @@ fn volumes_are_made_where_there_is_room() {
 }
 
 #[test]
-fn drivers_attach_only_so_many() {
+fn csi_attach_limit_is_enforced() {
     let csi = |handle: &str| json!({"spec": {"csi": {"driver": "csi.example.com", "volumeHandle": handle}}});
     let mut world = world()
         .volume("v1", "a", csi("1"))
@@ -177,11 +177,11 @@ fn drivers_attach_only_so_many() {
     other.spec.as_mut().unwrap().node_selector = Some([("kubernetes.io/hostname".to_owned(), "a".to_owned())].into());
     let expected = "0/2 nodes are available: 1 node(s) didn't match Pod's node affinity/selector, 1 node(s) exceed max \
                     volume count.";
-    assert_eq!(world.told(&other), expected, "another pod can leave");
+    assert_eq!(world.node_or_message(&other), expected, "another pod can leave");
 }
 
 #[test]
-fn zones_and_claims_for_one_pod() {
+fn volume_zones_and_read_write_once_pod_are_enforced() {
     let once = json!({"spec": {"accessModes": ["ReadWriteOncePod"], "volumeName": "v"},
         "metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}});
     let zone = |zone: &str| json!({"metadata": {"labels": {"topology.kubernetes.io/zone": zone}}});

@@ -1,4 +1,4 @@
-//! Small clusters, and decisions as texts.
+//! Test fixtures: small clusters, and scheduling results as strings.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use engenho_scheduler::{Cluster, Config, Decision, Profile, Verdict, Volumes, ex
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::{Value, json};
 
-/// A cluster and the profile that decides.
+/// A cluster snapshot and a profile.
 pub struct World {
     pub cluster: Cluster,
     pub profile: Profile,
 }
 
-/// Puts the fields of one object over those of another, deeply.
+/// Deep-merges `above` into `below`.
 pub fn over(below: &mut Value, above: &Value) {
     match (below, above) {
         (Value::Object(below), Value::Object(above)) => {
@@ -24,7 +24,7 @@ pub fn over(below: &mut Value, above: &Value) {
     }
 }
 
-/// A node with four cores, 8 GiB and room for ten pods, but for what is said otherwise.
+/// Builds a node with 4 CPUs, 8 GiB and 10 pods allocatable. `other` overrides the defaults.
 pub fn node(name: &str, other: Value) -> Node {
     let mut node = json!({
         "metadata": {"name": name, "labels": {"kubernetes.io/hostname": name}},
@@ -34,12 +34,12 @@ pub fn node(name: &str, other: Value) -> Node {
     serde_json::from_value(node).unwrap()
 }
 
-/// A pod in the namespace `default`; `other` is its spec, or labels under `labels`, `priority` and so on.
+/// Builds a pod in the namespace `default` with this spec.
 pub fn pod(name: &str, spec: Value) -> Pod {
     full_pod(name, json!({"spec": spec}))
 }
 
-/// A pod; `other` is laid over it.
+/// Builds a pod. `other` overrides the defaults.
 pub fn full_pod(name: &str, other: Value) -> Pod {
     let mut pod = json!({
         "metadata": {"name": name, "namespace": "default", "uid": format!("uid-{name}")},
@@ -49,8 +49,8 @@ pub fn full_pod(name: &str, other: Value) -> Pod {
     serde_json::from_value(pod).unwrap()
 }
 
-/// One container that asks for this.
-pub fn asking(requests: Value) -> Value {
+/// Builds a container list with these requests.
+pub fn requesting(requests: Value) -> Value {
     json!([{"name": "main", "image": "busybox", "resources": {"requests": requests}}])
 }
 
@@ -64,7 +64,7 @@ impl World {
         }
     }
 
-    /// With the settings of one plugin.
+    /// Sets the arguments of one plugin.
     pub fn with_args(mut self, plugin: &str, args: Value) -> Self {
         let config = json!({
             "apiVersion": "kubescheduler.config.k8s.io/v1",
@@ -75,7 +75,7 @@ impl World {
         self
     }
 
-    /// With a pod that runs on a node.
+    /// Adds a pod that is assigned to a node.
     pub fn run(mut self, node: &str, mut pod: Pod) -> Self {
         pod.spec.as_mut().unwrap().node_name = Some(node.to_owned());
         self.cluster.upsert_pod(&pod);
@@ -86,24 +86,24 @@ impl World {
         schedule(&mut self.cluster, &self.profile, pod, 1)
     }
 
-    /// The node that a pod gets, or the message that says why it gets none.
-    pub fn told(&mut self, pod: &Pod) -> String {
+    /// Returns the selected node, or the failure message.
+    pub fn node_or_message(&mut self, pod: &Pod) -> String {
         match self.decide(pod) {
             Decision::Placed(placement) => placement.node,
             Decision::Unschedulable(refusal) => refusal.message,
         }
     }
 
-    /// Decides and counts the pod as placed.
+    /// Schedules a pod and assumes it.
     pub fn place(&mut self, pod: &Pod) -> String {
-        let node = self.told(pod);
+        let node = self.node_or_message(pod);
         if self.cluster.node_named(&node).is_some() {
             self.cluster.assume(pod, &node, &Volumes::default());
         }
         node
     }
 
-    /// What is made of each node: `ok`, or the plugin that refuses it and why.
+    /// Returns each node's result: `ok`, or the rejecting plugin with its reasons.
     pub fn verdicts(&mut self, pod: &Pod) -> BTreeMap<String, String> {
         let text = |verdict: Verdict| match verdict {
             Verdict::Feasible { .. } => "ok".to_owned(),
@@ -113,7 +113,7 @@ impl World {
         all.into_iter().map(|one| (one.node, text(one.verdict))).collect()
     }
 
-    /// The scores of each node by one plugin.
+    /// Returns each node's score from one plugin.
     pub fn scores(&mut self, plugin: &str, pod: &Pod) -> BTreeMap<String, i64> {
         let score = |verdict: &Verdict| match verdict {
             Verdict::Feasible { scores, .. } => scores
@@ -129,7 +129,7 @@ impl World {
     }
 }
 
-/// Texts by name.
+/// Builds a map of strings by name.
 pub fn texts<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, String> {
     pairs
         .iter()
@@ -137,7 +137,7 @@ pub fn texts<const N: usize>(pairs: [(&str, &str); N]) -> BTreeMap<String, Strin
         .collect()
 }
 
-/// Numbers by name.
+/// Builds a map of numbers by name.
 pub fn numbers<const N: usize>(pairs: [(&str, i64); N]) -> BTreeMap<String, i64> {
     pairs.iter().map(|(key, value)| ((*key).to_owned(), *value)).collect()
 }

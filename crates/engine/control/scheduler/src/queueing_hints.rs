@@ -1,46 +1,46 @@
-//! Which changes can help a pod that was refused, by the plugin that refused it.
+//! Queueing hints: the cluster events that can make a pod schedulable, by the plugin that rejected it.
 
 use engenho_apimachinery::{label_selector, required_nodes};
 use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::class::{Affinity, Class, claims_of};
-use crate::cluster::{NodeId, NodeRow};
+use crate::cluster::{NodeId, NodeInfo};
 use crate::dra::claims;
 use crate::framework::Plugin;
 
-/// A change in the cluster.
+/// A cluster event that may requeue unschedulable pods.
 #[derive(Debug, Clone, Copy)]
 pub enum Event<'a> {
-    /// A node came (`before` is none) or changed.
+    /// A node was added (`before` is `None`) or updated.
     Node {
-        /// As it was.
+        /// The old object.
         before: Option<&'a Node>,
-        /// As it is.
+        /// The new object.
         now: &'a Node,
     },
-    /// A node went.
+    /// A node was deleted.
     NodeLeft,
-    /// A pod got a node.
+    /// A pod was assigned to a node.
     PodPlaced(&'a Pod),
-    /// A pod on a node changed.
+    /// An assigned pod was updated.
     PodChanged {
-        /// As it was.
+        /// The old object.
         before: &'a Pod,
-        /// As it is.
+        /// The new object.
         now: &'a Pod,
     },
-    /// A pod left its node, or is over.
+    /// An assigned pod was deleted or has terminated.
     PodLeft(&'a Pod),
-    /// A claim came or changed.
+    /// A PersistentVolumeClaim was added or updated.
     Claim(&'a PersistentVolumeClaim),
-    /// A volume came or changed.
+    /// A PersistentVolume was added or updated.
     Volume,
-    /// A storage class came or changed.
+    /// A StorageClass was added or updated.
     StorageClass,
-    /// A node's drivers came or changed.
+    /// A CSINode was added or updated.
     CsiNode,
-    /// A driver, or how much it can still make, changed.
+    /// A CSIDriver or CSIStorageCapacity changed.
     Capacity,
     /// A ResourceClaim was created, or its status or owner changed.
     ResourceClaim(&'a ResourceClaim),
@@ -48,16 +48,16 @@ pub enum Event<'a> {
     Devices,
 }
 
-/// What matters of a change, worked out once for all pods.
+/// The relevant content of an event, computed once for all queued pods.
 pub enum Change<'a> {
     Node {
-        before: Option<Box<NodeRow>>,
-        now: Box<NodeRow>,
+        before: Option<Box<NodeInfo>>,
+        now: Box<NodeInfo>,
     },
     NodeLeft,
-    Came(Class),
-    /// A pod left, with whether it had claims, or needs less than it did.
-    Left(Class, bool),
+    PodAdded(Class),
+    /// A pod was removed, or its requests changed. The flag is set if a removed pod had PersistentVolumeClaims.
+    PodRemoved(Class, bool),
     Relabeled(Class, Class),
     Claim(&'a PersistentVolumeClaim),
     Volume,
@@ -68,15 +68,15 @@ pub enum Change<'a> {
     Devices,
 }
 
-fn row(node: &Node) -> Box<NodeRow> {
+fn row(node: &Node) -> Box<NodeInfo> {
     const NOWHERE: NodeId = 0;
-    let mut row = NodeRow::unknown(NOWHERE, node.metadata.name.as_deref().unwrap_or_default().into());
+    let mut row = NodeInfo::unknown(NOWHERE, node.metadata.name.as_deref().unwrap_or_default().into());
     row.describe(node);
     Box::new(row)
 }
 
 impl<'a> Change<'a> {
-    /// None if nothing changed that any plugin asks for.
+    /// Returns `None` if the event changes nothing that a plugin reads.
     pub fn new(event: Event<'a>) -> Option<Self> {
         Some(match event {
             Event::Node { before, now } => {
@@ -94,14 +94,14 @@ impl<'a> Change<'a> {
                 Self::Node { before, now }
             }
             Event::NodeLeft => Self::NodeLeft,
-            Event::PodPlaced(pod) => Self::Came(Class::new(pod)),
-            Event::PodLeft(pod) => Self::Left(Class::new(pod), !claims_of(pod).is_empty()),
+            Event::PodPlaced(pod) => Self::PodAdded(Class::new(pod)),
+            Event::PodLeft(pod) => Self::PodRemoved(Class::new(pod), !claims_of(pod).is_empty()),
             Event::PodChanged { before, now } => {
                 let (before, now) = (Class::new(before), Class::new(now));
                 if before.labels != now.labels {
                     Self::Relabeled(before, now)
                 } else if before.needs != now.needs {
-                    Self::Left(now, false)
+                    Self::PodRemoved(now, false)
                 } else {
                     return None;
                 }
@@ -116,19 +116,19 @@ impl<'a> Change<'a> {
         })
     }
 
-    /// Whether a pod that `plugin` refused is worth another try.
+    /// Returns whether a pod that `plugin` rejected should be retried.
     pub fn may_help(&self, plugin: Plugin, pod: &Pod) -> bool {
         match self {
             Self::Node { before, now } => node_may_help(plugin, pod, before.as_deref(), now),
             Self::NodeLeft => plugin == Plugin::PodTopologySpread,
-            Self::Came(class) => match plugin {
+            Self::PodAdded(class) => match plugin {
                 Plugin::PodTopologySpread => spreads_with(pod, class),
                 Plugin::InterPodAffinity => Class::new(pod)
                     .affinity
-                    .is_some_and(|own| own.near.iter().any(|term| is_meant(term, class))),
+                    .is_some_and(|own| own.required.iter().any(|term| is_meant(term, class))),
                 _ => false,
             },
-            Self::Left(class, claims) => match plugin {
+            Self::PodRemoved(class, claims) => match plugin {
                 Plugin::NodeResourcesFit => true,
                 Plugin::NodePorts => !class.ports.is_empty(),
                 Plugin::VolumeRestrictions => *claims || !class.disks.is_empty(),
@@ -163,9 +163,9 @@ impl<'a> Change<'a> {
     }
 }
 
-fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeRow>, now: &NodeRow) -> bool {
+fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeInfo>, now: &NodeInfo) -> bool {
     let Some(before) = before else {
-        // Whatever a new node cannot change is not asked again.
+        // Skip the retry if the plugin would clearly reject the new node too.
         return match plugin {
             Plugin::NodeUnschedulable => !now.unschedulable,
             Plugin::NodeAffinity => matches_affinity(pod, now),
@@ -190,13 +190,13 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeRow>, now: &Node
     }
 }
 
-fn matches_affinity(pod: &Pod, node: &NodeRow) -> bool {
+fn matches_affinity(pod: &Pod, node: &NodeInfo) -> bool {
     let required = pod.spec.as_ref().map(|spec| required_nodes!(spec)).unwrap_or_default();
     required.matches(&node.name, &node.labels)
 }
 
-/// Whether the pod would fit if the node were empty.
-fn is_large_enough(pod: &Pod, node: &NodeRow) -> bool {
+/// Returns whether the pod would fit if the node were empty.
+fn is_large_enough(pod: &Pod, node: &NodeInfo) -> bool {
     let needs = Class::new(pod).needs.requests;
     let has = &node.allocatable;
     needs.cpu <= has.cpu
@@ -205,7 +205,8 @@ fn is_large_enough(pod: &Pod, node: &NodeRow) -> bool {
         && needs.others.iter().all(|(name, amount)| *amount <= has.of(name))
 }
 
-/// Whether a constraint of the pod counts another. Without constraints of its own the defaults refused it.
+/// Returns whether one of the pod's spread constraints counts `other`. A pod without constraints was rejected by the
+/// default ones, so any pod in its namespace may count.
 fn spreads_with(pod: &Pod, other: &Class) -> bool {
     if pod.metadata.namespace.as_deref().unwrap_or_default() != other.namespace {
         return false;
@@ -222,15 +223,22 @@ fn spreads_with(pod: &Pod, other: &Class) -> bool {
     })
 }
 
-/// Whether a term may mean a pod. Labels of namespaces are not known here, so those that select them might.
+/// Returns whether a term may match a pod. Namespace labels are unknown here, so a namespace selector is assumed to
+/// match.
 fn is_meant(term: &crate::class::Term, class: &Class) -> bool {
     term.may_match(&class.namespace, &class.labels)
 }
 
-/// Whether one of two pods wants to be far from the other.
+/// Returns whether either pod has required anti-affinity to the other.
 fn kept_apart(pod: &Pod, other: &Class) -> bool {
     let own = Class::new(pod);
-    let far = |affinity: &Affinity, class: &Class| affinity.far.iter().any(|term| is_meant(term, class));
-    own.affinity.as_ref().is_some_and(|affinity| far(affinity, other))
-        || other.affinity.as_ref().is_some_and(|affinity| far(affinity, &own))
+    let required_anti =
+        |affinity: &Affinity, class: &Class| affinity.required_anti.iter().any(|term| is_meant(term, class));
+    own.affinity
+        .as_ref()
+        .is_some_and(|affinity| required_anti(affinity, other))
+        || other
+            .affinity
+            .as_ref()
+            .is_some_and(|affinity| required_anti(affinity, &own))
 }

@@ -1,87 +1,88 @@
-//! One decision: the node of a pod, or why there is none and what would make room.
+//! The scheduling cycle for one pod: filter, score and select a node, or run PostFilter (preemption) if none fits.
 
 use std::collections::BTreeSet;
 
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::cluster::{Cluster, NodeId, NodeRow};
+use crate::cluster::{Cluster, NodeId, NodeInfo};
+use crate::cycle_state::{CycleState, PreFilterFailure, listed};
 use crate::dra::claims::{ClaimBinding, Deallocation};
-use crate::framework::{Incoming, Plugin, Point, Rejection, Score};
+use crate::framework::{ExtensionPoint, IncomingPod, Plugin, Rejection, Score};
 use crate::message::{self, Reasons};
 use crate::plugins::dynamic_resources::{self, DeviceClaims};
 use crate::plugins::{self, volume_binding::Claims};
-use crate::preempt::{self, Outcome};
+use crate::preemption::{self, Outcome};
 use crate::profile::Profile;
-use crate::search::{Refused, Search, listed};
 
-/// With fewer nodes than this, all are looked at.
+/// Minimum number of feasible nodes to find. In smaller clusters, all nodes are evaluated.
 const NODES_MIN: usize = 100;
-/// However many nodes there are, so many percent are looked at.
+/// Lower bound of the adaptive `percentageOfNodesToScore`.
 const PERCENT_MIN: usize = 5;
 
-/// Volumes that a decision settles.
+/// Volume bindings that a scheduling decision implies.
 #[derive(Debug, Clone, Default, PartialEq, Eq, serde::Serialize)]
 pub struct Volumes {
-    /// Volumes to bind, each with the name of its claim.
+    /// PersistentVolumes to bind, each with the name of its claim.
     pub bind: Vec<(String, String)>,
-    /// Claims to have a volume made for on the node.
+    /// Claims to provision dynamically on the selected node.
     pub provision: Vec<String>,
 }
 
-/// A pod that leaves so that another has room.
+/// A preemption victim.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Victim {
     /// `namespace/name`.
     pub key: String,
-    /// Its uid.
+    /// UID of the pod.
     pub uid: String,
 }
 
-/// Room that can be made.
+/// Result of a successful preemption.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 pub struct Nomination {
-    /// Where.
+    /// The nominated node.
     pub node: String,
-    /// The pods to evict, the most important first.
+    /// The pods to preempt, most important first.
     pub victims: Vec<Victim>,
-    /// Pods of lower priority (`namespace/name`) that waited for room there and are to look elsewhere.
+    /// Lower-priority pods (`namespace/name`) that lose their nomination for this node.
     pub displaced: Vec<String>,
 }
 
-/// What becomes of a pod's `nominatedNodeName`.
+/// The update to a pod's `nominatedNodeName`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Nominated {
-    /// It stays.
+    /// Leave the nominated node as it is.
     Unchanged,
-    /// It is cleared.
+    /// Clear the nominated node.
     Cleared,
-    /// Pods are evicted, and the pod waits for their room.
+    /// Preempt the victims and nominate their node.
     On(Nomination),
 }
 
-/// The node of a pod.
+/// Result of a successful scheduling cycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
-    /// Its name.
+    /// Name of the selected node.
     pub node: String,
-    /// Volumes to settle before the pod is bound.
+    /// Volumes to bind or provision before the pod is bound.
     pub volumes: Volumes,
     /// ResourceClaims to allocate and reserve before the pod is bound.
     pub claims: Vec<ClaimBinding>,
-    /// How many nodes were looked at.
+    /// Number of nodes evaluated.
     pub evaluated: usize,
-    /// How many of them would have done.
+    /// Number of evaluated nodes that were feasible.
     pub feasible: usize,
 }
 
-/// Why a pod has no node.
+/// Result of a failed scheduling cycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Refusal {
-    /// As its condition and event say it.
+pub struct FitError {
+    /// Message of the `PodScheduled` condition and the FailedScheduling Event.
     pub message: String,
-    /// The plugins that refused nodes; what they wait for can bring the pod back. None: it is tried again soon.
+    /// The plugins that rejected nodes. Their queueing hints requeue the pod. If empty, the pod is retried after
+    /// backoff.
     pub plugins: BTreeSet<Plugin>,
-    /// What becomes of its nomination.
+    /// The update to the pod's nominated node.
     pub nominated: Nominated,
     /// A ResourceClaim to deallocate so that the next attempt can succeed.
     pub deallocate: Option<Deallocation>,
@@ -89,16 +90,16 @@ pub struct Refusal {
     pub is_error: bool,
 }
 
-/// What was decided.
+/// Result of a scheduling cycle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
-    /// The pod has a node.
+    /// A node was selected.
     Placed(Placement),
-    /// It has none.
-    Unschedulable(Refusal),
+    /// No node fits.
+    Unschedulable(FitError),
 }
 
-/// The next number that looks random.
+/// Mixes a seed with splitmix64.
 fn scramble(seed: u64) -> u64 {
     let mut mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -106,14 +107,14 @@ fn scramble(seed: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// A number below `end`, which follows from the seed.
+/// Derives a pseudo-random number below `end` from the seed.
 pub(crate) fn below(seed: u64, end: usize) -> usize {
     (scramble(seed) % (end.max(1) as u64)) as usize
 }
 
-/// How many nodes that will do are enough to choose from.
-fn enough(profile: &Profile, nodes: usize) -> usize {
-    if profile.at(Point::Score).is_empty() {
+/// Returns the number of feasible nodes at which filtering stops (`percentageOfNodesToScore`).
+fn feasible_nodes_to_find(profile: &Profile, nodes: usize) -> usize {
+    if profile.at(ExtensionPoint::Score).is_empty() {
         return 1;
     }
     if nodes < NODES_MIN {
@@ -123,30 +124,30 @@ fn enough(profile: &Profile, nodes: usize) -> usize {
     (nodes * profile.nodes_percent.unwrap_or_else(adapted) / 100).max(NODES_MIN)
 }
 
-/// What was found out about nodes.
+/// The feasible and the rejected nodes of one cycle.
 #[derive(Default)]
-struct Looked {
+struct FilterResults {
     feasible: Vec<NodeId>,
     rejected: Vec<(NodeId, Plugin, Rejection)>,
 }
 
-/// Brings up to date what the cluster only makes when asked for.
-pub(crate) fn make_ready(cluster: &mut Cluster, profile: &Profile, pod: &Incoming<'_>) {
+/// Refreshes the snapshot's lazily built indexes for this pod.
+pub(crate) fn refresh_indexes(cluster: &mut Cluster, profile: &Profile, pod: &IncomingPod<'_>) {
     let own = pod.class.affinity.iter().flat_map(|affinity| affinity.topologies());
     let own = own.chain(plugins::selector_topologies(pod.pod));
     let keys: Vec<&str> = own.chain(plugins::spread_topologies(pod.pod, &profile.args)).collect();
-    cluster.make_ready(&keys);
+    cluster.refresh_indexes(&keys);
 }
 
-/// Finds a node for a pod. The same cluster, pod and seed give the same answer; the seed chooses among equals.
+/// Runs one scheduling cycle. The result is deterministic for a given cluster, pod and seed; the seed breaks ties.
 ///
-/// The cluster only learns where the next search begins: [`Cluster::assume`] is the caller's.
+/// The only state that advances is the index at which the next cycle starts. The caller must call [`Cluster::assume`].
 pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) -> Decision {
-    let pod = Incoming::new(pod);
-    make_ready(cluster, profile, &pod);
+    let pod = IncomingPod::new(pod);
+    refresh_indexes(cluster, profile, &pod);
     let total = cluster.order().len();
     if total == 0 {
-        return Decision::Unschedulable(Refusal {
+        return Decision::Unschedulable(FitError {
             message: "no nodes available to schedule pods".to_owned(),
             plugins: BTreeSet::new(),
             nominated: Nominated::Cleared,
@@ -154,13 +155,13 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
             is_error: false,
         });
     }
-    let search = match Search::new(cluster, profile, &pod) {
-        Ok(search) => search,
+    let state = match CycleState::new(cluster, profile, &pod) {
+        Ok(state) => state,
         Err(refused) => return refuse_all(cluster, profile, &pod, refused),
     };
-    let mut looked = look(cluster, profile, &pod, &search);
-    if let Some((_, plugin, error)) = looked.rejected.iter().find(|(_, _, rejection)| rejection.is_error) {
-        return Decision::Unschedulable(Refusal {
+    let mut results = find_feasible_nodes(cluster, profile, &pod, &state);
+    if let Some((_, plugin, error)) = results.rejected.iter().find(|(_, _, rejection)| rejection.is_error) {
+        return Decision::Unschedulable(FitError {
             message: format!("running \"{plugin}\" filter plugin: {}", error.reasons.join(", ")),
             plugins: BTreeSet::new(),
             nominated: Nominated::Cleared,
@@ -168,14 +169,14 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
             is_error: true,
         });
     }
-    if looked.feasible.is_empty() {
-        return refuse(cluster, profile, &pod, &search, looked, seed);
+    if results.feasible.is_empty() {
+        return refuse(cluster, profile, &pod, &state, results, seed);
     }
-    let evaluated = looked.feasible.len() + looked.rejected.len();
-    let feasible = looked.feasible.len();
-    let node = choose(cluster, profile, &pod, &mut looked.feasible, seed);
-    let claims = search.device_claims.as_deref();
-    let claims = claims.filter(|_| profile.has(Point::PreBind, Plugin::DynamicResources));
+    let evaluated = results.feasible.len() + results.rejected.len();
+    let feasible = results.feasible.len();
+    let node = select_host(cluster, profile, &pod, &mut results.feasible, seed);
+    let claims = state.device_claims.as_deref();
+    let claims = claims.filter(|_| profile.has(ExtensionPoint::PreBind, Plugin::DynamicResources));
     Decision::Placed(Placement {
         claims: claims.map(|claims| claims.bindings(node)).unwrap_or_default(),
         volumes: volumes(cluster, profile, &pod, node),
@@ -185,76 +186,81 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
     })
 }
 
-/// Looks at nodes until enough will do: first where room was made for the pod, then from where the last search ended.
-fn look(cluster: &mut Cluster, profile: &Profile, pod: &Incoming<'_>, search: &Search) -> Looked {
-    let mut looked = Looked::default();
+/// Filters nodes until enough are feasible: first the nominated node, then from where the last cycle stopped.
+fn find_feasible_nodes(
+    cluster: &mut Cluster,
+    profile: &Profile,
+    pod: &IncomingPod<'_>,
+    state: &CycleState,
+) -> FilterResults {
+    let mut results = FilterResults::default();
     let nominated = pod
         .pod
         .status
         .as_ref()
         .and_then(|status| status.nominated_node_name.as_deref());
     if let Some(node) = nominated.and_then(|name| cluster.node_named(name)) {
-        let allowed = search.nodes.as_ref().is_none_or(|nodes| nodes.contains(&*node.name));
-        if allowed && search.check(cluster, node).is_ok() {
-            looked.feasible.push(node.id);
-            return looked;
+        let allowed = state.nodes.as_ref().is_none_or(|nodes| nodes.contains(&*node.name));
+        if allowed && state.check(cluster, node).is_ok() {
+            results.feasible.push(node.id);
+            return results;
         }
     }
-    let only: Option<Vec<NodeId>> = search.nodes.as_ref().map(|names| {
+    let only: Option<Vec<NodeId>> = state.nodes.as_ref().map(|names| {
         let nodes = names.iter().filter_map(|name| cluster.node_named(name));
         nodes.map(|node| node.id).collect()
     });
     let nodes = only.as_deref().unwrap_or(cluster.order());
     let (count, total) = (nodes.len(), cluster.order().len());
-    let enough = enough(profile, count);
+    let feasible_nodes_to_find = feasible_nodes_to_find(profile, count);
     let start = if count == 0 { 0 } else { cluster.next_start % count };
     for id in nodes[start..].iter().chain(&nodes[..start]) {
         let Some(node) = cluster.node(*id) else {
             continue;
         };
-        match search.check(cluster, node) {
-            Ok(()) => looked.feasible.push(*id),
+        match state.check(cluster, node) {
+            Ok(()) => results.feasible.push(*id),
             Err((plugin, rejection)) => {
                 let aborts = rejection.is_error;
-                looked.rejected.push((*id, plugin, rejection));
+                results.rejected.push((*id, plugin, rejection));
                 if aborts {
                     break;
                 }
             }
         }
-        if looked.feasible.len() >= enough {
+        if results.feasible.len() >= feasible_nodes_to_find {
             break;
         }
     }
-    let next = cluster.next_start + looked.feasible.len() + looked.rejected.len();
+    let next = cluster.next_start + results.feasible.len() + results.rejected.len();
     cluster.next_start = next % total.max(1);
-    looked
+    results
 }
 
-/// What PostFilter plugins said.
-struct After {
+/// Combined result of the PostFilter plugins.
+struct PostFilterResult {
     message: String,
     nominated: Nominated,
     deallocate: Option<Deallocation>,
 }
 
-/// Asks the PostFilter plugins in turn until one makes room or cannot go on.
+/// Runs the PostFilter plugins in order until one nominates a node or fails.
 ///
-/// `looked` tells whether PreFilter got as far as DynamicResources. If not, upstream's plugin finds no state and ends there.
+/// `dra_ran` is set if PreFilter reached DynamicResources. Otherwise upstream's plugin finds no cycle state and fails.
 fn post_filter(
     profile: &Profile,
     pod: &Pod,
-    looked: bool,
+    dra_ran: bool,
     claims: Option<&DeviceClaims>,
     mut preempt: impl FnMut() -> Outcome,
-) -> After {
-    let mut said: Vec<String> = Vec::new();
+) -> PostFilterResult {
+    let mut messages: Vec<String> = Vec::new();
     let (mut nominated, mut deallocate) = (Nominated::Unchanged, None);
-    for (plugin, _) in profile.at(Point::PostFilter) {
+    for (plugin, _) in profile.at(ExtensionPoint::PostFilter) {
         match plugin {
             Plugin::DynamicResources => {
-                if !looked {
-                    return After {
+                if !dra_ran {
+                    return PostFilterResult {
                         message: "not found".to_owned(),
                         nominated: Nominated::Unchanged,
                         deallocate,
@@ -262,38 +268,40 @@ fn post_filter(
                 }
                 let (message, claim) = dynamic_resources::post_filter(claims, pod);
                 deallocate = claim;
-                said.push(message.to_owned());
+                messages.push(message.to_owned());
             }
             Plugin::DefaultPreemption => match preempt() {
-                Outcome::Room(nomination) => {
-                    return After {
+                Outcome::Nominate(nomination) => {
+                    return PostFilterResult {
                         message: String::new(),
                         nominated: Nominated::On(nomination),
                         deallocate,
                     };
                 }
-                Outcome::NotEligible(message) => said.push(format!("preemption: {message}")),
-                Outcome::NoRoom(message) => {
-                    said.push(format!("preemption: {message}"));
+                Outcome::NotEligible(message) => messages.push(format!("preemption: {message}")),
+                Outcome::NoCandidates(message) => {
+                    messages.push(format!("preemption: {message}"));
                     nominated = Nominated::Cleared;
                 }
             },
             _ => {}
         }
     }
-    After {
-        message: said.join(", "),
+    PostFilterResult {
+        message: messages.join(", "),
         nominated,
         deallocate,
     }
 }
 
-/// No node was even looked at.
-fn refuse_all(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, refused: Refused) -> Decision {
+/// Builds the failure for a pod that a PreFilter plugin rejected.
+fn refuse_all(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>, refused: PreFilterFailure) -> Decision {
     let total = cluster.order().len();
-    let looked = refused.looked.contains(&Plugin::DynamicResources);
-    let after = post_filter(profile, pod.pod, looked, None, || preempt::hopeless(cluster, pod));
-    Decision::Unschedulable(Refusal {
+    let dra_ran = refused.ran.contains(&Plugin::DynamicResources);
+    let after = post_filter(profile, pod.pod, dra_ran, None, || {
+        preemption::not_helpful(cluster, pod)
+    });
+    Decision::Unschedulable(FitError {
         message: message::refused(total, &refused.rejection, &after.message),
         plugins: refused.plugins,
         nominated: after.nominated,
@@ -302,34 +310,34 @@ fn refuse_all(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, refused:
     })
 }
 
-/// Every node that was looked at was refused.
+/// Builds the failure for a pod that fits on none of the evaluated nodes.
 fn refuse(
     cluster: &Cluster,
     profile: &Profile,
-    pod: &Incoming<'_>,
-    search: &Search,
-    looked: Looked,
+    pod: &IncomingPod<'_>,
+    state: &CycleState,
+    results: FilterResults,
     seed: u64,
 ) -> Decision {
     let total = cluster.order().len();
-    let (mut reasons, mut plugins) = (Reasons::default(), search.narrowed_by.clone());
-    for (_, plugin, rejection) in &looked.rejected {
+    let (mut reasons, mut plugins) = (Reasons::default(), state.narrowed_by.clone());
+    for (_, plugin, rejection) in &results.rejected {
         reasons.add(rejection);
         plugins.insert(*plugin);
     }
-    if search.nodes.is_some() {
-        let reason = format!("node(s) didn't satisfy plugin(s) {}", listed(&search.narrowed_by));
-        reasons.count(reason, total - looked.rejected.len());
+    if state.nodes.is_some() {
+        let reason = format!("node(s) didn't satisfy plugin(s) {}", listed(&state.narrowed_by));
+        reasons.count(reason, total - results.rejected.len());
     }
-    let rejected = looked
+    let rejected = results
         .rejected
         .into_iter()
         .map(|(node, _, rejection)| (node, rejection))
         .collect::<Vec<_>>();
-    let after = post_filter(profile, pod.pod, true, search.device_claims.as_deref(), || {
-        preempt::preempt(cluster, &profile.args, pod, search, &rejected, seed)
+    let after = post_filter(profile, pod.pod, true, state.device_claims.as_deref(), || {
+        preemption::preempt(cluster, &profile.args, pod, state, &rejected, seed)
     });
-    Decision::Unschedulable(Refusal {
+    Decision::Unschedulable(FitError {
         message: message::unavailable(total, &reasons, &after.message),
         plugins,
         nominated: after.nominated,
@@ -338,24 +346,24 @@ fn refuse(
     })
 }
 
-/// What scores nodes for a pod, with weights.
+/// Runs PreScore, and returns the applicable score plugins with their weights.
 pub(crate) fn scorers(
     cluster: &Cluster,
     profile: &Profile,
-    pod: &Incoming<'_>,
+    pod: &IncomingPod<'_>,
     nodes: &[NodeId],
 ) -> Vec<(Plugin, i64, Box<dyn Score>)> {
     let score = |(plugin, weight): &(Plugin, i64)| {
         Some((
             *plugin,
             *weight,
-            plugins::scorer(*plugin, cluster, pod, nodes, &profile.args)?,
+            plugins::pre_score(*plugin, cluster, pod, nodes, &profile.args)?,
         ))
     };
-    profile.at(Point::Score).iter().filter_map(score).collect()
+    profile.at(ExtensionPoint::Score).iter().filter_map(score).collect()
 }
 
-/// The scores of nodes by one plugin, from 0 to 100.
+/// Computes one plugin's normalized scores, from 0 to 100.
 pub(crate) fn scores(cluster: &Cluster, score: &dyn Score, nodes: &[NodeId], scores: &mut Vec<i64>) {
     let rows = nodes.iter().filter_map(|node| cluster.node(*node));
     scores.clear();
@@ -363,8 +371,14 @@ pub(crate) fn scores(cluster: &Cluster, score: &dyn Score, nodes: &[NodeId], sco
     score.normalize(nodes, scores);
 }
 
-/// The best node; the seed decides between equals.
-fn choose(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, nodes: &mut Vec<NodeId>, seed: u64) -> NodeId {
+/// Returns the node with the highest weighted score. The seed breaks ties.
+fn select_host(
+    cluster: &Cluster,
+    profile: &Profile,
+    pod: &IncomingPod<'_>,
+    nodes: &mut Vec<NodeId>,
+    seed: u64,
+) -> NodeId {
     if nodes.len() == 1 {
         return nodes[0];
     }
@@ -383,12 +397,12 @@ fn choose(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, nodes: &mut 
     nodes[below(seed, nodes.len())]
 }
 
-/// The volumes to settle for a pod on a node, if the profile leaves that to VolumeBinding.
-fn volumes(cluster: &Cluster, profile: &Profile, pod: &Incoming<'_>, node: NodeId) -> Volumes {
-    if pod.claims.is_empty() || !profile.has(Point::PreBind, Plugin::VolumeBinding) {
+/// Returns the volume bindings for a pod on a node, if the profile enables VolumeBinding at PreBind.
+fn volumes(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>, node: NodeId) -> Volumes {
+    if pod.claims.is_empty() || !profile.has(ExtensionPoint::PreBind, Plugin::VolumeBinding) {
         return Volumes::default();
     }
-    let node: Option<&NodeRow> = cluster.node(node);
+    let node: Option<&NodeInfo> = cluster.node(node);
     let plan = |node| Claims::new(cluster, pod).and_then(|claims| claims.plan(&cluster.storage, node));
     node.and_then(|node| plan(node).ok()).unwrap_or_default()
 }
