@@ -1,10 +1,12 @@
-//! The Service `kube-dns`, by whose name charts find the cluster's resolver.
+//! Controller of the Service `kube-dns`, which Helm charts look up to find the cluster DNS.
 //!
-//! It has no endpoints: every node answers at its address itself.
+//! The Service has no endpoints: every node serves DNS on its cluster IP locally.
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{Cache, ControlError, Controller, Delete, Frame, Key, Next, Objects};
+use engenho_controller_runtime::{
+    Cache, ControlError, Controller, ControllerContext, Delete, Key, Requeue, TypedClient,
+};
 use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Namespace, Service, ServicePort, ServiceSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -15,24 +17,24 @@ const NAME: &str = "kube-dns";
 /// Marks the Service as ours, and keeps kube-proxy and Cilium from rejecting its traffic for lack of endpoints.
 const PROXY_NAME: &str = "service.kubernetes.io/service-proxy-name";
 const OURS: &str = "engenho-dns";
-/// The DNS has the tenth address of the Service range.
+/// The cluster DNS IP is the tenth address of the Service CIDR.
 const OFFSET: u32 = 10;
 
 pub(crate) struct DnsService {
     cache: Arc<Cache>,
-    objects: Objects,
-    /// `None` if the Service is not wanted.
+    objects: TypedClient,
+    /// The cluster IP; `None` if the Service is disabled.
     address: Option<String>,
 }
 
 impl DnsService {
-    pub fn new(frame: &Frame, is_wanted: bool) -> Self {
-        frame.cache.keep::<Service>();
-        frame.cache.keep::<Namespace>();
+    pub fn new(context: &ControllerContext, is_wanted: bool) -> Self {
+        context.cache.register::<Service>();
+        context.cache.register::<Namespace>();
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects_as("engenho-dns", engenho_controller_runtime::roles::DNS_CONTROLLER),
-            address: address(&frame.deps.api.options().service_cidr).filter(|_| is_wanted),
+            cache: context.cache.clone(),
+            objects: context.client_as("engenho-dns", engenho_controller_runtime::roles::DNS_CONTROLLER),
+            address: address(&context.deps.api.options().service_cidr).filter(|_| is_wanted),
         }
     }
 }
@@ -80,8 +82,8 @@ impl Controller for DnsService {
         ]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
-        self.cache.current().await?;
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        self.cache.wait_for_sync().await?;
         let key = Key::new(NAMESPACE, NAME);
         let Some(existing) = self.cache.get::<Service>(&key) else {
             let has_address = |service: &Arc<Service>| {
@@ -95,7 +97,7 @@ impl Controller for DnsService {
             if let Some(address) = self.address.as_ref().filter(|_| is_possible) {
                 self.objects.create(&service(address)).await?;
             }
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let label = existing
             .metadata
@@ -103,15 +105,15 @@ impl Controller for DnsService {
             .as_ref()
             .and_then(|labels| labels.get(PROXY_NAME));
         if label.is_none_or(|label| label != OURS) {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         if existing.spec.as_ref().is_some_and(|spec| spec.selector.is_some()) {
-            // Somebody has applied CoreDNS's manifest over it.
+            // A CoreDNS manifest was applied over the Service, so hand it over.
             let patch = json!({"metadata": {"labels": {PROXY_NAME: null}}});
             self.objects.merge::<Service>(&key, "", &patch).await?;
         } else if self.address.is_none() {
             self.objects.delete::<Service>(&key, &Delete::default()).await?;
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -1,63 +1,67 @@
-//! Controllers of what stands behind Services.
+//! Service networking controllers: EndpointSlices, Endpoints, load balancers, ServiceCIDRs and node IPAM.
 //!
-//! | module | what it writes |
+//! | module | writes |
 //! |---|---|
-//! | `slices` | EndpointSlices of Services that select Pods |
-//! | `legacy` | their Endpoints |
-//! | `mirror` | EndpointSlices for Endpoints that somebody else wrote |
-//! | `api` | both for the Service `kubernetes` |
-//! | `balancer` | `status.loadBalancer` of Services, where no cloud does |
+//! | `endpoint_slices` | EndpointSlices of Services with a selector |
+//! | `endpoints` | Endpoints of Services with a selector |
+//! | `mirroring` | EndpointSlices that mirror user-managed Endpoints |
+//! | `kubernetes_service` | Endpoints and EndpointSlice of the Service `kubernetes` |
+//! | `load_balancer` | `status.loadBalancer` of Services, without a cloud provider |
 //! | `dns` | the Service `kube-dns` |
-//! | `ranges` | ServiceCIDRs: finalizer, condition, the default one |
+//! | `service_cidr` | the default ServiceCIDR; finalizer and `Ready` condition of each |
 //! | `ipam` | `spec.podCIDRs` of Nodes |
 //!
-//! Which Pods a Service selects is kept in one index, `selection`, for all of them.
+//! The first two share one index of the Pods that each Service selects, `selector_index`.
 
-mod api;
-mod balancer;
 mod dns;
+mod endpoint_slices;
+mod endpoints;
 #[cfg(test)]
-mod examples;
+mod fixtures;
 mod ipam;
-mod legacy;
-mod mirror;
+mod kubernetes_service;
+mod load_balancer;
+mod mirroring;
 mod pods;
-mod ranges;
-mod selection;
+mod selector_index;
+mod service_cidr;
 mod slice;
-mod slices;
-mod triggers;
+mod trigger_time;
 mod watch;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 
-/// Adds the controllers of endpoints and load balancers.
-pub fn add(starter: &mut Starter) {
-    add_endpoints(starter);
-    add_load_balancer(starter);
+/// Adds the endpoints controllers and the load balancer controller.
+pub fn add(manager: &mut Manager) {
+    add_endpoints(manager);
+    add_load_balancer(manager);
 }
 
 /// Adds the controller that gives LoadBalancer Services the addresses of the nodes.
-pub fn add_load_balancer(starter: &mut Starter) {
-    starter.keyed(balancer::Balancer::new(&starter.frame().clone()));
+pub fn add_load_balancer(manager: &mut Manager) {
+    manager.add_reconciler(load_balancer::NodeLoadBalancer::new(&manager.context().clone()));
 }
 
-/// Adds the controller of the Service `kube-dns`. Unless `is_wanted`, it removes the one that it made.
-pub fn add_dns_service(starter: &mut Starter, is_wanted: bool) {
-    starter.whole(dns::DnsService::new(&starter.frame().clone(), is_wanted));
+/// Adds the controller of the Service `kube-dns`. If `is_wanted` is false, the controller deletes the Service that it
+/// created.
+pub fn add_dns_service(manager: &mut Manager, is_wanted: bool) {
+    manager.add_controller(dns::DnsService::new(&manager.context().clone(), is_wanted));
 }
 
 /// Adds the controllers that no add-on replaces.
-pub fn add_endpoints(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    let selection = selection::Selection::follow(&frame.cache);
-    starter.keyed(slices::Slices::new(&frame, selection.clone()));
-    starter.keyed(legacy::Legacy::new(&frame, selection));
-    starter.keyed(mirror::Mirror::new(&frame));
-    starter.keyed(ranges::Ranges::new(&frame));
-    starter.whole(api::Api::new(&frame));
-    match ipam::NodeIpam::new(&frame) {
-        Ok(ipam) => starter.keyed(ipam),
-        Err(error) => tracing::error!(%error, "nodes get no addresses for their pods"),
+pub fn add_endpoints(manager: &mut Manager) {
+    let context = manager.context().clone();
+    let selection = selector_index::SelectorIndex::follow(&context.cache);
+    manager.add_reconciler(endpoint_slices::EndpointSliceController::new(
+        &context,
+        selection.clone(),
+    ));
+    manager.add_reconciler(endpoints::EndpointsController::new(&context, selection));
+    manager.add_reconciler(mirroring::MirroringController::new(&context));
+    manager.add_reconciler(service_cidr::ServiceCidrController::new(&context));
+    manager.add_controller(kubernetes_service::KubernetesService::new(&context));
+    match ipam::NodeIpam::new(&context) {
+        Ok(ipam) => manager.add_reconciler(ipam),
+        Err(error) => tracing::error!(%error, "failed to start the node IPAM controller; nodes will get no pod CIDRs"),
     }
 }

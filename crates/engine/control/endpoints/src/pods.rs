@@ -1,33 +1,33 @@
-//! What a Pod is to the Services that select it.
+//! Pod properties that determine endpoints: readiness, IPs, hostname and target ports.
 
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodCondition, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Its condition Ready.
+/// Returns the Pod's `Ready` condition.
 pub(crate) fn ready_condition(pod: &Pod) -> Option<&PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     conditions.iter().find(|condition| condition.type_ == "Ready")
 }
 
-/// Whether it takes requests.
+/// Returns whether the Pod is ready.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
     ready_condition(pod).is_some_and(|condition| condition.status == "True")
 }
 
-/// Whether it is on its way out.
+/// Returns whether the Pod has a deletion timestamp.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether all its containers ended for good.
-fn is_over(pod: &Pod) -> bool {
+/// Returns whether the Pod's phase is `Succeeded` or `Failed`.
+fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
 
-/// Its addresses, the first one first.
+/// Returns the Pod's IPs, the primary one first.
 pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> + '_ {
     let status = pod.status.as_ref();
     let all = status.and_then(|status| status.pod_ips.as_deref()).unwrap_or_default();
@@ -38,24 +38,24 @@ pub(crate) fn addresses(pod: &Pod) -> impl Iterator<Item = IpAddr> + '_ {
     texts.filter_map(|text| text.parse().ok())
 }
 
-/// Whether it can stand behind a Service at all: it has an address and has not ended.
+/// Returns whether the Pod can be an endpoint: it has an IP and is not in a terminal phase.
 pub(crate) fn is_reachable(pod: &Pod) -> bool {
-    !is_over(pod) && addresses(pod).next().is_some()
+    !is_terminal(pod) && addresses(pod).next().is_some()
 }
 
-/// Its node, once it has one.
+/// Returns the Pod's node name, if it is scheduled.
 pub(crate) fn node(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|name| !name.is_empty())
 }
 
-/// Its host name, if the Service is the domain that it wants a name in.
+/// Returns the Pod's hostname if its `subdomain` is the Service's name.
 pub(crate) fn hostname<'p>(pod: &'p Pod, service: &Service) -> Option<&'p str> {
     let spec = pod.spec.as_ref()?;
     let is_domain = spec.subdomain.is_some() && spec.subdomain == service.metadata.name;
     spec.hostname.as_deref().filter(|name| is_domain && !name.is_empty())
 }
 
-/// The port of the Pod that a port of a Service leads to; `None` if it has no port of that name.
+/// Resolves a Service port's `targetPort` on a Pod. Returns `None` if the Pod has no port of that name.
 pub(crate) fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
     let name = match &port.target_port {
         None => return Some(port.port),
@@ -76,7 +76,7 @@ pub(crate) fn target_port(pod: &Pod, port: &ServicePort) -> Option<i32> {
     spec.containers.iter().chain(sidecars).find_map(of)
 }
 
-/// Whether a change of a Pod matters to the Services that select it before and after.
+/// Returns whether a Pod update affects the endpoints of Services that select both versions.
 pub(crate) fn differ(before: &Pod, after: &Pod) -> bool {
     let names = |pod: &Pod| {
         let spec = pod.spec.as_ref();
@@ -84,7 +84,7 @@ pub(crate) fn differ(before: &Pod, after: &Pod) -> bool {
     };
     is_ready(before) != is_ready(after)
         || is_terminating(before) != is_terminating(after)
-        || is_over(before) != is_over(after)
+        || is_terminal(before) != is_terminal(after)
         || node(before) != node(after)
         || before.metadata.uid != after.metadata.uid
         || names(before) != names(after)

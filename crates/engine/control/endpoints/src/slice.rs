@@ -1,19 +1,20 @@
-//! What both writers of EndpointSlices share: what identifies endpoints and ports, and the writes.
+//! EndpointSlice helpers shared by the EndpointSlice and mirroring controllers: endpoint and port identity, and batched
+//! writes.
 
-use engenho_controller_runtime::{ControlError, Delete, Key, Objects};
+use engenho_controller_runtime::{ControlError, Delete, Key, TypedClient};
 use futures_util::future::join_all;
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 
-/// Names the Service that a slice belongs to.
+/// Label that names a slice's Service.
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// Names who writes a slice.
+/// Label that names the controller managing a slice.
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
-/// Marks what belongs to a Service without a cluster IP.
+/// Label on the endpoints of a headless Service.
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
-/// Writes that are under way at once.
-const WRITES_AT_ONCE: usize = 8;
+/// Maximum number of concurrent writes.
+const WRITE_CONCURRENCY: usize = 8;
 
-/// What makes an endpoint the same one though its conditions, zone or node change.
+/// Identity of an endpoint, which is stable when its conditions, zone or node change.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct EndpointId {
     addresses: Vec<String>,
@@ -34,7 +35,7 @@ impl EndpointId {
     }
 }
 
-/// Ports in an order that does not depend on who wrote them. Slices of different ports hold different endpoints.
+/// A sorted port list. Endpoints with different port lists go into different slices.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ports(Vec<(Option<String>, Option<String>, Option<i32>, Option<String>)>);
 
@@ -57,7 +58,7 @@ impl Ports {
         Self::of(slice.ports.as_deref().unwrap_or_default())
     }
 
-    /// As a slice has them.
+    /// Converts to the `ports` field of an EndpointSlice.
     pub fn to_list(&self) -> Option<Vec<EndpointPort>> {
         let ports = self
             .0
@@ -73,25 +74,25 @@ impl Ports {
     }
 }
 
-/// Who writes a slice.
+/// Returns a slice's `managed-by` label.
 pub(crate) fn managed_by(slice: &EndpointSlice) -> Option<&str> {
     slice.metadata.labels.as_ref()?.get(MANAGED_BY).map(String::as_str)
 }
 
-/// The key of the Service, and of the Endpoints, that a slice belongs to.
+/// Returns the key of a slice's Service, which is also the key of its Endpoints.
 pub(crate) fn service_of(slice: &EndpointSlice) -> Option<Key> {
     let name = slice.metadata.labels.as_ref()?.get(SERVICE_NAME)?;
     Some(Key::new(slice.metadata.namespace.as_deref()?, name))
 }
 
-/// Changes of slices.
+/// Pending writes to EndpointSlices.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Changes {
-    /// New ones, with a `generateName`.
+    /// Slices to create, each with a `generateName`.
     pub create: Vec<EndpointSlice>,
-    /// Those that are there and differ.
+    /// Slices to update.
     pub replace: Vec<EndpointSlice>,
-    /// Those that have to go.
+    /// Slices to delete.
     pub delete: Vec<EndpointSlice>,
 }
 
@@ -100,35 +101,35 @@ impl Changes {
         self.create.is_empty() && self.replace.is_empty() && self.delete.is_empty()
     }
 
-    /// Makes them so. New slices come first and old ones go last, so that no endpoint is missing meanwhile.
-    pub async fn write(self, objects: &Objects) -> Result<(), ControlError> {
+    /// Performs the writes. Creates come first and deletes last, so that no endpoint is missing in between.
+    pub async fn write(self, objects: &TypedClient) -> Result<(), ControlError> {
         let of = self.create.len() + self.replace.len() + self.delete.len();
         let mut errors = Vec::new();
-        for some in self.create.chunks(WRITES_AT_ONCE) {
+        for some in self.create.chunks(WRITE_CONCURRENCY) {
             let written = join_all(some.iter().map(|slice| objects.create(slice))).await;
             errors.extend(written.into_iter().filter_map(Result::err));
         }
-        if errors.iter().any(ControlError::is_namespace_ending) {
+        if errors.iter().any(ControlError::is_namespace_terminating) {
             return Ok(());
         }
-        for some in self.replace.chunks(WRITES_AT_ONCE) {
+        for some in self.replace.chunks(WRITE_CONCURRENCY) {
             let written = join_all(some.iter().map(|slice| objects.replace(slice))).await;
             errors.extend(written.into_iter().filter_map(Result::err));
         }
         if errors.is_empty() {
-            for some in self.delete.chunks(WRITES_AT_ONCE) {
+            for some in self.delete.chunks(WRITE_CONCURRENCY) {
                 let gone = join_all(some.iter().map(|slice| delete(objects, slice))).await;
                 errors.extend(gone.into_iter().filter_map(Result::err));
             }
         }
-        match ControlError::of_several("EndpointSlices", of, errors) {
+        match ControlError::partial("EndpointSlices", of, errors) {
             Some(error) => Err(error),
             None => Ok(()),
         }
     }
 }
 
-async fn delete(objects: &Objects, slice: &EndpointSlice) -> Result<(), ControlError> {
+async fn delete(objects: &TypedClient, slice: &EndpointSlice) -> Result<(), ControlError> {
     let how = Delete {
         uid: slice.metadata.uid.as_deref(),
         ..Delete::default()

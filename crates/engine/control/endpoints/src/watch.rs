@@ -1,16 +1,16 @@
-//! Changes that are dealt with together with those that follow soon.
+//! Delayed enqueueing, which batches bursts of changes into one reconcile.
 
 use std::time::Duration;
 
-use engenho_controller_runtime::{Cache, Change, Key, Kind, Watching};
+use engenho_controller_runtime::{Cache, Change, Key, Kind, Watches};
 
-/// After a change of what a controller itself writes, so long passes before it looks whether somebody else wrote it.
-/// Looking at once would write each Pod of a rollout by itself.
-pub(crate) const OWN_WRITES: Duration = Duration::from_secs(1);
+/// Delay before reconciling after a change to an object that the controller itself writes, in case another client
+/// changed it. Without the delay, every Pod of a rollout would get its own write.
+pub(crate) const OWN_WRITE_DELAY: Duration = Duration::from_secs(1);
 
-/// Changes of objects of kind `T` lead to the keys that `keys` gives, after `wait`.
+/// Enqueues the keys that `keys` returns, after `wait`, when an object of kind `T` changes.
 pub(crate) fn later<T: Kind>(
-    on: &Watching,
+    on: &Watches,
     wait: Duration,
     keys: impl Fn(&Change<T>, &Cache) -> Vec<Key> + Send + Sync + 'static,
 ) {
@@ -22,9 +22,10 @@ pub(crate) fn later<T: Kind>(
     });
 }
 
-/// How long a change of a Pod waits for others: longer for each Pod that is written again with it.
+/// Returns the batch period for Pod changes. It grows with the number of Pods, because each write includes more of
+/// them.
 pub(crate) fn batch(pods: usize, per_pod: Duration, longest: Duration) -> Duration {
-    /// For a Service with few Pods.
+    /// The batch period of a Service with few Pods.
     const SHORTEST: Duration = Duration::from_millis(20);
     let more = per_pod.saturating_mul(u32::try_from(pods).unwrap_or(u32::MAX));
     (SHORTEST + more).min(longest)

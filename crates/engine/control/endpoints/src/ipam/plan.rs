@@ -1,4 +1,4 @@
-//! Which block of the cluster's range of Pod addresses each Node has.
+//! Range allocator for the pod CIDRs of Nodes.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -7,19 +7,19 @@ use std::sync::Arc;
 use ipnet::IpNet;
 use k8s_openapi::api::core::v1::Node;
 
-/// Bits of a Node's block of IPv4 addresses: 254 Pods.
+/// Prefix length of a Node's IPv4 pod CIDR, which has room for 254 Pods.
 const NODE_BITS_V4: u8 = 24;
-/// Bits of a Node's block of IPv6 addresses.
+/// Prefix length of a Node's IPv6 pod CIDR.
 const NODE_BITS_V6: u8 = 64;
-/// A range that is smaller than such a block is cut into so many, as a power of two.
+/// A cluster CIDR smaller than one default block is split into 2^`SMALL_BITS` blocks.
 const SMALL_BITS: u8 = 3;
 
-/// A range of Pod addresses that is cut into one block for each Node.
+/// A cluster CIDR, divided into one block per Node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Range {
+pub(super) struct CidrSet {
     first: u128,
     blocks: u128,
-    /// Bits of a block's prefix, and of an address.
+    /// Prefix length of a block, and the address width in bits.
     bits: u8,
     width: u8,
 }
@@ -31,8 +31,8 @@ fn number(address: IpAddr) -> u128 {
     }
 }
 
-impl Range {
-    /// A range as the cluster was made with: `10.244.0.0/16`.
+impl CidrSet {
+    /// Divides a cluster CIDR such as `10.244.0.0/16`.
     pub fn new(network: IpNet) -> Self {
         let (usual, width) = match network {
             IpNet::V4(_) => (NODE_BITS_V4, 32),
@@ -64,7 +64,7 @@ impl Range {
         format!("{address}/{}", self.bits)
     }
 
-    /// The first and the last block that a network touches.
+    /// Returns the indexes of the first and last block that overlap `network`.
     fn touched(&self, network: &IpNet) -> Option<(u128, u128)> {
         if network.max_prefix_len() != self.width {
             return None;
@@ -79,14 +79,14 @@ impl Range {
     }
 }
 
-/// The blocks of one range that are taken: first to last, without overlaps.
-struct Taken<'r> {
-    range: &'r Range,
+/// The allocated blocks of one cluster CIDR, as disjoint inclusive spans of indexes.
+struct Allocated<'r> {
+    range: &'r CidrSet,
     spans: BTreeMap<u128, u128>,
 }
 
-impl<'r> Taken<'r> {
-    fn new(range: &'r Range, networks: &[IpNet]) -> Self {
+impl<'r> Allocated<'r> {
+    fn new(range: &'r CidrSet, networks: &[IpNet]) -> Self {
         let mut touched: Vec<(u128, u128)> = networks.iter().filter_map(|network| range.touched(network)).collect();
         touched.sort_unstable();
         let mut spans: BTreeMap<u128, u128> = BTreeMap::new();
@@ -104,7 +104,7 @@ impl<'r> Taken<'r> {
         Self { range, spans }
     }
 
-    /// Takes the first free block from `from` on, and from the beginning after the last.
+    /// Allocates the first free block at or after `from`, wrapping around.
     fn take(&mut self, from: u128) -> Option<u128> {
         let free = self.free(from).or_else(|| self.free(0))?;
         self.spans.insert(free, free);
@@ -128,28 +128,28 @@ impl<'r> Taken<'r> {
     }
 }
 
-/// The blocks that a Node has.
+/// Returns a Node's `spec.podCIDRs`.
 pub(super) fn blocks(node: &Node) -> &[String] {
     let spec = node.spec.as_ref();
     spec.and_then(|spec| spec.pod_cidrs.as_deref()).unwrap_or_default()
 }
 
-/// What is to be written: Nodes by name with their new blocks, and those for which there is none left.
+/// The Nodes that get new CIDRs, and those for which no CIDR is left.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan<'n> {
-    pub give: Vec<(&'n Node, Vec<String>)>,
-    pub without: Vec<&'n Node>,
+    pub assign: Vec<(&'n Node, Vec<String>)>,
+    pub exhausted: Vec<&'n Node>,
 }
 
-/// Decides. `reserved` are networks that no Node may have. `next` are the blocks after those given last, one for each
-/// range: what a Node gave up rests for as long as possible.
-pub(super) fn plan<'n>(nodes: &'n [Arc<Node>], ranges: &[Range], reserved: &[IpNet], next: &mut [u128]) -> Plan<'n> {
+/// Allocates CIDRs to Nodes that have none, avoiding `reserved`. `next` is the allocation cursor of each cluster CIDR,
+/// so that a released block is reused as late as possible.
+pub(super) fn plan<'n>(nodes: &'n [Arc<Node>], ranges: &[CidrSet], reserved: &[IpNet], next: &mut [u128]) -> Plan<'n> {
     let used = nodes
         .iter()
         .flat_map(|node| blocks(node))
         .filter_map(|block| block.parse::<IpNet>().ok());
     let used: Vec<IpNet> = used.chain(reserved.iter().copied()).collect();
-    let mut taken: Vec<Taken<'_>> = ranges.iter().map(|range| Taken::new(range, &used)).collect();
+    let mut taken: Vec<Allocated<'_>> = ranges.iter().map(|range| Allocated::new(range, &used)).collect();
     let mut plan = Plan::default();
     let waiting = |node: &&Arc<Node>| blocks(node).is_empty() && node.metadata.deletion_timestamp.is_none();
     for node in nodes.iter().filter(waiting) {
@@ -159,11 +159,11 @@ pub(super) fn plan<'n>(nodes: &'n [Arc<Node>], ranges: &[Range], reserved: &[IpN
             .map(|(taken, next)| taken.take(*next))
             .collect();
         let Some(indexes) = indexes else {
-            plan.without.push(node);
+            plan.exhausted.push(node);
             continue;
         };
         let given = ranges.iter().zip(&indexes).map(|(range, index)| range.block(*index));
-        plan.give.push((node, given.collect()));
+        plan.assign.push((node, given.collect()));
         for (next, index) in next.iter_mut().zip(indexes) {
             *next = index + 1;
         }

@@ -1,4 +1,4 @@
-//! That no two Nodes have the same block.
+//! Tests of pod CIDR allocation.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,10 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::examples::objects;
+use crate::fixtures::objects;
 
-fn ranges(texts: &[&str]) -> Vec<Range> {
-    texts.iter().map(|text| Range::new(text.parse().unwrap())).collect()
+fn ranges(texts: &[&str]) -> Vec<CidrSet> {
+    texts.iter().map(|text| CidrSet::new(text.parse().unwrap())).collect()
 }
 
 fn nodes(blocks: &[&[&str]]) -> Vec<Arc<Node>> {
@@ -24,39 +24,39 @@ fn nodes(blocks: &[&[&str]]) -> Vec<Arc<Node>> {
     objects(&blocks.iter().enumerate().map(node).collect::<Vec<Value>>())
 }
 
-fn given(nodes: &[Arc<Node>], ranges: &[Range], reserved: &[&str], next: &mut [u128]) -> (Vec<String>, usize) {
+fn given(nodes: &[Arc<Node>], ranges: &[CidrSet], reserved: &[&str], next: &mut [u128]) -> (Vec<String>, usize) {
     let reserved: Vec<IpNet> = reserved.iter().map(|text| text.parse().unwrap()).collect();
     let plan = plan(nodes, ranges, &reserved, next);
     (
-        plan.give.into_iter().flat_map(|(_, blocks)| blocks).collect(),
-        plan.without.len(),
+        plan.assign.into_iter().flat_map(|(_, blocks)| blocks).collect(),
+        plan.exhausted.len(),
     )
 }
 
 #[test]
-fn blocks_are_given_in_order_and_rest_when_they_are_free() {
+fn cidrs_are_allocated_in_order_and_reused_last() {
     let both = ranges(&["10.244.0.0/16", "fd00::/56"]);
     let mut next = [0, 0];
     let first = given(&nodes(&[&[], &[]]), &both, &[], &mut next);
     let wanted = ["10.244.0.0/24", "fd00::/64", "10.244.1.0/24", "fd00:0:0:1::/64"].map(str::to_owned);
     assert_eq!(first, (wanted.to_vec(), 0));
-    // The second Node is gone; what it had is not given again at once.
+    // The second Node was deleted. Its CIDRs are not reused immediately.
     let later = given(&nodes(&[&["10.244.0.0/24", "fd00::/64"], &[]]), &both, &[], &mut next);
     assert_eq!(later.0, ["10.244.2.0/24", "fd00:0:0:2::/64"]);
 }
 
 #[test]
-fn the_end_of_the_range_is_the_end() {
+fn allocation_wraps_around_and_reports_exhaustion() {
     let small = ranges(&["10.0.0.0/22"]);
     let full = nodes(&[&["10.0.0.0/24"], &[], &[], &[], &["10.0.1.128/25"]]);
-    let (blocks, without) = given(&full, &small, &[], &mut [3]);
+    let (blocks, exhausted) = given(&full, &small, &[], &mut [3]);
     assert_eq!(
-        (blocks, without),
+        (blocks, exhausted),
         (vec!["10.0.3.0/24".to_owned(), "10.0.2.0/24".to_owned()], 1)
     );
-    let (blocks, without) = given(&nodes(&[&[], &[]]), &small, &["10.0.0.0/23", "10.0.2.0/25"], &mut [0]);
-    assert_eq!((blocks, without), (vec!["10.0.3.0/24".to_owned()], 1));
-    // A small range is cut smaller.
+    let (blocks, exhausted) = given(&nodes(&[&[], &[]]), &small, &["10.0.0.0/23", "10.0.2.0/25"], &mut [0]);
+    assert_eq!((blocks, exhausted), (vec!["10.0.3.0/24".to_owned()], 1));
+    // A small cluster CIDR gets smaller blocks.
     assert_eq!(
         given(&nodes(&[&[], &[]]), &ranges(&["10.0.0.0/26"]), &[], &mut [0]).0,
         ["10.0.0.0/29", "10.0.0.8/29"]
@@ -67,7 +67,7 @@ fn the_end_of_the_range_is_the_end() {
 
 proptest! {
     #[test]
-    fn no_block_is_given_twice(steps in prop::collection::vec((0_usize..40, any::<bool>()), 0..120)) {
+    fn no_cidr_is_allocated_twice(steps in prop::collection::vec((0_usize..40, any::<bool>()), 0..120)) {
         let (ranges, mut next) = (ranges(&["10.0.0.0/19"]), [0]);
         let mut blocks: Vec<Option<String>> = vec![None; 40];
         let mut exists = [false; 40];
@@ -82,7 +82,7 @@ proptest! {
             })).collect();
             let nodes = objects::<Node>(&all);
             let plan = plan(&nodes, &ranges, &[], &mut next);
-            for (node, given) in &plan.give {
+            for (node, given) in &plan.assign {
                 let number: usize = node.metadata.name.as_ref().unwrap().parse().unwrap();
                 blocks[number] = Some(given[0].clone());
             }
@@ -90,7 +90,7 @@ proptest! {
             prop_assert_eq!(with.iter().collect::<BTreeSet<_>>().len(), with.len());
             let count = exists.iter().filter(|exists| **exists).count();
             prop_assert_eq!(with.len(), count.min(32));
-            prop_assert_eq!(plan.without.len(), count.saturating_sub(32));
+            prop_assert_eq!(plan.exhausted.len(), count.saturating_sub(32));
         }
     }
 }

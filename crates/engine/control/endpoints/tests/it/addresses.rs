@@ -1,4 +1,4 @@
-//! Ranges of addresses, and the API's own endpoints.
+//! Node IPAM, ServiceCIDRs, and the endpoints of the Service `kubernetes`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -7,12 +7,12 @@ use engenho_controller_runtime::testing::{condition, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::{is, list, node, patch, settled, world};
+use crate::{list, node, patch, settled, wait_for, world};
 
 const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
 #[tokio::test]
-async fn each_node_has_its_own_block() {
+async fn each_node_gets_a_distinct_pod_cidr() {
     let (world, term) = world(vec![], 5).await;
     for number in 6..=20 {
         node(&world, number).await;
@@ -39,10 +39,10 @@ async fn each_node_has_its_own_block() {
 }
 
 #[tokio::test]
-async fn the_api_has_endpoints() {
+async fn kubernetes_service_has_endpoints() {
     let (world, term) = world(vec![member(1, Role::Voter), member(2, Role::Worker)], 0).await;
     let slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
-    let found = is(&world, slice, "the slice", |_| true).await;
+    let found = wait_for(&world, slice, "the slice", |_| true).await;
     assert_eq!(
         found["metadata"]["labels"],
         json!({"kubernetes.io/service-name": "kubernetes"})
@@ -57,12 +57,12 @@ async fn the_api_has_endpoints() {
             .collect()
     };
     let path = "/api/v1/namespaces/default/endpoints/kubernetes";
-    is(&world, path, "one address", |endpoints| {
+    wait_for(&world, path, "one address", |endpoints| {
         addresses(&endpoints["subsets"]) == ["10.0.0.1"]
     })
     .await;
     world.members.change(|members| members[1].role = Role::Standby);
-    is(&world, path, "both addresses", |endpoints| {
+    wait_for(&world, path, "both addresses", |endpoints| {
         addresses(&endpoints["subsets"]) == ["10.0.0.1", "10.0.0.2"]
     })
     .await;
@@ -77,25 +77,25 @@ async fn the_api_has_endpoints() {
 }
 
 #[tokio::test]
-async fn a_range_of_services_stays_as_long_as_it_is_needed() {
+async fn service_cidr_is_kept_while_its_ips_are_in_use() {
     let (world, term) = world(vec![], 0).await;
     let path = format!("{RANGES}/kubernetes");
     let ready = |status: &'static str| move |range: &Value| condition(range, "Ready")["status"] == status;
-    let range = is(&world, &path, "the default range", ready("True")).await;
+    let range = wait_for(&world, &path, "the default range", ready("True")).await;
     assert_eq!(range["spec"]["cidrs"], json!(["10.96.0.0/16"]));
     assert_eq!(
         range["metadata"]["finalizers"],
         json!(["networking.k8s.io/service-cidr-finalizer"])
     );
 
-    // The Service `kubernetes` has an address of it.
+    // The Service `kubernetes` has an IP in this range.
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    let range = is(&world, &path, "a reason to stay", ready("False")).await;
+    let range = wait_for(&world, &path, "the Terminating condition", ready("False")).await;
     assert_eq!(condition(&range, "Ready")["reason"], "Terminating");
     let wider = json!({"metadata": {"name": "wider"}, "spec": {"cidrs": ["10.96.0.0/12"]}});
     world.create(RANGES, wider).await;
     world.clock.0.fetch_add(11_000, Ordering::SeqCst);
-    // The clock moved after the range was looked at: any change has it looked at again.
+    // Advancing the test clock requeues nothing, so trigger a reconcile with another change.
     patch(
         &world,
         &format!("{RANGES}/wider"),
@@ -103,7 +103,7 @@ async fn a_range_of_services_stays_as_long_as_it_is_needed() {
     )
     .await;
     let uid = range["metadata"]["uid"].clone();
-    is(&world, &path, "a new default range", |range| {
+    wait_for(&world, &path, "a new default range", |range| {
         range["metadata"]["uid"] != uid
     })
     .await;

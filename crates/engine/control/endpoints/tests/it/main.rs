@@ -1,4 +1,4 @@
-//! The controllers of this crate over a real API server and store, in one process. The tests are the kubelet.
+//! Integration tests against an in-process API server and store. The tests play the kubelet's part.
 
 mod addresses;
 mod services;
@@ -6,18 +6,18 @@ mod services;
 use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, until};
-use engenho_controller_runtime::{ControllerHealth, NodeFacts};
+use engenho_controller_runtime::{ControllerHealth, MemberInfo};
 use serde_json::{Value, json};
 
-/// What the clock of the tests says.
+/// The time of the test clock.
 const NOW: &str = "2023-11-14T22:13:20Z";
 
-/// A world with its first objects, the namespace `ns` and so many ready nodes; and the controllers.
-async fn world(members: Vec<NodeFacts>, nodes: usize) -> (World, Term) {
+/// Bootstraps a cluster with the namespace `ns` and `nodes` ready Nodes, and starts the controllers.
+async fn world(members: Vec<MemberInfo>, nodes: usize) -> (World, Term) {
     let world = World::new(members);
     engenho_apiserver::bootstrap(&world.api, None)
         .await
-        .expect("the first objects are made");
+        .expect("bootstrap succeeds");
     world
         .create("/api/v1/namespaces", json!({"metadata": {"name": "ns"}}))
         .await;
@@ -34,7 +34,7 @@ async fn world(members: Vec<NodeFacts>, nodes: usize) -> (World, Term) {
     (world, term)
 }
 
-/// Creates the Node of a number, ready, in one of two zones.
+/// Creates a ready Node in one of two zones.
 async fn node(world: &World, number: usize) {
     let node = json!({
         "metadata": {"name": format!("n{number}"),
@@ -59,8 +59,8 @@ async fn pod(world: &World, number: usize) {
     world.create("/api/v1/namespaces/ns/pods", pod).await;
 }
 
-/// Says that a Pod runs and whether it is ready.
-async fn runs(world: &World, number: usize, is_ready: bool) {
+/// Marks a Pod as running, with an IP and the given readiness.
+async fn set_running(world: &World, number: usize, is_ready: bool) {
     let ip = format!("10.244.{number}.2");
     let status = if is_ready { "True" } else { "False" };
     let status = json!({"status": {"phase": "Running", "podIP": ip, "podIPs": [{"ip": ip}],
@@ -68,7 +68,7 @@ async fn runs(world: &World, number: usize, is_ready: bool) {
     patch(world, &format!("/api/v1/namespaces/ns/pods/p{number}/status"), status).await;
 }
 
-/// Waits until no controller has anything to do or to write, and gives the revision.
+/// Waits until all controllers are idle. Returns the store's revision.
 async fn settled(world: &World, term: &Term) -> u64 {
     let idle = || async {
         let rows = term.controllers.health();
@@ -80,7 +80,7 @@ async fn settled(world: &World, term: &Term) -> u64 {
     };
     loop {
         let revision = until("all queues to be empty", idle).await;
-        // Controllers without a queue have their turn meanwhile.
+        // Give the singleton controllers time to run.
         tokio::time::sleep(Duration::from_millis(150)).await;
         if idle().await == Some(revision) {
             return revision;
@@ -94,19 +94,19 @@ async fn patch(world: &World, path: &str, patch: Value) -> Value {
     answer
 }
 
-/// The objects in the collection at `path`.
+/// Lists the collection at `path`.
 async fn list(world: &World, path: &str) -> Vec<Value> {
     let list = world.get(path).await.unwrap();
     list["items"].as_array().cloned().unwrap_or_default()
 }
 
-/// Waits until the object at `path` is as `check` wants it.
-async fn is(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+/// Waits until the object at `path` satisfies `check`.
+async fn wait_for(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
     until(what, || async { world.get(path).await.filter(|object| check(object)) }).await
 }
 
 /// Waits until there is an event with this reason and message.
-async fn told(world: &World, reason: &str, message: &str) {
+async fn wait_for_event(world: &World, reason: &str, message: &str) {
     until(message, || async {
         let events = list(world, "/api/v1/namespaces/ns/events").await;
         let mut found = events

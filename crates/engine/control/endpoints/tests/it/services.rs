@@ -1,16 +1,16 @@
-//! What stands behind Services.
+//! EndpointSlices, Endpoints, mirroring and the built-in load balancer.
 
 use engenho_controller_runtime::testing::{World, until};
 use serde_json::{Value, json};
 
-use crate::{is, list, node, patch, pod, runs, settled, told, world};
+use crate::{list, node, patch, pod, set_running, settled, wait_for, wait_for_event, world};
 
 const SERVICES: &str = "/api/v1/namespaces/ns/services";
 const WEB: &str = "/api/v1/namespaces/ns/services/web";
 const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/ns/endpointslices";
 const ENDPOINTS: &str = "/api/v1/namespaces/ns/endpoints";
 
-/// The Service `web`, with what `spec` says beyond.
+/// Builds the Service `web`. Fields of `spec` override the defaults.
 fn web(spec: Value) -> Value {
     let mut all = json!({"selector": {"app": "web"}, "ports": [{"port": 80, "targetPort": 8080}]});
     for (key, value) in spec.as_object().unwrap() {
@@ -19,7 +19,7 @@ fn web(spec: Value) -> Value {
     json!({"metadata": {"name": "web"}, "spec": all})
 }
 
-/// The endpoints in all slices: address, and whether it is ready.
+/// Returns the address and readiness of the endpoints in all slices.
 async fn endpoints(world: &World) -> Vec<(String, bool)> {
     let slices = list(world, SLICES).await;
     let endpoints = slices
@@ -51,13 +51,13 @@ async fn endpoints_follow_pods() {
     .await;
     for number in 1..=2 {
         pod(&world, number).await;
-        runs(&world, number, number == 1).await;
+        set_running(&world, number, number == 1).await;
     }
     has_endpoints(&world, "both pods", &[("10.244.1.2", true), ("10.244.2.2", false)]).await;
     let slice = list(&world, SLICES).await.pop().unwrap();
     assert!(slice["metadata"]["name"].as_str().unwrap().starts_with("web-"));
     assert_eq!(slice["endpoints"][0]["zone"], "odd");
-    let legacy = is(&world, &format!("{ENDPOINTS}/web"), "both in Endpoints", |endpoints| {
+    let legacy = wait_for(&world, &format!("{ENDPOINTS}/web"), "both in Endpoints", |endpoints| {
         let subset = &endpoints["subsets"][0];
         subset["addresses"][0]["ip"] == "10.244.1.2" && subset["notReadyAddresses"][0]["ip"] == "10.244.2.2"
     })
@@ -67,7 +67,7 @@ async fn endpoints_follow_pods() {
         json!([{"port": 8080, "protocol": "TCP"}])
     );
 
-    runs(&world, 2, true).await;
+    set_running(&world, 2, true).await;
     has_endpoints(
         &world,
         "the second to be ready",
@@ -92,10 +92,10 @@ async fn endpoints_follow_pods() {
     assert_eq!(
         settled(&world, &term).await,
         revision + 1,
-        "what does not matter is not written"
+        "an irrelevant change must cause no write"
     );
 
-    // Somebody else's changes are put right.
+    // External changes to a slice are reverted.
     let slice = list(&world, SLICES).await.pop().unwrap();
     let path = format!("{SLICES}/{}", slice["metadata"]["name"].as_str().unwrap());
     patch(&world, &path, json!({"endpoints": []})).await;
@@ -113,13 +113,13 @@ async fn endpoints_follow_pods() {
 }
 
 #[tokio::test]
-async fn a_node_that_comes_late_brings_its_pods() {
+async fn pods_become_endpoints_when_their_node_appears() {
     let (world, term) = world(vec![], 0).await;
     world
         .create(SERVICES, web(json!({"trafficDistribution": "PreferSameZone"})))
         .await;
     pod(&world, 1).await;
-    runs(&world, 1, true).await;
+    set_running(&world, 1, true).await;
     settled(&world, &term).await;
     assert!(endpoints(&world).await.is_empty());
     node(&world, 1).await;
@@ -139,9 +139,9 @@ async fn a_node_that_comes_late_brings_its_pods() {
 }
 
 #[tokio::test]
-async fn endpoints_of_others_are_mirrored() {
+async fn user_managed_endpoints_are_mirrored() {
     let (world, term) = world(vec![], 0).await;
-    // Endpoints may come before their Service; only those that are there when a leader begins are left over.
+    // Endpoints may be created before their Service. Only those present when a leader starts are deleted as leftovers.
     settled(&world, &term).await;
     let written = json!({"metadata": {"name": "web"}, "subsets": [
         {"addresses": [{"ip": "192.0.2.1"}], "ports": [{"port": 5432}]},
@@ -184,24 +184,25 @@ fn addresses(service: &Value) -> Vec<&str> {
 
 async fn has_addresses(world: &World, name: &str, wanted: &[&str]) {
     let what = format!("{name} to have {wanted:?}");
-    is(world, &format!("{SERVICES}/{name}"), &what, |service| {
+    wait_for(world, &format!("{SERVICES}/{name}"), &what, |service| {
         addresses(service) == wanted
     })
     .await;
 }
 
 #[tokio::test]
-async fn nodes_are_the_load_balancer() {
+async fn load_balancer_publishes_node_addresses() {
     let (world, term) = world(vec![], 3).await;
     let all = ["192.168.0.1", "192.168.0.2", "192.168.0.3"];
     world.create(SERVICES, balanced("a", 80, json!({}))).await;
     has_addresses(&world, "a", &all).await;
-    told(&world, "EnsuredLoadBalancer", "Ensured load balancer").await;
+    wait_for_event(&world, "EnsuredLoadBalancer", "Ensured load balancer").await;
 
-    // The port is taken until the first one gives it up.
+    // The port is unavailable until the first Service releases it.
     world.create(SERVICES, balanced("b", 80, json!({}))).await;
-    let message = "Error syncing load balancer: other Services of type LoadBalancer have its ports at all nodes";
-    told(&world, "SyncLoadBalancerFailed", message).await;
+    let message =
+        "Error syncing load balancer: the requested ports are used by other LoadBalancer Services on all nodes";
+    wait_for_event(&world, "SyncLoadBalancerFailed", message).await;
     let excluded = json!({"node.kubernetes.io/exclude-from-external-load-balancers": ""});
     patch(&world, "/api/v1/nodes/n1", json!({"metadata": {"labels": excluded}})).await;
     has_addresses(&world, "a", &all[1..]).await;
@@ -209,21 +210,21 @@ async fn nodes_are_the_load_balancer() {
     has_addresses(&world, "a", &[]).await;
     has_addresses(&world, "b", &all[1..]).await;
 
-    // Local traffic needs a ready Pod on the node.
+    // `externalTrafficPolicy: Local` requires a ready Pod on the node.
     world
         .create(SERVICES, balanced("c", 81, json!({"externalTrafficPolicy": "Local"})))
         .await;
-    told(
+    wait_for_event(
         &world,
         "UnAvailableLoadBalancer",
         "There are no available nodes for LoadBalancer",
     )
     .await;
     pod(&world, 3).await;
-    runs(&world, 3, true).await;
+    set_running(&world, 3, true).await;
     has_addresses(&world, "c", &all[2..]).await;
 
-    // Another load balancer has the Namespace.
+    // The Namespace opts out in favour of another load balancer.
     let option = json!({"metadata": {"annotations": {"engenho.io/node-load-balancer": "false"}}});
     patch(&world, "/api/v1/namespaces/ns", option).await;
     has_addresses(&world, "b", &[]).await;

@@ -1,4 +1,4 @@
-//! The index of Pods by Service against asking every Service about every Pod.
+//! Property test of the selector index against brute-force matching.
 
 use proptest::prelude::*;
 
@@ -21,7 +21,7 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Names of even number are in one Namespace, the others in another.
+/// Returns a key. Even and odd numbers are in different Namespaces.
 fn key(kind: &str, number: u8) -> Key {
     Key::new(
         if number.is_multiple_of(2) { "even" } else { "odd" },
@@ -31,7 +31,7 @@ fn key(kind: &str, number: u8) -> Key {
 
 proptest! {
     #[test]
-    fn the_index_is_what_selectors_say(steps in prop::collection::vec(step(), 0..40)) {
+    fn index_agrees_with_brute_force_matching(steps in prop::collection::vec(step(), 0..40)) {
         let mut matches = Matches::default();
         let (mut services, mut pods) = (BTreeMap::<Key, Labels>::new(), BTreeMap::<Key, Labels>::new());
         for step in steps {

@@ -1,5 +1,5 @@
-//! What the Endpoints of a Service should say, packed as upstream packs them: each address once, with all ports that it
-//! shares with others.
+//! Desired Endpoints of a Service. Subsets are packed as in upstream's `RepackSubsets`: ports with the same addresses
+//! share a subset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,29 +7,29 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort, EndpointSubset, Endpoints, Pod, Service, ServicePort};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::endpoint_slices::plan::{is_headless, pod_reference};
 use crate::pods;
 use crate::slice::HEADLESS;
-use crate::slices::plan::{is_headless, pod_reference};
-use crate::triggers;
+use crate::trigger_time;
 
-/// Names who writes Endpoints.
+/// Label that names the controller managing the Endpoints.
 pub(super) const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const MANAGER: &str = "endpoint-controller";
-/// Says that addresses are missing.
+/// Annotation on Endpoints whose addresses were truncated.
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
-/// Most addresses of one object.
+/// Maximum number of addresses in one Endpoints object.
 const ADDRESSES_MAX: usize = 1000;
 
-/// What is to be written.
+/// A write to the Endpoints.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Write {
-    /// There are none yet.
+    /// The Endpoints do not exist.
     Create(Endpoints),
-    /// They differ.
+    /// The Endpoints are out of date.
     Replace(Endpoints),
 }
 
-/// Decides. `pods` are those that the Service selects.
+/// Returns the write that the Endpoints need, if any. `pods` are the Pods that the Service selects.
 pub(super) fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -57,7 +57,7 @@ pub(super) fn plan(
         |existing| existing.metadata.clone(),
     );
     metadata.labels = Some(labels);
-    triggers::annotate(&mut metadata.annotations, trigger_unix_ms);
+    trigger_time::annotate(&mut metadata.annotations, trigger_unix_ms);
     if is_truncated {
         let annotations = metadata.annotations.get_or_insert_default();
         annotations.insert(OVER_CAPACITY.to_owned(), "truncated".to_owned());
@@ -81,9 +81,9 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// Address and Pod: several Pods may have the address of their node.
+/// IP and Pod UID. The IP alone is not unique, because host-network Pods share their node's.
 type AddressId = (String, Option<String>);
-/// Number, name, protocol and application protocol. A Service without ports has one that is none.
+/// Port number, name, protocol and `appProtocol`. `None` stands for a Service without ports.
 type PortId = Option<(i32, Option<String>, Option<String>, Option<String>)>;
 
 fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
@@ -134,7 +134,7 @@ fn subsets(service: &Service, pods: &[Arc<Pod>]) -> Vec<EndpointSubset> {
     packed.collect()
 }
 
-/// The address of a Pod in the Service's first family.
+/// Returns a Pod's address in the Service's primary IP family.
 fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     let families = service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref());
     let is_v6 = families
@@ -167,7 +167,8 @@ fn port((port, name, protocol, app_protocol): (i32, Option<String>, Option<Strin
     }
 }
 
-/// Drops what is too much, in proportion from each subset, what is not ready first. Says whether something was.
+/// Truncates the subsets proportionally to the address limit, dropping not-ready addresses first. Returns whether any
+/// were dropped.
 fn truncate(subsets: &mut [EndpointSubset]) -> bool {
     let len = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
     let ready: usize = subsets.iter().map(|subset| len(&subset.addresses)).sum();

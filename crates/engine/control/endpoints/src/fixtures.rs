@@ -1,4 +1,4 @@
-//! Objects for tests, short to write.
+//! Test fixtures: Services, Pods and Nodes.
 
 use std::sync::Arc;
 
@@ -6,17 +6,17 @@ use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-/// An object out of JSON.
+/// Decodes an object from JSON.
 pub(crate) fn object<T: DeserializeOwned>(value: Value) -> T {
     serde_json::from_value(value).unwrap()
 }
 
-/// Several objects, as the cache gives them.
+/// Decodes objects in the form that the cache returns.
 pub(crate) fn objects<T: DeserializeOwned>(values: &[Value]) -> Vec<Arc<T>> {
     values.iter().map(|value| Arc::new(object(value.clone()))).collect()
 }
 
-/// The Service `web` with one port, and what `spec` says beyond.
+/// Builds the Service `web` with one port. Fields of `spec` override the defaults.
 pub(crate) fn service(spec: Value) -> Service {
     let mut all = json!({
         "clusterIP": "10.96.0.9", "ipFamilies": ["IPv4"], "selector": {"app": "web"}, "type": "ClusterIP",
@@ -29,12 +29,12 @@ pub(crate) fn service(spec: Value) -> Service {
     object(json!({"metadata": metadata, "spec": all}))
 }
 
-/// A ready Pod with an address, on the node of the same number.
+/// Builds a ready Pod with an IP, on the node with the same number.
 pub(crate) fn pod(number: usize) -> Pod {
     pod_with(number, number, true)
 }
 
-/// A Pod on a node.
+/// Builds a Pod with the given node and readiness.
 pub(crate) fn pod_with(number: usize, node: usize, is_ready: bool) -> Pod {
     let address = format!("10.244.{}.{}", number / 250, number % 250 + 1);
     object(json!({
@@ -49,7 +49,7 @@ pub(crate) fn pod_with(number: usize, node: usize, is_ready: bool) -> Pod {
     }))
 }
 
-/// A ready Node of two processors in a zone.
+/// Builds a ready Node with two CPUs in a zone.
 pub(crate) fn node(number: usize, zone: &str) -> Node {
     object(json!({
         "metadata": {"name": format!("n{number}"), "uid": format!("N{number}"),

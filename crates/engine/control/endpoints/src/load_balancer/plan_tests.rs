@@ -1,9 +1,9 @@
-//! Which addresses load-balanced Services get.
+//! Tests of ingress address selection.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::examples::{node, object, objects, service};
+use crate::fixtures::{node, object, objects, service};
 
 fn balanced(name: &str, created: &str, port: u16, addresses: &[&str]) -> Service {
     let ingress: Vec<Value> = addresses.iter().map(|ip| json!({"ip": ip, "ipMode": "VIP"})).collect();
@@ -49,7 +49,7 @@ fn ips(numbers: &[u8]) -> Vec<String> {
 }
 
 #[test]
-fn nodes_that_can_serve_are_told() {
+fn only_eligible_nodes_are_published() {
     let service = service(json!({"type": "LoadBalancer"}));
     let excluded = "node.kubernetes.io/exclude-from-external-load-balancers";
     let external = json!([
@@ -98,10 +98,10 @@ fn local_traffic_goes_to_nodes_with_ready_endpoints() {
 }
 
 #[test]
-fn a_port_of_an_address_has_one_service() {
+fn address_and_port_belong_to_one_service() {
     let (early, late) = ("2023-11-14T22:13:20Z", "2023-11-14T22:13:21Z");
     let cases = [
-        // Another port is no matter; the same one is taken where the other has it.
+        // Different ports do not conflict. The same port conflicts only on the other Service's addresses.
         (
             balanced("b", late, 80, &[]),
             balanced("a", early, 81, &["192.168.0.1"]),
@@ -112,13 +112,13 @@ fn a_port_of_an_address_has_one_service() {
             balanced("a", early, 80, &["192.168.0.1"]),
             Ok(ips(&[2, 3])),
         ),
-        // Who has it keeps it, whoever is older.
+        // The current holder keeps the address, regardless of age.
         (
             balanced("b", early, 80, &[]),
             balanced("a", late, 80, &["192.168.0.1"]),
             Ok(ips(&[2, 3])),
         ),
-        // If both have it, the older one does.
+        // If both hold the address, the older Service keeps it.
         (
             balanced("b", early, 80, &["192.168.0.1"]),
             balanced("a", late, 80, &["192.168.0.1"]),
@@ -150,7 +150,7 @@ fn a_port_of_an_address_has_one_service() {
 }
 
 #[test]
-fn classes_of_others_are_theirs() {
+fn other_load_balancer_classes_are_ignored() {
     for (spec, wanted) in [
         (json!({"type": "LoadBalancer"}), true),
         (

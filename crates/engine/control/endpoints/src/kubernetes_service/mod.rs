@@ -1,10 +1,13 @@
-//! Endpoints of the Service `kubernetes`, through which Pods reach the API. Upstream's API servers write them.
+//! Endpoint reconciler of the Service `kubernetes`, through which Pods reach the API server. Upstream runs it in
+//! kube-apiserver.
 
 mod plan;
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{Cache, ControlError, Controller, Frame, Key, Members, Next, Objects};
+use engenho_controller_runtime::{
+    Cache, ControlError, Controller, ControllerContext, Key, Members, Requeue, TypedClient,
+};
 use engenho_store::KeyRange;
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -12,24 +15,24 @@ use tokio::sync::watch;
 
 use self::plan::{NAME, NAMESPACE};
 
-/// Keeps the endpoints of the API.
-pub(crate) struct Api {
+/// Maintains the Endpoints and the EndpointSlice of the Service `kubernetes`.
+pub(crate) struct KubernetesService {
     cache: Arc<Cache>,
-    objects: Objects,
+    objects: TypedClient,
     members: Arc<dyn Members>,
     is_v6: bool,
 }
 
-impl Api {
-    pub fn new(frame: &Frame) -> Self {
-        frame.cache.keep::<Endpoints>();
-        frame.cache.keep::<EndpointSlice>();
-        frame.cache.keep::<Service>();
-        let options = frame.deps.api.options();
+impl KubernetesService {
+    pub fn new(context: &ControllerContext) -> Self {
+        context.cache.register::<Endpoints>();
+        context.cache.register::<EndpointSlice>();
+        context.cache.register::<Service>();
+        let options = context.deps.api.options();
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.all_rights("kube-apiserver"),
-            members: frame.deps.members.clone(),
+            cache: context.cache.clone(),
+            objects: context.privileged_client("kube-apiserver"),
+            members: context.deps.members.clone(),
             is_v6: options
                 .service_cidr
                 .split(',')
@@ -39,7 +42,7 @@ impl Api {
     }
 }
 
-impl Controller for Api {
+impl Controller for KubernetesService {
     const NAME: &'static str = "kubernetes-endpoints";
 
     fn ranges(&self) -> Vec<KeyRange> {
@@ -55,16 +58,16 @@ impl Controller for Api {
         Some(self.members.watch())
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let Some((port, addresses)) = plan::addresses(&self.members.nodes(), self.is_v6) else {
-            // Old addresses are better than none.
-            return Ok(Next::OnChange);
+            // Stale addresses are better than none.
+            return Ok(Requeue::OnChange);
         };
-        self.cache.current().await?;
+        self.cache.wait_for_sync().await?;
         let key = Key::new(NAMESPACE, NAME);
         if self.cache.get::<Service>(&key).is_none() {
-            // A new cluster does not have it yet.
-            return Ok(Next::OnChange);
+            // The Service does not exist yet in a new cluster.
+            return Ok(Requeue::OnChange);
         }
         let slice = self.cache.get::<EndpointSlice>(&key);
         if let Some(new) = plan::slice(&addresses, port, slice.as_deref()) {
@@ -80,6 +83,6 @@ impl Controller for Api {
                 None => self.objects.create(&new).await?,
             };
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

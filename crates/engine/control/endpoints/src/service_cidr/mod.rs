@@ -1,13 +1,16 @@
-//! ServiceCIDRs: the one that the cluster was made with, and that none goes while Services have addresses of it.
+//! ServiceCIDR controller: creates the default ServiceCIDR, and blocks deletion of any whose IPs are in use.
 //!
-//! Addresses need no repair: the API server writes and deletes each IPAddress in one transaction with its Service.
+//! There is no IP repair loop, because the API server writes and deletes each IPAddress in the same transaction as its
+//! Service.
 
 mod plan;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    Cache, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+};
 use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR, ServiceCIDRSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -16,36 +19,36 @@ use serde_json::json;
 
 use self::plan::{Step, View};
 
-/// Name of the ServiceCIDR that the cluster was made with.
+/// Name of the default ServiceCIDR.
 const DEFAULT: &str = "kubernetes";
-/// The label that says who takes addresses for Services.
+/// Label that names the allocator of an IPAddress.
 const MANAGED_BY: &str = "ipaddress.kubernetes.io/managed-by";
 const ALLOCATOR: &str = "ipallocator.k8s.io";
 
-/// The service CIDR controller.
-pub(crate) struct Ranges {
+/// The ServiceCIDR controller.
+pub(crate) struct ServiceCidrController {
     cache: Arc<Cache>,
-    objects: Objects,
-    /// Upstream's API server makes the default ServiceCIDR itself.
-    server: Objects,
-    recorder: Recorder,
+    objects: TypedClient,
+    /// Privileged client. Upstream creates the default ServiceCIDR in kube-apiserver.
+    server: TypedClient,
+    recorder: EventRecorder,
     clock: Arc<dyn Clock>,
-    /// Networks that the cluster was made with.
+    /// The cluster's configured Service CIDRs.
     configured: Vec<IpNet>,
 }
 
-impl Ranges {
-    pub fn new(frame: &Frame) -> Self {
-        let configured = frame.deps.api.options().service_cidr.split(',').filter_map(|cidr| {
+impl ServiceCidrController {
+    pub fn new(context: &ControllerContext) -> Self {
+        let configured = context.deps.api.options().service_cidr.split(',').filter_map(|cidr| {
             let network: IpNet = cidr.trim().parse().ok()?;
             Some(network.trunc())
         });
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
-            server: frame.all_rights("kube-apiserver"),
-            recorder: frame.recorder_as("service-cidr-controller", Self::NAME),
-            clock: frame.deps.clock.clone(),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
+            server: context.privileged_client("kube-apiserver"),
+            recorder: context.recorder_as("service-cidr-controller", Self::NAME),
+            clock: context.deps.clock.clone(),
             configured: configured.collect(),
         }
     }
@@ -66,40 +69,40 @@ impl Ranges {
     }
 }
 
-/// Whether an address was taken for a Service.
-fn is_services(address: &IPAddress) -> bool {
+/// Returns whether an IPAddress was allocated for a Service.
+fn is_service_ip(address: &IPAddress) -> bool {
     let labels = address.metadata.labels.as_ref();
     labels
         .and_then(|labels| labels.get(MANAGED_BY))
         .is_some_and(|by| by == ALLOCATOR)
 }
 
-impl Reconciler for Ranges {
+impl Reconciler for ServiceCidrController {
     const NAME: &'static str = "service-cidrs-controller";
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         on.queue().add(Key::new("", DEFAULT));
-        on.keys::<ServiceCIDR>(|change, cache| {
-            // A new range, or one that changes, may set others free that are on their way out.
-            let mut keys = ending(cache);
+        on.watches::<ServiceCIDR>(|change, cache| {
+            // A new or changed ServiceCIDR may cover the IPs of terminating ones and unblock them.
+            let mut keys = terminating(cache);
             keys.push(change.key.clone());
             keys
         });
-        on.keys::<IPAddress>(|_, cache| ending(cache));
+        on.watches::<IPAddress>(|_, cache| terminating(cache));
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Some(range) = self.cache.get::<ServiceCIDR>(key) else {
             if &*key.name == DEFAULT && !self.configured.is_empty() {
                 self.create_default().await?;
             }
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
-        let is_ending = range.metadata.deletion_timestamp.is_some();
-        let taken = if is_ending {
+        let is_terminating = range.metadata.deletion_timestamp.is_some();
+        let taken = if is_terminating {
             let mut addresses = self.cache.all::<IPAddress>();
-            addresses.retain(|address| is_services(address));
+            addresses.retain(|address| is_service_ip(address));
             addresses
         } else {
             Vec::new()
@@ -112,7 +115,7 @@ impl Reconciler for Ranges {
         let metadata = json!({"uid": range.metadata.uid, "resourceVersion": range.metadata.resource_version});
         match plan::plan(&range, &view) {
             Step::None => {}
-            Step::Wait(wait_ms) => return Ok(Next::After(Duration::from_millis(wait_ms))),
+            Step::Wait(wait_ms) => return Ok(Requeue::After(Duration::from_millis(wait_ms))),
             Step::Finalizers(finalizers) => {
                 let mut metadata = metadata;
                 metadata["finalizers"] = json!(finalizers);
@@ -124,7 +127,7 @@ impl Reconciler for Ranges {
                 let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
                 let written = self.objects.merge::<ServiceCIDR>(key, "status", &patch).await;
                 if let Err(error) = written {
-                    if !error.is_conflict() && !is_ending {
+                    if !error.is_conflict() && !is_terminating {
                         let message = "The ServiceCIDR Status can not be set to Ready=True";
                         self.recorder.warning(&*range, "KubernetesServiceCIDRError", message);
                     }
@@ -132,15 +135,15 @@ impl Reconciler for Ranges {
                 }
             }
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }
 
-/// ServiceCIDRs that are being deleted.
-fn ending(cache: &Cache) -> Vec<Key> {
+/// Returns the keys of the terminating ServiceCIDRs.
+fn terminating(cache: &Cache) -> Vec<Key> {
     let ranges = cache.all::<ServiceCIDR>();
-    let ending = ranges
+    let terminating = ranges
         .iter()
         .filter(|range| range.metadata.deletion_timestamp.is_some());
-    ending.map(|range| Key::of(&**range)).collect()
+    terminating.map(|range| Key::of(&**range)).collect()
 }

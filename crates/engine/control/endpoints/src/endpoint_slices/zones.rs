@@ -1,63 +1,64 @@
-//! How the cluster's processors spread over zones, and how many endpoints each zone should have for that.
+//! Topology-aware routing: each zone's share of allocatable CPU, and the resulting endpoint allocations.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::quantity::Quantity;
 use k8s_openapi::api::core::v1::Node;
 
-/// The label of a Node that names its zone.
+/// The Node label that names its zone.
 pub(crate) const ZONE: &str = "topology.kubernetes.io/zone";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
-/// A zone may have so much more traffic for each of its endpoints than the average.
+/// Overload threshold: the fraction by which an endpoint's traffic may exceed the average.
 const OVERLOAD_MAX: f64 = 0.2;
 
-/// The share of each zone in the processors of the Nodes that take Pods; empty if that says nothing.
+/// Each zone's share of the allocatable CPU of worker Nodes. Empty if the Nodes' information is insufficient.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Zones(BTreeMap<String, f64>);
 
-/// Endpoints of one zone.
+/// Endpoint allocation of one zone.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Allocation {
     minimum: usize,
-    /// Most of them.
+    /// Maximum number of endpoints.
     pub maximum: usize,
-    /// As many as the zone has processors, at least the minimum.
+    /// Number of endpoints in proportion to the zone's CPU, but at least the minimum.
     pub desired: f64,
 }
 
-/// Why zones cannot have endpoints of their own, in upstream's words.
+/// Reason that hints cannot be assigned, with upstream's messages.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ZonesError {
-    /// Fewer than two zones, or a Node about which too little is known.
+    /// There are fewer than two zones, or a Node lacks a zone or allocatable CPU.
     #[error("Insufficient Node information: allocatable CPU or zone not specified on one or more nodes")]
     Unknown,
-    /// Some zone would have none.
+    /// There are fewer endpoints than zones.
     #[error("Insufficient number of endpoints ({endpoints} endpoints, {zones} zones)")]
     Few { endpoints: usize, zones: usize },
-    /// Some endpoint would have too much to do.
+    /// The overload threshold would be exceeded.
     #[error(
         "Unable to allocate minimum required endpoints to each zone without exceeding overload threshold ({endpoints} endpoints, {zones} zones)"
     )]
     Overload { endpoints: usize, zones: usize },
-    /// An endpoint is nowhere.
+    /// An endpoint has no zone.
     #[error("One or more endpoints do not have a zone specified")]
     Nowhere,
 }
 
-/// The zone of a Node.
+/// Returns a Node's zone.
 pub(crate) fn zone_of(node: &Node) -> Option<&str> {
     let zone = node.metadata.labels.as_ref()?.get(ZONE)?;
     Some(zone.as_str()).filter(|zone| !zone.is_empty())
 }
 
-/// Whether a Node is ready.
+/// Returns whether a Node is ready.
 pub(crate) fn is_ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
     let mut conditions = conditions.unwrap_or_default().iter();
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Whether a Node is set apart for the control plane. One that also takes Pods counts like any other.
+/// Returns whether a Node is tainted as control-plane only. A control-plane Node that accepts Pods counts like any
+/// other.
 fn is_reserved(node: &Node) -> bool {
     let labels = node.metadata.labels.as_ref();
     let taints = node
@@ -71,7 +72,7 @@ fn is_reserved(node: &Node) -> bool {
             .any(|taint| taint.key == CONTROL_PLANE && taint.effect != "PreferNoSchedule")
 }
 
-/// What of a Node counts here: its zone and processors, in thousandths. `None` if it doesn't count.
+/// Returns a Node's zone and allocatable millicores, or `None` if the Node is excluded.
 pub(super) fn weight(node: &Node) -> Option<(Option<&str>, i64)> {
     if is_reserved(node) || !is_ready(node) {
         return None;
@@ -84,11 +85,11 @@ pub(super) fn weight(node: &Node) -> Option<(Option<&str>, i64)> {
 }
 
 impl Zones {
-    /// What these Nodes say.
+    /// Computes the CPU shares of the Nodes' zones.
     pub fn of<'n>(nodes: impl Iterator<Item = &'n Node>) -> Self {
         let mut by_zone: BTreeMap<String, i64> = BTreeMap::new();
         for (zone, milli) in nodes.filter_map(weight) {
-            // One Node in the dark makes all shares wrong.
+            // One Node without a zone or CPU would distort all shares.
             let Some(zone) = zone.filter(|_| milli > 0) else {
                 return Self::default();
             };
@@ -102,7 +103,7 @@ impl Zones {
         Self(by_zone.into_iter().map(|(zone, milli)| (zone, share(milli))).collect())
     }
 
-    /// How many of so many ready endpoints each zone should have.
+    /// Allocates a number of ready endpoints to the zones.
     pub(super) fn allocations(&self, endpoints: usize) -> Result<BTreeMap<&str, Allocation>, ZonesError> {
         let zones = self.0.len();
         if zones == 0 {

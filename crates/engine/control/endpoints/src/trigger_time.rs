@@ -1,6 +1,6 @@
-//! When the change happened that endpoints are written for: `endpoints.kubernetes.io/last-change-trigger-time`.
+//! Tracking for the annotation `endpoints.kubernetes.io/last-change-trigger-time`.
 //!
-//! It is the earliest time of what changed since the endpoints of the Service were last looked at: a Pod's readiness, or
+//! Its value is the time of the earliest change since the Service's last reconcile: a Pod's readiness transition, or
 //! the Service's creation.
 
 use std::collections::BTreeMap;
@@ -10,35 +10,35 @@ use k8s_openapi::api::core::v1::{Pod, Service};
 use parking_lot::Mutex;
 
 use crate::pods;
-use crate::selection::PodChange;
+use crate::selector_index::PodChange;
 
-/// Where the time stands on endpoints.
+/// The annotation's key.
 pub(crate) const ANNOTATION: &str = "endpoints.kubernetes.io/last-change-trigger-time";
 
-/// The times of changes that nobody looked at yet, milliseconds since the Unix epoch, by Service.
+/// Earliest unprocessed trigger time of each Service, in Unix milliseconds.
 #[derive(Default)]
-pub(crate) struct Triggers {
-    /// `None` for a Service that was looked at and has not changed since.
+pub(crate) struct TriggerTimes {
+    /// `None` for a Service that has not changed since its last reconcile.
     times: Mutex<BTreeMap<Key, Option<u64>>>,
 }
 
-impl Triggers {
-    /// Takes in a change of a Pod.
-    pub fn note(&self, told: &PodChange<'_>) {
+impl TriggerTimes {
+    /// Records the readiness transition time of a Pod change.
+    pub fn note(&self, event: &PodChange<'_>) {
         let time = |pod: &Pod| {
             let condition = pods::ready_condition(pod)?;
             condition.last_transition_time.as_ref().map(times::unix_ms)
         };
-        let Some(after) = told.change.after.as_deref().and_then(time) else {
+        let Some(after) = event.change.after.as_deref().and_then(time) else {
             return;
         };
-        let before = told.change.before.as_deref().filter(|_| !told.is_new).and_then(time);
+        let before = event.change.before.as_deref().filter(|_| !event.is_new).and_then(time);
         if before.is_none_or(|before| after > before) {
-            self.add(told.service, after);
+            self.add(event.service, after);
         }
     }
 
-    /// Takes the time for a Service; `None` if nothing that has a time changed.
+    /// Takes a Service's trigger time. Returns `None` if no timestamped change happened.
     pub fn take(&self, key: &Key, service: &Service) -> Option<u64> {
         match self.times.lock().insert(key.clone(), None) {
             Some(time) => time,
@@ -46,8 +46,8 @@ impl Triggers {
         }
     }
 
-    /// Gives back what was taken for a write that failed.
-    pub fn give_back(&self, service: &Key, time: Option<u64>) {
+    /// Restores a trigger time after a failed write.
+    pub fn restore(&self, service: &Key, time: Option<u64>) {
         if let Some(time) = time {
             self.add(service, time);
         }
@@ -58,7 +58,7 @@ impl Triggers {
         self.times.lock().remove(service);
     }
 
-    /// Only for Services that were looked at: the first look takes the Service's own time.
+    /// Ignores Services that were never reconciled: their first reconcile uses the creation time.
     fn add(&self, service: &Key, time: u64) {
         if let Some(earliest) = self.times.lock().get_mut(service) {
             *earliest = Some(earliest.map_or(time, |earliest| earliest.min(time)));
@@ -66,7 +66,7 @@ impl Triggers {
     }
 }
 
-/// Writes the time to annotations, or removes it if there is none.
+/// Sets the annotation, or removes it if there is no trigger time.
 pub(crate) fn annotate(annotations: &mut Option<BTreeMap<String, String>>, time_unix_ms: Option<u64>) {
     match time_unix_ms {
         Some(time) => {

@@ -1,9 +1,9 @@
-//! What stands behind the Service `kubernetes`: the members that have a replica and are alive.
+//! Desired endpoints of the Service `kubernetes`: the live voters and standbys.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use engenho_controller_runtime::NodeFacts;
+use engenho_controller_runtime::MemberInfo;
 use k8s_openapi::api::core::v1::{EndpointAddress, EndpointPort as LegacyPort, EndpointSubset, Endpoints};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -11,23 +11,23 @@ use revoada_core::Role;
 
 use crate::slice::SERVICE_NAME;
 
-/// Name of the Service and of both objects.
+/// Name of the Service, its Endpoints and its EndpointSlice.
 pub(super) const NAME: &str = "kubernetes";
-/// Their Namespace.
+/// Namespace of all three.
 pub(super) const NAMESPACE: &str = "default";
 const PORT_NAME: &str = "https";
 
-/// The port of the API, and one address for each member that serves it there. `None` if nothing is known.
+/// Returns the API server port and one address for each member that serves on it, or `None` if there are none.
 ///
-/// A slice has one port for all its addresses. Where members differ, it is the port that most of them have.
-pub(super) fn addresses(members: &[NodeFacts], is_v6: bool) -> Option<(u16, BTreeSet<IpAddr>)> {
+/// A slice has one port for all its addresses. If members use different ports, the most common one is chosen.
+pub(super) fn addresses(members: &[MemberInfo], is_v6: bool) -> Option<(u16, BTreeSet<IpAddr>)> {
     let serving = members
         .iter()
         .filter(|member| member.is_alive && matches!(member.role, Role::Voter | Role::Standby));
     let mut by_port = BTreeMap::<u16, BTreeSet<IpAddr>>::new();
     for report in serving.filter_map(|member| member.report.as_ref()) {
         let Some(api) = report.api else { continue };
-        // It may listen at that address alone; of the other family it names none.
+        // The member may listen only on its API address. For the other IP family, use its internal addresses.
         let own = match api.is_ipv6() == is_v6 {
             true => &[api.ip()][..],
             false => &report.internal_addresses,
@@ -42,7 +42,7 @@ pub(super) fn addresses(members: &[NodeFacts], is_v6: bool) -> Option<(u16, BTre
     by_port.into_iter().max_by_key(|(_, addresses)| addresses.len())
 }
 
-/// Whether an address means the same everywhere: others are refused in endpoints.
+/// Returns whether an address is valid in endpoints: not loopback, unspecified, multicast or link-local.
 fn is_reachable(address: &IpAddr) -> bool {
     let is_link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local(),
@@ -51,7 +51,7 @@ fn is_reachable(address: &IpAddr) -> bool {
     !address.is_loopback() && !address.is_unspecified() && !address.is_multicast() && !is_link_local
 }
 
-/// The Endpoints, if they have to be written.
+/// Returns the desired Endpoints, or `None` if they are up to date.
 pub(super) fn endpoints(addresses: &BTreeSet<IpAddr>, port: u16, existing: Option<&Endpoints>) -> Option<Endpoints> {
     let addresses = addresses.iter().map(|address| EndpointAddress {
         ip: address.to_string(),
@@ -71,13 +71,13 @@ pub(super) fn endpoints(addresses: &BTreeSet<IpAddr>, port: u16, existing: Optio
         metadata: metadata(existing.map(|existing| &existing.metadata)),
         subsets: Some(vec![subset]),
     };
-    // Its slice is written here, too.
+    // This controller writes the EndpointSlice itself, so it must not be mirrored.
     let labels = new.metadata.labels.get_or_insert_default();
     labels.insert("endpointslice.kubernetes.io/skip-mirror".to_owned(), "true".to_owned());
     (existing != Some(&new)).then_some(new)
 }
 
-/// The EndpointSlice, if it has to be written.
+/// Returns the desired EndpointSlice, or `None` if it is up to date.
 pub(super) fn slice(
     addresses: &BTreeSet<IpAddr>,
     port: u16,

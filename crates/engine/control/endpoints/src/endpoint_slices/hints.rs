@@ -1,4 +1,4 @@
-//! Which zones and nodes should use which endpoints: `trafficDistribution`, and the annotation that came before it.
+//! Topology hints of endpoints, from `trafficDistribution` or the older topology-aware routing annotation.
 
 use std::collections::BTreeMap;
 
@@ -8,31 +8,32 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointHints, ForNode, ForZone}
 use super::plan::Draft;
 use super::zones::{Allocation, Zones, ZonesError};
 
-/// How hints are given.
+/// The way in which hints are assigned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// Not at all.
+    /// No hints.
     Off,
-    /// Each endpoint is for its own zone.
+    /// Each endpoint is hinted for its own zone.
     SameZone,
-    /// Each endpoint is for its own node, and else its zone.
+    /// Each endpoint is hinted for its own node, with its zone as the fallback.
     SameNode,
-    /// Endpoints are shared out among zones by their processors.
+    /// Endpoints are distributed among zones in proportion to allocatable CPU.
     Auto,
 }
 
-/// What the annotation led to, for the Service's Events.
+/// Result of `Auto` mode for one IP family, reported in Events.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Told {
+pub(super) struct HintsOutcome {
     /// `IPv4` or `IPv6`.
     pub family: String,
-    /// Whether the slices had hints before.
+    /// Set if the slices already had hints.
     pub had_hints: bool,
-    /// Why there are none now.
+    /// The reason that hints are disabled, if they are.
     pub refused: Option<ZonesError>,
 }
 
-/// How a Service wants it. The annotation wins; the older of its two names before the newer.
+/// Returns a Service's hint mode. The annotation overrides `trafficDistribution`, and its older name overrides its
+/// newer one.
 pub(super) fn mode(service: &Service) -> Mode {
     let annotations = service.metadata.annotations.as_ref();
     let annotation = |name: &str| annotations.and_then(|all| all.get(name));
@@ -52,19 +53,19 @@ pub(super) fn mode(service: &Service) -> Mode {
     }
 }
 
-/// Gives the endpoints of one address family their hints.
-pub(super) fn assign(service: &Service, zones: &Zones, family: &str, drafts: &mut [Draft<'_>]) -> Option<Told> {
+/// Assigns hints to the endpoints of one IP family.
+pub(super) fn assign(service: &Service, zones: &Zones, family: &str, drafts: &mut [Draft<'_>]) -> Option<HintsOutcome> {
     let mode = mode(service);
     if mode == Mode::Auto {
         let bases = drafts.iter().filter_map(|draft| draft.base);
         let had_hints = bases
             .flat_map(|base| &base.endpoints)
             .any(|endpoint| endpoint.hints.is_some());
-        let refused = share_out(zones, drafts).err();
+        let refused = distribute(zones, drafts).err();
         if refused.is_some() {
             endpoints(drafts).for_each(|endpoint| endpoint.hints = None);
         }
-        return Some(Told {
+        return Some(HintsOutcome {
             family: family.to_owned(),
             had_hints,
             refused,
@@ -95,8 +96,8 @@ fn hints(zone: Option<&str>, node: Option<&str>) -> Option<EndpointHints> {
     (for_zones.is_some() || for_nodes.is_some()).then_some(EndpointHints { for_nodes, for_zones })
 }
 
-/// Shares the endpoints out among zones: slices that stay as they are keep their hints where they can.
-fn share_out(zones: &Zones, drafts: &mut [Draft<'_>]) -> Result<(), ZonesError> {
+/// Distributes endpoints among zones. Unchanged slices keep their hints where possible.
+fn distribute(zones: &Zones, drafts: &mut [Draft<'_>]) -> Result<(), ZonesError> {
     let ready = endpoints(drafts).filter(|endpoint| is_ready(endpoint)).count();
     let allocations = zones.allocations(ready)?;
     let mut given: BTreeMap<String, usize> = BTreeMap::new();
@@ -137,7 +138,7 @@ fn share_out(zones: &Zones, drafts: &mut [Draft<'_>]) -> Result<(), ZonesError> 
     Ok(())
 }
 
-/// How many hints for each zone a slice has; `None` if they cannot stay.
+/// Counts a slice's hints by zone. Returns `None` if they must be reassigned.
 fn kept(
     draft: &Draft<'_>,
     given: &BTreeMap<String, usize>,
@@ -162,7 +163,7 @@ fn kept(
 
 type Moves<'z> = BTreeMap<&'z str, usize>;
 
-/// How many endpoints zones give up, and how many others get.
+/// Returns the number of endpoints that each zone gives away, and the number that each zone receives.
 fn moves<'z>(allocations: &BTreeMap<&'z str, Allocation>, given: &BTreeMap<String, usize>) -> (Moves<'z>, Moves<'z>) {
     let (mut over, mut under): (Vec<(&str, f64)>, Vec<(&str, f64)>) = (Vec::new(), Vec::new());
     for (zone, allocation) in allocations {
@@ -175,7 +176,7 @@ fn moves<'z>(allocations: &BTreeMap<&'z str, Allocation>, given: &BTreeMap<Strin
     }
     let (mut giving, mut receiving) = (Moves::new(), Moves::new());
     while let (Some(from), Some(to)) = (most(&mut over), most(&mut under)) {
-        // Half an endpoint too many is nobody's, unless somebody misses a whole one.
+        // Move an endpoint only if both imbalances are at least 0.5 and one of them is at least 1.
         if from.1 < 0.5 || to.1 < 0.5 || from.1 < 1.0 && to.1 < 1.0 {
             break;
         }

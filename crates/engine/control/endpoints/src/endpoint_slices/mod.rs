@@ -1,4 +1,4 @@
-//! EndpointSlices of Services that select Pods.
+//! EndpointSlice controller: maintains the EndpointSlices of Services with a selector.
 
 mod hints;
 pub(crate) mod plan;
@@ -9,51 +9,51 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
+    Cache, Change, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
 };
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use parking_lot::Mutex;
 
-use self::hints::{Mode, Told};
+use self::hints::{HintsOutcome, Mode};
 use self::plan::{MANAGER, View};
 use self::zones::{Zones, zone_of};
 use crate::pods;
-use crate::selection::{Selection, selector};
+use crate::selector_index::{SelectorIndex, selector};
 use crate::slice::{managed_by, service_of};
-use crate::triggers::Triggers;
+use crate::trigger_time::TriggerTimes;
 use crate::watch;
 
-/// For each Pod of a Service, so much longer its changes are gathered, up to a bound.
+/// Batch period per selected Pod, and its maximum.
 const BATCH_PER_POD: Duration = Duration::from_micros(250);
 const BATCH_MAX: Duration = Duration::from_millis(250);
 
-/// The endpointslice controller.
-pub(crate) struct Slices {
+/// The EndpointSlice controller.
+pub(crate) struct EndpointSliceController {
     cache: Arc<Cache>,
-    objects: Objects,
-    recorder: Recorder,
-    selection: Arc<Selection>,
-    triggers: Arc<Triggers>,
-    /// What was last said of hints, by Service and address family, so that it is said once.
-    said: Mutex<BTreeMap<Key, BTreeMap<String, Told>>>,
+    objects: TypedClient,
+    recorder: EventRecorder,
+    selection: Arc<SelectorIndex>,
+    triggers: Arc<TriggerTimes>,
+    /// Last reported topology hints outcome by Service and IP family, to avoid duplicate Events.
+    last_outcomes: Mutex<BTreeMap<Key, BTreeMap<String, HintsOutcome>>>,
 }
 
-impl Slices {
-    pub fn new(frame: &Frame, selection: Arc<Selection>) -> Self {
+impl EndpointSliceController {
+    pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
-            recorder: frame.recorder_as("endpoint-slice-controller", Self::NAME),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
+            recorder: context.recorder_as("endpoint-slice-controller", Self::NAME),
             selection,
             triggers: Arc::default(),
-            said: Mutex::default(),
+            last_outcomes: Mutex::default(),
         }
     }
 
-    /// The Nodes that Pods are on, with their zones.
+    /// Returns the existing Nodes of these Pods, with their zones.
     fn nodes(&self, pods: &[Arc<Pod>]) -> BTreeMap<String, Option<String>> {
-        let table = self.cache.table::<Node>();
+        let table = self.cache.informer::<Node>();
         let mut nodes = BTreeMap::new();
         for name in pods.iter().filter_map(|pod| pods::node(pod)) {
             if !nodes.contains_key(name)
@@ -65,64 +65,67 @@ impl Slices {
         nodes
     }
 
-    /// Tells users what became of the annotation.
-    fn tell(&self, key: &Key, service: &Service, told: Vec<Told>) {
-        let mut said = self.said.lock();
-        let before = said.remove(key).unwrap_or_default();
+    /// Records an Event when topology-aware hints become enabled or disabled.
+    fn record_hint_events(&self, key: &Key, service: &Service, outcomes: Vec<HintsOutcome>) {
+        let mut last_outcomes = self.last_outcomes.lock();
+        let before = last_outcomes.remove(key).unwrap_or_default();
         let disabled = |message: String| self.recorder.warning(service, "TopologyAwareHintsDisabled", message);
-        for told in &told {
-            let (family, last) = (&told.family, before.get(&told.family));
-            if last.is_some_and(|last| last.refused == told.refused) {
+        for outcome in &outcomes {
+            let (family, last) = (&outcome.family, before.get(&outcome.family));
+            if last.is_some_and(|last| last.refused == outcome.refused) {
                 continue;
             }
-            match &told.refused {
+            match &outcome.refused {
                 Some(why) => disabled(format!("{why}, addressType: {family}")),
-                None if last.is_none() && told.had_hints => {}
+                None if last.is_none() && outcome.had_hints => {}
                 None => {
                     let message = format!("Topology Aware Hints has been enabled, addressType: {family}");
                     self.recorder.normal(service, "TopologyAwareHintsEnabled", message);
                 }
             }
         }
-        if told.is_empty() {
+        if outcomes.is_empty() {
             for (family, _) in before.iter().filter(|(_, last)| last.refused.is_none()) {
                 disabled(format!("Topology Aware Hints has been disabled, addressType: {family}"));
             }
         } else {
-            let told = told.into_iter().map(|told| (told.family.clone(), told));
-            said.insert(key.clone(), told.collect());
+            let outcomes = outcomes.into_iter().map(|outcome| (outcome.family.clone(), outcome));
+            last_outcomes.insert(key.clone(), outcomes.collect());
         }
     }
 }
 
-impl Reconciler for Slices {
+impl Reconciler for EndpointSliceController {
     const NAME: &'static str = "endpointslice-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<Service>();
-        watch::later::<EndpointSlice>(on, watch::OWN_WRITES, |change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Service>();
+        watch::later::<EndpointSlice>(on, watch::OWN_WRITE_DELAY, |change, _| {
             let own = change.states().filter(|slice| managed_by(slice) == Some(MANAGER));
             own.filter_map(|slice| service_of(slice)).collect()
         });
         let selection = self.selection.clone();
-        on.keys::<Node>(move |change, cache| node_changed(change, cache, &selection));
+        on.watches::<Node>(move |change, cache| node_changed(change, cache, &selection));
         let (queue, triggers) = (on.queue().clone(), self.triggers.clone());
-        self.selection.listen(move |told| {
-            triggers.note(told);
-            queue.add_after(told.service.clone(), watch::batch(told.pods, BATCH_PER_POD, BATCH_MAX));
+        self.selection.listen(move |event| {
+            triggers.note(event);
+            queue.add_after(
+                event.service.clone(),
+                watch::batch(event.pods, BATCH_PER_POD, BATCH_MAX),
+            );
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let service = self.cache.get::<Service>(key);
         let Some(service) = service.filter(|service| selector(service).is_some()) else {
-            // Its slices go with it, or are somebody else's to write from now on.
+            // The slices are garbage collected with the Service, or are now managed by another controller.
             self.triggers.forget(key);
-            self.said.lock().remove(key);
-            return Ok(Next::OnChange);
+            self.last_outcomes.lock().remove(key);
+            return Ok(Requeue::OnChange);
         };
         let pods = self.selection.pods(key, &self.cache);
-        let mut slices = self.cache.placed::<EndpointSlice>(&key.name);
+        let mut slices = self.cache.by_index::<EndpointSlice>(&key.name);
         slices.retain(|slice| {
             slice.metadata.namespace.as_deref() == Some(&key.namespace)
                 && slice.metadata.deletion_timestamp.is_none()
@@ -144,7 +147,7 @@ impl Reconciler for Slices {
         if !plan.changes.is_empty()
             && let Err(error) = plan.changes.write(&self.objects).await
         {
-            self.triggers.give_back(key, trigger);
+            self.triggers.restore(key, trigger);
             if !error.is_conflict() {
                 let message = format!("Error updating Endpoint Slices for Service {key}: {error}");
                 self.recorder
@@ -152,23 +155,23 @@ impl Reconciler for Slices {
             }
             return Err(error);
         }
-        self.tell(key, &service, plan.told);
-        Ok(Next::OnChange)
+        self.record_hint_events(key, &service, plan.outcomes);
+        Ok(Requeue::OnChange)
     }
 }
 
-/// The Services that a change of a Node matters to.
-fn node_changed(change: &Change<Node>, cache: &Cache, selection: &Selection) -> Vec<Key> {
+/// Returns the Services that a Node change affects.
+fn node_changed(change: &Change<Node>, cache: &Cache, selection: &SelectorIndex) -> Vec<Key> {
     let (before, after) = (change.before.as_deref(), change.after.as_deref());
     let mut keys = Vec::new();
     if before.map(zone_of) != after.map(zone_of) {
-        let pods = cache.placed::<Pod>(&change.key.name);
+        let pods = cache.by_index::<Pod>(&change.key.name);
         keys.extend(pods.iter().flat_map(|pod| selection.services(pod)));
     }
     if before.and_then(zones::weight) != after.and_then(zones::weight) {
         let services = cache.all::<Service>();
-        let shared_out = services.iter().filter(|service| hints::mode(service) == Mode::Auto);
-        keys.extend(shared_out.map(|service| Key::of(&**service)));
+        let auto_mode = services.iter().filter(|service| hints::mode(service) == Mode::Auto);
+        keys.extend(auto_mode.map(|service| Key::of(&**service)));
     }
     keys
 }

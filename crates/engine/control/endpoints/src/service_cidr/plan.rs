@@ -1,4 +1,4 @@
-//! What a ServiceCIDR needs: a finalizer and a condition while it is there, and to be let go when no address needs it.
+//! Finalizer and `Ready` condition of a ServiceCIDR.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -8,18 +8,19 @@ use ipnet::IpNet;
 use k8s_openapi::api::networking::v1::{IPAddress, ServiceCIDR};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
-/// Keeps a range as long as addresses need it.
+/// Blocks deletion while IPAddresses depend on the ServiceCIDR.
 pub(super) const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
 const READY: &str = "Ready";
-/// So long a range that is being deleted stays after its last address: some request may still take one.
+/// Minimum time between a ServiceCIDR's deletion timestamp and the removal of its finalizer. An in-flight request may
+/// still allocate from it.
 const GRACE_MS: u64 = 10_000;
 
-/// The next thing to do about a ServiceCIDR.
+/// The next action for a ServiceCIDR.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     /// Nothing.
     None,
-    /// Look again after so many milliseconds.
+    /// Requeue after this many milliseconds.
     Wait(u64),
     /// Write these finalizers.
     Finalizers(Vec<String>),
@@ -27,28 +28,28 @@ pub(super) enum Step {
     Conditions(Vec<Condition>),
 }
 
-/// Its networks; those that are none are left out.
+/// Returns a ServiceCIDR's networks, skipping invalid ones.
 pub(super) fn networks(range: &ServiceCIDR) -> impl Iterator<Item = IpNet> + '_ {
     let cidrs = range.spec.as_ref().and_then(|spec| spec.cidrs.as_deref());
     cidrs.unwrap_or_default().iter().filter_map(|cidr| cidr.parse().ok())
 }
 
-/// Whether a ServiceCIDR has an address.
+/// Returns whether a ServiceCIDR contains an IP.
 pub(super) fn contains(range: &ServiceCIDR, address: &IpAddr) -> bool {
     networks(range).any(|network| network.contains(address))
 }
 
-/// What is there besides the ServiceCIDR.
+/// Further inputs of [`plan`].
 pub(super) struct View<'a> {
-    /// All ServiceCIDRs, this one among them.
+    /// All ServiceCIDRs, including the one being reconciled.
     pub all: &'a [Arc<ServiceCIDR>],
-    /// The addresses that Services have; only needed if this one is being deleted.
+    /// The IPAddresses of Services. Needed only for a terminating ServiceCIDR.
     pub taken: &'a [Arc<IPAddress>],
     /// Milliseconds since the Unix epoch.
     pub now_unix_ms: u64,
 }
 
-/// Decides.
+/// Returns the next action for a ServiceCIDR.
 pub(super) fn plan(range: &ServiceCIDR, view: &View<'_>) -> Step {
     let now_unix_ms = view.now_unix_ms;
     let finalizers = range.metadata.finalizers.as_deref().unwrap_or_default();
@@ -81,7 +82,7 @@ pub(super) fn plan(range: &ServiceCIDR, view: &View<'_>) -> Step {
     )
 }
 
-/// Whether some address would be in no range without this one.
+/// Returns whether some allocated IP is covered by no other ServiceCIDR.
 fn is_needed(range: &ServiceCIDR, all: &[Arc<ServiceCIDR>], taken: &[Arc<IPAddress>]) -> bool {
     let others = || all.iter().filter(|other| other.metadata.name != range.metadata.name);
     let mut addresses = taken

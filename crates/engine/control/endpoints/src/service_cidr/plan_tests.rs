@@ -1,9 +1,9 @@
-//! What becomes of a ServiceCIDR, step by step.
+//! Tests of a ServiceCIDR's lifecycle.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::examples::{object, objects};
+use crate::fixtures::{object, objects};
 
 const DELETED_MS: u64 = 1_700_000_000_000;
 
@@ -32,7 +32,7 @@ fn ready(step: &Step) -> (&str, &str) {
 }
 
 #[test]
-fn a_finalizer_and_a_condition() {
+fn new_service_cidr_gets_finalizer_then_ready_condition() {
     let bare: ServiceCIDR = object(range("a", "10.96.0.0/16", json!({"finalizers": ["mine"]})));
     let both = vec!["mine".to_owned(), FINALIZER.to_owned()];
     assert_eq!(plan(&bare, &[], &[], 0), Step::Finalizers(both.clone()));
@@ -48,7 +48,7 @@ fn a_finalizer_and_a_condition() {
 }
 
 #[test]
-fn a_range_goes_when_no_address_needs_it() {
+fn finalizer_is_removed_when_no_ip_depends_on_it() {
     let deleted = json!({"finalizers": [FINALIZER], "deletionTimestamp": "2023-11-14T22:13:20Z"});
     let going = range("a", "10.96.0.0/24", deleted);
     let typed: ServiceCIDR = object(going.clone());

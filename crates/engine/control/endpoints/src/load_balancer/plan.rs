@@ -1,4 +1,4 @@
-//! At which addresses of the nodes a Service of type LoadBalancer can be reached.
+//! Selection of the node addresses that a LoadBalancer Service gets as ingress IPs.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -7,49 +7,49 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
-use crate::slices::zones::is_ready;
+use crate::endpoint_slices::zones::is_ready;
 
-/// The class of Services that are reached at the nodes; those without a class are, too.
+/// The `loadBalancerClass` of this load balancer. Services without a class use it too.
 pub(super) const CLASS: &str = "engenho.io/node";
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
-const LEAVING: &str = "ToBeDeletedByClusterAutoscaler";
+const AUTOSCALER_TAINT: &str = "ToBeDeletedByClusterAutoscaler";
 
-/// What is there.
+/// Inputs of [`plan`].
 pub(super) struct View<'a> {
     /// The Service.
     pub service: &'a Service,
     /// All Nodes.
     pub nodes: &'a [Arc<Node>],
-    /// Its EndpointSlices; only needed if its traffic has to stay on the node.
+    /// The Service's EndpointSlices. Needed only with `externalTrafficPolicy: Local`.
     pub slices: &'a [Arc<EndpointSlice>],
-    /// The other Services that are reached at the nodes.
+    /// The other Services that use this load balancer.
     pub others: &'a [Arc<Service>],
-    /// The ports of the nodes' own API.
+    /// Ports on which the nodes serve the Kubernetes API.
     pub api_ports: &'a [u16],
 }
 
-/// Why a Service has no address.
+/// Reason that a Service gets no ingress address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum NoAddress {
-    /// Its port would hide the API.
-    #[error("port {0} of the nodes is where they serve the API")]
+    /// A Service port would shadow the API server.
+    #[error("port {0} is used by the API server on the nodes")]
     ApiPort(u16),
-    /// Others have its ports at all nodes.
-    #[error("other Services of type LoadBalancer have its ports at all nodes")]
+    /// Other Services use the same ports on every node.
+    #[error("the requested ports are used by other LoadBalancer Services on all nodes")]
     PortsTaken,
-    /// No node can serve it.
+    /// No node is eligible.
     #[error("There are no available nodes for LoadBalancer")]
     NoNodes,
 }
 
-/// Whether a Service has the type and class.
+/// Returns whether a Service is of type LoadBalancer with this class or no class.
 pub(super) fn is_wanted(service: &Service) -> bool {
     let Some(spec) = &service.spec else { return false };
     spec.type_.as_deref() == Some("LoadBalancer")
         && spec.load_balancer_class.as_deref().is_none_or(|class| class == CLASS)
 }
 
-/// Whether traffic has to stay on the node that it comes to.
+/// Returns whether `externalTrafficPolicy` is `Local`.
 pub(super) fn is_local(service: &Service) -> bool {
     let policy = service
         .spec
@@ -58,7 +58,7 @@ pub(super) fn is_local(service: &Service) -> bool {
     policy == Some("Local")
 }
 
-/// The addresses that a Service says it has.
+/// Returns `status.loadBalancer.ingress`.
 pub(super) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
     let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
     balancer
@@ -66,7 +66,7 @@ pub(super) fn ingress(service: &Service) -> &[LoadBalancerIngress] {
         .unwrap_or_default()
 }
 
-/// The ports at which a Service is reached, with their protocols.
+/// Returns the Service's ports with their protocols.
 pub(super) fn ports(service: &Service) -> BTreeSet<(i32, &str)> {
     let ports = service.spec.as_ref().and_then(|spec| spec.ports.as_deref());
     let ports = ports.unwrap_or_default().iter();
@@ -75,8 +75,8 @@ pub(super) fn ports(service: &Service) -> BTreeSet<(i32, &str)> {
         .collect()
 }
 
-/// What counts of a Node: its addresses if it takes traffic from outside.
-pub(super) fn offered(node: &Node) -> Option<Vec<(bool, IpAddr)>> {
+/// Returns a Node's IPs, each flagged if it is an ExternalIP, or `None` if the Node is not eligible for load balancing.
+pub(super) fn external_addresses(node: &Node) -> Option<Vec<(bool, IpAddr)>> {
     let metadata = &node.metadata;
     let taints = node
         .spec
@@ -88,7 +88,7 @@ pub(super) fn offered(node: &Node) -> Option<Vec<(bool, IpAddr)>> {
             .labels
             .as_ref()
             .is_some_and(|labels| labels.contains_key(EXCLUDED))
-        || taints.iter().any(|taint| taint.key == LEAVING);
+        || taints.iter().any(|taint| taint.key == AUTOSCALER_TAINT);
     if is_out || !is_ready(node) {
         return None;
     }
@@ -104,7 +104,7 @@ pub(super) fn offered(node: &Node) -> Option<Vec<(bool, IpAddr)>> {
     Some(addresses.collect())
 }
 
-/// Decides: the addresses, those of the Service's first family first.
+/// Returns the ingress addresses, those of the Service's primary IP family first.
 pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddress> {
     let ports = ports(view.service);
     if let Some(port) = view
@@ -119,10 +119,12 @@ pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddres
         let name = node.metadata.name.as_deref().unwrap_or_default();
         serving.as_ref().is_none_or(|serving| serving.contains(name))
     });
-    let offered: Vec<(bool, IpAddr)> = nodes.filter_map(|node| offered(node)).flatten().collect();
-    // Who has addresses for the world is reached at those and at no others.
-    let has_external = offered.iter().any(|(is_external, _)| *is_external);
-    let addresses = offered.iter().filter(|(is_external, _)| *is_external == has_external);
+    let external_addresses: Vec<(bool, IpAddr)> = nodes.filter_map(|node| external_addresses(node)).flatten().collect();
+    // If any node has an ExternalIP, only ExternalIPs are used.
+    let has_external = external_addresses.iter().any(|(is_external, _)| *is_external);
+    let addresses = external_addresses
+        .iter()
+        .filter(|(is_external, _)| *is_external == has_external);
     let addresses: BTreeSet<IpAddr> = addresses.map(|(_, address)| *address).collect();
     let families = view.service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref());
     let mut ingress = Vec::new();
@@ -136,7 +138,7 @@ pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddres
             if view
                 .others
                 .iter()
-                .any(|other| takes(other, view.service, &ports, &address))
+                .any(|other| conflicts_with(other, view.service, &ports, &address))
             {
                 is_taken = true;
                 continue;
@@ -155,7 +157,7 @@ pub(super) fn plan(view: &View<'_>) -> Result<Vec<LoadBalancerIngress>, NoAddres
     }
 }
 
-/// The nodes with endpoints that are ready.
+/// Returns the nodes that have ready endpoints.
 fn serving_nodes(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
     let ready = endpoints.filter(|endpoint| {
@@ -165,8 +167,8 @@ fn serving_nodes(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
     ready.filter_map(|endpoint| endpoint.node_name.as_deref()).collect()
 }
 
-/// Whether another Service has one of the ports at an address. If both have, the older one keeps it.
-fn takes(other: &Service, service: &Service, ports: &BTreeSet<(i32, &str)>, address: &str) -> bool {
+/// Returns whether `other` holds one of the ports on an address. If both Services hold it, the older one wins.
+fn conflicts_with(other: &Service, service: &Service, ports: &BTreeSet<(i32, &str)>, address: &str) -> bool {
     let has = |service: &Service| {
         ingress(service)
             .iter()

@@ -1,4 +1,5 @@
-//! Endpoints of Services that select Pods, for clients that do not know EndpointSlices.
+//! Endpoints controller: maintains the legacy Endpoints of Services with a selector, for clients without EndpointSlice
+//! support.
 
 mod plan;
 
@@ -6,42 +7,42 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
+    Cache, ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
 };
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 
 use self::plan::Write;
-use crate::selection::{Selection, selector};
-use crate::triggers::Triggers;
+use crate::selector_index::{SelectorIndex, selector};
+use crate::trigger_time::TriggerTimes;
 use crate::watch;
 
-/// Where clients of old kept who leads. Such Endpoints have no Service and stay.
+/// Annotation of legacy leader election locks. Such Endpoints have no Service and are never deleted.
 pub(crate) const LEADER: &str = "control-plane.alpha.kubernetes.io/leader";
-/// For each Pod of a Service, so much longer its changes are gathered, up to a bound: each change writes all of them.
+/// Batch period per selected Pod, and its maximum. Each update rewrites the addresses of all Pods.
 const BATCH_PER_POD: Duration = Duration::from_millis(1);
 const BATCH_MAX: Duration = Duration::from_secs(1);
 
 /// The endpoints controller.
-pub(crate) struct Legacy {
+pub(crate) struct EndpointsController {
     cache: Arc<Cache>,
-    objects: Objects,
-    recorder: Recorder,
-    selection: Arc<Selection>,
-    triggers: Arc<Triggers>,
+    objects: TypedClient,
+    recorder: EventRecorder,
+    selection: Arc<SelectorIndex>,
+    triggers: Arc<TriggerTimes>,
 }
 
-impl Legacy {
-    pub fn new(frame: &Frame, selection: Arc<Selection>) -> Self {
+impl EndpointsController {
+    pub fn new(context: &ControllerContext, selection: Arc<SelectorIndex>) -> Self {
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
-            recorder: frame.recorder(Self::NAME),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
+            recorder: context.recorder(Self::NAME),
             selection,
             triggers: Arc::default(),
         }
     }
 
-    /// Endpoints go with their Service.
+    /// Deletes the Endpoints of a deleted Service.
     async fn without_service(&self, key: &Key) -> Result<(), ControlError> {
         self.triggers.forget(key);
         let Some(endpoints) = self.cache.get::<Endpoints>(key) else {
@@ -59,40 +60,43 @@ impl Legacy {
     }
 }
 
-impl Reconciler for Legacy {
+impl Reconciler for EndpointsController {
     const NAME: &'static str = "endpoint-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<Service>();
-        // Who creates Endpoints before their Service must not lose them. Those that are there at the beginning and have
-        // none lost theirs while nobody looked.
-        watch::later::<Endpoints>(on, watch::OWN_WRITES, |change, cache| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Service>();
+        // Endpoints created before their Service must survive. Endpoints without a Service in the initial list are
+        // leftovers of a Service that was deleted while no controller ran.
+        watch::later::<Endpoints>(on, watch::OWN_WRITE_DELAY, |change, cache| {
             let is_beginning = cache.revision() == 0;
             let concerns = is_beginning || cache.get::<Service>(&change.key).is_some();
             concerns.then(|| change.key.clone()).into_iter().collect()
         });
         let (queue, triggers) = (on.queue().clone(), self.triggers.clone());
-        self.selection.listen(move |told| {
-            triggers.note(told);
-            queue.add_after(told.service.clone(), watch::batch(told.pods, BATCH_PER_POD, BATCH_MAX));
+        self.selection.listen(move |event| {
+            triggers.note(event);
+            queue.add_after(
+                event.service.clone(),
+                watch::batch(event.pods, BATCH_PER_POD, BATCH_MAX),
+            );
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Some(service) = self.cache.get::<Service>(key) else {
             self.without_service(key).await?;
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         if selector(&service).is_none() {
-            // Its Endpoints are somebody else's.
+            // The Endpoints of a Service without a selector are managed by the user.
             self.triggers.forget(key);
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         let pods = self.selection.pods(key, &self.cache);
         let existing = self.cache.get::<Endpoints>(key);
         let trigger = self.triggers.take(key, &service);
         let Some(write) = plan::plan(&service, &pods, existing.as_deref(), trigger) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let (result, reason, what) = match &write {
             Write::Create(new) => {
@@ -109,10 +113,12 @@ impl Reconciler for Legacy {
             }
         };
         match result {
-            Ok(_) => Ok(Next::OnChange),
-            Err(error) if matches!(write, Write::Create(_)) && error.is_namespace_ending() => Ok(Next::OnChange),
+            Ok(_) => Ok(Requeue::OnChange),
+            Err(error) if matches!(write, Write::Create(_)) && error.is_namespace_terminating() => {
+                Ok(Requeue::OnChange)
+            }
             Err(error) => {
-                self.triggers.give_back(key, trigger);
+                self.triggers.restore(key, trigger);
                 if !error.is_conflict() {
                     let (Write::Create(endpoints) | Write::Replace(endpoints)) = &write;
                     self.recorder

@@ -1,9 +1,9 @@
-//! What is mirrored, and that it is written once.
+//! Tests of EndpointSlice mirroring.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::examples::object;
+use crate::fixtures::object;
 
 fn endpoints(subsets: Value) -> Endpoints {
     object(json!({
@@ -16,7 +16,7 @@ fn endpoints(subsets: Value) -> Endpoints {
     }))
 }
 
-/// Does what the plan says; gives how many were created, replaced and deleted.
+/// Applies the plan. Returns the numbers of created, updated and deleted slices.
 fn settle(endpoints: &Endpoints, slices: &mut Vec<Arc<EndpointSlice>>) -> (usize, usize, usize) {
     let changes = plan(endpoints, slices).changes;
     let writes = (changes.create.len(), changes.replace.len(), changes.delete.len());
@@ -40,13 +40,13 @@ fn settle(endpoints: &Endpoints, slices: &mut Vec<Arc<EndpointSlice>>) -> (usize
     });
     assert!(
         plan(endpoints, slices).changes.is_empty(),
-        "a second look finds more to write"
+        "a second reconcile must write nothing"
     );
     writes
 }
 
 #[test]
-fn one_slice_for_a_subset_and_family() {
+fn each_subset_and_family_gets_one_slice() {
     let port = |number: u16| json!([{"port": number, "protocol": "TCP"}]);
     let both = endpoints(json!([
         {"addresses": [{"ip": "10.0.0.2", "nodeName": "n", "hostname": "h"}, {"ip": "fd00::1"}],
@@ -86,7 +86,7 @@ fn one_slice_for_a_subset_and_family() {
 }
 
 #[test]
-fn what_is_left_out_is_counted() {
+fn invalid_and_excess_addresses_are_counted() {
     let many: Vec<Value> = (0..1010)
         .map(|n| json!({"ip": format!("10.0.{}.{}", n / 250, n % 250)}))
         .collect();

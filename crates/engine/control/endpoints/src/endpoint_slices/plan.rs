@@ -1,7 +1,7 @@
-//! Which EndpointSlices a Service should have, with as few changes to those that it has as possible.
+//! Desired EndpointSlices of a Service, reached with as few writes as possible.
 //!
-//! Endpoints stay in the slice that they are in. New ones first fill slices that change anyway, then the one that they
-//! fill best, and only then make new slices (upstream's rules). Slices are per address family and set of ports.
+//! As upstream, endpoints stay in their slice. New endpoints first fill slices that change anyway, then the
+//! best-fitting slice, and only then new slices. Each slice has one IP family and one set of ports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -12,55 +12,55 @@ use k8s_openapi::api::core::v1::{ObjectReference, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-use super::hints::{self, Told};
+use super::hints::{self, HintsOutcome};
 use super::zones::Zones;
 use crate::pods;
 use crate::slice::{Changes, EndpointId, HEADLESS, MANAGED_BY, Ports, SERVICE_NAME};
-use crate::triggers;
+use crate::trigger_time;
 
-/// Who writes these slices, as their label says.
+/// Value of the `managed-by` label of these slices.
 pub(super) const MANAGER: &str = "endpointslice-controller.k8s.io";
-/// Most endpoints of a slice.
+/// Maximum number of endpoints per slice.
 pub(super) const ENDPOINTS_MAX: usize = 100;
 
-/// What is there.
+/// Inputs of [`plan`].
 pub(super) struct View<'a> {
     /// The Service.
     pub service: &'a Service,
-    /// The Pods that it selects.
+    /// The Pods that the Service selects.
     pub pods: &'a [Arc<Pod>],
-    /// The zone, if it has one, of each Node that these Pods are on. A Node that is not here does not exist.
+    /// The Nodes of these Pods, each with its zone if it has one. A Node that is absent here does not exist.
     pub nodes: &'a BTreeMap<String, Option<String>>,
-    /// Its slices that this controller writes, without those that are being deleted.
+    /// The Service's slices that this controller manages, except terminating ones.
     pub slices: &'a [Arc<EndpointSlice>],
-    /// How the cluster's processors spread over zones; only needed for [`hints::Mode::Auto`].
+    /// CPU share of each zone. Needed only for [`hints::Mode::Auto`].
     pub zones: &'a Zones,
-    /// When the change happened that this pass is for, milliseconds since the Unix epoch.
+    /// Trigger time of this reconcile in Unix milliseconds.
     pub trigger_unix_ms: Option<u64>,
 }
 
-/// What is to be done.
+/// The writes and Events of one reconcile.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// Slices to write.
     pub changes: Changes,
-    /// What is to be said of hints, by address family.
-    pub told: Vec<Told>,
+    /// Topology hints outcome of each IP family.
+    pub outcomes: Vec<HintsOutcome>,
 }
 
-/// A slice as it is to be.
+/// Desired content of one slice.
 pub(super) struct Draft<'a> {
-    /// The one that it is made from; none if it is new.
+    /// The existing slice to update; `None` for a new slice.
     pub base: Option<&'a EndpointSlice>,
-    /// Its ports.
+    /// The slice's ports.
     pub ports: Ports,
-    /// Its endpoints. Those that stay have the hints that they had.
+    /// The slice's endpoints. Existing endpoints keep their old hints.
     pub endpoints: Vec<Endpoint>,
-    /// Whether it is written anyway.
+    /// Set if the slice must be written regardless of hints.
     pub is_changed: bool,
 }
 
-/// Decides.
+/// Computes the writes for all IP families.
 pub(super) fn plan(view: &View<'_>) -> Plan {
     let mut plan = Plan::default();
     let families = view.service.spec.as_ref().and_then(|spec| spec.ip_families.as_deref());
@@ -84,7 +84,8 @@ fn plan_family(view: &View<'_>, family: &str, plan: &mut Plan) {
         .map(|slice| &**slice)
         .filter(|slice| slice.address_type == family);
     let (own, foreign): (Vec<_>, Vec<_>) = own.partition(|slice| is_owned(slice, view.service));
-    // They belong to an earlier Service of this name and are collected as garbage, soon or now.
+    // These slices belong to an earlier Service of the same name. Delete them without waiting for the garbage
+    // collector.
     plan.changes.delete.extend(foreign.into_iter().cloned());
 
     let mut existing: BTreeMap<Ports, Vec<&EndpointSlice>> = BTreeMap::new();
@@ -98,7 +99,7 @@ fn plan_family(view: &View<'_>, family: &str, plan: &mut Plan) {
     }
     spare.extend(existing.into_values().flatten());
     if drafts.is_empty() {
-        // A Service always has a slice, so that clients can tell "none" from "not yet".
+        // A placeholder slice lets clients distinguish "no endpoints" from "not reconciled yet".
         drafts.push(Draft {
             base: None,
             ports: Ports::default(),
@@ -106,12 +107,12 @@ fn plan_family(view: &View<'_>, family: &str, plan: &mut Plan) {
             is_changed: true,
         });
     }
-    // What would go and come is changed instead.
+    // Reuse slices that would be deleted, instead of creating new ones.
     for draft in drafts.iter_mut().filter(|draft| draft.base.is_none()) {
         draft.base = spare.pop();
     }
     plan.changes.delete.extend(spare.into_iter().cloned());
-    plan.told
+    plan.outcomes
         .extend(hints::assign(view.service, view.zones, family, &mut drafts));
     let is_ending = view.service.metadata.deletion_timestamp.is_some();
     for draft in drafts {
@@ -123,7 +124,7 @@ fn plan_family(view: &View<'_>, family: &str, plan: &mut Plan) {
     }
 }
 
-/// The endpoints that there should be, by their ports.
+/// Returns the desired endpoints, grouped by ports.
 fn wanted(view: &View<'_>, family: &str) -> BTreeMap<Ports, BTreeMap<EndpointId, Endpoint>> {
     let mut wanted: BTreeMap<Ports, BTreeMap<EndpointId, Endpoint>> = BTreeMap::new();
     let is_published = publishes_all(view.service);
@@ -151,7 +152,7 @@ fn family_of(address: &IpAddr) -> &'static str {
     if address.is_ipv4() { "IPv4" } else { "IPv6" }
 }
 
-/// Whether Pods that are not ready are told all the same.
+/// Returns the Service's `publishNotReadyAddresses`.
 fn publishes_all(service: &Service) -> bool {
     let spec = service.spec.as_ref();
     spec.and_then(|spec| spec.publish_not_ready_addresses)
@@ -176,7 +177,7 @@ fn endpoint(pod: &Pod, service: &Service, addresses: Vec<String>, zone: Option<S
     }
 }
 
-/// A reference to a Pod, as endpoints have it.
+/// Returns an endpoint's `targetRef` for a Pod.
 pub(crate) fn pod_reference(pod: &Pod) -> ObjectReference {
     ObjectReference {
         kind: Some("Pod".to_owned()),
@@ -187,7 +188,7 @@ pub(crate) fn pod_reference(pod: &Pod) -> ObjectReference {
     }
 }
 
-/// The ports of the Service that the Pod has.
+/// Resolves the Service's ports on a Pod, skipping named ports that the Pod lacks.
 fn ports(pod: &Pod, service: &Service) -> Vec<EndpointPort> {
     let ports = service
         .spec
@@ -197,7 +198,7 @@ fn ports(pod: &Pod, service: &Service) -> Vec<EndpointPort> {
     let ports = ports.iter().filter_map(|port| {
         Some(EndpointPort {
             app_protocol: port.app_protocol.clone(),
-            // Upstream writes the empty name of an only port, too.
+            // Upstream also writes the empty name of a single port.
             name: Some(port.name.clone().unwrap_or_default()),
             port: Some(pods::target_port(pod, port)?),
             protocol: port.protocol.clone(),
@@ -206,7 +207,7 @@ fn ports(pod: &Pod, service: &Service) -> Vec<EndpointPort> {
     ports.collect()
 }
 
-/// Labels of the Service's slices: its own and those that say whose they are.
+/// Returns the labels of a Service's slices: the Service's own plus the reserved ones.
 fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
     labels.remove(HEADLESS);
@@ -221,19 +222,19 @@ fn labels(service: &Service) -> BTreeMap<String, String> {
     labels
 }
 
-/// Whether a Service has no address of its own.
+/// Returns whether a Service has no cluster IP.
 pub(crate) fn is_headless(service: &Service) -> bool {
     let ip = service.spec.as_ref().and_then(|spec| spec.cluster_ip.as_deref());
     matches!(ip, None | Some("" | "None"))
 }
 
-/// Whether a slice belongs to this very Service and not to an earlier one of its name.
+/// Returns whether a slice is owned by this Service, as opposed to an earlier one of the same name.
 fn is_owned(slice: &EndpointSlice, service: &Service) -> bool {
     let mut owners = slice.metadata.owner_references.iter().flatten();
     owners.any(|owner| owner.kind == "Service" && Some(&owner.uid) == service.metadata.uid.as_ref())
 }
 
-/// Spreads the endpoints of one set of ports over the slices that there are, and over new ones.
+/// Distributes the endpoints of one set of ports over existing and new slices.
 fn fill<'a>(
     slices: &[&'a EndpointSlice],
     ports: &Ports,
@@ -264,19 +265,19 @@ fn fill<'a>(
     }
     own.sort_by_key(|draft| std::cmp::Reverse(draft.endpoints.len()));
     for draft in own.iter_mut().filter(|draft| draft.is_changed) {
-        pour(&mut wanted, &mut draft.endpoints);
+        move_endpoints(&mut wanted, &mut draft.endpoints);
     }
     while !wanted.is_empty() {
         let fits = |draft: &&mut Draft<'_>| !draft.is_changed && draft.endpoints.len() + wanted.len() <= ENDPOINTS_MAX;
-        // They are sorted: the first one is the fullest.
+        // The drafts are sorted, so the first that fits is the fullest.
         match own.iter_mut().find(fits) {
             Some(draft) => {
                 draft.is_changed = true;
-                pour(&mut wanted, &mut draft.endpoints);
+                move_endpoints(&mut wanted, &mut draft.endpoints);
             }
             None => {
                 let mut endpoints = Vec::new();
-                pour(&mut wanted, &mut endpoints);
+                move_endpoints(&mut wanted, &mut endpoints);
                 own.push(Draft {
                     base: None,
                     ports: ports.clone(),
@@ -289,8 +290,8 @@ fn fill<'a>(
     drafts.extend(own);
 }
 
-/// Moves as many endpoints as there is room for.
-fn pour(from: &mut BTreeMap<EndpointId, Endpoint>, to: &mut Vec<Endpoint>) {
+/// Moves endpoints into a slice until it is full.
+fn move_endpoints(from: &mut BTreeMap<EndpointId, Endpoint>, to: &mut Vec<Endpoint>) {
     while to.len() < ENDPOINTS_MAX
         && let Some((_, endpoint)) = from.pop_first()
     {
@@ -298,7 +299,7 @@ fn pour(from: &mut BTreeMap<EndpointId, Endpoint>, to: &mut Vec<Endpoint>) {
     }
 }
 
-/// The slice with what is to be different; `None` if nothing is.
+/// Returns the updated slice, or `None` if it is unchanged.
 fn replacement(
     base: &EndpointSlice,
     draft: Draft<'_>,
@@ -316,7 +317,7 @@ fn replacement(
         ports: draft.ports.to_list(),
     };
     slice.metadata.labels = Some(labels.clone());
-    triggers::annotate(&mut slice.metadata.annotations, view.trigger_unix_ms);
+    trigger_time::annotate(&mut slice.metadata.annotations, view.trigger_unix_ms);
     Some(slice)
 }
 
@@ -329,7 +330,7 @@ fn new_slice(draft: Draft<'_>, family: &str, labels: BTreeMap<String, String>, v
         owner_references: Some(vec![controller_reference(view.service)]),
         ..ObjectMeta::default()
     };
-    triggers::annotate(&mut metadata.annotations, view.trigger_unix_ms);
+    trigger_time::annotate(&mut metadata.annotations, view.trigger_unix_ms);
     EndpointSlice {
         address_type: family.to_owned(),
         endpoints: draft.endpoints,

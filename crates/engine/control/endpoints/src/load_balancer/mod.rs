@@ -1,8 +1,9 @@
-//! Services of type LoadBalancer without a cloud: the nodes themselves are the load balancer.
+//! Built-in load balancer for Services of type LoadBalancer, which uses the nodes' own IPs instead of a cloud provider.
 //!
-//! Each node's service proxy takes what comes for an address in `status.loadBalancer`, so that all there is to do is to
-//! say which nodes' addresses those are. Where another load balancer is to do it, Services name its class, or the
-//! annotation [`OPTION`] says `false`: on the Service, its Namespace, or the Namespace kube-system for the whole cluster.
+//! Each node's service proxy accepts traffic for the addresses in `status.loadBalancer`, so this controller only
+//! publishes node addresses there. To use another load balancer, set the Service's `loadBalancerClass`, or set the
+//! annotation [`ENABLE_ANNOTATION`] to `false` on the Service, on its Namespace, or on kube-system for the whole
+//! cluster.
 
 mod plan;
 
@@ -10,7 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, Frame, Key, Members, Next, Objects, Reconciler, Recorder, Watching,
+    Cache, Change, ControlError, ControllerContext, EventRecorder, Key, Members, Reconciler, Requeue, TypedClient,
+    Watches,
 };
 use k8s_openapi::api::core::v1::{Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -21,27 +23,27 @@ use serde_json::json;
 use self::plan::{NoAddress, View};
 use crate::slice::service_of;
 
-/// The annotation that turns this off, or on again for a part.
-const OPTION: &str = "engenho.io/node-load-balancer";
+/// Annotation that disables this load balancer, or enables it again in a narrower scope.
+const ENABLE_ANNOTATION: &str = "engenho.io/node-load-balancer";
 const SYSTEM: &str = "kube-system";
 
 /// The service controller.
-pub(crate) struct Balancer {
+pub(crate) struct NodeLoadBalancer {
     cache: Arc<Cache>,
-    objects: Objects,
-    recorder: Recorder,
+    objects: TypedClient,
+    recorder: EventRecorder,
     members: Arc<dyn Members>,
-    /// Services that have addresses from here, and those that were told why they have none.
+    /// Last result for each Service: addresses were assigned, or the error that was already reported in an Event.
     known: Mutex<BTreeMap<Key, Result<(), NoAddress>>>,
 }
 
-impl Balancer {
-    pub fn new(frame: &Frame) -> Self {
+impl NodeLoadBalancer {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
-            recorder: frame.recorder(Self::NAME),
-            members: frame.deps.members.clone(),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
+            recorder: context.recorder(Self::NAME),
+            members: context.deps.members.clone(),
             known: Mutex::default(),
         }
     }
@@ -66,8 +68,9 @@ impl Balancer {
         Ok(())
     }
 
-    /// A Service that is no longer ours loses the addresses that we gave it, and no others.
-    async fn let_go(&self, key: &Key, service: &Service) -> Result<(), ControlError> {
+    /// Clears the ingress addresses of a Service that this controller no longer manages, unless another load balancer
+    /// set them.
+    async fn release(&self, key: &Key, service: &Service) -> Result<(), ControlError> {
         let is_balanced = service.spec.as_ref().and_then(|spec| spec.type_.as_deref()) == Some("LoadBalancer");
         let is_from_here = matches!(self.known.lock().get(key), Some(Ok(())));
         if !plan::ingress(service).is_empty() && (is_from_here || !is_balanced) {
@@ -78,10 +81,10 @@ impl Balancer {
     }
 }
 
-/// Whether a Service is reached at the nodes.
+/// Returns whether this controller manages the Service's load balancer.
 fn is_ours(service: &Service, cache: &Cache) -> bool {
     let option = |metadata: &ObjectMeta| -> Option<bool> {
-        let value = metadata.annotations.as_ref()?.get(OPTION)?;
+        let value = metadata.annotations.as_ref()?.get(ENABLE_ANNOTATION)?;
         Some(value != "false")
     };
     let of_namespace = |name: &str| option(&cache.get::<Namespace>(&Key::new("", name))?.metadata);
@@ -103,7 +106,7 @@ fn keys(services: &[Arc<Service>]) -> Vec<Key> {
     services.iter().map(|service| Key::of(&**service)).collect()
 }
 
-/// The Service itself, and those that may have waited for what it gives up.
+/// Returns the changed Service, and any Services that may be waiting for ports that it released.
 fn service_changed(change: &Change<Service>, cache: &Cache) -> Vec<Key> {
     let mut all = vec![change.key.clone()];
     let before = change
@@ -121,21 +124,21 @@ fn service_changed(change: &Change<Service>, cache: &Cache) -> Vec<Key> {
     all
 }
 
-impl Reconciler for Balancer {
+impl Reconciler for NodeLoadBalancer {
     const NAME: &'static str = "service-controller";
-    /// One after the other: each sees which addresses and ports the others have.
+    /// A single worker, so that each reconcile sees the addresses and ports already assigned to other Services.
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Service>(service_changed);
-        on.keys::<Node>(|change, cache| {
-            let offered = |node: &Option<Arc<Node>>| node.as_deref().and_then(plan::offered);
-            match offered(&change.before) == offered(&change.after) {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Service>(service_changed);
+        on.watches::<Node>(|change, cache| {
+            let external_addresses = |node: &Option<Arc<Node>>| node.as_deref().and_then(plan::external_addresses);
+            match external_addresses(&change.before) == external_addresses(&change.after) {
                 true => Vec::new(),
                 false => keys(&balanced(cache)),
             }
         });
-        on.keys::<EndpointSlice>(|change, cache| {
+        on.watches::<EndpointSlice>(|change, cache| {
             let service = change.latest().and_then(|slice| service_of(slice));
             let service = service.filter(|key| {
                 let service = cache.get::<Service>(key);
@@ -143,9 +146,15 @@ impl Reconciler for Balancer {
             });
             service.into_iter().collect()
         });
-        on.keys::<Namespace>(|change, cache| {
+        on.watches::<Namespace>(|change, cache| {
             let option = |namespace: &Option<Arc<Namespace>>| -> Option<String> {
-                namespace.as_ref()?.metadata.annotations.as_ref()?.get(OPTION).cloned()
+                namespace
+                    .as_ref()?
+                    .metadata
+                    .annotations
+                    .as_ref()?
+                    .get(ENABLE_ANNOTATION)
+                    .cloned()
             };
             if option(&change.before) == option(&change.after) {
                 return Vec::new();
@@ -157,18 +166,18 @@ impl Reconciler for Balancer {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Some(service) = self.cache.get::<Service>(key) else {
             self.known.lock().remove(key);
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         if !is_ours(&service, &self.cache) || service.metadata.deletion_timestamp.is_some() {
-            self.let_go(key, &service).await?;
-            return Ok(Next::OnChange);
+            self.release(key, &service).await?;
+            return Ok(Requeue::OnChange);
         }
         let mut slices = Vec::new();
         if plan::is_local(&service) {
-            slices = self.cache.placed::<EndpointSlice>(&key.name);
+            slices = self.cache.by_index::<EndpointSlice>(&key.name);
             slices.retain(|slice| service_of(slice).as_ref() == Some(key));
         }
         let mut others = balanced(&self.cache);
@@ -201,7 +210,7 @@ impl Reconciler for Balancer {
             Err(why) => {
                 let last = self.known.lock().insert(key.clone(), Err(why.clone()));
                 if last.as_ref() == Some(&Err(why.clone())) {
-                    return Ok(Next::OnChange);
+                    return Ok(Requeue::OnChange);
                 }
                 match why {
                     NoAddress::NoNodes => self
@@ -214,6 +223,6 @@ impl Reconciler for Balancer {
                 }
             }
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

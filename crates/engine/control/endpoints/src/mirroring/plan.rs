@@ -1,4 +1,4 @@
-//! EndpointSlices that say what Endpoints of a Service without a selector say: one for each subset and address family.
+//! Desired EndpointSlices for mirrored Endpoints: one for each set of ports and IP family.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -10,28 +10,28 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::slice::{Changes, EndpointId, MANAGED_BY, Ports, SERVICE_NAME};
-use crate::triggers;
+use crate::trigger_time;
 
-/// Who writes these slices, as their label says.
+/// Value of the `managed-by` label of mirrored slices.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Most addresses of a subset that are mirrored.
+/// Maximum number of addresses mirrored from one subset.
 pub(super) const ADDRESSES_MAX: usize = 1000;
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
-/// What is to be done.
+/// The writes, and counts for Events.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Plan {
     /// Slices to write.
     pub changes: Changes,
-    /// Addresses that are none.
+    /// Number of invalid addresses.
     pub invalid: usize,
-    /// Addresses that were left out, those that are none among them.
+    /// Number of skipped addresses, including the invalid ones.
     pub skipped: usize,
 }
 
 type Wanted = BTreeMap<(&'static str, Ports), BTreeMap<EndpointId, Endpoint>>;
 
-/// Decides. `slices` are the mirrored ones that there are.
+/// Computes the writes. `slices` are the existing mirrored slices.
 pub(super) fn plan(endpoints: &Endpoints, slices: &[Arc<EndpointSlice>]) -> Plan {
     let mut plan = Plan::default();
     let mut wanted = Wanted::new();
@@ -72,7 +72,7 @@ pub(super) fn plan(endpoints: &Endpoints, slices: &[Arc<EndpointSlice>]) -> Plan
     }
     spare.extend(existing.into_values().flatten());
     for mut new in create {
-        // What would go and come is changed instead.
+        // Reuse a slice that would be deleted, instead of creating a new one.
         match spare.iter().position(|old| old.address_type == new.address_type) {
             Some(at) => plan.changes.replace.push(in_place_of(spare.swap_remove(at), new)),
             None if endpoints.metadata.deletion_timestamp.is_some() => {}
@@ -144,14 +144,14 @@ fn labels(endpoints: &Endpoints) -> BTreeMap<String, String> {
     labels
 }
 
-/// Annotations are mirrored but for those about the Endpoints as an object.
+/// Returns the annotations to mirror: all except those that describe the Endpoints object itself.
 fn annotations(endpoints: &Endpoints) -> Option<BTreeMap<String, String>> {
     let mut annotations = endpoints.metadata.annotations.clone()?;
-    annotations.retain(|key, _| key != triggers::ANNOTATION && key != LAST_APPLIED);
+    annotations.retain(|key, _| key != trigger_time::ANNOTATION && key != LAST_APPLIED);
     (!annotations.is_empty()).then_some(annotations)
 }
 
-/// Whether nothing has to be written; the order of endpoints does not count.
+/// Compares two slices, ignoring the order of endpoints.
 fn is_same(old: &EndpointSlice, new: &EndpointSlice) -> bool {
     let by_id = |slice: &EndpointSlice| -> BTreeMap<EndpointId, Endpoint> {
         let endpoints = slice.endpoints.iter();

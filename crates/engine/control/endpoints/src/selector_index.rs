@@ -1,7 +1,7 @@
-//! Which Pods each Service selects, kept as Pods and Services change.
+//! Incremental index of the Pods that each Service selects.
 //!
-//! Asking every Service about every Pod would cost their product at each change. Here a Pod finds its Services by its
-//! labels: a Service stands under one pair of its selector.
+//! Matching every Service against every Pod would cost their product on each change. Instead, each Service is indexed
+//! under one label of its selector, and a Pod looks up candidates by its own labels.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,7 +16,7 @@ type Labels = BTreeMap<String, String>;
 /// Namespace, key and value of a label.
 type Pair = (Arc<str>, String, String);
 
-/// The selector of a Service that has one and whose endpoints are ours to find.
+/// Returns the Service's selector, or `None` if it has none or is of type ExternalName.
 pub(crate) fn selector(service: &Service) -> Option<&Labels> {
     let spec = service.spec.as_ref()?;
     let is_external = spec.type_.as_deref() == Some("ExternalName");
@@ -39,7 +39,7 @@ impl Matches {
         Some((service.namespace.clone(), key.clone(), value.clone()))
     }
 
-    /// Takes in the selector of a Service, `None` if it has none any more. `pods` are those of its Namespace.
+    /// Sets a Service's selector, or removes the Service if `selector` is `None`. `pods` are the Pods in its Namespace.
     fn set_service<'p>(
         &mut self,
         service: &Key,
@@ -67,7 +67,7 @@ impl Matches {
             .insert(service.clone(), selected.map(|(key, _)| key).collect());
     }
 
-    /// The Services that select Pods with these labels.
+    /// Returns the Services that select Pods with these labels.
     fn services(&self, namespace: &Arc<str>, labels: &Labels) -> BTreeSet<Key> {
         let pairs = labels
             .iter()
@@ -80,7 +80,7 @@ impl Matches {
         selecting.cloned().collect()
     }
 
-    /// Takes in a Pod; gives the Services that selected it before, and those that do now.
+    /// Updates a Pod's labels. Returns the Services that selected the Pod before, and those that select it now.
     fn set_pod(
         &mut self,
         pod: &Key,
@@ -109,19 +109,19 @@ fn is_selected(selector: &Labels, labels: &Labels) -> bool {
     selector.iter().all(|(key, value)| labels.get(key) == Some(value))
 }
 
-/// Labels of a Pod; those of a Pod without any are empty.
+/// Returns a Pod's labels, or an empty map.
 fn labels(pod: &Pod) -> &Labels {
     static NONE: Labels = Labels::new();
     pod.metadata.labels.as_ref().unwrap_or(&NONE)
 }
 
-/// A change of a Pod, as a Service sees it.
+/// A Pod change that affects one Service.
 pub(crate) struct PodChange<'a> {
-    /// The Service.
+    /// The affected Service.
     pub service: &'a Key,
-    /// Pods that it selects.
+    /// Number of Pods that the Service selects.
     pub pods: usize,
-    /// Whether the Pod is new to the Service.
+    /// Set if the Service did not select the Pod before.
     pub is_new: bool,
     /// The Pod before and after.
     pub change: &'a Change<Pod>,
@@ -129,14 +129,14 @@ pub(crate) struct PodChange<'a> {
 
 type Listener = Box<dyn Fn(&PodChange<'_>) + Send + Sync>;
 
-/// The Pods of each Service, as new as the cache.
-pub(crate) struct Selection {
+/// The Pods of each Service, updated in step with the cache.
+pub(crate) struct SelectorIndex {
     matches: Mutex<Matches>,
     listeners: RwLock<Vec<Listener>>,
 }
 
-impl Selection {
-    /// Follows the Pods and Services of a cache. To be made before any controller that uses it.
+impl SelectorIndex {
+    /// Creates the index and adds its event handlers. Call this before adding any controller that reads the index.
     pub fn follow(cache: &Cache) -> Arc<Self> {
         let selection = Arc::new(Self {
             matches: Mutex::default(),
@@ -149,19 +149,19 @@ impl Selection {
         selection
     }
 
-    /// Calls `told` when a Pod changes in a way that matters to a Service that selects or selected it.
-    pub fn listen(&self, told: impl Fn(&PodChange<'_>) + Send + Sync + 'static) {
-        self.listeners.write().push(Box::new(told));
+    /// Adds a listener for Pod changes that affect a Service which selects, or used to select, the Pod.
+    pub fn listen(&self, event: impl Fn(&PodChange<'_>) + Send + Sync + 'static) {
+        self.listeners.write().push(Box::new(event));
     }
 
-    /// The Pods that a Service selects, by name.
+    /// Returns the Pods that a Service selects, sorted by name.
     pub fn pods(&self, service: &Key, cache: &Cache) -> Vec<Arc<Pod>> {
         let keys = self.matches.lock().pods.get(service).cloned().unwrap_or_default();
-        let table = cache.table::<Pod>();
+        let table = cache.informer::<Pod>();
         keys.iter().filter_map(|key| table.get(key)).collect()
     }
 
-    /// The Services that select a Pod.
+    /// Returns the Services that select a Pod.
     pub fn services(&self, pod: &Pod) -> BTreeSet<Key> {
         let key = Key::of(pod);
         self.matches.lock().services(&key.namespace, labels(pod))
@@ -174,7 +174,7 @@ impl Selection {
             return;
         }
         let pods = match after {
-            Some(_) => cache.within::<Pod>(&change.key.namespace),
+            Some(_) => cache.in_namespace::<Pod>(&change.key.namespace),
             None => Vec::new(),
         };
         let pods = pods.iter().map(|pod| (Key::of(&**pod), labels(pod)));
@@ -197,19 +197,19 @@ impl Selection {
                 continue;
             }
             let pods = self.matches.lock().pods.get(service).map_or(0, BTreeSet::len);
-            let told = PodChange {
+            let event = PodChange {
                 service,
                 pods,
                 is_new: !before.contains(service),
                 change,
             };
             for listener in self.listeners.read().iter() {
-                listener(&told);
+                listener(&event);
             }
         }
     }
 }
 
 #[cfg(test)]
-#[path = "selection_tests.rs"]
+#[path = "selector_index_tests.rs"]
 mod tests;

@@ -1,37 +1,39 @@
-//! EndpointSlices for Services without a selector, from the Endpoints that somebody wrote for them.
+//! EndpointSlice mirroring controller: mirrors the user-managed Endpoints of Services without a selector.
 
 mod plan;
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{Cache, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    Cache, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+};
 use k8s_openapi::api::core::v1::{Endpoints, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
 use self::plan::{ADDRESSES_MAX, MANAGER};
-use crate::legacy::LEADER;
+use crate::endpoints::LEADER;
 use crate::slice::{Changes, managed_by, service_of};
 
-/// The label by which Endpoints say that their slices are written by whoever wrote them.
+/// Label with which Endpoints opt out of mirroring.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
 
-/// The endpointslice mirroring controller.
-pub(crate) struct Mirror {
+/// The EndpointSlice mirroring controller.
+pub(crate) struct MirroringController {
     cache: Arc<Cache>,
-    objects: Objects,
-    recorder: Recorder,
+    objects: TypedClient,
+    recorder: EventRecorder,
 }
 
-impl Mirror {
-    pub fn new(frame: &Frame) -> Self {
+impl MirroringController {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
-            recorder: frame.recorder_as("endpoint-slice-mirroring-controller", Self::NAME),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
+            recorder: context.recorder_as("endpoint-slice-mirroring-controller", Self::NAME),
         }
     }
 
-    /// The Endpoints of a Service that are to be mirrored.
+    /// Returns a Service's Endpoints if they should be mirrored.
     fn source(&self, key: &Key) -> Option<Arc<Endpoints>> {
         let endpoints = self.cache.get::<Endpoints>(key)?;
         let service = self.cache.get::<Service>(key)?;
@@ -50,29 +52,29 @@ fn has_selector(service: &Service) -> bool {
     selector.is_some_and(|selector| !selector.is_empty())
 }
 
-impl Reconciler for Mirror {
+impl Reconciler for MirroringController {
     const NAME: &'static str = "endpointslicemirroring-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Endpoints>(|change, cache| {
-            // Those of Services with a selector are written often, and are never mirrored.
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Endpoints>(|change, cache| {
+            // Endpoints of Services with a selector change often and are never mirrored.
             let service = cache.get::<Service>(&change.key);
             let concerns = !service.is_some_and(|service| has_selector(&service));
             concerns.then(|| change.key.clone()).into_iter().collect()
         });
-        on.keys::<Service>(|change, _| {
+        on.watches::<Service>(|change, _| {
             let has_selector = |service: &Option<Arc<Service>>| service.as_deref().map(has_selector);
             let is_other = has_selector(&change.before) != has_selector(&change.after);
             is_other.then(|| change.key.clone()).into_iter().collect()
         });
-        on.keys::<EndpointSlice>(|change, _| {
+        on.watches::<EndpointSlice>(|change, _| {
             let own = change.states().filter(|slice| managed_by(slice) == Some(MANAGER));
             own.filter_map(|slice| service_of(slice)).collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let mut slices = self.cache.placed::<EndpointSlice>(&key.name);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let mut slices = self.cache.by_index::<EndpointSlice>(&key.name);
         slices.retain(|slice| {
             slice.metadata.namespace.as_deref() == Some(&key.namespace)
                 && slice.metadata.deletion_timestamp.is_none()
@@ -84,11 +86,11 @@ impl Reconciler for Mirror {
                 ..Changes::default()
             };
             gone.write(&self.objects).await?;
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let plan = plan::plan(&endpoints, &slices);
         if plan.changes.is_empty() {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         if plan.invalid > 0 {
             let message = format!(
@@ -105,6 +107,6 @@ impl Reconciler for Mirror {
             self.recorder.warning(&*endpoints, "TooManyAddressesToMirror", message);
         }
         plan.changes.write(&self.objects).await?;
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

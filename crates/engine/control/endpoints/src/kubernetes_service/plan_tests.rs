@@ -1,4 +1,4 @@
-//! What the API's endpoints say.
+//! Tests of the endpoints of the Service `kubernetes`.
 
 use engenho_controller_runtime::testing::member;
 use serde_json::json;
@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 #[test]
-fn live_replicas_serve() {
+fn only_live_voters_and_standbys_are_endpoints() {
     let mut members = vec![
         member(1, Role::Voter),
         member(2, Role::Standby),
@@ -35,8 +35,8 @@ fn live_replicas_serve() {
 }
 
 #[test]
-fn members_are_named_only_where_they_listen() {
-    let told = |apis: &[&str]| {
+fn endpoints_use_listen_addresses_and_the_most_common_port() {
+    let published = |apis: &[&str]| {
         let members = apis.iter().zip(1..).map(|(api, number)| {
             let mut member = member(number, Role::Voter);
             member.report.as_mut().unwrap().api = Some(api.parse().unwrap());
@@ -44,9 +44,9 @@ fn members_are_named_only_where_they_listen() {
         });
         addresses(&members.collect::<Vec<_>>(), false).map(|found| format!("{found:?}"))
     };
-    let mixed = told(&["10.0.0.1:443", "10.0.0.2:6443", "10.9.9.3:443"]);
+    let mixed = published(&["10.0.0.1:443", "10.0.0.2:6443", "10.9.9.3:443"]);
     assert_eq!(mixed.as_deref(), Some("(443, {10.0.0.1, 10.9.9.3})"));
-    assert_eq!(told(&["127.0.0.1:6443"]), None);
+    assert_eq!(published(&["127.0.0.1:6443"]), None);
 }
 
 #[test]

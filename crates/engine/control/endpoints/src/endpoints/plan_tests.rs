@@ -1,9 +1,9 @@
-//! How Endpoints are packed.
+//! Tests of Endpoints packing and truncation.
 
 use serde_json::{Value, json};
 
 use super::*;
-use crate::examples::{object, pod, pod_with, service};
+use crate::fixtures::{object, pod, pod_with, service};
 
 fn write(service: &Service, pods: &[Pod], existing: Option<&Endpoints>) -> Option<Write> {
     let pods: Vec<Arc<Pod>> = pods.iter().cloned().map(Arc::new).collect();
@@ -36,7 +36,7 @@ fn address(number: usize) -> Value {
 }
 
 #[test]
-fn addresses_with_the_same_ports_are_together() {
+fn addresses_with_the_same_ports_share_a_subset() {
     let port = json!([{"port": 8080, "protocol": "TCP"}]);
     let pods = [pod(2), pod(1), pod_with(3, 3, false)];
     assert_eq!(
@@ -78,7 +78,7 @@ fn headless_services_need_no_ports() {
 }
 
 #[test]
-fn pods_that_end_are_gone_at_once() {
+fn terminating_pods_are_removed_immediately() {
     let mut ending = pod(1);
     ending.metadata.deletion_timestamp = Some(object(json!("2023-11-14T22:13:20Z")));
     assert_eq!(subsets_of(json!({}), std::slice::from_ref(&ending)), Value::Null);
@@ -87,7 +87,7 @@ fn pods_that_end_are_gone_at_once() {
 }
 
 #[test]
-fn what_is_too_much_is_cut_and_said() {
+fn excess_addresses_are_truncated_and_annotated() {
     let count = |endpoints: &Endpoints| {
         let subsets = endpoints.subsets.as_deref().unwrap_or_default();
         let len = |list: &Option<Vec<EndpointAddress>>| list.as_ref().map_or(0, Vec::len);
@@ -113,16 +113,16 @@ fn what_is_too_much_is_cut_and_said() {
             let endpoints = created(spec, &pods);
             assert_eq!(count(&endpoints), wanted);
             let annotations = endpoints.metadata.annotations.clone().unwrap_or_default();
-            let said = annotations
+            let over_capacity = annotations
                 .get("endpoints.kubernetes.io/over-capacity")
                 .map(String::as_str);
-            assert_eq!(said, is_cut.then_some("truncated"));
+            assert_eq!(over_capacity, is_cut.then_some("truncated"));
         }
     }
 }
 
 #[test]
-fn others_annotations_stay() {
+fn foreign_annotations_are_preserved() {
     let service = service(json!({}));
     let existing: Endpoints = object(json!({
         "metadata": {"name": "web", "namespace": "ns", "resourceVersion": "7", "labels": {"old": "x"},
