@@ -1,16 +1,17 @@
-//! Many requests of the same kind, several at a time.
+//! Concurrent API requests in batches, with or without slow start.
 
 use std::future::Future;
 
 use engenho_controller_runtime::ControlError;
 use futures_util::future::join_all;
 
-/// Most requests that are under way together.
-const TOGETHER_MAX: usize = 32;
+/// Maximum number of concurrent requests.
+const CONCURRENCY_MAX: usize = 32;
 
-/// Runs `each` for all items, one at first and twice as many each time, and stops after the first batch in which
-/// something failed: what fails for one, such as a quota, often does for all. Gives how many were tried.
-pub(crate) async fn slowly<T, F>(items: Vec<T>, each: impl Fn(T) -> F) -> (usize, Vec<ControlError>)
+/// Runs `each` for all items in batches of 1, 2, 4 and so on, like upstream's `slowStartBatch`. Stops after the first
+/// batch with an error, because a failure such as an exceeded quota usually affects all items. Returns the number of
+/// attempts and the errors.
+pub(crate) async fn slow_start<T, F>(items: Vec<T>, each: impl Fn(T) -> F) -> (usize, Vec<ControlError>)
 where
     F: Future<Output = Result<(), ControlError>>,
 {
@@ -26,18 +27,18 @@ where
         if !errors.is_empty() {
             return (tried, errors);
         }
-        size = (size * 2).min(TOGETHER_MAX);
+        size = (size * 2).min(CONCURRENCY_MAX);
     }
 }
 
-/// Runs `each` for all items, whatever fails.
+/// Runs `each` for all items regardless of failures, and returns the errors.
 pub(crate) async fn all<T, F>(items: Vec<T>, each: impl Fn(T) -> F) -> Vec<ControlError>
 where
     F: Future<Output = Result<(), ControlError>>,
 {
     let (mut items, mut errors) = (items.into_iter(), Vec::new());
     loop {
-        let batch: Vec<F> = items.by_ref().take(TOGETHER_MAX).map(&each).collect();
+        let batch: Vec<F> = items.by_ref().take(CONCURRENCY_MAX).map(&each).collect();
         if batch.is_empty() {
             return errors;
         }

@@ -1,26 +1,26 @@
-//! Controllers of Jobs, CronJobs, autoscalers and disruption budgets.
+//! Controllers for Jobs, CronJobs, HorizontalPodAutoscalers and PodDisruptionBudgets.
 
 mod batch;
 mod cron;
 mod disruption;
+mod events;
 mod hpa;
 mod job;
-mod note;
 mod pods;
 mod scales;
 mod selector;
 mod ttl;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 
 /// Adds all controllers of this crate.
-pub fn add(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    starter.keyed(job::Jobs::new(&frame));
-    starter.keyed(job::Strays::new(&frame));
-    starter.keyed(cron::CronJobs::new(&frame));
-    starter.keyed(ttl::Ttl::new(&frame));
-    starter.keyed(disruption::Budgets::new(&frame));
-    starter.keyed(disruption::Stale::new(&frame));
-    starter.keyed(hpa::Autoscalers::new(&frame));
+pub fn add(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(job::JobController::new(&context));
+    manager.add_reconciler(job::OrphanPods::new(&context));
+    manager.add_reconciler(cron::CronJobs::new(&context));
+    manager.add_reconciler(ttl::TtlAfterFinished::new(&context));
+    manager.add_reconciler(disruption::DisruptionController::new(&context));
+    manager.add_reconciler(disruption::StaleConditions::new(&context));
+    manager.add_reconciler(hpa::HpaController::new(&context));
 }

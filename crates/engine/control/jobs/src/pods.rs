@@ -1,11 +1,11 @@
-//! What the state of a Pod means to controllers.
+//! Pod state predicates and accessors.
 
 use std::cmp::Reverse;
 
 use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 
-/// The finalizer of Pods that their Job has not counted yet.
+/// The Job tracking finalizer, which a Pod keeps until its Job has counted it.
 pub(crate) const TRACKING: &str = "batch.kubernetes.io/job-tracking";
 
 pub(crate) fn uid(pod: &Pod) -> &str {
@@ -23,8 +23,8 @@ pub(crate) fn phase(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether none of its containers will ever run again.
-pub(crate) fn is_over(pod: &Pod) -> bool {
+/// Returns whether the Pod's phase is `Succeeded` or `Failed`.
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
@@ -32,14 +32,14 @@ pub(crate) fn is_deleted(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether it runs, or will, and nobody wants it to end.
+/// Returns whether the Pod is neither terminal nor being deleted.
 pub(crate) fn is_active(pod: &Pod) -> bool {
-    !is_over(pod) && !is_deleted(pod)
+    !is_terminal(pod) && !is_deleted(pod)
 }
 
-/// Whether it was told to end and did not yet.
+/// Returns whether the Pod is being deleted and is not yet terminal.
 pub(crate) fn is_terminating(pod: &Pod) -> bool {
-    !is_over(pod) && is_deleted(pod)
+    !is_terminal(pod) && is_deleted(pod)
 }
 
 pub(crate) fn is_tracked(pod: &Pod) -> bool {
@@ -59,7 +59,7 @@ pub(crate) fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
 }
 
-/// The states of its containers, without those that only prepare it.
+/// Returns the statuses of the regular containers, without init containers.
 pub(crate) fn containers(pod: &Pod) -> &[ContainerStatus] {
     let status = pod
         .status
@@ -76,8 +76,9 @@ pub(crate) fn init_containers(pod: &Pod) -> &[ContainerStatus] {
     status.unwrap_or_default()
 }
 
-/// When it ended, milliseconds since the Unix epoch: by its containers, else its readiness, its deletion, its creation.
-pub(crate) fn ended_unix_ms(pod: &Pod) -> u64 {
+/// Returns the Pod's finish time in Unix milliseconds: from its containers, else its `Ready` condition, else its
+/// deletion, else its creation.
+pub(crate) fn finished_unix_ms(pod: &Pod) -> u64 {
     let by_containers = || {
         let ends: Option<Vec<u64>> = containers(pod)
             .iter()
@@ -106,8 +107,9 @@ pub(crate) fn ended_unix_ms(pod: &Pod) -> u64 {
         .unwrap_or(0)
 }
 
-/// Orders Pods by how little is lost with them: those without a node first, those that are ready for long last.
-pub(crate) fn by_worth(pod: &Pod) -> impl Ord + use<> {
+/// Returns the sort key for choosing Pods to delete, like upstream's `ActivePods`: unscheduled Pods first, long-ready
+/// Pods last.
+pub(crate) fn deletion_rank(pod: &Pod) -> impl Ord + use<> {
     let is_placed = pod
         .spec
         .as_ref()

@@ -1,4 +1,4 @@
-//! The scale of whatever has one: built-in workloads and custom resources, found by their kind.
+//! Client of the `scale` subresource of built-in workloads and custom resources. Kinds are resolved through discovery.
 
 use std::collections::BTreeMap;
 
@@ -6,61 +6,61 @@ use engenho_controller_runtime::{Client, ControlError, segment};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-/// Where a kind is served.
+/// The API path and resource of a kind in one version.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Place {
+struct RestMapping {
     /// `/api/v1` or `/apis/<group>/<version>`.
     base: String,
     plural: String,
     has_scale: bool,
 }
 
-/// Why there is no scale.
+/// Error of reading a Scale.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ScaleError {
-    /// Nobody serves the kind.
+    /// The kind is not served.
     #[error("no matches for kind {kind:?} in group {group:?}")]
     Kind { kind: String, group: String },
-    /// The kind has no scale.
+    /// The resource has no `scale` subresource.
     #[error("{0} does not implement the scale subresource")]
     Resource(String),
-    /// The API refused.
+    /// The request failed.
     #[error(transparent)]
     Api(#[from] ControlError),
 }
 
 impl ScaleError {
-    /// Whether the object isn't there.
+    /// Returns whether the object was not found.
     pub fn is_not_found(&self) -> bool {
         matches!(self, Self::Api(error) if error.is_not_found())
     }
 }
 
-/// The scale of an object.
+/// The Scale of an object.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Scale {
     path: String,
-    /// As the API gave it.
+    /// The Scale as returned by the API.
     object: Value,
 }
 
 impl Scale {
-    /// How many replicas are wanted.
+    /// Returns `spec.replicas`.
     pub fn wanted(&self) -> i32 {
         number(&self.object["spec"]["replicas"])
     }
 
-    /// How many there are.
+    /// Returns `status.replicas`.
     pub fn current(&self) -> i32 {
         number(&self.object["status"]["replicas"])
     }
 
-    /// What selects its Pods, as a text.
+    /// Returns `status.selector`.
     pub fn selector(&self) -> &str {
         self.object["status"]["selector"].as_str().unwrap_or_default()
     }
 
-    /// Uid of the object.
+    /// Returns the UID of the scaled object.
     pub fn uid(&self) -> &str {
         self.object["metadata"]["uid"].as_str().unwrap_or_default()
     }
@@ -73,74 +73,74 @@ fn number(value: &Value) -> i32 {
         .unwrap_or(0)
 }
 
-/// Group of an `apiVersion`.
+/// Returns the group of an `apiVersion`.
 pub(crate) fn group_of(api_version: &str) -> &str {
     api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
-/// Reads and writes scales.
+/// Reads and updates Scales.
 pub(crate) struct Scales {
     client: Client,
-    /// By group and kind, the preferred version first.
-    places: Mutex<BTreeMap<(String, String), Vec<Place>>>,
+    /// Discovery cache by group and kind, with the preferred version first.
+    mappings: Mutex<BTreeMap<(String, String), Vec<RestMapping>>>,
 }
 
 impl Scales {
     pub fn new(client: Client) -> Self {
         Self {
             client,
-            places: Mutex::default(),
+            mappings: Mutex::default(),
         }
     }
 
-    /// The scale of an object.
+    /// The Scale of an object.
     pub async fn get(&self, group: &str, kind: &str, namespace: &str, name: &str) -> Result<Scale, ScaleError> {
         let mut first = None;
-        for place in self.places(group, kind).await? {
+        for mapping in self.mappings(group, kind).await? {
             let path = format!(
                 "{}/namespaces/{}/{}/{}/scale",
-                place.base,
+                mapping.base,
                 segment(namespace),
-                place.plural,
+                mapping.plural,
                 segment(name)
             );
             match self.client.get(&path).await {
                 Ok(object) => return Ok(Scale { path, object }),
-                Err(error) if error.is_not_found() && !place.has_scale => {
-                    first.get_or_insert(ScaleError::Resource(dotted(&place.plural, group)));
+                Err(error) if error.is_not_found() && !mapping.has_scale => {
+                    first.get_or_insert(ScaleError::Resource(dotted(&mapping.plural, group)));
                 }
                 Err(error) => {
                     first.get_or_insert(error.into());
                 }
             }
         }
-        // The kind may be served elsewhere by now.
-        self.places.lock().remove(&(group.to_owned(), kind.to_owned()));
+        // The cached mapping may be stale.
+        self.mappings.lock().remove(&(group.to_owned(), kind.to_owned()));
         Err(first.unwrap_or_else(|| ScaleError::Kind {
             kind: kind.to_owned(),
             group: group.to_owned(),
         }))
     }
 
-    /// Sets how many replicas are wanted, unless the object has changed.
+    /// Updates `spec.replicas`. Fails with a conflict if the object has changed.
     pub async fn set(&self, scale: &Scale, replicas: i32) -> Result<(), ControlError> {
         let mut object = scale.object.clone();
         object["spec"]["replicas"] = replicas.into();
         self.client.replace(&scale.path, &object).await.map(drop)
     }
 
-    /// The resource of a kind, as `plural.group`.
+    /// Returns the resource of a kind as `plural.group`.
     pub async fn resource(&self, group: &str, kind: &str) -> Result<String, ScaleError> {
-        let places = self.places(group, kind).await?;
-        Ok(places
+        let mappings = self.mappings(group, kind).await?;
+        Ok(mappings
             .first()
-            .map(|place| dotted(&place.plural, group))
+            .map(|mapping| dotted(&mapping.plural, group))
             .unwrap_or_default())
     }
 
-    async fn places(&self, group: &str, kind: &str) -> Result<Vec<Place>, ScaleError> {
+    async fn mappings(&self, group: &str, kind: &str) -> Result<Vec<RestMapping>, ScaleError> {
         let key = (group.to_owned(), kind.to_owned());
-        if let Some(known) = self.places.lock().get(&key) {
+        if let Some(known) = self.mappings.lock().get(&key) {
             return Ok(known.clone());
         }
         let none = || ScaleError::Kind {
@@ -152,22 +152,22 @@ impl Scales {
         } else {
             self.versions(group).await?.ok_or_else(none)?
         };
-        let mut places = Vec::new();
+        let mut mappings = Vec::new();
         for base in bases {
-            // A version whose server doesn't answer must not hide the others.
+            // An unavailable version must not hide the others.
             let Ok(list) = self.client.get(&base).await else {
                 continue;
             };
-            places.extend(place_in(&base, kind, &list));
+            mappings.extend(mapping_in(&base, kind, &list));
         }
-        if places.is_empty() {
+        if mappings.is_empty() {
             return Err(none());
         }
-        self.places.lock().insert(key, places.clone());
-        Ok(places)
+        self.mappings.lock().insert(key, mappings.clone());
+        Ok(mappings)
     }
 
-    /// Paths of the versions of a group, the preferred one first; `None` if there is no such group.
+    /// Returns the paths of a group's versions, the preferred one first, or `None` if the group does not exist.
     async fn versions(&self, group: &str) -> Result<Option<Vec<String>>, ControlError> {
         let found = match self.client.get(&format!("/apis/{}", segment(group))).await {
             Ok(found) => found,
@@ -196,8 +196,8 @@ fn dotted(plural: &str, group: &str) -> String {
     }
 }
 
-/// Where a kind is in the list of resources of a version.
-fn place_in(base: &str, kind: &str, list: &Value) -> Option<Place> {
+/// Finds a kind in a version's APIResourceList.
+fn mapping_in(base: &str, kind: &str, list: &Value) -> Option<RestMapping> {
     let resources = list["resources"].as_array()?;
     let name = |resource: &Value| resource["name"].as_str().map(str::to_owned);
     let is_meant = |resource: &&Value| resource["kind"] == kind && resource["namespaced"] == true;
@@ -207,7 +207,7 @@ fn place_in(base: &str, kind: &str, list: &Value) -> Option<Place> {
         .filter_map(name)
         .find(|name| !name.contains('/'))?;
     let scale = format!("{plural}/scale");
-    Some(Place {
+    Some(RestMapping {
         base: base.to_owned(),
         has_scale: resources.iter().any(|resource| resource["name"] == scale.as_str()),
         plural,
@@ -221,17 +221,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_is_found_among_resources() {
+    fn kind_is_resolved_from_discovery() {
         let list = json!({"resources": [
             {"name": "deployments/status", "kind": "Deployment", "namespaced": true},
             {"name": "deployments", "kind": "Deployment", "namespaced": true},
             {"name": "deployments/scale", "kind": "Scale", "namespaced": true},
             {"name": "jobs", "kind": "Job", "namespaced": true},
         ]});
-        let found = place_in("/apis/apps/v1", "Deployment", &list).unwrap();
+        let found = mapping_in("/apis/apps/v1", "Deployment", &list).unwrap();
         assert_eq!((found.plural.as_str(), found.has_scale), ("deployments", true));
-        assert!(!place_in("/apis/apps/v1", "Job", &list).unwrap().has_scale);
-        assert_eq!(place_in("/apis/apps/v1", "Scale", &list), None);
+        assert!(!mapping_in("/apis/apps/v1", "Job", &list).unwrap().has_scale);
+        assert_eq!(mapping_in("/apis/apps/v1", "Scale", &list), None);
         assert_eq!((group_of("apps/v1"), group_of("v1")), ("apps", ""));
     }
 }

@@ -1,31 +1,31 @@
-//! Jobs that are over and have a time to live are deleted after it.
+//! TTL-after-finished controller: deletes finished Jobs after `ttlSecondsAfterFinished`.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, ControlError, Delete, Frame, Key, Next, Objects, Propagation, Reconciler, Watching, times,
+    Cache, ControlError, ControllerContext, Delete, Key, Propagation, Reconciler, Requeue, TypedClient, Watches, times,
 };
 use k8s_openapi::api::batch::v1::Job;
 
-/// Deletes them.
-pub(crate) struct Ttl {
-    frame: Frame,
+/// The TTL-after-finished controller.
+pub(crate) struct TtlAfterFinished {
+    context: ControllerContext,
     cache: Arc<Cache>,
-    objects: Objects,
+    objects: TypedClient,
 }
 
-impl Ttl {
-    pub fn new(frame: &Frame) -> Self {
+impl TtlAfterFinished {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            cache: frame.cache.clone(),
-            objects: frame.objects(Self::NAME),
+            context: context.clone(),
+            cache: context.cache.clone(),
+            objects: context.client(Self::NAME),
         }
     }
 }
 
-/// When a Job is to go, milliseconds since the Unix epoch, if it is over and has a time to live.
+/// Returns a Job's expiry in Unix milliseconds, if it has finished and has a TTL.
 fn expires_unix_ms(job: &Job) -> Option<u64> {
     let ttl_s = job.spec.as_ref()?.ttl_seconds_after_finished?;
     let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
@@ -34,30 +34,30 @@ fn expires_unix_ms(job: &Job) -> Option<u64> {
     Some(ended.saturating_add(u64::try_from(ttl_s).unwrap_or(0).saturating_mul(1000)))
 }
 
-impl Reconciler for Ttl {
+impl Reconciler for TtlAfterFinished {
     const NAME: &'static str = "ttl-after-finished-controller";
     const WORKERS: usize = 2;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Job>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Job>(|change, _| {
             let expiring = change.after.as_ref().filter(|job| expires_unix_ms(job).is_some());
             expiring.map(|_| change.key.clone()).into_iter().collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let job = self
             .cache
             .get::<Job>(key)
             .filter(|job| job.metadata.deletion_timestamp.is_none());
         let Some((job, expires)) = job.and_then(|job| expires_unix_ms(&job).map(|expires| (job, expires))) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
-        let wait_ms = expires.saturating_sub(self.frame.now_unix_ms());
+        let wait_ms = expires.saturating_sub(self.context.now_unix_ms());
         if wait_ms > 0 {
-            return Ok(Next::After(Duration::from_millis(wait_ms)));
+            return Ok(Requeue::After(Duration::from_millis(wait_ms)));
         }
-        // Its time to live may have been prolonged since.
+        // The resourceVersion precondition protects a Job whose TTL was just extended.
         let how = Delete {
             uid: job.metadata.uid.as_deref(),
             resource_version: job.metadata.resource_version.as_deref(),
@@ -65,7 +65,7 @@ impl Reconciler for Ttl {
             ..Delete::default()
         };
         self.objects.delete::<Job>(key, &how).await?;
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }
 
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_jobs_that_are_over_expire() {
+    fn only_finished_jobs_expire() {
         let condition = |name: &str, status: &str| json!([{"type": name, "status": status, "lastTransitionTime": "1970-01-01T00:01:00Z"}]);
         let table: [(Value, Value, Option<u64>); 5] = [
             (json!(10), condition("Complete", "True"), Some(70_000)),

@@ -1,7 +1,7 @@
-//! CronJobs: a Job for each time of a schedule.
+//! CronJob controller: creates a Job for each scheduled time.
 //!
-//! The name of a Job follows from its time, and only one look at the Jobs that there are decides what is created. So no
-//! time gets two Jobs, whatever a crash leaves half done.
+//! A Job's name is derived from its scheduled time, and creation depends only on the Jobs that currently exist. A crash
+//! therefore never causes two Jobs for one time.
 
 mod plan;
 mod schedule;
@@ -11,30 +11,30 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    ControlError, Delete, Frame, Key, Next, Objects, Propagation, Reconciler, Recorder, Watching,
+    ControlError, ControllerContext, Delete, EventRecorder, Key, Propagation, Reconciler, Requeue, TypedClient, Watches,
 };
 use k8s_openapi::api::batch::v1::{CronJob, Job};
 
 use crate::batch;
-use crate::note::tell;
+use crate::events::record_events;
 use plan::{Step, View};
 
-/// Most steps in one pass.
+/// Maximum number of steps per reconcile.
 const STEPS_MAX: usize = 16;
 
-/// Runs CronJobs.
+/// The CronJob controller.
 pub(crate) struct CronJobs {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
 }
 
 impl CronJobs {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(Self::NAME),
-            recorder: frame.recorder(Self::NAME),
+            context: context.clone(),
+            objects: context.client(Self::NAME),
+            recorder: context.recorder(Self::NAME),
         }
     }
 
@@ -60,51 +60,53 @@ impl CronJobs {
             Ok(())
         })
         .await;
-        ControlError::of_several("deletions of Jobs", of, errors).map_or(Ok(()), Err)
+        ControlError::partial("Job deletions", of, errors).map_or(Ok(()), Err)
     }
 }
 
-fn rest(wait: Option<u64>) -> Next {
-    wait.map_or(Next::OnChange, |wait_ms| Next::After(Duration::from_millis(wait_ms)))
+fn requeue(wait: Option<u64>) -> Requeue {
+    wait.map_or(Requeue::OnChange, |wait_ms| {
+        Requeue::After(Duration::from_millis(wait_ms))
+    })
 }
 
 impl Reconciler for CronJobs {
     const NAME: &'static str = "cronjob-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<CronJob>().owned_by::<Job, CronJob>();
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<CronJob>().owned_by::<Job, CronJob>();
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let mut deleted = BTreeSet::new();
         for step in 0..STEPS_MAX {
             if step > 0 {
-                self.frame.cache.current().await?;
+                self.context.cache.wait_for_sync().await?;
             }
-            let Some(cron) = self.frame.cache.get::<CronJob>(key) else {
-                return Ok(Next::OnChange);
+            let Some(cron) = self.context.cache.get::<CronJob>(key) else {
+                return Ok(Requeue::OnChange);
             };
             let jobs = self
-                .frame
+                .context
                 .cache
                 .owned::<Job>(cron.metadata.uid.as_deref().unwrap_or_default());
-            let now = self.frame.now_unix_ms();
-            let (step, notes) = plan::plan(View {
+            let now = self.context.now_unix_ms();
+            let (step, events) = plan::plan(View {
                 cron: &cron,
                 jobs: &jobs,
                 deleted: &deleted,
                 now,
             });
             match step {
-                Step::Rest(wait) => {
-                    tell(&self.recorder, &*cron, notes);
-                    return Ok(rest(wait));
+                Step::Idle(wait) => {
+                    record_events(&self.recorder, &*cron, events);
+                    return Ok(requeue(wait));
                 }
                 Step::Write(status) => {
                     let mut changed = (*cron).clone();
                     changed.status = Some(status);
                     self.objects.replace_status(&changed).await?;
-                    tell(&self.recorder, &*cron, notes);
+                    record_events(&self.recorder, &*cron, events);
                 }
                 Step::Delete(jobs) => {
                     deleted.extend(jobs.iter().filter_map(|job| job.metadata.uid.clone()));
@@ -116,9 +118,9 @@ impl Reconciler for CronJobs {
                         self.recorder
                             .normal(&*cron, "SuccessfulCreate", format!("Created job {name}"));
                     }
-                    // Somebody else has a Job of that name.
-                    Err(error) if error.is_conflict() => return Ok(rest(wait)),
-                    Err(error) if error.is_namespace_ending() => return Err(error),
+                    // A Job of that name exists and belongs to another owner.
+                    Err(error) if error.is_conflict() => return Ok(requeue(wait)),
+                    Err(error) if error.is_namespace_terminating() => return Err(error),
                     Err(error) => {
                         self.recorder
                             .warning(&*cron, "FailedCreate", format!("Error creating job: {error}"));
@@ -127,6 +129,6 @@ impl Reconciler for CronJobs {
                 },
             }
         }
-        Ok(Next::After(Duration::from_secs(1)))
+        Ok(Requeue::After(Duration::from_secs(1)))
     }
 }

@@ -1,4 +1,4 @@
-//! What a CronJob needs next, from its Jobs as they are.
+//! The next step of a CronJob reconcile, computed from its existing Jobs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,43 +13,42 @@ use k8s_openapi::jiff::fmt::strtime;
 use k8s_openapi::jiff::tz::TimeZone;
 
 use super::schedule::{Schedule, zone};
-use crate::note::Note;
+use crate::events::PlannedEvent;
 
-/// Annotation with the time that a Job was meant for.
+/// Annotation with a Job's scheduled time.
 const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// After more missed times than this users are warned.
+/// Number of missed start times above which a warning Event is recorded.
 const MISSED_MAX: i64 = 100;
-/// Clocks are not as exact as schedules.
-const LATER_MS: u64 = 100;
+/// Margin added to the requeue delay, to allow for clock skew.
+const SCHEDULE_DELAY_MS: u64 = 100;
 
-/// What is looked at.
+/// Inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     /// The CronJob.
     pub cron: &'a CronJob,
-    /// The Jobs that it controls.
+    /// The Jobs that the CronJob controls.
     pub jobs: &'a [Arc<Job>],
-    /// Uids of those that were deleted a moment ago.
+    /// UIDs of the Jobs deleted earlier in this reconcile.
     pub deleted: &'a BTreeSet<String>,
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }
 
-/// What is to be done. After each a new look is needed, but for the last.
+/// One step of a reconcile. Every step except `Idle` is followed by planning again.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Step {
-    /// These Jobs are deleted: there are too many that are over, or they are replaced.
+    /// Delete these Jobs: they exceed the history limits, or `concurrencyPolicy: Replace` replaces them.
     Delete(Vec<Arc<Job>>),
-    /// A Job is created. If there is one of that name that isn't this CronJob's, nothing is done until so many
-    /// milliseconds have passed.
+    /// Create a Job. If its name is taken by another owner's Job, requeue after this many milliseconds.
     Create(Box<Job>, Option<u64>),
-    /// The status is written.
+    /// Update the status.
     Write(CronJobStatus),
-    /// Nothing, until so many milliseconds have passed if there is a next time.
-    Rest(Option<u64>),
+    /// Nothing to do. Requeue after this many milliseconds if there is a next scheduled time.
+    Idle(Option<u64>),
 }
 
-/// What the conditions of a Job say that it came to: `Complete` or `Failed`.
+/// Returns the terminal condition of a Job: `Complete` or `Failed`.
 fn outcome(job: &Job) -> Option<&str> {
     let mut conditions = job.status.as_ref()?.conditions.iter().flatten();
     let last = conditions.find(|c| matches!(c.type_.as_str(), "Complete" | "Failed") && c.status == "True");
@@ -68,14 +67,14 @@ fn is_deleted(job: &Job) -> bool {
     job.metadata.deletion_timestamp.is_some()
 }
 
-/// What is to be done, and what users are told.
-pub(crate) fn plan(view: View<'_>) -> (Step, Vec<Note>) {
-    let mut notes = Vec::new();
+/// Returns the next step and the Events to record.
+pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
+    let mut events = Vec::new();
     let spec = view.cron.spec.clone().unwrap_or_default();
     let old = view.cron.status.clone().unwrap_or_default();
     let mut status = old.clone();
     let due = match view.cron.metadata.deletion_timestamp {
-        None => due(view, &spec, &mut notes),
+        None => due(view, &spec, &mut events),
         Some(_) => Due::Never,
     };
     let mut wait = None;
@@ -83,16 +82,16 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<Note>) {
     if let Due::At { next, scheduled } = &due {
         wait = next.map(|next| {
             milliseconds(next)
-                .saturating_add(LATER_MS)
+                .saturating_add(SCHEDULE_DELAY_MS)
                 .saturating_sub(view.now)
                 .max(1)
         });
-        // One that was created just before a crash is only missing in the status.
+        // The Job may have been created just before a crash, and be missing only from the status.
         started = scheduled
             .as_ref()
             .and_then(|at| view.jobs.iter().find(|job| name(job) == at.name));
     }
-    list_active(view, started, &mut status, &mut notes);
+    list_active(view, started, &mut status, &mut events);
     if let (
         Some(job),
         Due::At {
@@ -107,39 +106,39 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<Note>) {
         status.last_schedule_time = Some(times::typed(milliseconds(at.time)));
     }
     if normal(&status) != normal(&old) {
-        return (Step::Write(status), notes);
+        return (Step::Write(status), events);
     }
-    // Only what the status knows of may go: a Job that is gone and was never listed would be made again.
+    // Delete only after the status is up to date. A deleted Job whose time was never recorded would be created again.
     let surplus = surplus(&spec, view.jobs);
     if !surplus.is_empty() {
-        return (Step::Delete(surplus), notes);
+        return (Step::Delete(surplus), events);
     }
     let Due::At {
         scheduled: Some(at), ..
     } = due
     else {
-        return (Step::Rest(wait), notes);
+        return (Step::Idle(wait), events);
     };
     let active = status.active.unwrap_or_default();
     match spec.concurrency_policy.as_deref() {
         Some("Forbid") if !active.is_empty() => {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            notes.push(Note::normal("JobAlreadyActive", message));
-            return (Step::Rest(wait), notes);
+            events.push(PlannedEvent::normal("JobAlreadyActive", message));
+            return (Step::Idle(wait), events);
         }
         Some("Replace") if !active.is_empty() => {
             let is_active = |job: &&Arc<Job>| active.iter().any(|active| active.uid.as_deref() == Some(uid(job)));
             return (
                 Step::Delete(view.jobs.iter().filter(is_active).cloned().collect()),
-                notes,
+                events,
             );
         }
         _ => {}
     }
-    (Step::Create(Box::new(job(view.cron, &spec, &at)), wait), notes)
+    (Step::Create(Box::new(job(view.cron, &spec, &at)), wait), events)
 }
 
-/// Jobs that are over, beyond the numbers that are kept; the oldest.
+/// Returns the oldest finished Jobs that exceed the history limits.
 fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let limits = [
         ("Complete", spec.successful_jobs_history_limit),
@@ -169,8 +168,8 @@ fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     surplus
 }
 
-/// Brings the list of active Jobs in line with the Jobs.
-fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobStatus, notes: &mut Vec<Note>) {
+/// Updates `status.active` and `status.lastSuccessfulTime` from the existing Jobs.
+fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobStatus, events: &mut Vec<PlannedEvent>) {
     let known: BTreeMap<&str, &Arc<Job>> = view.jobs.iter().map(|job| (uid(job), job)).collect();
     let replaces = view
         .cron
@@ -183,7 +182,7 @@ fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobS
         let is_new = started.is_some_and(|started| uid(started) == uid(job));
         if outcome(job).is_none() && !is_listed(&active, job) && !is_new && !is_deleted(job) {
             let message = format!("Saw a job that the controller did not create or forgot: {}", name(job));
-            notes.push(Note::warning("UnexpectedJob", message));
+            events.push(PlannedEvent::warning("UnexpectedJob", message));
         }
         if outcome(job) == Some("Complete") {
             let ended = job.status.as_ref().and_then(|status| status.completion_time.clone());
@@ -194,7 +193,7 @@ fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobS
         Some(job) => match outcome(job) {
             Some(outcome) => {
                 let message = format!("Saw completed job: {}, status: {outcome}", name(job));
-                notes.push(Note::normal("SawCompletedJob", message));
+                events.push(PlannedEvent::normal("SawCompletedJob", message));
                 false
             }
             None => !(replaces && is_deleted(job)),
@@ -202,14 +201,17 @@ fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobS
         None if listed.uid.as_ref().is_some_and(|uid| view.deleted.contains(uid)) => false,
         None => {
             let name = listed.name.as_deref().unwrap_or_default();
-            notes.push(Note::normal("MissingJob", format!("Active job went missing: {name}")));
+            events.push(PlannedEvent::normal(
+                "MissingJob",
+                format!("Active job went missing: {name}"),
+            ));
             false
         }
     });
     status.active = Some(active).filter(|active| !active.is_empty());
 }
 
-/// A time that a Job is due for.
+/// A scheduled time for which a Job is due.
 struct Scheduled {
     /// Seconds since the Unix epoch.
     time: i64,
@@ -218,21 +220,21 @@ struct Scheduled {
 }
 
 enum Due {
-    /// No Job is created before the CronJob changes.
+    /// No Job is due until the CronJob changes.
     Never,
     At {
-        /// The time after this one, seconds since the Unix epoch.
+        /// The next scheduled time in Unix seconds.
         next: Option<i64>,
-        /// The latest time for which no Job was created yet, if it is not too late.
+        /// The most recent unmet scheduled time, unless its starting deadline has passed.
         scheduled: Option<Scheduled>,
     },
 }
 
-fn due(view: View<'_>, spec: &CronJobSpec, notes: &mut Vec<Note>) -> Due {
+fn due(view: View<'_>, spec: &CronJobSpec, events: &mut Vec<PlannedEvent>) -> Due {
     let zone_name = spec.time_zone.as_deref().unwrap_or_default();
     let Some(zone) = zone(zone_name) else {
         let message = format!("invalid timeZone: {zone_name:?}: unknown time zone {zone_name}");
-        notes.push(Note::warning("UnknownTimeZone", message));
+        events.push(PlannedEvent::warning("UnknownTimeZone", message));
         return Due::Never;
     };
     if spec.suspend == Some(true) {
@@ -244,13 +246,13 @@ fn due(view: View<'_>, spec: &CronJobSpec, notes: &mut Vec<Note>) -> Due {
              https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/ for more details",
             spec.schedule
         );
-        notes.push(Note::warning("UnsupportedSchedule", message));
+        events.push(PlannedEvent::warning("UnsupportedSchedule", message));
     }
     let schedule = match Schedule::parse(&spec.schedule, zone) {
         Ok(schedule) => schedule,
         Err(error) => {
             let message = format!("unparseable schedule: {:?} : {error}", spec.schedule);
-            notes.push(Note::warning("UnparseableSchedule", message));
+            events.push(PlannedEvent::warning("UnparseableSchedule", message));
             return Due::Never;
         }
     };
@@ -265,8 +267,11 @@ fn due(view: View<'_>, spec: &CronJobSpec, notes: &mut Vec<Note>) -> Due {
         .map(seconds);
     let begin = last.unwrap_or(created);
     let Some(recent) = latest(&schedule, begin, now) else {
-        let message = format!("invalid schedule: {} : it has no time within five years", spec.schedule);
-        notes.push(Note::warning("InvalidSchedule", message));
+        let message = format!(
+            "invalid schedule: {} : no scheduled time within five years",
+            spec.schedule
+        );
+        events.push(PlannedEvent::warning("InvalidSchedule", message));
         return Due::Never;
     };
     let deadline = spec.starting_deadline_seconds;
@@ -279,14 +284,14 @@ fn due(view: View<'_>, spec: &CronJobSpec, notes: &mut Vec<Note>) -> Due {
     };
     if missed > MISSED_MAX {
         let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-        notes.push(Note::warning("TooManyMissedTimes", message));
+        events.push(PlannedEvent::warning("TooManyMissedTimes", message));
     }
     let next = schedule.next(recent.time.unwrap_or(begin));
     let is_late = |time: i64| deadline.is_some_and(|deadline| milliseconds(time.saturating_add(deadline)) < view.now);
     let time = recent.time;
     if let Some(time) = time.filter(|time| is_late(*time)) {
-        let at = written(time, &TimeZone::UTC, "%a, %d %b %Y %H:%M:%S %z");
-        notes.push(Note::warning(
+        let at = format_time(time, &TimeZone::UTC, "%a, %d %b %Y %H:%M:%S %z");
+        events.push(PlannedEvent::warning(
             "MissSchedule",
             format!("Missed scheduled time to start a job: {at}"),
         ));
@@ -303,13 +308,13 @@ fn due(view: View<'_>, spec: &CronJobSpec, notes: &mut Vec<Note>) -> Due {
 }
 
 struct Latest {
-    /// The latest time that has come, if one has.
+    /// The most recent scheduled time that has passed, if any.
     time: Option<i64>,
-    /// About how many times came.
+    /// Approximate number of scheduled times that have passed.
     missed: i64,
 }
 
-/// The latest time of a schedule after `begin` and until `now`; `None` if the schedule has no times at all.
+/// Finds the most recent scheduled time after `begin` and up to `now`. Returns `None` if the schedule never fires.
 fn latest(schedule: &Schedule, begin: i64, now: i64) -> Option<Latest> {
     let first = schedule.next(begin)?;
     if first > now {
@@ -322,12 +327,12 @@ fn latest(schedule: &Schedule, begin: i64, now: i64) -> Option<Latest> {
             missed: 1,
         });
     }
-    // Between `begin` and now there can be any number of times: all but the last few are skipped, in whole intervals.
+    // Any number of times may lie between `begin` and `now`. Skip all but the last few, in whole intervals.
     let interval = second - first;
     let missed = (now - first) / interval + 1;
     let mut latest = first;
     let mut from = first + (missed - 2).max(0) * interval;
-    // Where intervals differ, what was skipped to can be after the last time.
+    // With irregular intervals the skip may overshoot the last time, so back up.
     let mut back = interval;
     while schedule.next(from).is_none_or(|next| next > now) && from > first {
         from = from.saturating_sub(back).max(first);
@@ -346,14 +351,14 @@ fn milliseconds(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
-fn written(seconds: i64, zone: &TimeZone, format: &str) -> String {
+fn format_time(seconds: i64, zone: &TimeZone, format: &str) -> String {
     let at = Timestamp::from_second(seconds).map(|at| at.to_zoned(zone.clone()));
     at.ok()
         .and_then(|at| strtime::format(format, &at).ok())
         .unwrap_or_default()
 }
 
-/// The Job for a time.
+/// Builds the Job for a scheduled time.
 fn job(cron: &CronJob, spec: &CronJobSpec, at: &Scheduled) -> Job {
     let template = spec.job_template.clone();
     let given = template.metadata.unwrap_or_default();
@@ -364,7 +369,7 @@ fn job(cron: &CronJob, spec: &CronJobSpec, at: &Scheduled) -> Job {
         "%Y-%m-%dT%H:%M:%S%:z"
     };
     let mut annotations = given.annotations.unwrap_or_default();
-    annotations.insert(SCHEDULED.to_owned(), written(at.time, &zone, format));
+    annotations.insert(SCHEDULED.to_owned(), format_time(at.time, &zone, format));
     Job {
         metadata: ObjectMeta {
             name: Some(at.name.clone()),

@@ -1,4 +1,4 @@
-//! Golden table: a CronJob, its Jobs and the time, and what is done.
+//! Table tests of CronJob planning.
 
 use serde_json::{Value, json};
 
@@ -12,7 +12,7 @@ fn minute(text: &str) -> u64 {
     MIDNIGHT + (hour.parse::<u64>().unwrap() * 60 + minute.parse::<u64>().unwrap()) * 60_000
 }
 
-/// A Job from `name [Complete|Failed] [!]`.
+/// Builds a Job from `name [Complete|Failed] [!]`, where `!` means terminating.
 fn a_job(text: &str) -> Arc<Job> {
     let mut words = text.split(' ');
     let name = words.next().unwrap();
@@ -29,7 +29,7 @@ fn a_job(text: &str) -> Arc<Job> {
     Arc::new(serde_json::from_value(job).unwrap())
 }
 
-fn told(spec: Value, status: Value, jobs: &[&str], now: &str) -> String {
+fn describe(spec: Value, status: Value, jobs: &[&str], now: &str) -> String {
     let mut all = json!({"schedule": "0 * * * *", "jobTemplate": {"spec": {"template": {}}}});
     all.as_object_mut().unwrap().extend(spec.as_object().unwrap().clone());
     let cron = json!({
@@ -39,14 +39,14 @@ fn told(spec: Value, status: Value, jobs: &[&str], now: &str) -> String {
     });
     let cron = serde_json::from_value(cron).unwrap();
     let jobs: Vec<Arc<Job>> = jobs.iter().map(|text| a_job(text)).collect();
-    let (step, notes) = plan(View {
+    let (step, events) = plan(View {
         cron: &cron,
         jobs: &jobs,
         deleted: &BTreeSet::new(),
         now: minute(now),
     });
-    let mut told = vec![match step {
-        Step::Rest(wait) => wait.map_or("rest".into(), |wait| format!("rest {} min", wait / 60_000)),
+    let mut describe = vec![match step {
+        Step::Idle(wait) => wait.map_or("rest".into(), |wait| format!("rest {} min", wait / 60_000)),
         Step::Create(job, _) => format!("create {}", name(&job)),
         Step::Delete(jobs) => format!(
             "delete {}",
@@ -65,12 +65,12 @@ fn told(spec: Value, status: Value, jobs: &[&str], now: &str) -> String {
             )
         }
     }];
-    told.extend(notes.iter().map(|note| note.reason.to_owned()));
-    told.join(" ").trim_end().to_owned()
+    describe.extend(events.iter().map(|note| note.reason.to_owned()));
+    describe.join(" ").trim_end().to_owned()
 }
 
 #[test]
-fn each_time_gets_one_job() {
+fn each_scheduled_time_gets_one_job() {
     let active = |names: &[&str], last: &str| {
         let list: Vec<Value> = names.iter().map(|name| json!({"name": name, "uid": name})).collect();
         json!({"active": list, "lastScheduleTime": times::text(minute(last))})
@@ -83,7 +83,7 @@ fn each_time_gets_one_job() {
         (json!({}), json!({}), vec![], "0:30", "rest 30 min".into()),
         (json!({}), json!({}), vec![], "1:00", format!("create {one}")),
         (json!({}), json!({}), vec![], "2:10", format!("create {two}")),
-        // Created before a crash: only the status is missing.
+        // The Job was created before a crash, so only the status is missing.
         (json!({}), json!({}), vec![one], "1:00", format!("write [{one}] 60")),
         (
             json!({}),
@@ -194,7 +194,7 @@ fn each_time_gets_one_job() {
     ];
     for (spec, status, jobs, now, expected) in table {
         assert_eq!(
-            told(spec.clone(), status.clone(), &jobs, now),
+            describe(spec.clone(), status.clone(), &jobs, now),
             expected,
             "{spec} {status} {jobs:?} at {now}"
         );
@@ -202,7 +202,7 @@ fn each_time_gets_one_job() {
 }
 
 #[test]
-fn a_job_knows_its_time() {
+fn job_is_annotated_with_its_scheduled_time() {
     let cron: CronJob = serde_json::from_value(json!({
         "metadata": {"name": "c", "namespace": "ns", "uid": "c", "creationTimestamp": times::text(MIDNIGHT)},
         "spec": {"schedule": "0 6 * * *", "timeZone": "Europe/Berlin", "jobTemplate": {
@@ -224,7 +224,7 @@ fn a_job_knows_its_time() {
 }
 
 #[test]
-fn the_latest_time_is_found_wherever_the_schedule_is_dense() {
+fn most_recent_time_is_found_for_irregular_schedules() {
     let parse = |text: &str| Schedule::parse(text, TimeZone::UTC).unwrap();
     let at = |text: &str| text.parse::<Timestamp>().unwrap().as_second();
     let table = [

@@ -8,17 +8,17 @@ use k8s_openapi::jiff::civil::{Date, Time};
 use k8s_openapi::jiff::tz::TimeZone;
 use k8s_openapi::jiff::{Timestamp, ToSpan};
 
-/// After so many years without a time there is none.
+/// Search horizon for the next scheduled time, in years.
 const YEARS_MAX: i16 = 5;
 
-/// When something is to happen.
+/// A cron schedule with its time zone.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Schedule {
     rule: Rule,
     zone: TimeZone,
 }
 
-/// The time zone of an IANA name. Names are taken as they are written in the database; "" is UTC.
+/// Looks up a time zone by its case-sensitive IANA name. An empty name is UTC.
 pub(crate) fn zone(name: &str) -> Option<TimeZone> {
     if matches!(name, "" | "UTC") {
         return Some(TimeZone::UTC);
@@ -37,7 +37,8 @@ impl Schedule {
         })
     }
 
-    /// The first time after `after`, both in seconds since the Unix epoch; `None` if there is none for years.
+    /// Returns the first scheduled time after `after`, in Unix seconds, or `None` if there is none within [`YEARS_MAX`]
+    /// years.
     pub fn next(&self, after: i64) -> Option<i64> {
         let fields = match self.rule {
             Rule::Fields(fields) => fields,
@@ -119,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_clocks_leave_out_and_repeat_times() {
+    fn daylight_saving_skips_and_repeats_times() {
         let table = [
             // 2:00 to 3:00 on 9 March does not exist in New York.
             (
@@ -177,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_schedule_is_refused() {
+    fn invalid_schedules_are_rejected() {
         let wrong = [
             "",
             "* * * *",
@@ -197,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn times_go_forward_and_fit(minute in 0..60_i8, hour in 0..24_i8, after in 1_500_000_000..2_000_000_000_i64) {
+        fn next_time_is_later_and_matches_the_schedule(minute in 0..60_i8, hour in 0..24_i8, after in 1_500_000_000..2_000_000_000_i64) {
             let berlin = zone("Europe/Berlin").unwrap();
             let schedule = Schedule::parse(&format!("{minute} {hour} * * *"), berlin.clone()).unwrap();
             let next = schedule.next(after).unwrap();

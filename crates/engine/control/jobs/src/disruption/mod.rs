@@ -1,7 +1,7 @@
-//! Disruption budgets: how many Pods may be evicted now.
+//! Disruption controller: computes the status of PodDisruptionBudgets (PDBs), which limits evictions.
 
-mod members;
 mod plan;
+mod selector_index;
 mod stale;
 
 use std::collections::BTreeMap;
@@ -9,34 +9,34 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    ControlError, Frame, Key, Kind, Next, Objects, Reconciler, Recorder, Watching, controller_of,
+    ControlError, ControllerContext, EventRecorder, Key, Kind, Reconciler, Requeue, TypedClient, Watches, controller_of,
 };
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
 use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetStatus};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use crate::note::tell;
+use crate::events::record_events;
 use crate::pods;
 use crate::scales::{ScaleError, Scales, group_of};
 use plan::{BudgetError, View};
-pub(crate) use stale::Stale;
+pub(crate) use stale::StaleConditions;
 
-/// Upstream's service account.
+/// Upstream's ServiceAccount for this controller.
 const ACCOUNT: &str = "disruption-controller";
-/// Changes of Pods that come together are dealt with together.
-const PODS_SPACING: Duration = Duration::from_millis(20);
+/// Delay that batches Pod changes into one reconcile.
+const POD_DEBOUNCE: Duration = Duration::from_millis(20);
 
-/// Keeps the status of budgets.
-pub(crate) struct Budgets {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+/// Maintains the status of PodDisruptionBudgets.
+pub(crate) struct DisruptionController {
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     scales: Scales,
-    members: Arc<members::Members>,
+    members: Arc<selector_index::SelectorIndex>,
 }
 
-/// Why the number of expected Pods isn't known.
+/// Error of calculating the expected number of Pods.
 #[derive(Debug, thiserror::Error)]
 enum ExpectedError {
     #[error("found no controllers for pod {0:?}")]
@@ -47,21 +47,21 @@ enum ExpectedError {
     Budget(#[from] BudgetError),
 }
 
-impl Budgets {
-    pub fn new(frame: &Frame) -> Self {
-        let objects = frame.objects(ACCOUNT);
+impl DisruptionController {
+    pub fn new(context: &ControllerContext) -> Self {
+        let objects = context.client(ACCOUNT);
         Self {
-            frame: frame.clone(),
-            recorder: frame.recorder(ACCOUNT),
+            context: context.clone(),
+            recorder: context.recorder(ACCOUNT),
             scales: Scales::new(objects.client().clone()),
             objects,
             members: Arc::default(),
         }
     }
 
-    /// How many Pods the controllers of these want together.
+    /// Returns the total desired replicas of the controllers of these Pods.
     async fn scale(&self, namespace: &str, all: &[Arc<Pod>]) -> Result<i32, ExpectedError> {
-        // A Deployment has several ReplicaSets, and is counted once.
+        // A Deployment may have several ReplicaSets but is counted once.
         let (mut known, mut scales) = (BTreeMap::new(), BTreeMap::new());
         for pod in all {
             let Some(owner) = controller_of(&pod.metadata) else {
@@ -77,7 +77,8 @@ impl Budgets {
         Ok(scales.into_values().fold(0, i32::saturating_add))
     }
 
-    /// Uid and scale of the controller that an owner is, or is controlled by; `None` if it's gone.
+    /// Returns the UID and desired replicas of an owner, or of its Deployment for a ReplicaSet. Returns `None` if the
+    /// owner no longer exists.
     async fn scale_of(&self, namespace: &str, owner: &OwnerReference) -> Result<Option<(String, i32)>, ScaleError> {
         let group = group_of(&owner.api_version);
         match (group, owner.kind.as_str()) {
@@ -114,7 +115,7 @@ impl Budgets {
     }
 
     fn owner<T: Kind>(&self, namespace: &str, owner: &OwnerReference) -> Option<Arc<T>> {
-        let found = self.frame.cache.get::<T>(&Key::new(namespace, &owner.name))?;
+        let found = self.context.cache.get::<T>(&Key::new(namespace, &owner.name))?;
         (found.metadata().uid.as_ref() == Some(&owner.uid)).then_some(found)
     }
 
@@ -137,7 +138,7 @@ impl Budgets {
             true => self.scale(namespace, pods).await?,
             false => 0,
         };
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         Ok(plan::plan(View {
             budget,
             pods,
@@ -147,46 +148,46 @@ impl Budgets {
     }
 }
 
-/// Replicas are one where nothing else is said.
+/// `replicas` defaults to 1.
 fn wanted(replicas: Option<i32>) -> i32 {
     replicas.unwrap_or(1)
 }
 
-impl Reconciler for Budgets {
+impl Reconciler for DisruptionController {
     const NAME: &'static str = ACCOUNT;
     const WORKERS: usize = 2;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         on.reads::<Deployment>()
             .reads::<ReplicaSet>()
             .reads::<StatefulSet>()
             .reads::<ReplicationController>();
         let members = self.members.clone();
         on.cache()
-            .subscribe::<PodDisruptionBudget>(move |change, cache| members.note_budget(change, cache));
-        on.own::<PodDisruptionBudget>();
+            .subscribe::<PodDisruptionBudget>(move |change, cache| members.budget_changed(change, cache));
+        on.for_kind::<PodDisruptionBudget>();
         let (queue, members) = (on.queue().clone(), self.members.clone());
         on.cache().subscribe::<Pod>(move |change, _| {
-            for budget in members.note_pod(change) {
-                queue.add_after(budget, PODS_SPACING);
+            for budget in members.pod_changed(change) {
+                queue.add_after(budget, POD_DEBOUNCE);
             }
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(budget) = self.frame.cache.get::<PodDisruptionBudget>(key) else {
-            return Ok(Next::OnChange);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(budget) = self.context.cache.get::<PodDisruptionBudget>(key) else {
+            return Ok(Requeue::OnChange);
         };
         let selected = self.members.of(key);
         let selected: Vec<Arc<Pod>> = selected
             .iter()
-            .filter_map(|key| self.frame.cache.get::<Pod>(key))
+            .filter_map(|key| self.context.cache.get::<Pod>(key))
             .collect();
         let plan = match self.expect(&budget, &selected).await {
             Ok(plan) => plan,
             Err(error) => {
-                // Better nobody is evicted than too many.
-                let status = plan::refused(&budget, &error.to_string(), self.frame.now_unix_ms());
+                // Fail safe: allow no evictions rather than too many.
+                let status = plan::fail_safe(&budget, &error.to_string(), self.context.now_unix_ms());
                 if status.is_some() {
                     let message = format!("Failed to calculate the number of expected pods: {error}");
                     self.recorder
@@ -195,18 +196,18 @@ impl Reconciler for Budgets {
                 self.write(&budget, status).await?;
                 return match error {
                     ExpectedError::Scale(ScaleError::Api(error)) => Err(error),
-                    _ => Ok(Next::OnChange),
+                    _ => Ok(Requeue::OnChange),
                 };
             }
         };
         self.write(&budget, plan.status).await?;
-        tell(&self.recorder, &*budget, plan.notes);
+        record_events(&self.recorder, &*budget, plan.events);
         for pod in plan.undeleted {
             let message = format!("Pod was expected by PDB {key} to be deleted but it wasn't");
             self.recorder.warning(&*pod, "NotDeleted", message);
         }
-        Ok(plan
-            .wait_ms
-            .map_or(Next::OnChange, |wait_ms| Next::After(Duration::from_millis(wait_ms))))
+        Ok(plan.wait_ms.map_or(Requeue::OnChange, |wait_ms| {
+            Requeue::After(Duration::from_millis(wait_ms))
+        }))
     }
 }

@@ -1,4 +1,4 @@
-//! What the status of a disruption budget should say.
+//! Calculation of a PodDisruptionBudget's status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,54 +9,54 @@ use k8s_openapi::api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec,
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-use crate::note::Note;
+use crate::events::PlannedEvent;
 use crate::pods;
 use crate::selector::describe_selector;
 
-/// A Pod that was to be evicted and is still there after so long stays.
-const DELETION_MS_MAX: u64 = 120_000;
+/// Time after which a Pod in `disruptedPods` that was not deleted counts as healthy again.
+const DELETION_TIMEOUT_MS: u64 = 120_000;
 const ALLOWED: &str = "DisruptionAllowed";
 
-/// What is looked at.
+/// Inputs of [`plan`].
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     /// The budget.
     pub budget: &'a PodDisruptionBudget,
-    /// The Pods that it selects.
+    /// The Pods that the budget selects.
     pub pods: &'a [Arc<Pod>],
-    /// How many Pods their controllers want together, if that [counts](needs_scale).
+    /// Total desired replicas of the Pods' controllers, if [needed](needs_scale).
     pub scale: i32,
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }
 
-/// What is to be done.
+/// Result of [`plan`].
 #[derive(Debug, PartialEq)]
 pub(crate) struct Plan {
-    /// The status, if it differs.
+    /// The new status, if it changed.
     pub status: Option<PodDisruptionBudgetStatus>,
-    /// What users are told of the budget.
-    pub notes: Vec<Note>,
-    /// Pods that were to be deleted and were not.
+    /// Events to record on the budget.
+    pub events: Vec<PlannedEvent>,
+    /// Pods whose eviction was admitted but that were not deleted in time.
     pub undeleted: Vec<Arc<Pod>>,
-    /// Milliseconds until a new look is needed, if one is.
+    /// Requeue delay in milliseconds, if any.
     pub wait_ms: Option<u64>,
 }
 
-/// Why a budget cannot be kept.
+/// Error in a budget's spec.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BudgetError {
-    /// A text that is no percentage.
+    /// A string value is not a percentage.
     #[error("invalid value for IntOrString: invalid type: string is not a percentage")]
     Percentage,
 }
 
-/// Whether a budget is a part of the number of Pods that their controllers want.
+/// Returns whether the budget is relative to the desired replicas of the Pods' controllers.
 pub(crate) fn needs_scale(spec: &PodDisruptionBudgetSpec) -> bool {
     spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
 }
 
-/// A number, or a part of `total`, rounded up.
+/// Resolves an integer or a percentage of `total`, rounding up.
 fn of(amount: &IntOrString, total: i32) -> Result<i32, BudgetError> {
     match amount {
         IntOrString::Int(number) => Ok(*number),
@@ -72,7 +72,7 @@ fn of(amount: &IntOrString, total: i32) -> Result<i32, BudgetError> {
     }
 }
 
-/// What is to be done.
+/// Result of [`plan`].
 pub(crate) fn plan(view: View<'_>) -> Result<Plan, BudgetError> {
     let spec = view.budget.spec.clone().unwrap_or_default();
     let old = view.budget.status.clone().unwrap_or_default();
@@ -90,11 +90,11 @@ pub(crate) fn plan(view: View<'_>) -> Result<Plan, BudgetError> {
             .as_ref()
             .and_then(|disrupted| disrupted.get(pods::name(pod)));
         let Some(since) = named else { continue };
-        let until = times::unix_ms(since).saturating_add(DELETION_MS_MAX);
+        let until = times::unix_ms(since).saturating_add(DELETION_TIMEOUT_MS);
         if until < view.now {
             undeleted.push(Arc::clone(pod));
         } else {
-            // Past that moment, not at it.
+            // Requeue just after the deadline, not at it.
             let wait = until - view.now + 1;
             wait_ms = Some(wait_ms.unwrap_or(wait).min(wait));
             disrupted.insert(pods::name(pod).to_owned(), since.clone());
@@ -103,7 +103,7 @@ pub(crate) fn plan(view: View<'_>) -> Result<Plan, BudgetError> {
     let is_healthy =
         |pod: &&Arc<Pod>| !pods::is_deleted(pod) && pods::is_ready(pod) && !disrupted.contains_key(pods::name(pod));
     let healthy = i32::try_from(view.pods.iter().filter(is_healthy).count()).unwrap_or(i32::MAX);
-    // Without expected Pods nothing is allowed, so that the first ones are safe before anybody looked.
+    // With no expected Pods, allow nothing. This protects the first Pods until their reconcile.
     let allowed = if expected > 0 {
         healthy.saturating_sub(desired).max(0)
     } else {
@@ -126,18 +126,18 @@ pub(crate) fn plan(view: View<'_>) -> Result<Plan, BudgetError> {
     };
     set_condition(&mut status, state, reason, "", generation, view.now);
     let has_changed = normal(&status) != normal(&old);
-    let notes = if has_changed { notes(view, &spec) } else { Vec::new() };
+    let events = if has_changed { events(view, &spec) } else { Vec::new() };
     Ok(Plan {
         status: has_changed.then_some(status),
-        notes,
+        events,
         undeleted,
         wait_ms,
     })
 }
 
-fn notes(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<Note> {
+fn events(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<PlannedEvent> {
     if view.pods.is_empty() {
-        return vec![Note::normal("NoPods", "No matching pods found")];
+        return vec![PlannedEvent::normal("NoPods", "No matching pods found")];
     }
     let is_unmanaged = |pod: &Arc<Pod>| engenho_controller_runtime::controller_of(&pod.metadata).is_none();
     if !needs_scale(spec) || !view.pods.iter().any(is_unmanaged) {
@@ -149,11 +149,11 @@ fn notes(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<Note> {
          please set \".spec.minAvailable\" field of the PDB to an integer value.",
         describe_selector(spec.selector.as_ref())
     );
-    vec![Note::warning("UnmanagedPods", message)]
+    vec![PlannedEvent::warning("UnmanagedPods", message)]
 }
 
-/// The status when the budget cannot be computed: nothing is allowed.
-pub(crate) fn refused(budget: &PodDisruptionBudget, why: &str, now: u64) -> Option<PodDisruptionBudgetStatus> {
+/// Returns a status that allows no disruptions, for when the calculation fails, or `None` if it is unchanged.
+pub(crate) fn fail_safe(budget: &PodDisruptionBudget, why: &str, now: u64) -> Option<PodDisruptionBudgetStatus> {
     let old = budget.status.clone().unwrap_or_default();
     let mut status = old.clone();
     status.disruptions_allowed = 0;
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn budgets_allow_what_is_above_them() {
+    fn disruptions_allowed_is_healthy_minus_desired() {
         // (spec, Pods, scale) -> (expected, desired, healthy, allowed)
         let three: &[&str] = &["a", "b", "c"];
         let table: [(Value, &[&str], i32, (i32, i32, i32, i32)); 11] = [
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn an_evicted_pod_counts_as_gone_for_two_minutes() {
+    fn evicted_pod_is_unhealthy_for_two_minutes() {
         let spec = json!({"minAvailable": 1});
         let status = |ago_s: u64| {
             json!({
@@ -286,13 +286,13 @@ mod tests {
     }
 
     #[test]
-    fn a_status_that_is_right_is_not_written() {
+    fn unchanged_status_is_not_written() {
         let spec = json!({"minAvailable": 2});
         let status = look(spec.clone(), json!({}), &["a", "b", "c"], 0)
             .unwrap()
             .status
             .unwrap();
         let again = look(spec, serde_json::to_value(status).unwrap(), &["a", "b", "c"], 0).unwrap();
-        assert_eq!((again.status, again.notes), (None, vec![]));
+        assert_eq!((again.status, again.events), (None, vec![]));
     }
 }

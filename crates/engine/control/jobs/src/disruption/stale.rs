@@ -1,37 +1,39 @@
-//! Pods that were to be disrupted and then were not lose the condition that says so.
+//! Resets stale `DisruptionTarget` conditions on Pods that were never deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching, times};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches, times,
+};
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 
 use crate::pods;
 
 const TARGET: &str = "DisruptionTarget";
-/// A Pod that isn't deleted for so long after it was to be will not be.
+/// Age at which the condition is stale if the Pod has not been deleted.
 const STALE_MS: u64 = 120_000;
 
-/// Resets the condition. Its keys are Pods.
-pub(crate) struct Stale {
-    frame: Frame,
-    objects: Objects,
+/// Reconciler of stale conditions, keyed by Pod.
+pub(crate) struct StaleConditions {
+    context: ControllerContext,
+    objects: TypedClient,
 }
 
-impl Stale {
-    pub fn new(frame: &Frame) -> Self {
+impl StaleConditions {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(super::ACCOUNT),
+            context: context.clone(),
+            objects: context.client(super::ACCOUNT),
         }
     }
 }
 
-/// When the condition of a Pod is stale, if it has one that can be. What the kubelet ends takes as long as it takes.
+/// Returns the time at which a Pod's condition becomes stale, if it can. A condition set by the kubelet never does.
 fn stale_unix_ms(pod: &Pod) -> Option<u64> {
     let condition = pods::condition(pod, TARGET).filter(|condition| condition.status == "True")?;
     let is_kubelets = condition.reason.as_deref() == Some("TerminationByKubelet");
-    if pods::is_deleted(pod) || pods::is_over(pod) || is_kubelets {
+    if pods::is_deleted(pod) || pods::is_terminal(pod) || is_kubelets {
         return None;
     }
     Some(
@@ -43,27 +45,27 @@ fn stale_unix_ms(pod: &Pod) -> Option<u64> {
     )
 }
 
-impl Reconciler for Stale {
+impl Reconciler for StaleConditions {
     const NAME: &'static str = "disruption-conditions";
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Pod>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Pod>(|change, _| {
             let stale = change.after.as_ref().filter(|pod| stale_unix_ms(pod).is_some());
             stale.map(|_| change.key.clone()).into_iter().collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(pod) = self.frame.cache.get::<Pod>(key) else {
-            return Ok(Next::OnChange);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(pod) = self.context.cache.get::<Pod>(key) else {
+            return Ok(Requeue::OnChange);
         };
         let Some(stale) = stale_unix_ms(&pod) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         if stale > now {
-            return Ok(Next::After(Duration::from_millis(stale - now)));
+            return Ok(Requeue::After(Duration::from_millis(stale - now)));
         }
         let mut changed = (*pod).clone();
         let conditions = changed
@@ -81,6 +83,6 @@ impl Reconciler for Stale {
             };
         }
         self.objects.replace_status(&changed).await?;
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -1,4 +1,4 @@
-//! How many replicas a metric asks for.
+//! HPA replica calculator: the replica count that one metric recommends.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,28 +10,28 @@ use k8s_openapi::api::core::v1::{Container, Pod};
 
 use crate::pods;
 
-/// A value this close to its target is as good as at it.
+/// Default tolerance: no scaling while the ratio of value to target is this close to 1.
 const TOLERANCE: f64 = 0.1;
-/// For so long after its start the CPU use of a Pod is that of starting.
-const CPU_START_MS: u64 = 300_000;
-/// A Pod that became unready so soon after its start was never ready.
-const FIRST_READY_MS: u64 = 30_000;
+/// CPU initialization period, during which a Pod's CPU usage may be startup load.
+const CPU_INITIALIZATION_MS: u64 = 300_000;
+/// Initial readiness delay. A Pod that became unready this soon after starting counts as never ready.
+const INITIAL_READINESS_DELAY_MS: u64 = 30_000;
 
-/// What a Pod used.
+/// One metric sample of a Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Used {
-    /// Thousandths of the metric's unit.
+pub(crate) struct PodMetric {
+    /// Value in milli-units.
     pub milli: i64,
-    /// When it was measured, milliseconds since the Unix epoch.
+    /// Time of the sample in Unix milliseconds.
     pub at: u64,
-    /// Over which time before, milliseconds.
+    /// Length of the sampling window in milliseconds.
     pub window_ms: u64,
 }
 
-/// Values by the name of the Pod.
-pub(crate) type ByPod = BTreeMap<String, Used>;
+/// Samples by Pod name.
+pub(crate) type ByPod = BTreeMap<String, PodMetric>;
 
-/// How far a value may be from its target, as a part of it.
+/// Relative deviation from the target that causes no scaling, in each direction.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) struct Tolerance {
     down: f64,
@@ -55,7 +55,7 @@ impl Tolerance {
     }
 }
 
-/// Why no number follows from a metric.
+/// Error of the replica calculation, with upstream's messages.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum CalcError {
     #[error("no pods returned by selector while calculating replica count")]
@@ -76,48 +76,48 @@ pub(crate) enum CalcError {
     Container { container: String, pod: String },
 }
 
-/// What is looked at.
+/// Inputs common to all metric types.
 #[derive(Clone, Copy)]
-pub(crate) struct Scene<'a> {
-    /// The Pods that are scaled.
+pub(crate) struct CalcInput<'a> {
+    /// The target's Pods.
     pub pods: &'a [Arc<Pod>],
-    /// Replicas that are wanted now.
+    /// The target's `spec.replicas`.
     pub current: i32,
     pub tolerance: Tolerance,
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }
 
-/// What is aimed at for each Pod.
-pub(crate) enum Aim<'a> {
-    /// Percent of what Pods request of a resource.
-    Share {
+/// Per-Pod target of a metric.
+pub(crate) enum Target<'a> {
+    /// Percentage of the Pods' resource requests.
+    Utilization {
         percent: i32,
         requests: &'a BTreeMap<String, i64>,
     },
-    /// Thousandths of the metric's unit.
+    /// Value in milli-units.
     Average(i64),
 }
 
-/// What a metric comes to.
+/// Result of the calculation for one metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct Calculation {
     pub replicas: i32,
-    /// Percent of what is requested, if that is aimed at.
+    /// Current utilization in percent of requests, for a utilization target.
     pub percent: Option<i32>,
-    /// Average for each Pod, thousandths of the metric's unit.
+    /// Current average per Pod in milli-units.
     pub average_milli: i64,
 }
 
-/// The value's ratio to its aim, percent if that is aimed at, and average.
-fn ratio(used: &ByPod, aim: &Aim<'_>) -> Result<(f64, Option<i32>, i64), CalcError> {
-    match aim {
-        Aim::Average(target) => {
+/// Returns the usage ratio, the utilization (for a utilization target) and the average value.
+fn ratio(used: &ByPod, target_spec: &Target<'_>) -> Result<(f64, Option<i32>, i64), CalcError> {
+    match target_spec {
+        Target::Average(target) => {
             let total: i128 = used.values().map(|used| i128::from(used.milli)).sum();
             let average = bounded(total / i128::try_from(used.len().max(1)).unwrap_or(1));
             Ok((average as f64 / *target as f64, None, average))
         }
-        Aim::Share { percent, requests } => {
+        Target::Utilization { percent, requests } => {
             let known = used
                 .iter()
                 .filter_map(|(pod, used)| Some((used.milli, requests.get(pod)?)));
@@ -144,13 +144,18 @@ fn bounded(value: i128) -> i64 {
     i64::try_from(value).unwrap_or(if value < 0 { i64::MIN } else { i64::MAX })
 }
 
-/// The number of replicas for a metric that each Pod has. `is_cpu` leaves out Pods that are only starting.
-pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: bool) -> Result<Found, CalcError> {
-    if scene.pods.is_empty() {
+/// Calculates replicas for a per-Pod metric. With `is_cpu`, Pods that are still initializing count as unready.
+pub(crate) fn by_pods(
+    calc_input: CalcInput<'_>,
+    mut used: ByPod,
+    target_spec: &Target<'_>,
+    is_cpu: bool,
+) -> Result<Calculation, CalcError> {
+    if calc_input.pods.is_empty() {
         return Err(CalcError::Pods);
     }
     let (mut ready, mut unready, mut missing) = (0, Vec::new(), Vec::new());
-    for pod in scene.pods {
+    for pod in calc_input.pods {
         let name = pods::name(pod);
         if pods::is_deleted(pod) || pods::phase(pod) == "Failed" {
             used.remove(name);
@@ -158,7 +163,7 @@ pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: 
             used.remove(name);
             unready.push(name);
         } else if let Some(value) = used.get(name) {
-            if is_cpu && is_starting(pod, *value, scene.now) {
+            if is_cpu && is_starting(pod, *value, calc_input.now) {
                 used.remove(name);
                 unready.push(name);
             } else {
@@ -171,9 +176,9 @@ pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: 
     if used.is_empty() {
         return Err(CalcError::Ready);
     }
-    let (usage, percent, average_milli) = ratio(&used, aim)?;
+    let (usage, percent, average_milli) = ratio(&used, target_spec)?;
     let found = |replicas| {
-        Ok(Found {
+        Ok(Calculation {
             replicas,
             percent,
             average_milli,
@@ -181,16 +186,16 @@ pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: 
     };
     let counts_unready = !unready.is_empty() && usage > 1.0;
     if !counts_unready && missing.is_empty() {
-        let is_fine = scene.tolerance.covers(usage);
+        let is_fine = calc_input.tolerance.covers(usage);
         return found(if is_fine {
-            scene.current
+            calc_input.current
         } else {
             (usage * f64::from(ready)).ceil() as i32
         });
     }
-    // What isn't known is taken to be such that less changes.
+    // Fill in missing samples conservatively, so that they dampen scaling.
     let mut guess = |name: &str, milli: i64| {
-        let used_then = Used {
+        let used_then = PodMetric {
             milli,
             at: 0,
             window_ms: 0,
@@ -201,9 +206,9 @@ pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: 
         if usage < 1.0 {
             guess(
                 name,
-                match aim {
-                    Aim::Average(target) => *target,
-                    Aim::Share { percent, requests } => {
+                match target_spec {
+                    Target::Average(target) => *target,
+                    Target::Utilization { percent, requests } => {
                         let request = i128::from(requests.get(*name).copied().unwrap_or(0));
                         bounded(request * i128::from(*percent.max(&100)) / 100)
                     }
@@ -218,18 +223,19 @@ pub(crate) fn by_pods(scene: Scene<'_>, mut used: ByPod, aim: &Aim<'_>, is_cpu: 
             guess(name, 0);
         }
     }
-    let (new_usage, ..) = ratio(&used, aim)?;
-    let turns = (usage < 1.0 && new_usage > 1.0) || (usage > 1.0 && new_usage < 1.0);
-    if scene.tolerance.covers(new_usage) || turns {
-        return found(scene.current);
+    let (new_usage, ..) = ratio(&used, target_spec)?;
+    let reverses = (usage < 1.0 && new_usage > 1.0) || (usage > 1.0 && new_usage < 1.0);
+    if calc_input.tolerance.covers(new_usage) || reverses {
+        return found(calc_input.current);
     }
     let replicas = (new_usage * used.len() as f64).ceil() as i32;
-    let is_wrong_way = (new_usage < 1.0 && replicas > scene.current) || (new_usage > 1.0 && replicas < scene.current);
-    found(if is_wrong_way { scene.current } else { replicas })
+    let is_wrong_way =
+        (new_usage < 1.0 && replicas > calc_input.current) || (new_usage > 1.0 && replicas < calc_input.current);
+    found(if is_wrong_way { calc_input.current } else { replicas })
 }
 
-/// Whether the CPU that a Pod used says nothing about its work yet.
-fn is_starting(pod: &Pod, used: Used, now: u64) -> bool {
+/// Returns whether a Pod's CPU sample should be ignored because the Pod is still initializing.
+fn is_starting(pod: &Pod, used: PodMetric, now: u64) -> bool {
     let started = pod
         .status
         .as_ref()
@@ -240,31 +246,32 @@ fn is_starting(pod: &Pod, used: Used, now: u64) -> bool {
     };
     let changed = ready.last_transition_time.as_ref().map_or(0, times::unix_ms);
     let is_unready = ready.status == "False";
-    if started + CPU_START_MS > now {
+    if started + CPU_INITIALIZATION_MS > now {
         is_unready || used.at < changed.saturating_add(used.window_ms)
     } else {
-        is_unready && started + FIRST_READY_MS > changed
+        is_unready && started + INITIAL_READINESS_DELAY_MS > changed
     }
 }
 
-/// The number of replicas for one value that all of them bring about together.
-pub(crate) fn by_value(scene: Scene<'_>, milli: i64, target_milli: i64) -> Result<i32, CalcError> {
+/// Calculates replicas for an object or external metric with a `Value` target.
+pub(crate) fn by_value(calc_input: CalcInput<'_>, milli: i64, target_milli: i64) -> Result<i32, CalcError> {
     let usage = milli as f64 / target_milli as f64;
-    if scene.current == 0 {
+    if calc_input.current == 0 {
         return Ok(usage.ceil() as i32);
     }
-    if scene.tolerance.covers(usage) {
-        return Ok(scene.current);
+    if calc_input.tolerance.covers(usage) {
+        return Ok(calc_input.current);
     }
-    if scene.pods.is_empty() {
+    if calc_input.pods.is_empty() {
         return Err(CalcError::Pods);
     }
     let is_ready = |pod: &&Arc<Pod>| pods::phase(pod) == "Running" && pods::is_ready(pod);
-    let ready = scene.pods.iter().filter(is_ready).count();
+    let ready = calc_input.pods.iter().filter(is_ready).count();
     Ok((usage * ready as f64).ceil() as i32)
 }
 
-/// The number of replicas for one value of which each takes its part, and the part that each has of `replicas` now.
+/// Calculates replicas for an object or external metric with an `AverageValue` target. Also returns the current average
+/// over `replicas`.
 pub(crate) fn by_average(tolerance: Tolerance, replicas: i32, milli: i64, target_milli: i64) -> (i32, i64) {
     let usage = milli as f64 / (target_milli as f64 * f64::from(replicas));
     let wanted = if tolerance.covers(usage) {
@@ -275,7 +282,7 @@ pub(crate) fn by_average(tolerance: Tolerance, replicas: i32, milli: i64, target
     (wanted, (milli as f64 / f64::from(replicas)).ceil() as i64)
 }
 
-/// What each Pod requests of a resource, thousandths, for one of its containers or all.
+/// Returns each Pod's request for a resource in milli-units, for one container or for all.
 pub(crate) fn requests(
     all: &[Arc<Pod>],
     resource: &str,
@@ -305,7 +312,7 @@ fn request(pod: &Pod, resource: &str, container: Option<&str>) -> Result<i64, Ca
             pod: pods::name(pod).to_owned(),
         });
     }
-    // Those that prepare the Pod are over, but for the ones that stay.
+    // Of the init containers, only sidecars count.
     let stays = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
     let containers = spec
         .containers

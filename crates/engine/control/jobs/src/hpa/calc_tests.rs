@@ -1,4 +1,4 @@
-//! Golden table: what Pods use, and how many replicas that asks for.
+//! Table tests of the replica calculator.
 
 use serde_json::json;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const NOW: u64 = 1_000_000_000;
 
-/// A Pod from `name [flags]`: `pending`, `unready`, `starting`, `!` deleted.
+/// Builds a Pod from `name [flags]`. Flags: `pending`, `unready`, `starting`, `!` (terminating).
 fn pod(text: &str) -> Arc<Pod> {
     let (name, flags) = text.split_once(' ').unwrap_or((text, ""));
     let time = |ago_s: u64| times::text(NOW - ago_s * 1000);
@@ -35,7 +35,7 @@ fn pod(text: &str) -> Arc<Pod> {
 }
 
 fn used(values: &[(&str, i64)]) -> ByPod {
-    let used = |milli: i64| Used {
+    let used = |milli: i64| PodMetric {
         milli,
         at: NOW - 10_000,
         window_ms: 30_000,
@@ -46,8 +46,8 @@ fn used(values: &[(&str, i64)]) -> ByPod {
         .collect()
 }
 
-fn scene(pods: &[Arc<Pod>], current: i32) -> Scene<'_> {
-    Scene {
+fn calc_input(pods: &[Arc<Pod>], current: i32) -> CalcInput<'_> {
+    CalcInput {
         pods,
         current,
         tolerance: Tolerance::of(None),
@@ -56,14 +56,14 @@ fn scene(pods: &[Arc<Pod>], current: i32) -> Scene<'_> {
 }
 
 #[test]
-fn cpu_shares_ask_for_replicas() {
-    // Each Pod requests 1000m in `main`; the aim is half of it.
+fn cpu_utilization_determines_replicas() {
+    // Each Pod requests 1000m in `main`. The target is 50%.
     let table: [(&[&str], &[(&str, i64)], Result<i32, CalcError>); 11] = [
         (&["a", "b"], &[("a", 500), ("b", 500)], Ok(2)),
         (&["a", "b"], &[("a", 540), ("b", 540)], Ok(2)),
         (&["a", "b"], &[("a", 900), ("b", 700)], Ok(4)),
         (&["a", "b"], &[("a", 100), ("b", 100)], Ok(1)),
-        // One without a value counts as idle on the way up, and as busy on the way down.
+        // A Pod without a sample counts as idle when scaling up, and as busy when scaling down.
         (&["a", "b"], &[("a", 1000)], Ok(2)),
         (&["a", "b"], &[("a", 1500)], Ok(3)),
         (&["a", "b"], &[("a", 100)], Ok(2)),
@@ -75,35 +75,35 @@ fn cpu_shares_ask_for_replicas() {
     for (pods, values, expected) in table {
         let pods: Vec<Arc<Pod>> = pods.iter().map(|text| pod(text)).collect();
         let requests = requests(&pods, "cpu", Some("main")).unwrap();
-        let aim = Aim::Share {
+        let target_spec = Target::Utilization {
             percent: 50,
             requests: &requests,
         };
-        let found = by_pods(scene(&pods, 2), used(values), &aim, true).map(|found| found.replicas);
+        let found = by_pods(calc_input(&pods, 2), used(values), &target_spec, true).map(|found| found.replicas);
         assert_eq!(found, expected, "{values:?}");
     }
 }
 
 #[test]
-fn averages_and_single_values_ask_for_replicas() {
+fn average_and_value_targets_determine_replicas() {
     let pods = [pod("a"), pod("b"), pod("c unready")];
     let found = by_pods(
-        scene(&pods, 3),
+        calc_input(&pods, 3),
         used(&[("a", 300), ("b", 300), ("c", 300)]),
-        &Aim::Average(100),
+        &Target::Average(100),
         false,
     )
     .unwrap();
     assert_eq!((found.replicas, found.average_milli, found.percent), (9, 300, None));
-    assert_eq!(by_value(scene(&pods, 3), 3000, 1000), Ok(6));
-    assert_eq!(by_value(scene(&pods, 3), 1050, 1000), Ok(3));
-    assert_eq!(by_value(scene(&[], 0), 2500, 1000), Ok(3));
+    assert_eq!(by_value(calc_input(&pods, 3), 3000, 1000), Ok(6));
+    assert_eq!(by_value(calc_input(&pods, 3), 1050, 1000), Ok(3));
+    assert_eq!(by_value(calc_input(&[], 0), 2500, 1000), Ok(3));
     assert_eq!(by_average(Tolerance::of(None), 3, 10_000, 1000), (10, 3334));
     assert_eq!(by_average(Tolerance::of(None), 3, 3100, 1000), (3, 1034));
 }
 
 #[test]
-fn requests_are_those_of_containers() {
+fn requests_are_summed_over_containers() {
     let pods = [pod("a")];
     let of = |resource: &str, container: Option<&str>| requests(&pods, resource, container).map(|all| all["a"]);
     assert_eq!(of("cpu", None), Ok(1500));
@@ -114,7 +114,7 @@ fn requests_are_those_of_containers() {
 }
 
 #[test]
-fn a_tolerance_of_its_own_counts() {
+fn configured_tolerance_overrides_the_default() {
     let behavior = serde_json::from_value(json!({"scaleUp": {"tolerance": "500m"}})).unwrap();
     let tolerance = Tolerance::of(Some(&behavior));
     assert!(tolerance.covers(1.4) && !tolerance.covers(0.8));

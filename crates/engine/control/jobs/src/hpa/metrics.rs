@@ -1,4 +1,4 @@
-//! Values of metrics, from the servers that aggregated APIs lead to.
+//! HPA client of the resource, custom and external metrics APIs.
 
 use std::sync::Arc;
 
@@ -9,14 +9,14 @@ use engenho_controller_runtime::{Client, ControlError, segment, times};
 use k8s_openapi::api::autoscaling::v2::{CrossVersionObjectReference, MetricIdentifier};
 use serde_json::Value;
 
-use super::calc::{ByPod, Used};
+use super::calc::{ByPod, PodMetric};
 use crate::scales::{ScaleError, Scales, group_of};
 
-/// A value whose window isn't told is one over so long.
+/// Default sampling window of a custom metric.
 const WINDOW_MS: u64 = 60_000;
 const CUSTOM: &str = "custom.metrics.k8s.io";
 
-/// Why there is no value.
+/// Error of fetching a metric.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MetricsError {
     #[error("unable to fetch metrics from {api} metrics API: {why}")]
@@ -29,8 +29,8 @@ pub(crate) enum MetricsError {
     Kind(#[from] ScaleError),
 }
 
-/// Asks for values.
-pub(crate) struct Metrics {
+/// Fetches metrics through the aggregation layer.
+pub(crate) struct MetricsClient {
     client: Client,
     scales: Arc<Scales>,
 }
@@ -41,14 +41,16 @@ fn text(selector: &MetricIdentifier) -> Result<String, SelectorError> {
     Ok(selector.map(|selector| selector.to_string()).unwrap_or_default())
 }
 
-/// A path with those parameters that say something.
+/// Appends the non-empty query parameters to a path.
 fn with(path: String, parameters: &[(&str, &str)]) -> String {
-    let said = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let said: Vec<String> = said.map(|(name, value)| format!("{name}={}", segment(value))).collect();
-    if said.is_empty() {
+    let query = parameters.iter().filter(|(_, value)| !value.is_empty());
+    let query: Vec<String> = query
+        .map(|(name, value)| format!("{name}={}", segment(value)))
+        .collect();
+    if query.is_empty() {
         path
     } else {
-        format!("{path}?{}", said.join("&"))
+        format!("{path}?{}", query.join("&"))
     }
 }
 
@@ -56,7 +58,7 @@ fn at(item: &Value) -> u64 {
     item["timestamp"].as_str().and_then(times::parse).unwrap_or(0)
 }
 
-impl Metrics {
+impl MetricsClient {
     pub fn new(client: Client, scales: Arc<Scales>) -> Self {
         Self { client, scales }
     }
@@ -65,7 +67,7 @@ impl Metrics {
         let mut list = self.client.get(path).await.map_err(|error| MetricsError::Fetch {
             api,
             why: match error {
-                ControlError::Refused { message, .. } => message,
+                ControlError::Api { message, .. } => message,
                 other => other.to_string(),
             },
         })?;
@@ -75,7 +77,7 @@ impl Metrics {
         }
     }
 
-    /// What selected Pods use of a resource, all of their containers or one.
+    /// Fetches the selected Pods' usage of a resource, for one container or for all.
     pub async fn resource(
         &self,
         namespace: &str,
@@ -93,14 +95,14 @@ impl Metrics {
             .collect())
     }
 
-    /// The version in which custom metrics are served.
+    /// Returns the path of the custom metrics API's preferred version.
     async fn custom(&self) -> String {
         let group = self.client.get(&format!("/apis/{CUSTOM}")).await.unwrap_or_default();
         let preferred = group["preferredVersion"]["groupVersion"].as_str();
         format!("/apis/{}", preferred.unwrap_or("custom.metrics.k8s.io/v1beta2"))
     }
 
-    /// A metric of selected Pods.
+    /// Fetches a custom metric of the selected Pods.
     pub async fn pods(
         &self,
         namespace: &str,
@@ -124,7 +126,7 @@ impl Metrics {
             let milli = Quantity::read(&item["value"]).ok()?.milli_value();
             Some((
                 name,
-                Used {
+                PodMetric {
                     milli,
                     at: at(item),
                     window_ms,
@@ -134,7 +136,7 @@ impl Metrics {
         Ok(items.iter().filter_map(value).collect())
     }
 
-    /// A metric of one object, thousandths.
+    /// Fetches a custom metric of one object, in milli-units.
     pub async fn object(
         &self,
         namespace: &str,
@@ -161,7 +163,7 @@ impl Metrics {
             .map_or(0, |item| Quantity::of(&item["value"]).milli_value()))
     }
 
-    /// The sum of an external metric, thousandths.
+    /// Fetches the sum of an external metric, in milli-units.
     pub async fn external(&self, namespace: &str, metric: &MetricIdentifier) -> Result<i64, MetricsError> {
         let wanted = text(metric)?;
         let (namespace, name) = (segment(namespace), segment(&metric.name));
@@ -174,8 +176,8 @@ impl Metrics {
     }
 }
 
-/// Name and use of a Pod in the list of the resource metrics API; `None` if a container's value is missing.
-fn used(item: &Value, resource: &str, container: Option<&str>) -> Option<(String, Used)> {
+/// Parses a PodMetrics item into the Pod's name and sample. Returns `None` if a container's value is missing.
+fn used(item: &Value, resource: &str, container: Option<&str>) -> Option<(String, PodMetric)> {
     let name = item["metadata"]["name"].as_str()?.to_owned();
     let containers = item["containers"].as_array().filter(|all| !all.is_empty())?;
     let milli = |one: &Value| Quantity::read(&one["usage"][resource]).ok().map(Quantity::milli_value);
@@ -189,7 +191,7 @@ fn used(item: &Value, resource: &str, container: Option<&str>) -> Option<(String
     let window_ms = u64::try_from(window_ns / 1_000_000).unwrap_or(0);
     Some((
         name,
-        Used {
+        PodMetric {
             milli,
             at: at(item),
             window_ms,
@@ -204,7 +206,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_use_of_a_pod_is_that_of_its_containers() {
+    fn pod_usage_is_the_sum_of_its_containers() {
         let item = json!({
             "metadata": {"name": "p"}, "timestamp": "1970-01-01T00:00:10Z", "window": "17.104s",
             "containers": [

@@ -1,7 +1,7 @@
-//! Horizontal pod autoscalers: replicas that follow metrics.
+//! HorizontalPodAutoscaler (HPA) controller.
 
+mod behavior;
 mod calc;
-mod limits;
 mod metrics;
 mod plan;
 mod proposal;
@@ -11,58 +11,60 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::selector::Selector;
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+};
 use futures_util::future::join_all;
 use k8s_openapi::api::autoscaling::v2::{HorizontalPodAutoscaler, HorizontalPodAutoscalerStatus, MetricSpec};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use crate::note::tell;
+use crate::events::record_events;
 use crate::scales::{Scale, Scales, group_of};
-use limits::History;
-use metrics::{Metrics, MetricsError};
+use behavior::History;
+use metrics::{MetricsClient, MetricsError};
 use plan::{Decision, Input, View};
 use proposal::Sample;
 
-/// Metrics have no watch: they're looked at so often.
-const PERIOD: Duration = Duration::from_secs(15);
-/// How often a scale is set that somebody else changes at the same time.
+/// Sync period. Metrics cannot be watched, so they are polled.
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
+/// Maximum number of attempts to update a Scale on conflict.
 const CONFLICTS_MAX: usize = 5;
 
-/// What is known of an autoscaler beyond its object.
+/// In-memory state of one HPA.
 #[derive(Default)]
-struct Known {
+struct HpaState {
     uid: Option<String>,
     history: History,
-    /// What selected its target's Pods last.
+    /// The target's last known Pod selector, for detecting overlapping HPAs.
     selector: Option<Selector>,
 }
 
-/// Runs autoscalers.
-pub(crate) struct Autoscalers {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+/// The HorizontalPodAutoscaler controller.
+pub(crate) struct HpaController {
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     scales: Arc<Scales>,
-    metrics: Metrics,
-    known: Mutex<BTreeMap<Key, Known>>,
+    metrics: MetricsClient,
+    known: Mutex<BTreeMap<Key, HpaState>>,
 }
 
-impl Autoscalers {
-    pub fn new(frame: &Frame) -> Self {
-        let objects = frame.objects(Self::NAME);
+impl HpaController {
+    pub fn new(context: &ControllerContext) -> Self {
+        let objects = context.client(Self::NAME);
         let scales = Arc::new(Scales::new(objects.client().clone()));
         Self {
-            frame: frame.clone(),
-            recorder: frame.recorder(Self::NAME),
-            metrics: Metrics::new(objects.client().clone(), scales.clone()),
+            context: context.clone(),
+            recorder: context.recorder(Self::NAME),
+            metrics: MetricsClient::new(objects.client().clone(), scales.clone()),
             scales,
             objects,
             known: Mutex::default(),
         }
     }
 
-    /// The Pods of the target, unless they're those of another autoscaler too.
+    /// Returns the target's Pods. Fails if the selector is missing or invalid, or if another HPA selects any of them.
     fn select(&self, key: &Key, text: &str) -> Result<Vec<Arc<Pod>>, Input> {
         if text.is_empty() {
             let message = "the HPA target's scale is missing a selector".to_owned();
@@ -72,26 +74,27 @@ impl Autoscalers {
             let message = format!("couldn't convert selector into a corresponding internal selector object: {error}");
             Input::Unselectable("InvalidSelector", "InvalidSelector", message)
         })?;
-        let mut pods = self.frame.cache.within::<Pod>(&key.namespace);
+        let mut pods = self.context.cache.in_namespace::<Pod>(&key.namespace);
         pods.retain(|pod| selector.selects(pod.metadata.labels.as_ref()));
         let mut known = self.known.lock();
         known.entry(key.clone()).or_default().selector = Some(selector);
         let near = known
             .iter()
             .filter(|(other, _)| other.namespace == key.namespace && *other != key);
-        let selects = |known: &Known| {
+        let selects = |known: &HpaState| {
             let selector = known.selector.as_ref();
             selector.is_some_and(|selector| pods.iter().any(|pod| selector.selects(pod.metadata.labels.as_ref())))
         };
-        let rivals: Vec<String> = near
+        let overlapping: Vec<String> = near
             .filter(|(_, known)| selects(known))
             .map(|(other, _)| other.to_string())
             .collect();
-        if rivals.is_empty() {
+        if overlapping.is_empty() {
             return Ok(pods);
         }
-        let rivals = rivals.join(" ");
-        let message = format!("pods by selector {text} are controlled by more than one HPA (e.g. [{key} {rivals}])");
+        let overlapping = overlapping.join(" ");
+        let message =
+            format!("pods by selector {text} are controlled by more than one HPA (e.g. [{key} {overlapping}])");
         Err(Input::Unselectable("AmbiguousSelector", "AmbiguousSelector", message))
     }
 
@@ -153,13 +156,13 @@ impl Autoscalers {
             current: scale.wanted(),
             existing: scale.current(),
             pods: &pods,
-            now: self.frame.now_unix_ms(),
+            now: self.context.now_unix_ms(),
         };
         let mut known = self.known.lock();
         plan::decide(view, input, &mut known.entry(key.clone()).or_default().history)
     }
 
-    /// Sets the number of replicas. Whoever else changes the target at the same time doesn't prevent it.
+    /// Updates the target's replicas, retrying on conflict.
     async fn rescale(
         &self,
         key: &Key,
@@ -176,7 +179,7 @@ impl Autoscalers {
                 Err(error) => return Err(error.to_string()),
             }
         }
-        Err("the target changes all the time".into())
+        Err("too many conflicts while updating the target's scale".into())
     }
 
     async fn target(
@@ -203,12 +206,12 @@ impl Autoscalers {
     }
 }
 
-impl Reconciler for Autoscalers {
+impl Reconciler for HpaController {
     const NAME: &'static str = "horizontal-pod-autoscaler";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        // What is written to the status must not lead to another look at the metrics.
-        on.keys::<HorizontalPodAutoscaler>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        // Status updates must not trigger another metrics fetch.
+        on.watches::<HorizontalPodAutoscaler>(|change, _| {
             let spec = |state: &Option<Arc<HorizontalPodAutoscaler>>| {
                 state
                     .as_ref()
@@ -223,18 +226,18 @@ impl Reconciler for Autoscalers {
         on.reads::<Pod>();
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(autoscaler) = self.frame.cache.get::<HorizontalPodAutoscaler>(key) else {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(autoscaler) = self.context.cache.get::<HorizontalPodAutoscaler>(key) else {
             self.known.lock().remove(key);
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         {
             let mut known = self.known.lock();
             let known = known.entry(key.clone()).or_default();
             if known.uid != autoscaler.metadata.uid {
-                *known = Known {
+                *known = HpaState {
                     uid: autoscaler.metadata.uid.clone(),
-                    ..Known::default()
+                    ..HpaState::default()
                 };
             }
         }
@@ -242,21 +245,21 @@ impl Reconciler for Autoscalers {
             Ok(scale) => scale,
             Err(error) => {
                 self.recorder.warning(&*autoscaler, "FailedGetScale", error.to_string());
-                let status = plan::unreachable(&autoscaler, &error.to_string(), self.frame.now_unix_ms());
+                let status = plan::unreachable(&autoscaler, &error.to_string(), self.context.now_unix_ms());
                 self.write(&autoscaler, status).await?;
-                return Ok(Next::After(PERIOD));
+                return Ok(Requeue::After(SYNC_PERIOD));
             }
         };
         let current = scale.wanted();
         let Decision {
             mut status,
-            notes,
+            events,
             rescale,
         } = self.decide(key, &autoscaler, &scale).await;
-        tell(&self.recorder, &*autoscaler, notes);
+        record_events(&self.recorder, &*autoscaler, events);
         if let Some((to, reason)) = rescale {
             let refused = self.rescale(key, &autoscaler, scale, to).await.err();
-            let now = self.frame.now_unix_ms();
+            let now = self.context.now_unix_ms();
             plan::rescaled(&mut status, to, refused.as_deref(), now);
             match refused {
                 None => {
@@ -277,6 +280,6 @@ impl Reconciler for Autoscalers {
             }
         }
         self.write(&autoscaler, status).await?;
-        Ok(Next::After(PERIOD))
+        Ok(Requeue::After(SYNC_PERIOD))
     }
 }

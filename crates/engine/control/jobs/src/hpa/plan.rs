@@ -1,4 +1,4 @@
-//! What an autoscaler does, from the values of its metrics.
+//! HPA scaling decision and status conditions, computed from metric samples.
 
 use std::sync::Arc;
 
@@ -9,41 +9,41 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::api::core::v1::Pod;
 
-use super::limits::{Bounds, History};
+use super::behavior::{Bounds, History};
 use super::proposal::{Sample, propose};
-use crate::note::Note;
+use crate::events::PlannedEvent;
 
-/// What is looked at.
+/// Inputs of [`decide`].
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     pub autoscaler: &'a HorizontalPodAutoscaler,
-    /// Replicas that are wanted now.
+    /// The target's `spec.replicas`.
     pub current: i32,
-    /// Replicas that there are.
+    /// The target's `status.replicas`.
     pub existing: i32,
-    /// The Pods that are scaled.
+    /// The target's Pods.
     pub pods: &'a [Arc<Pod>],
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }
 
-/// What was found out before anything can be decided.
+/// Result of fetching the metrics.
 pub(crate) enum Input {
-    /// The target has so many replicas that no metric matters.
+    /// No metrics were fetched, because the replica count is outside the HPA's bounds.
     Unneeded,
-    /// The target's Pods aren't known: reason of the event, reason and message of the condition.
+    /// The target's Pods could not be selected: Event reason, condition reason, and message.
     Unselectable(&'static str, &'static str, String),
-    /// Values in the order of the metrics, or why there are none.
+    /// One sample or error for each metric in the spec, in order.
     Samples(Vec<Result<Sample, String>>),
 }
 
-/// What is to be done.
+/// Result of [`decide`].
 #[derive(Debug, PartialEq)]
 pub(crate) struct Decision {
-    /// The status, if the number of replicas stays.
+    /// The new status, before any rescale is applied.
     pub status: HorizontalPodAutoscalerStatus,
-    pub notes: Vec<Note>,
-    /// The new number of replicas, and why.
+    pub events: Vec<PlannedEvent>,
+    /// The new replica count and the reason for it.
     pub rescale: Option<(i32, String)>,
 }
 
@@ -51,12 +51,12 @@ fn min(spec: &HorizontalPodAutoscalerSpec) -> i32 {
     spec.min_replicas.unwrap_or(1)
 }
 
-/// Whether the metrics matter to a target with so many replicas.
+/// Returns whether `current` is within the HPA's bounds, so that metrics decide.
 pub(crate) fn needs_metrics(spec: &HorizontalPodAutoscalerSpec, current: i32) -> bool {
     (min(spec)..=spec.max_replicas).contains(&current)
 }
 
-/// Sets a condition. Its time is that of the last change of its status.
+/// Sets a condition. `lastTransitionTime` changes only when the status does.
 pub(crate) fn set(
     status: &mut HorizontalPodAutoscalerStatus,
     name: &str,
@@ -85,30 +85,30 @@ pub(crate) fn set(
     condition.message = Some(message.to_owned());
 }
 
-/// What is to be done.
+/// Computes the status, the Events and any rescale.
 pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Decision {
     let spec = view.autoscaler.spec.clone().unwrap_or_default();
     let mut status = view.autoscaler.status.clone().unwrap_or_default();
-    let told = (
+    let reason_message = (
         "SucceededGetScale",
         "the HPA controller was able to get the target's current scale",
     );
-    set(&mut status, "AbleToScale", true, told, view.now);
+    set(&mut status, "AbleToScale", true, reason_message, view.now);
     status.current_replicas = Some(view.current);
     status.current_metrics = None;
     history.begin(view.current, view.now);
     let (min, max) = (min(&spec), spec.max_replicas);
     let mut decision = Decision {
         status,
-        notes: Vec::new(),
+        events: Vec::new(),
         rescale: None,
     };
     if view.current == 0 && min != 0 {
-        let told = (
+        let reason_message = (
             "ScalingDisabled",
             "scaling is disabled since the replica count of the target is zero",
         );
-        set(&mut decision.status, "ScalingActive", false, told, view.now);
+        set(&mut decision.status, "ScalingActive", false, reason_message, view.now);
         decision.status.desired_replicas = 0;
     } else if view.current > max {
         decision.rescale = Some((max, "Current number of replicas above Spec.MaxReplicas".into()));
@@ -155,7 +155,7 @@ fn by_metrics(
     }
 }
 
-/// The highest number that a metric asks for, and which metric that is. Without all values there is no way down.
+/// Returns the highest recommendation and the name of its metric. Never scales down if any metric failed.
 fn highest(
     view: View<'_>,
     spec: &HorizontalPodAutoscalerSpec,
@@ -165,10 +165,10 @@ fn highest(
     let samples = match input {
         Input::Unneeded => return None,
         Input::Unselectable(event, reason, message) => {
-            decision.notes.push(Note::warning(event, &message));
+            decision.events.push(PlannedEvent::warning(event, &message));
             decision
-                .notes
-                .push(Note::warning("FailedComputeMetricsReplicas", &message));
+                .events
+                .push(PlannedEvent::warning("FailedComputeMetricsReplicas", &message));
             set(
                 &mut decision.status,
                 "ScalingActive",
@@ -194,9 +194,11 @@ fn highest(
                 }
             }
             Err(refusal) => {
-                // Clients find the status of a metric by its place.
+                // Keep a placeholder, because clients match metric statuses by position.
                 statuses.push(MetricStatus::default());
-                decision.notes.push(Note::warning(refusal.reason, &refusal.why));
+                decision
+                    .events
+                    .push(PlannedEvent::warning(refusal.reason, &refusal.why));
                 refusals.push(refusal);
             }
         }
@@ -218,8 +220,8 @@ fn highest(
             first.what, first.why
         );
         decision
-            .notes
-            .push(Note::warning("FailedComputeMetricsReplicas", message));
+            .events
+            .push(PlannedEvent::warning("FailedComputeMetricsReplicas", message));
         return None;
     }
     let (_, metric) = highest.as_ref()?;
@@ -234,7 +236,7 @@ fn highest(
     highest
 }
 
-/// What is written when the target's scale couldn't be read.
+/// Returns the status for a failure to read the target's Scale.
 pub(crate) fn unreachable(autoscaler: &HorizontalPodAutoscaler, why: &str, now: u64) -> HorizontalPodAutoscalerStatus {
     let mut status = autoscaler.status.clone().unwrap_or_default();
     let message = format!("the HPA controller was unable to get the target's current scale: {why}");
@@ -242,7 +244,7 @@ pub(crate) fn unreachable(autoscaler: &HorizontalPodAutoscaler, why: &str, now: 
     status
 }
 
-/// What is written once the target has its new number of replicas, or could not get it.
+/// Updates the status after a rescale succeeded or failed.
 pub(crate) fn rescaled(status: &mut HorizontalPodAutoscalerStatus, to: i32, refused: Option<&str>, now: u64) {
     match refused {
         None => {
@@ -258,7 +260,7 @@ pub(crate) fn rescaled(status: &mut HorizontalPodAutoscalerStatus, to: i32, refu
     }
 }
 
-/// Whether two statuses say the same.
+/// Compares two statuses, treating zero and empty values as absent.
 pub(crate) fn is_same(one: &HorizontalPodAutoscalerStatus, other: Option<&HorizontalPodAutoscalerStatus>) -> bool {
     let normal = |status: &HorizontalPodAutoscalerStatus| {
         let mut normal = status.clone();

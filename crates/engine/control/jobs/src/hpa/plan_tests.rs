@@ -1,8 +1,8 @@
-//! Golden table: an autoscaler, its target and its metrics, and what is done.
+//! Table tests of HPA decisions.
 
 use serde_json::{Value, json};
 
-use super::super::calc::Used;
+use super::super::calc::PodMetric;
 use super::*;
 
 const NOW: u64 = 1_000_000_000;
@@ -21,9 +21,9 @@ fn pods(count: usize) -> Vec<Arc<Pod>> {
         .collect()
 }
 
-/// Each Pod uses so much.
+/// Builds a sample in which every Pod has the same value.
 fn each(count: usize, milli: i64) -> Result<Sample, String> {
-    let used = Used {
+    let used = PodMetric {
         milli,
         at: NOW,
         window_ms: 30_000,
@@ -50,8 +50,9 @@ fn look(metrics: Value, current: i32, samples: Vec<Result<Sample, String>>) -> D
 
 fn reasons(status: &HorizontalPodAutoscalerStatus) -> String {
     let conditions = status.conditions.iter().flatten();
-    let told = conditions.map(|c| format!("{}={}:{}", c.type_, c.status, c.reason.as_deref().unwrap_or_default()));
-    told.collect::<Vec<_>>().join(" ")
+    let reason_message =
+        conditions.map(|c| format!("{}={}:{}", c.type_, c.status, c.reason.as_deref().unwrap_or_default()));
+    reason_message.collect::<Vec<_>>().join(" ")
 }
 
 #[test]
@@ -64,41 +65,41 @@ fn metrics_decide_within_bounds() {
         (json!([cpu]), 3, vec![each(3, 50)], None, format!("{fine} ScalingActive=True:ValidMetricFound ScalingLimited=False:DesiredWithinRange")),
         (json!([cpu]), 3, vec![each(3, 100)], Some(6), format!("{fine} ScalingActive=True:ValidMetricFound ScalingLimited=False:DesiredWithinRange")),
         (json!([cpu]), 5, vec![each(5, 200)], Some(8), format!("{fine} ScalingActive=True:ValidMetricFound ScalingLimited=True:TooManyReplicas")),
-        // A lower number has to wait.
+        // Scaling down waits for the stabilization window.
         (json!([cpu]), 4, vec![each(4, 10)], None, "AbleToScale=True:ScaleDownStabilized ScalingActive=True:ValidMetricFound ScalingLimited=False:DesiredWithinRange".into()),
         (json!([cpu, queue]), 3, vec![each(3, 50), Ok(Sample::One(50_000))], Some(5), format!("{fine} ScalingActive=True:ValidMetricFound ScalingLimited=False:DesiredWithinRange")),
-        // What is known is enough to go up, but not to go down.
+        // With a failed metric, scaling up is allowed but scaling down is not.
         (json!([cpu, queue]), 3, vec![lost(), Ok(Sample::One(50_000))], Some(5), format!("{fine} ScalingActive=True:ValidMetricFound ScalingLimited=False:DesiredWithinRange")),
         (json!([cpu, queue]), 3, vec![lost(), Ok(Sample::One(10_000))], None, "AbleToScale=True:SucceededGetScale ScalingActive=False:FailedGetResourceMetric".into()),
         (json!([cpu]), 1, vec![], Some(2), "AbleToScale=True:SucceededGetScale".into()),
         (json!([cpu]), 0, vec![], None, "AbleToScale=True:SucceededGetScale ScalingActive=False:ScalingDisabled".into()),
     ];
-    for (metrics, current, samples, expected, told) in table {
+    for (metrics, current, samples, expected, reason_message) in table {
         let decision = look(metrics.clone(), current, samples.clone());
         let rescale = decision.rescale.as_ref().map(|(to, _)| *to);
         assert_eq!(
             (rescale, reasons(&decision.status)),
-            (expected, told),
+            (expected, reason_message),
             "{metrics} {current} {samples:?}"
         );
     }
 }
 
 #[test]
-fn failures_read_as_upstreams() {
+fn failure_messages_match_upstream() {
     let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": {"type": "Utilization", "averageUtilization": 50}}});
     let why = "unable to fetch metrics from resource metrics API: the server could not find the requested resource";
     let decision = look(json!([cpu]), 3, vec![Err(why.into())]);
-    let told: Vec<&str> = decision.notes.iter().map(|note| note.message.as_str()).collect();
+    let reason_message: Vec<&str> = decision.events.iter().map(|note| note.message.as_str()).collect();
     let first = format!("failed to get cpu utilization: unable to get metrics for resource cpu: {why}");
     let all = format!(
         "invalid metrics (1 invalid out of 1), first error is: failed to get cpu resource metric value: {first}"
     );
-    assert_eq!(told, [first.as_str(), all.as_str()]);
+    assert_eq!(reason_message, [first.as_str(), all.as_str()]);
 }
 
 #[test]
-fn a_status_shows_values() {
+fn status_reports_current_metrics_and_rescales() {
     let memory = json!({"type": "Resource", "resource": {"name": "memory", "target": {"type": "AverageValue", "averageValue": "100Mi"}}});
     let decision = look(json!([memory]), 2, vec![each(2, (50 << 20) * 1000)]);
     let metrics = serde_json::to_value(&decision.status.current_metrics).unwrap();

@@ -1,4 +1,4 @@
-//! What each metric of an autoscaler asks for, and what the status shows of it.
+//! Replica proposal and `currentMetrics` entry for each type of HPA metric source.
 
 use engenho_apimachinery::quantity::canonical;
 use k8s_openapi::api::autoscaling::v2::{
@@ -9,16 +9,16 @@ use k8s_openapi::api::autoscaling::v2::{
 };
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
-use super::calc::{self, Aim, ByPod, CalcError, Found, Scene, Tolerance};
+use super::calc::{self, ByPod, CalcError, CalcInput, Calculation, Target, Tolerance};
 use super::plan::View;
 use crate::selector::describe_selector;
 
 /// Value of a metric.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Sample {
-    /// For each Pod.
+    /// One value per Pod.
     Pods(ByPod),
-    /// One, thousandths.
+    /// A single value in milli-units.
     One(i64),
 }
 
@@ -38,24 +38,24 @@ impl Sample {
     }
 }
 
-/// A number of replicas that a metric asks for.
+/// The replica count that one metric proposes.
 pub(crate) struct Proposal {
     pub replicas: i32,
-    /// The metric, as users are told of it.
+    /// Description of the metric for Events and conditions.
     pub metric: String,
     pub status: MetricStatus,
 }
 
-/// Why a metric asks for nothing.
-pub(crate) struct Refusal {
-    /// Reason of the event and the condition.
+/// Failure to compute a proposal from a metric.
+pub(crate) struct MetricFailure {
+    /// Reason of the Event and of the condition.
     pub reason: &'static str,
     pub why: String,
-    /// Said before `why` where all metrics are told of.
+    /// Prefix of `why` in the Event that summarizes all metrics.
     pub what: String,
 }
 
-impl Refusal {
+impl MetricFailure {
     fn new(reason: &'static str, why: impl Into<String>, what: String) -> Self {
         Self {
             reason,
@@ -67,14 +67,14 @@ impl Refusal {
 
 type Sampled = Result<Sample, String>;
 
-/// What one metric asks for, by its value or the reason why there is none.
+/// Computes one metric's proposal from its sample or fetch error.
 pub(crate) fn propose(
     view: View<'_>,
     spec: &HorizontalPodAutoscalerSpec,
     metric: &MetricSpec,
     sample: Sampled,
-) -> Result<Proposal, Refusal> {
-    let scene = Scene {
+) -> Result<Proposal, MetricFailure> {
+    let calc_input = CalcInput {
         pods: view.pods,
         current: view.current,
         tolerance: Tolerance::of(spec.behavior.as_ref()),
@@ -82,18 +82,18 @@ pub(crate) fn propose(
     };
     let namespace = view.autoscaler.metadata.namespace.as_deref().unwrap_or_default();
     let mut proposal = if let Some(source) = &metric.resource {
-        of_resource(scene, source, sample)
+        of_resource(calc_input, source, sample)
     } else if let Some(source) = &metric.container_resource {
-        of_container(scene, source, sample)
+        of_container(calc_input, source, sample)
     } else if let Some(source) = &metric.pods {
-        of_pods(scene, source, sample)
+        of_pods(calc_input, source, sample)
     } else if let Some(source) = &metric.object {
-        of_object(scene, view.existing, namespace, source, sample)
+        of_object(calc_input, view.existing, namespace, source, sample)
     } else if let Some(source) = &metric.external {
-        of_external(scene, view.existing, namespace, source, sample)
+        of_external(calc_input, view.existing, namespace, source, sample)
     } else {
         let why = format!("unknown metric source type {:?}", metric.type_);
-        Err(Refusal::new(
+        Err(MetricFailure::new(
             "InvalidMetricSourceType",
             why,
             "failed to get metric value".into(),
@@ -103,11 +103,15 @@ pub(crate) fn propose(
     Ok(proposal)
 }
 
-fn of_resource(scene: Scene<'_>, source: &ResourceMetricSource, sample: Sampled) -> Result<Proposal, Refusal> {
+fn of_resource(
+    calc_input: CalcInput<'_>,
+    source: &ResourceMetricSource,
+    sample: Sampled,
+) -> Result<Proposal, MetricFailure> {
     let name = &source.name;
-    let (found, current) = of_use(scene, name, None, &source.target, sample).map_err(|why| {
+    let (found, current) = of_use(calc_input, name, None, &source.target, sample).map_err(|why| {
         let what = format!("failed to get {name} resource metric value");
-        Refusal::new("FailedGetResourceMetric", why, what)
+        MetricFailure::new("FailedGetResourceMetric", why, what)
     })?;
     let of = if found.percent.is_some() {
         " utilization (percentage of request)"
@@ -129,14 +133,14 @@ fn of_resource(scene: Scene<'_>, source: &ResourceMetricSource, sample: Sampled)
 }
 
 fn of_container(
-    scene: Scene<'_>,
+    calc_input: CalcInput<'_>,
     source: &ContainerResourceMetricSource,
     sample: Sampled,
-) -> Result<Proposal, Refusal> {
+) -> Result<Proposal, MetricFailure> {
     let (name, container) = (&source.name, &source.container);
-    let (found, current) = of_use(scene, name, Some(container), &source.target, sample).map_err(|why| {
+    let (found, current) = of_use(calc_input, name, Some(container), &source.target, sample).map_err(|why| {
         let what = format!("failed to get {container} container metric value");
-        Refusal::new("FailedGetContainerResourceMetric", why, what)
+        MetricFailure::new("FailedGetContainerResourceMetric", why, what)
     })?;
     let of = match found.percent {
         Some(_) => "container resource utilization (percentage of request)",
@@ -157,12 +161,14 @@ fn of_container(
     })
 }
 
-fn of_pods(scene: Scene<'_>, source: &PodsMetricSource, sample: Sampled) -> Result<Proposal, Refusal> {
+fn of_pods(calc_input: CalcInput<'_>, source: &PodsMetricSource, sample: Sampled) -> Result<Proposal, MetricFailure> {
     let name = &source.metric.name;
-    let refusal = |why: String| Refusal::new("FailedGetPodsMetric", why, "failed to get pods metric value".into());
+    let refusal =
+        |why: String| MetricFailure::new("FailedGetPodsMetric", why, "failed to get pods metric value".into());
     let sample = sample.map_err(|why| refusal(format!("unable to get metric {name}: {why}")))?;
-    let aim = Aim::Average(milli(source.target.average_value.as_ref()).unwrap_or(0));
-    let found = calc::by_pods(scene, sample.by_pod(), &aim, false).map_err(|error| refusal(error.to_string()))?;
+    let target_spec = Target::Average(milli(source.target.average_value.as_ref()).unwrap_or(0));
+    let found =
+        calc::by_pods(calc_input, sample.by_pod(), &target_spec, false).map_err(|error| refusal(error.to_string()))?;
     let status = PodsMetricStatus {
         current: average(found.average_milli),
         metric: source.metric.clone(),
@@ -178,22 +184,30 @@ fn of_pods(scene: Scene<'_>, source: &PodsMetricSource, sample: Sampled) -> Resu
 }
 
 fn of_object(
-    scene: Scene<'_>,
+    calc_input: CalcInput<'_>,
     existing: i32,
     namespace: &str,
     source: &ObjectMetricSource,
     sample: Sampled,
-) -> Result<Proposal, Refusal> {
+) -> Result<Proposal, MetricFailure> {
     let (name, object) = (&source.metric.name, &source.described_object);
-    let refusal = |why: String| Refusal::new("FailedGetObjectMetric", why, "failed to get object metric value".into());
+    let refusal =
+        |why: String| MetricFailure::new("FailedGetObjectMetric", why, "failed to get object metric value".into());
     let sample = sample.map_err(|why| {
         let (kind, of) = (&object.kind, &object.name);
         refusal(format!("unable to get metric {name}: {kind} on {namespace} {of}/{why}"))
     })?;
     let called = format!("{} metric {name}", object.kind);
-    let (replicas, current, metric) = of_one(scene, existing, &source.target, sample.one(), &source.metric, called)
-        .ok_or_else(|| refusal(untargeted("object")))?
-        .map_err(|error| refusal(format!("unable to calculate ready pods: {error}")))?;
+    let (replicas, current, metric) = of_one(
+        calc_input,
+        existing,
+        &source.target,
+        sample.one(),
+        &source.metric,
+        called,
+    )
+    .ok_or_else(|| refusal(untargeted("object")))?
+    .map_err(|error| refusal(format!("unable to calculate ready pods: {error}")))?;
     let status = ObjectMetricStatus {
         current,
         described_object: object.clone(),
@@ -210,16 +224,16 @@ fn of_object(
 }
 
 fn of_external(
-    scene: Scene<'_>,
+    calc_input: CalcInput<'_>,
     existing: i32,
     namespace: &str,
     source: &ExternalMetricSource,
     sample: Sampled,
-) -> Result<Proposal, Refusal> {
+) -> Result<Proposal, MetricFailure> {
     let name = &source.metric.name;
     let refusal = |why: String| {
         let what = format!("failed to get {name} external metric value");
-        Refusal::new("FailedGetExternalMetric", why, what)
+        MetricFailure::new("FailedGetExternalMetric", why, what)
     };
     let printed = describe_selector(source.metric.selector.as_ref());
     let sample = sample.map_err(|why| {
@@ -228,9 +242,16 @@ fn of_external(
         ))
     })?;
     let called = format!("external metric {name}({printed})");
-    let (replicas, current, metric) = of_one(scene, existing, &source.target, sample.one(), &source.metric, called)
-        .ok_or_else(|| refusal(untargeted("external")))?
-        .map_err(|error| refusal(format!("unable to calculate ready pods: {error}")))?;
+    let (replicas, current, metric) = of_one(
+        calc_input,
+        existing,
+        &source.target,
+        sample.one(),
+        &source.metric,
+        called,
+    )
+    .ok_or_else(|| refusal(untargeted("external")))?
+    .map_err(|error| refusal(format!("unable to calculate ready pods: {error}")))?;
     let status = ExternalMetricStatus {
         current,
         metric: source.metric.clone(),
@@ -245,14 +266,14 @@ fn of_external(
     })
 }
 
-/// What the use of a resource asks for, and the use as the status shows it.
+/// Calculates replicas and the current value for a resource metric.
 fn of_use(
-    scene: Scene<'_>,
+    calc_input: CalcInput<'_>,
     name: &str,
     container: Option<&str>,
     target: &MetricTarget,
     sample: Sampled,
-) -> Result<(Found, MetricValueStatus), String> {
+) -> Result<(Calculation, MetricValueStatus), String> {
     let average_value = milli(target.average_value.as_ref());
     let what = if average_value.is_some() {
         "usage"
@@ -267,18 +288,18 @@ fn of_use(
     }
     let sample = sample.map_err(|why| failed(format!("unable to get metrics for resource {name}: {why}")))?;
     let requests = match average_value {
-        None => calc::requests(scene.pods, name, container).map_err(|error| failed(error.to_string()))?,
+        None => calc::requests(calc_input.pods, name, container).map_err(|error| failed(error.to_string()))?,
         Some(_) => Default::default(),
     };
-    let aim = match average_value {
-        Some(target) => Aim::Average(target),
-        None => Aim::Share {
+    let target_spec = match average_value {
+        Some(target) => Target::Average(target),
+        None => Target::Utilization {
             percent: target.average_utilization.unwrap_or(100),
             requests: &requests,
         },
     };
-    let found =
-        calc::by_pods(scene, sample.by_pod(), &aim, name == "cpu").map_err(|error| failed(error.to_string()))?;
+    let found = calc::by_pods(calc_input, sample.by_pod(), &target_spec, name == "cpu")
+        .map_err(|error| failed(error.to_string()))?;
     let current = MetricValueStatus {
         average_utilization: found.percent,
         ..average(found.average_milli)
@@ -290,10 +311,10 @@ fn untargeted(source: &str) -> String {
     format!("invalid {source} metric source: neither a value target nor an average value target was set")
 }
 
-/// What one value asks for: the number of replicas, the value as the status shows it, and what the metric is called.
-/// `None` if nothing is aimed at.
+/// Calculates replicas, the current value and the description for a single-valued metric. Returns `None` if the metric
+/// has no target.
 fn of_one(
-    scene: Scene<'_>,
+    calc_input: CalcInput<'_>,
     existing: i32,
     target: &MetricTarget,
     sample: i64,
@@ -301,7 +322,7 @@ fn of_one(
     called: String,
 ) -> Option<Result<(i32, MetricValueStatus, String), CalcError>> {
     if let Some(target) = milli(target.average_value.as_ref()) {
-        let (replicas, share) = calc::by_average(scene.tolerance, existing, sample, target);
+        let (replicas, share) = calc::by_average(calc_input.tolerance, existing, sample, target);
         let called = format!(
             "external metric {}({})",
             metric.name,
@@ -309,7 +330,7 @@ fn of_one(
         );
         return Some(Ok((replicas, average(share), called)));
     }
-    let replicas = calc::by_value(scene, sample, milli(target.value.as_ref())?);
+    let replicas = calc::by_value(calc_input, sample, milli(target.value.as_ref())?);
     let current = MetricValueStatus {
         value: Some(quantity(sample)),
         ..MetricValueStatus::default()
@@ -322,7 +343,7 @@ fn quantity(milli: i64) -> Quantity {
     Quantity(canonical(&text).unwrap_or(text))
 }
 
-/// Thousandths that a target names.
+/// Converts a quantity to milli-units.
 fn milli(amount: Option<&Quantity>) -> Option<i64> {
     let amount = engenho_apimachinery::quantity::Quantity::parse(&amount?.0).ok()?;
     Some(amount.milli_value())

@@ -1,5 +1,4 @@
-//! Counts of Jobs are exact whatever happens in between: Pods that end, are deleted or change while somebody looks, and
-//! crashes between any two writes.
+//! Property tests of exactly-once Pod counting, with concurrent Pod changes and crashes between any two writes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,18 +10,18 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::plan::{self, Step};
-use super::settle::settle;
-use super::tally::{self, Tally, View};
+use super::state::{self, JobState, View};
+use super::status::settle;
 use super::template;
 use crate::pods;
 
-/// What became of a Pod, as far as the counts are concerned.
+/// The way in which a Pod must be counted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Succeeded,
     Failed,
-    /// Deleted by the Job itself: it doesn't count.
-    Shed,
+    /// Deleted by the controller, so not counted.
+    ScaleDown,
 }
 
 #[derive(Debug, Clone)]
@@ -38,11 +37,11 @@ enum Event {
 #[derive(Debug, Clone)]
 enum Op {
     Happen(Event),
-    /// A look, during which something happens, and after so many writes the end of the term.
+    /// A reconcile round with an optional concurrent event, and a crash after this many writes.
     Look(Option<Event>, u32),
 }
 
-/// A store of one Job and its Pods.
+/// Simulated store with one Job and its Pods.
 struct World {
     job: Job,
     pods: BTreeMap<String, Arc<Pod>>,
@@ -71,14 +70,14 @@ impl World {
         Some(self.revision.to_string())
     }
 
-    /// Changes a Pod, which goes when it's deleted, over and free.
+    /// Modifies a Pod, and removes it if it is terminating, terminal and without the finalizer.
     fn change(&mut self, name: &str, change: impl FnOnce(&mut Pod)) {
         let revision = self.next_revision();
         let Some(pod) = self.pods.get_mut(name) else { return };
         let pod = Arc::make_mut(pod);
         change(pod);
         pod.metadata.resource_version = revision;
-        if pods::is_deleted(pod) && pods::is_over(pod) && !pods::is_tracked(pod) {
+        if pods::is_deleted(pod) && pods::is_terminal(pod) && !pods::is_tracked(pod) {
             self.pods.remove(name);
         }
     }
@@ -93,7 +92,7 @@ impl World {
                 .unwrap_or_default()
         };
         let phase = |pod: &mut Pod, phase: &str| {
-            if !pods::is_over(pod) {
+            if !pods::is_terminal(pod) {
                 pod.status.get_or_insert_default().phase = Some(phase.to_owned());
             }
         };
@@ -112,7 +111,7 @@ impl World {
         }
     }
 
-    /// Frees a Pod that is still as it was looked at.
+    /// Removes a Pod's finalizer if the Pod is unchanged since it was read.
     fn release(&mut self, seen: &Pod) -> bool {
         let is_same = self
             .pods
@@ -139,19 +138,19 @@ impl World {
         self.job.metadata.resource_version = self.next_revision();
     }
 
-    /// One look with at most `writes` writes; `false` if there was nothing to do.
+    /// Runs one round with at most `writes` writes. Returns `false` if there was nothing to do.
     fn look(&mut self, meanwhile: Option<&Event>, mut writes: u32) -> bool {
         let (job, seen): (Job, Vec<Arc<Pod>>) = (self.job.clone(), self.pods.values().cloned().collect());
-        if tally::is_finished(&job) {
+        if state::is_finished(&job) {
             return false;
         }
-        let tally = Tally::of(View {
+        let tally = JobState::of(View {
             job: &job,
             pods: &seen,
-            losses: &[],
+            deleted_failures: &[],
             now: self.now,
         });
-        let (step, settling) = (plan::step(&tally), settle(&tally));
+        let (step, status_plan) = (plan::step(&tally), settle(&tally));
         if let Some(event) = meanwhile {
             self.happen(event);
         }
@@ -174,13 +173,13 @@ impl World {
                 }
                 return true;
             }
-            Step::Shed(surplus) => {
+            Step::ScaleDown(surplus) => {
                 for pod in surplus {
                     if !may_write() {
                         return true;
                     }
                     if self.release(&pod) {
-                        self.fates.insert(pods::uid(&pod).to_owned(), Fate::Shed);
+                        self.fates.insert(pods::uid(&pod).to_owned(), Fate::ScaleDown);
                         if may_write() {
                             self.delete(&pod);
                         }
@@ -190,17 +189,17 @@ impl World {
             }
             Step::None | Step::Wait(_) => {}
         }
-        if settling.is_nothing() {
+        if status_plan.is_nothing() {
             return false;
         }
-        if let Some(status) = settling.status {
+        if let Some(status) = status_plan.status {
             if !may_write() || job.metadata.resource_version != self.job.metadata.resource_version {
                 return true;
             }
             self.write(status);
         }
         let mut kept = Vec::new();
-        for pod in settling.release {
+        for pod in status_plan.release {
             if !may_write() {
                 return true;
             }
@@ -208,7 +207,7 @@ impl World {
                 kept.push(pods::uid(&pod).to_owned());
             }
         }
-        for pod in settling
+        for pod in status_plan
             .end
             .iter()
             .filter(|pod| !kept.iter().any(|kept| kept == pods::uid(pod)))
@@ -228,11 +227,11 @@ impl World {
         });
     }
 
-    /// Lets everything come to its end: all that runs succeeds.
+    /// Runs the Job to its end, with all remaining Pods succeeding.
     fn finish(&mut self) {
         self.happen(&Event::Suspend(false));
         for _ in 0..400 {
-            if tally::is_finished(&self.job) {
+            if state::is_finished(&self.job) {
                 return;
             }
             while self.look(None, u32::MAX) {}
@@ -245,7 +244,7 @@ impl World {
     }
 
     fn fated(&self, fate: Fate) -> i32 {
-        tally::count(self.fates.values().filter(|known| **known == fate).count())
+        state::count(self.fates.values().filter(|known| **known == fate).count())
     }
 }
 
@@ -298,12 +297,12 @@ proptest! {
         let status = world.job.status.clone().unwrap();
         let (succeeded, failed) = (status.succeeded.unwrap_or(0), status.failed.unwrap_or(0));
         prop_assert_eq!((succeeded, failed), (world.fated(Fate::Succeeded), world.fated(Fate::Failed)));
-        // Nobody was forgotten: what is left over is over, and free.
+        // No Pod was missed: none is still active or has the finalizer.
         prop_assert!(world.pods.values().all(|pod| !pods::is_tracked(pod) && !pods::is_active(pod)));
-        let is_complete = tally::condition(&status, "Complete").is_some();
+        let is_complete = state::condition(&status, "Complete").is_some();
         prop_assert!(if is_complete { succeeded >= completions } else { failed > limit }, "{:?}", status);
-        // A Pod that is told to end can still succeed, beside the one that replaced it.
-        if is_complete && world.fated(Fate::Shed) == 0 && replacement == "Failed" {
+        // A terminating Pod can still succeed alongside its replacement.
+        if is_complete && world.fated(Fate::ScaleDown) == 0 && replacement == "Failed" {
             prop_assert_eq!(succeeded, completions);
         }
     }
@@ -326,6 +325,6 @@ proptest! {
         let (done, lost) = (of(status.completed_indexes.as_ref()), of(status.failed_indexes.as_ref()));
         prop_assert_eq!(status.succeeded.unwrap_or(0), done.count());
         prop_assert_eq!((done.with(&lost).count(), done.shared(&lost)), (completions, 0));
-        prop_assert_eq!(tally::condition(&status, "Complete").is_some(), lost.is_empty());
+        prop_assert_eq!(state::condition(&status, "Complete").is_some(), lost.is_empty());
     }
 }

@@ -1,14 +1,14 @@
-//! Sets of completion indexes, as the status of Jobs writes them: `0,2-5,7`.
+//! Sets of completion indexes in the format of a Job's status: `0,2-5,7`.
 
 use std::collections::BTreeSet;
 use std::fmt;
 
-/// A set of completion indexes: ranges in order, none next to another.
+/// A set of completion indexes, stored as sorted, non-adjacent inclusive ranges.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Indexes(Vec<(i32, i32)>);
 
 impl Indexes {
-    /// Reads a set. What is no index below `completions`, or no range, is left out.
+    /// Parses a set, skipping malformed ranges and indexes at or above `completions`.
     pub fn parse(text: &str, completions: i32) -> Self {
         let ranges = text.split(',').filter_map(|part| {
             let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -29,7 +29,7 @@ impl Indexes {
         set
     }
 
-    /// Adds a range that begins at or after the beginning of the last one.
+    /// Appends a range that does not start before the last one.
     fn push(&mut self, first: i32, last: i32) {
         if first < 0 || last < first {
             return;
@@ -40,12 +40,12 @@ impl Indexes {
         }
     }
 
-    /// What is in either.
+    /// Returns the union of both sets.
     pub fn with(&self, other: &Self) -> Self {
         Self::of(self.0.iter().chain(&other.0).copied().collect())
     }
 
-    /// How many indexes there are.
+    /// Returns the number of indexes.
     pub fn count(&self) -> i32 {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
@@ -59,7 +59,7 @@ impl Indexes {
         self.0.get(at).is_some_and(|(first, _)| *first <= index)
     }
 
-    /// How many indexes are in both.
+    /// Returns the size of the intersection.
     pub fn shared(&self, other: &Self) -> i32 {
         let (mut mine, mut theirs) = (self.0.iter().peekable(), other.0.iter().peekable());
         let mut shared = 0;
@@ -74,7 +74,7 @@ impl Indexes {
         shared
     }
 
-    /// The first `most` indexes below `completions` that are not in the set.
+    /// Returns the first `most` indexes below `completions` that are not in the set.
     pub fn missing(&self, completions: i32, most: usize) -> Vec<i32> {
         let mut next = 0;
         let mut missing = Vec::new();
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sets_are_written_as_upstream_does() {
+    fn format_matches_upstream() {
         let table = [
             ("", 10, "", 0),
             ("0", 10, "0", 1),
@@ -139,7 +139,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_set_is_what_was_put_in(a in prop::collection::btree_set(0..40_i32, 0..30), b in prop::collection::btree_set(0..40_i32, 0..30)) {
+        fn operations_agree_with_btree_set(a in prop::collection::btree_set(0..40_i32, 0..30), b in prop::collection::btree_set(0..40_i32, 0..30)) {
             let (one, two) = (Indexes::from(&a), Indexes::from(&b));
             let union: BTreeSet<i32> = a.union(&b).copied().collect();
             prop_assert_eq!(&one.with(&two), &Indexes::from(&union));

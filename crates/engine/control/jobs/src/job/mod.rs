@@ -1,17 +1,17 @@
-//! Jobs: Pods that run until enough of them succeeded, each counted exactly once.
+//! Job controller: runs Pods until enough have succeeded, and counts each Pod exactly once.
 //!
-//! A pass looks at the Job and its Pods, takes one step, and looks again until there is nothing to do. Each write is
-//! such that a crash after it leaves a state from which the next look goes on; see `tally.rs`.
+//! A reconcile runs in rounds: it reads the Job and its Pods, takes one step, and repeats until nothing is left to do.
+//! A crash after any write leaves a state from which the next reconcile continues; see `state.rs`.
 
-mod claims;
+mod adoption;
 #[cfg(test)]
 mod exact_tests;
 mod indexes;
+mod orphan_pods;
 mod plan;
 mod policy;
-mod settle;
-mod strays;
-mod tally;
+mod state;
+mod status;
 mod template;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,60 +19,61 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Recorder, Watching, controller_of,
+    ControlError, ControllerContext, Delete, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+    controller_of,
 };
 use k8s_openapi::Resource;
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use crate::note::tell;
+use crate::events::record_events;
 use crate::{batch, pods};
+pub(crate) use orphan_pods::OrphanPods;
 use plan::{NewPod, Step};
-use settle::Settling;
-pub(crate) use strays::Strays;
-use tally::{Tally, View};
+use state::{JobState, View};
+use status::StatusPlan;
 
-/// Upstream's service account.
+/// Upstream's ServiceAccount for this controller.
 const ACCOUNT: &str = "job-controller";
-/// Value of `managedBy` that means this controller.
+/// The value of `spec.managedBy` that selects this controller.
 const MANAGER: &str = "kubernetes.io/job-controller";
-/// Changes of Pods that come together are dealt with together.
-const PODS_SPACING: Duration = Duration::from_millis(50);
-/// So many failures make the longest pause; more are not remembered.
-const LOSSES_MAX: usize = 8;
-/// Most looks in one pass; a Job that needs more has another turn.
+/// Delay that batches Pod changes into one reconcile.
+const POD_DEBOUNCE: Duration = Duration::from_millis(50);
+/// Maximum number of remembered failures. This many already give the longest backoff.
+const DELETED_FAILURES_MAX: usize = 8;
+/// Maximum number of rounds per reconcile. A Job that needs more is requeued.
 const ROUNDS_MAX: usize = 8;
 
-/// Runs Jobs.
-pub(crate) struct Jobs {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
-    losses: Mutex<BTreeMap<Key, Losses>>,
+/// The Job controller.
+pub(crate) struct JobController {
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
+    deleted_failures: Mutex<BTreeMap<Key, DeletedFailures>>,
 }
 
-impl Jobs {
-    pub fn new(frame: &Frame) -> Self {
+impl JobController {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(ACCOUNT),
-            recorder: frame.recorder(ACCOUNT),
-            losses: Mutex::default(),
+            context: context.clone(),
+            objects: context.client(ACCOUNT),
+            recorder: context.recorder(ACCOUNT),
+            deleted_failures: Mutex::default(),
         }
     }
 }
 
-/// Pods of a Job that failed by being deleted, and are gone: nobody else remembers them.
+/// A Job's Pods that failed by being deleted. They no longer exist, so backoff needs this in-memory record.
 #[derive(Default)]
-struct Losses {
-    /// The Job's.
+struct DeletedFailures {
+    /// UID of the Job.
     uid: Option<String>,
-    /// When they ended, milliseconds since the Unix epoch.
+    /// Finish times in Unix milliseconds.
     ended: Vec<u64>,
 }
 
-impl Losses {
+impl DeletedFailures {
     fn of(&self, job: &Job) -> Vec<u64> {
         if self.uid == job.metadata.uid {
             self.ended.clone()
@@ -85,30 +86,30 @@ impl Losses {
         let mut all = self.of(job);
         all.extend(ended);
         all.sort_unstable();
-        self.ended = all.split_off(all.len().saturating_sub(LOSSES_MAX));
+        self.ended = all.split_off(all.len().saturating_sub(DELETED_FAILURES_MAX));
         self.uid = job.metadata.uid.clone();
     }
 }
 
-/// Whether a Job is this controller's to run.
+/// Returns whether this controller manages the Job.
 fn is_ours(job: &Job) -> bool {
     let manager = job.spec.as_ref().and_then(|spec| spec.managed_by.as_deref());
     manager.is_none_or(|manager| manager == MANAGER)
 }
 
-/// What a round came to.
+/// Result of one round.
 enum Round {
-    /// Something was done: a new look is needed.
+    /// Something was written, so another round is needed.
     Again,
-    /// There is nothing to do, but maybe after so many milliseconds.
-    Rest(Option<u64>),
+    /// Nothing to do. Requeue after this many milliseconds, if set.
+    Idle(Option<u64>),
 }
 
-impl Reconciler for Jobs {
+impl Reconciler for JobController {
     const NAME: &'static str = ACCOUNT;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<Job>();
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Job>();
         let queue = on.queue().clone();
         on.cache().subscribe::<Pod>(move |change, cache| {
             for pod in change.states() {
@@ -116,78 +117,77 @@ impl Reconciler for Jobs {
                 if let Some(owner) =
                     owner.filter(|owner| owner.kind == Job::KIND && owner.api_version == Job::API_VERSION)
                 {
-                    queue.add_after(Key::new(&change.key.namespace, &owner.name), PODS_SPACING);
+                    queue.add_after(Key::new(&change.key.namespace, &owner.name), POD_DEBOUNCE);
                 }
             }
-            for job in claims::wanting(change, cache) {
-                queue.add_after(job, PODS_SPACING);
+            for job in adoption::wanting(change, cache) {
+                queue.add_after(job, POD_DEBOUNCE);
             }
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let mut failure = None;
         for round in 0..ROUNDS_MAX {
             if round > 0 {
-                self.frame.cache.current().await?;
+                self.context.cache.wait_for_sync().await?;
             }
             let Some(job) = self
-                .frame
+                .context
                 .cache
                 .get::<Job>(key)
-                .filter(|job| is_ours(job) && !tally::is_finished(job))
+                .filter(|job| is_ours(job) && !state::is_finished(job))
             else {
-                self.losses.lock().remove(key);
-                return Ok(Next::OnChange);
+                self.deleted_failures.lock().remove(key);
+                return Ok(Requeue::OnChange);
             };
             match self.round(&job, &mut failure).await? {
                 Round::Again => {}
-                Round::Rest(wait) => {
+                Round::Idle(wait) => {
                     return match (failure, wait) {
                         (Some(error), _) => Err(error),
-                        (None, Some(wait_ms)) => Ok(Next::After(Duration::from_millis(wait_ms))),
-                        (None, None) => Ok(Next::OnChange),
+                        (None, Some(wait_ms)) => Ok(Requeue::After(Duration::from_millis(wait_ms))),
+                        (None, None) => Ok(Requeue::OnChange),
                     };
                 }
             }
         }
-        failure.map_or(Ok(Next::After(PODS_SPACING)), Err)
+        failure.map_or(Ok(Requeue::After(POD_DEBOUNCE)), Err)
     }
 }
 
-impl Jobs {
-    /// Looks once, and takes a step. After the number of Pods could not be changed, only the status is seen to.
+impl JobController {
+    /// Runs one round. After a failure to create or delete Pods, later rounds only update the status.
     async fn round(&self, job: &Job, failure: &mut Option<ControlError>) -> Result<Round, ControlError> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let owned = cache.owned::<Pod>(job.metadata.uid.as_deref().unwrap_or_default());
-        let (unwanted, owned): (Vec<_>, Vec<_>) = owned.into_iter().partition(|pod| claims::is_unwanted(job, pod));
-        let wanted = claims::wanted(job, cache);
+        let (unwanted, owned): (Vec<_>, Vec<_>) = owned.into_iter().partition(|pod| adoption::is_unwanted(job, pod));
+        let wanted = adoption::wanted(job, cache);
         if !(unwanted.is_empty() && wanted.is_empty()) {
-            let mut errors = batch::all(
-                unwanted,
-                |pod| async move { claims::leave(&self.objects, job, &pod).await },
-            )
+            let mut errors = batch::all(unwanted, |pod| async move {
+                adoption::leave(&self.objects, job, &pod).await
+            })
             .await;
             errors.extend(
                 batch::all(
                     wanted,
-                    |pod| async move { claims::adopt(&self.objects, job, &pod).await },
+                    |pod| async move { adoption::adopt(&self.objects, job, &pod).await },
                 )
                 .await,
             );
             return again_unless(errors);
         }
-        let now = self.frame.now_unix_ms();
-        let losses = self
-            .losses
+        let now = self.context.now_unix_ms();
+        let deleted_failures = self
+            .deleted_failures
             .lock()
             .get(&Key::of(job))
-            .map(|losses| losses.of(job))
+            .map(|deleted_failures| deleted_failures.of(job))
             .unwrap_or_default();
-        let tally = Tally::of(View {
+        let tally = JobState::of(View {
             job,
             pods: &owned,
-            losses: &losses,
+            deleted_failures: &deleted_failures,
             now,
         });
         let step = if failure.is_none() {
@@ -201,31 +201,31 @@ impl Jobs {
                 *failure = self.create(job, new).await;
                 return Ok(Round::Again);
             }
-            Step::Shed(surplus) => {
+            Step::ScaleDown(surplus) => {
                 *failure = self.shed(job, surplus).await;
                 return Ok(Round::Again);
             }
             Step::Wait(pause) => wait = Some(wait.map_or(pause, |wait| wait.min(pause))),
             Step::None => {}
         }
-        let settling = settle::settle(&tally);
-        if settling.is_nothing() {
-            return Ok(Round::Rest(wait));
+        let status_plan = status::settle(&tally);
+        if status_plan.is_nothing() {
+            return Ok(Round::Idle(wait));
         }
-        self.settle(job, settling).await
+        self.settle(job, status_plan).await
     }
 
     async fn create(&self, job: &Job, new: Vec<NewPod>) -> Option<ControlError> {
         let of = new.len();
-        let (_, errors) = batch::slowly(new, |new| async move {
+        let (_, errors) = batch::slow_start(new, |new| async move {
             match self.objects.create(&template::pod(job, &new)).await {
                 Ok(pod) => {
                     self.recorder
                         .normal(job, "SuccessfulCreate", format!("Created pod: {}", pods::name(&pod)));
                     Ok(())
                 }
-                // Nothing can be created there any more, and soon the Job is gone too.
-                Err(error) if error.is_namespace_ending() => Err(error),
+                // No Event: the Namespace is terminating, and the Job with it.
+                Err(error) if error.is_namespace_terminating() => Err(error),
                 Err(error) => {
                     self.recorder
                         .warning(job, "FailedCreate", format!("Error creating: {error}"));
@@ -234,18 +234,18 @@ impl Jobs {
             }
         })
         .await;
-        ControlError::of_several("creations of Pods", of, errors)
+        ControlError::partial("Pod creations", of, errors)
     }
 
-    /// Takes Pods out of the count, and deletes them.
+    /// Removes the tracking finalizer from excess Pods, so that they are not counted, and deletes them.
     async fn shed(&self, job: &Job, surplus: Vec<Arc<Pod>>) -> Option<ControlError> {
         let of = surplus.len();
         let errors = batch::all(surplus, |pod| async move {
-            claims::release(&self.objects, &pod).await?;
+            adoption::release(&self.objects, &pod).await?;
             self.delete(job, &pod).await
         })
         .await;
-        ControlError::of_several("deletions of Pods", of, errors)
+        ControlError::partial("Pod deletions", of, errors)
     }
 
     async fn delete(&self, job: &Job, pod: &Pod) -> Result<(), ControlError> {
@@ -267,29 +267,33 @@ impl Jobs {
         }
     }
 
-    /// Remembers Pods that are lost, but for those that kept their finalizer.
+    /// Records deleted Pods for backoff, except those whose finalizer could not be removed.
     fn remember(&self, job: &Job, lost: &[(String, u64)], kept: &BTreeSet<String>) {
         let gone = lost.iter().filter(|(uid, _)| !kept.contains(uid));
         let ended: Vec<u64> = gone.map(|(_, ended)| *ended).collect();
         if !ended.is_empty() {
-            self.losses.lock().entry(Key::of(job)).or_default().add(job, ended);
+            self.deleted_failures
+                .lock()
+                .entry(Key::of(job))
+                .or_default()
+                .add(job, ended);
         }
     }
 
-    async fn settle(&self, job: &Job, settling: Settling) -> Result<Round, ControlError> {
-        if let Some(status) = settling.status {
+    async fn settle(&self, job: &Job, status_plan: StatusPlan) -> Result<Round, ControlError> {
+        if let Some(status) = status_plan.status {
             let mut changed = job.clone();
             changed.status = Some(status);
             self.objects.replace_status(&changed).await?;
-            tell(&self.recorder, job, settling.notes);
+            record_events(&self.recorder, job, status_plan.events);
         }
-        // A Pod that changed in the meantime keeps its finalizer, and is looked at again.
+        // A Pod that changed meanwhile keeps its finalizer until the next round.
         let kept = Mutex::new(BTreeSet::new());
-        let lost = lost(job, &settling.release);
-        let mut errors = batch::all(settling.release, |pod| {
+        let lost = lost(job, &status_plan.release);
+        let mut errors = batch::all(status_plan.release, |pod| {
             let kept = &kept;
             async move {
-                let released = claims::release(&self.objects, &pod).await;
+                let released = adoption::release(&self.objects, &pod).await;
                 if released.is_err() {
                     kept.lock().insert(pods::uid(&pod).to_owned());
                 }
@@ -299,23 +303,23 @@ impl Jobs {
         .await;
         let kept = kept.into_inner();
         self.remember(job, &lost, &kept);
-        let end = settling.end.into_iter().filter(|pod| !kept.contains(pods::uid(pod)));
+        let end = status_plan.end.into_iter().filter(|pod| !kept.contains(pods::uid(pod)));
         errors.extend(batch::all(end.collect(), |pod| async move { self.delete(job, &pod).await }).await);
         again_unless(errors)
     }
 }
 
-/// Uids and ends of those Pods that failed by being deleted.
+/// Returns the UIDs and finish times of the Pods that failed by being deleted.
 fn lost(job: &Job, released: &[Arc<Pod>]) -> Vec<(String, u64)> {
     let spec = job.spec.clone().unwrap_or_default();
     let lost = released
         .iter()
-        .filter(|pod| pods::is_deleted(pod) && tally::has_failed(pod, &spec));
-    lost.map(|pod| (pods::uid(pod).to_owned(), pods::ended_unix_ms(pod)))
+        .filter(|pod| pods::is_deleted(pod) && state::has_failed(pod, &spec));
+    lost.map(|pod| (pods::uid(pod).to_owned(), pods::finished_unix_ms(pod)))
         .collect()
 }
 
-/// Another look, unless something failed that a new look doesn't mend.
+/// Requests another round, unless an error other than a conflict occurred.
 fn again_unless(errors: Vec<ControlError>) -> Result<Round, ControlError> {
     match errors.into_iter().find(|error| !error.is_conflict()) {
         Some(error) => Err(error),

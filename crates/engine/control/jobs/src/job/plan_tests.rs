@@ -1,14 +1,15 @@
-//! Golden table: a Job and its Pods, and what is done.
+//! Table tests of Job planning.
 
 use serde_json::{Value, json};
 
-use super::super::settle::{Settling, settle};
-use super::super::tally::View;
+use super::super::state::View;
+use super::super::status::{StatusPlan, settle};
 use super::*;
 
 const NOW: u64 = 1_000_000_000;
 
-/// A Pod from `name phase [index] [flags]`: `!` deleted, `-` without finalizer, `@n` ended n seconds ago.
+/// Builds a Pod from `name phase [index] [flags]`. Flags: `!` terminating, `-` no finalizer, `@n` finished n seconds
+/// ago.
 fn pod(text: &str) -> Arc<Pod> {
     let mut words = text.split(' ');
     let (name, phase) = (words.next().unwrap(), words.next().unwrap());
@@ -40,16 +41,16 @@ fn pod(text: &str) -> Arc<Pod> {
     Arc::new(serde_json::from_value(pod).unwrap())
 }
 
-fn look(spec: Value, status: Value, pods: &[&str]) -> (Step, Settling) {
+fn look(spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {
     let mut spec = spec;
     spec["template"] = json!({"spec": {"containers": []}});
     let job = json!({"metadata": {"name": "j", "namespace": "ns", "uid": "j"}, "spec": spec, "status": status});
     let job = serde_json::from_value(job).unwrap();
     let pods: Vec<Arc<Pod>> = pods.iter().map(|text| pod(text)).collect();
-    let tally = Tally::of(View {
+    let tally = JobState::of(View {
         job: &job,
         pods: &pods,
-        losses: &[],
+        deleted_failures: &[],
         now: NOW,
     });
     (step(&tally), settle(&tally))
@@ -59,10 +60,10 @@ fn named(pods: &[Arc<Pod>]) -> String {
     pods.iter().map(|pod| pods::name(pod)).collect::<Vec<_>>().join(" ")
 }
 
-fn told(step: &Step) -> String {
+fn describe(step: &Step) -> String {
     match step {
         Step::None => String::new(),
-        Step::Shed(pods) => format!("shed {}", named(pods)),
+        Step::ScaleDown(pods) => format!("shed {}", named(pods)),
         Step::Wait(ms) => format!("wait {ms}"),
         Step::Create(new) => {
             let one = |new: &NewPod| match (new.index, new.failures) {
@@ -118,7 +119,7 @@ fn the_number_of_pods_follows_the_spec() {
         // Without completions, the first success stops new Pods.
         (json!({"parallelism": 3}), json!({}), &["a Running"], "create * *"),
         (json!({"parallelism": 3}), json!({}), &["a Running", "b Succeeded"], ""),
-        // After failures there is a pause, twice as long each time, until something succeeds.
+        // Backoff doubles with each failure and resets on success.
         (
             json!({"completions": 1, "parallelism": 1}),
             json!({}),
@@ -143,7 +144,7 @@ fn the_number_of_pods_follows_the_spec() {
             &["a Failed @11"],
             "create *",
         ),
-        // What ends is replaced at once, or once it has ended.
+        // A terminating Pod is replaced immediately or once it has failed, depending on `podReplacementPolicy`.
         (
             json!({"completions": 1, "parallelism": 1}),
             json!({}),
@@ -190,22 +191,22 @@ fn the_number_of_pods_follows_the_spec() {
     ];
     for (spec, status, pods, expected) in table {
         let (step, _) = look(spec.clone(), status.clone(), pods);
-        assert_eq!(told(&step), expected, "{spec} {status} {pods:?}");
+        assert_eq!(describe(&step), expected, "{spec} {status} {pods:?}");
     }
 }
 
 #[test]
-fn pods_that_were_deleted_are_not_replaced_at_once() {
+fn deleted_pods_count_toward_backoff() {
     let job = json!({"metadata": {"name": "j"}, "spec": {"completions": 1, "parallelism": 1, "template": {}}});
     let job = serde_json::from_value(job).unwrap();
-    let told_after = |losses: &[u64], pods: &[Arc<Pod>]| {
+    let told_after = |deleted_failures: &[u64], pods: &[Arc<Pod>]| {
         let view = View {
             job: &job,
             pods,
-            losses,
+            deleted_failures,
             now: NOW,
         };
-        told(&step(&Tally::of(view)))
+        describe(&step(&JobState::of(view)))
     };
     assert_eq!(told_after(&[NOW - 4000], &[]), "wait 6000");
     assert_eq!(told_after(&[NOW - 30_000, NOW - 4000], &[]), "wait 16000");
@@ -213,7 +214,7 @@ fn pods_that_were_deleted_are_not_replaced_at_once() {
 }
 
 #[test]
-fn the_status_says_what_happened() {
+fn status_reflects_pod_outcomes() {
     let one = json!({"completions": 1, "parallelism": 1, "backoffLimit": 0});
     let begun = |status: Value| {
         let mut all = json!({"startTime": "1970-01-12T13:46:30Z"});
@@ -277,9 +278,9 @@ fn the_status_says_what_happened() {
         ),
     ];
     for (spec, status, pods, expected) in table {
-        let (_, settling) = look(spec.clone(), status.clone(), pods);
-        let status = settling.status.expect("a new status");
-        let mut told = Vec::new();
+        let (_, status_plan) = look(spec.clone(), status.clone(), pods);
+        let status = status_plan.status.expect("a new status");
+        let mut describe = Vec::new();
         let numbers = [
             ("active", status.active),
             ("ready", status.ready),
@@ -287,41 +288,41 @@ fn the_status_says_what_happened() {
             ("failed", status.failed),
             ("terminating", status.terminating),
         ];
-        told.extend(
+        describe.extend(
             numbers
                 .iter()
                 .filter_map(|(name, n)| n.filter(|n| *n != 0).map(|n| format!("{name}={n}"))),
         );
         let uncounted = status.uncounted_terminated_pods.unwrap_or_default();
-        told.extend(uncounted.succeeded.iter().flatten().map(|uid| format!("+{uid}")));
-        told.extend(uncounted.failed.iter().flatten().map(|uid| format!("-{uid}")));
-        told.extend(status.completed_indexes.map(|indexes| format!("indexes={indexes}")));
-        told.extend(status.failed_indexes.map(|indexes| format!("lost={indexes}")));
+        describe.extend(uncounted.succeeded.iter().flatten().map(|uid| format!("+{uid}")));
+        describe.extend(uncounted.failed.iter().flatten().map(|uid| format!("-{uid}")));
+        describe.extend(status.completed_indexes.map(|indexes| format!("indexes={indexes}")));
+        describe.extend(status.failed_indexes.map(|indexes| format!("lost={indexes}")));
         let conditions = status.conditions.unwrap_or_default();
-        told.extend(
+        describe.extend(
             conditions
                 .iter()
                 .map(|c| format!("{}:{}", c.type_, c.reason.as_deref().unwrap_or_default())),
         );
-        for (what, pods) in [("release", &settling.release), ("end", &settling.end)] {
-            told.extend((!pods.is_empty()).then(|| format!("{what} {}", named(pods))));
+        for (what, pods) in [("release", &status_plan.release), ("end", &status_plan.end)] {
+            describe.extend((!pods.is_empty()).then(|| format!("{what} {}", named(pods))));
         }
-        assert_eq!(told.join(" "), expected, "{spec} {pods:?}");
+        assert_eq!(describe.join(" "), expected, "{spec} {pods:?}");
     }
 }
 
 #[test]
-fn a_job_that_goes_on_has_its_full_time_again() {
+fn resumed_job_resets_its_start_time() {
     let suspended = json!({"startTime": "1970-01-01T00:00:00Z", "ready": 0, "terminating": 0,
         "conditions": [{"type": "Suspended", "status": "True", "reason": "JobSuspended",
             "message": "Job suspended"}]});
     let spec = json!({"completions": 1, "parallelism": 1, "activeDeadlineSeconds": 100, "suspend": true});
-    let (_, settling) = look(spec.clone(), suspended.clone(), &[]);
-    assert!(settling.is_nothing());
+    let (_, status_plan) = look(spec.clone(), suspended.clone(), &[]);
+    assert!(status_plan.is_nothing());
     let mut resumed = spec;
     resumed["suspend"] = false.into();
-    let (_, settling) = look(resumed, suspended, &["a Running"]);
-    let status = settling.status.unwrap();
+    let (_, status_plan) = look(resumed, suspended, &["a Running"]);
+    let status = status_plan.status.unwrap();
     assert_eq!(status.start_time, Some(engenho_controller_runtime::times::typed(NOW)));
-    assert_eq!(settling.notes[0].reason, "Resumed");
+    assert_eq!(status_plan.events[0].reason, "Resumed");
 }

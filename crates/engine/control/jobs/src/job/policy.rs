@@ -1,4 +1,4 @@
-//! What the policies of a Job say: which failures of Pods count, and which successes suffice.
+//! Evaluation of a Job's `podFailurePolicy` and `successPolicy`.
 
 use k8s_openapi::api::batch::v1::{PodFailurePolicy, PodFailurePolicyOnExitCodesRequirement, SuccessPolicy};
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
@@ -6,21 +6,21 @@ use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use super::indexes::Indexes;
 use crate::pods;
 
-/// What the failure of a Pod means to its Job.
+/// Effect of a Pod's failure on its Job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// It counts.
+    /// The failure counts toward the backoff limit.
     Counts,
-    /// It does not count.
+    /// The failure is ignored.
     Ignored,
-    /// Its index has failed, and it counts.
+    /// The failure counts, and fails the Pod's index.
     FailsIndex,
-    /// The Job has failed, for this reason, and it counts.
+    /// The failure counts, and fails the Job with this message.
     FailsJob(String),
 }
 
 impl Failure {
-    /// What the first rule that fits a failed Pod says.
+    /// Returns the action of the first rule that matches a failed Pod.
     pub fn of(pod: &Pod, policy: Option<&PodFailurePolicy>) -> Self {
         let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
         for (at, rule) in rules.iter().enumerate() {
@@ -60,7 +60,7 @@ impl Failure {
     }
 }
 
-/// The first container that ended with a code that is asked for, and the code.
+/// Returns the name and exit code of the first container that matches an `onExitCodes` requirement.
 fn exited<'p>(pod: &'p Pod, asked: &PodFailurePolicyOnExitCodesRequirement) -> Option<(&'p str, i32)> {
     let fits = |container: &'p ContainerStatus| {
         let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
@@ -78,8 +78,12 @@ fn exited<'p>(pod: &'p Pod, asked: &PodFailurePolicyOnExitCodesRequirement) -> O
         .find_map(fits)
 }
 
-/// Why the indexes that are done suffice, if they do.
-pub(crate) fn suffices(policy: Option<&SuccessPolicy>, done: &Indexes, completions: i32) -> Option<String> {
+/// Returns the condition message if the completed indexes satisfy the success policy.
+pub(crate) fn matches_success_policy(
+    policy: Option<&SuccessPolicy>,
+    done: &Indexes,
+    completions: i32,
+) -> Option<String> {
     let rules = policy.map(|policy| policy.rules.as_slice()).unwrap_or_default();
     let met = rules.iter().position(|rule| {
         let enough = |have: i32| rule.succeeded_count.is_some_and(|wanted| have >= wanted);
@@ -103,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_rule_that_fits_decides() {
+    fn first_matching_failure_rule_applies() {
         let policy: PodFailurePolicy = serde_json::from_value(json!({"rules": [
             {"action": "Ignore", "onPodConditions": [{"type": "DisruptionTarget", "status": "True"}]},
             {"action": "FailIndex", "onExitCodes": {"operator": "In", "values": [3], "containerName": "main"}},
@@ -132,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn successes_suffice_by_index_and_by_number() {
+    fn success_policy_matches_indexes_and_counts() {
         let policy = |rules: Value| serde_json::from_value::<SuccessPolicy>(json!({"rules": rules})).unwrap();
         let table = [
             (json!([{"succeededIndexes": "0-2"}]), "0,1", None),
@@ -151,7 +155,7 @@ mod tests {
             (json!([]), "2,3", None),
         ];
         for (rules, done, expected) in table {
-            let met = suffices(Some(&policy(rules.clone())), &Indexes::parse(done, 10), 10);
+            let met = matches_success_policy(Some(&policy(rules.clone())), &Indexes::parse(done, 10), 10);
             assert_eq!(
                 met,
                 expected.map(|at| format!("Matched rules at index {at}")),

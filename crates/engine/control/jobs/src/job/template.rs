@@ -1,4 +1,4 @@
-//! The Pods of a Job, as they are created.
+//! Construction of a Job's Pods from its template.
 
 use engenho_controller_runtime::controller_reference;
 use k8s_openapi::api::batch::v1::Job;
@@ -6,15 +6,15 @@ use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, ObjectFieldSel
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::plan::NewPod;
-use super::tally::{FAILURES, IGNORED_FAILURES, INDEX};
+use super::state::{FAILURES, IGNORED_FAILURES, INDEX};
 use crate::pods::TRACKING;
 
-/// Variable that tells containers their index.
+/// Environment variable with the completion index.
 const INDEX_VARIABLE: &str = "JOB_COMPLETION_INDEX";
-/// Longest beginning of a name that the server completes.
+/// Maximum length of `generateName`.
 const PREFIX_BYTES_MAX: usize = 58;
 
-/// The Pod that `new` stands for.
+/// Builds the Pod described by `new`.
 pub(crate) fn pod(job: &Job, new: &NewPod) -> Pod {
     let template = job.spec.as_ref().map(|spec| spec.template.clone()).unwrap_or_default();
     let given = template.metadata.unwrap_or_default();
@@ -27,7 +27,7 @@ pub(crate) fn pod(job: &Job, new: &NewPod) -> Pod {
     }
     if let Some(index) = new.index {
         let containers = spec.init_containers.iter_mut().flatten().chain(&mut spec.containers);
-        containers.for_each(tell_index);
+        containers.for_each(add_index_env);
         spec.hostname = Some(format!("{name}-{index}"));
         labels
             .get_or_insert_default()
@@ -56,15 +56,15 @@ pub(crate) fn pod(job: &Job, new: &NewPod) -> Pod {
     }
 }
 
-/// What the name begins with. An index is never cut off.
+/// Returns the `generateName` prefix. The Job's name is truncated if necessary, never the index.
 fn prefix(name: &str, index: Option<i32>) -> String {
     let end = index.map_or_else(|| "-".to_owned(), |index| format!("-{index}-"));
     let room = PREFIX_BYTES_MAX.saturating_sub(end.len());
-    // Names of Jobs are ASCII.
+    // Job names are ASCII.
     format!("{}{end}", name.get(..room).unwrap_or(name))
 }
 
-fn tell_index(container: &mut Container) {
+fn add_index_env(container: &mut Container) {
     let variables = container.env.get_or_insert_default();
     if variables.iter().any(|variable| variable.name == INDEX_VARIABLE) {
         return;
@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pod_of_an_index_knows_it() {
+    fn indexed_pod_carries_its_index() {
         let job: Job = serde_json::from_value(json!({
             "metadata": {"name": "sum", "namespace": "ns", "uid": "u"},
             "spec": {"template": {
@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_their_index() {
+    fn truncated_name_keeps_the_index() {
         assert_eq!(prefix("sum", None), "sum-");
         let long = prefix(&"x".repeat(63), Some(12));
         assert_eq!((long.len(), long.ends_with("x-12-")), (58, true));

@@ -1,11 +1,11 @@
-//! Autoscalers follow metrics, which a custom resource stands for here.
+//! HorizontalPodAutoscalers, with a CRD standing in for the metrics API.
 
 use super::*;
 
 const AUTOSCALERS: &str = "/apis/autoscaling/v2/namespaces/ns/horizontalpodautoscalers";
 const DEPLOYMENTS: &str = "/apis/apps/v1/namespaces/ns/deployments";
 
-/// Serves what the resource metrics API would.
+/// Serves the resource metrics API as a CRD.
 async fn serve_metrics(world: &World) {
     let definition = json!({
         "metadata": {"name": "pods.metrics.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved, for a test"}},
@@ -31,7 +31,7 @@ async fn serve_metrics(world: &World) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_follow_the_use_of_cpu() {
+async fn replicas_follow_cpu_utilization() {
     let (world, term) = world().await;
     serve_metrics(&world).await;
     let labels = json!({"app": "web"});
@@ -59,11 +59,11 @@ async fn replicas_follow_the_use_of_cpu() {
             "name": "cpu", "target": {"type": "Utilization", "averageUtilization": 100}}}]}})
     };
     world.create(AUTOSCALERS, autoscaler("web", target)).await;
-    seen(&world, &format!("{DEPLOYMENTS}/web"), "three replicas", |web| {
+    wait_for(&world, &format!("{DEPLOYMENTS}/web"), "three replicas", |web| {
         web["spec"]["replicas"] == 3
     })
     .await;
-    let scaled = seen(&world, &format!("{AUTOSCALERS}/web"), "a status", |web| {
+    let scaled = wait_for(&world, &format!("{AUTOSCALERS}/web"), "a status", |web| {
         web["status"]["desiredReplicas"] == 3
     })
     .await;
@@ -76,7 +76,7 @@ async fn replicas_follow_the_use_of_cpu() {
 
     let nothing = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "nothing"});
     world.create(AUTOSCALERS, autoscaler("lost", nothing)).await;
-    let lost = seen(&world, &format!("{AUTOSCALERS}/lost"), "a status", |lost| {
+    let lost = wait_for(&world, &format!("{AUTOSCALERS}/lost"), "a status", |lost| {
         !lost["status"]["conditions"].is_null()
     })
     .await;

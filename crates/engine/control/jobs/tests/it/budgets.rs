@@ -1,4 +1,4 @@
-//! Disruption budgets know how many Pods may go.
+//! PodDisruptionBudget status.
 
 use super::*;
 
@@ -20,7 +20,7 @@ async fn a_budget_follows_pods_and_their_controller() {
             json!({"metadata": {"name": "web"}, "spec": {"maxUnavailable": 1, "selector": selector}}),
         )
         .await;
-    seen(&world, &path, "a look", |budget| {
+    wait_for(&world, &path, "a look", |budget| {
         budget["status"]["observedGeneration"] == 1
     })
     .await;
@@ -38,7 +38,7 @@ async fn a_budget_follows_pods_and_their_controller() {
         )
         .await;
     }
-    let open = seen(&world, &path, "an allowed disruption", |budget| {
+    let open = wait_for(&world, &path, "an allowed disruption", |budget| {
         budget["status"]["disruptionsAllowed"] == 1
     })
     .await;
@@ -58,7 +58,7 @@ async fn a_budget_follows_pods_and_their_controller() {
         json!({"status": {"conditions": [{"type": "Ready", "status": "False"}]}}),
     )
     .await;
-    seen(&world, &path, "no allowed disruption", |budget| {
+    wait_for(&world, &path, "no allowed disruption", |budget| {
         budget["status"]["disruptionsAllowed"] == 0
     })
     .await;

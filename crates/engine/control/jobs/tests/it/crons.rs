@@ -1,4 +1,4 @@
-//! CronJobs make a Job for each time.
+//! Job creation by CronJobs.
 
 use std::sync::atomic::Ordering;
 
@@ -13,18 +13,18 @@ async fn each_minute_gets_a_job() {
     let cron = json!({"metadata": {"name": "tick"}, "spec": {
         "schedule": "* * * * *", "timeZone": "Europe/Berlin", "jobTemplate": {"spec": {"template": template}}}});
     world.create(CRONS, cron).await;
-    rest(&world).await;
+    wait_until_idle(&world).await;
     assert!(list(&world, JOBS).await.is_empty());
     for minute in 1..=2 {
         world.clock.0.fetch_add(60_000, Ordering::SeqCst);
-        // The clock of the test doesn't wake anybody.
+        // Advancing the test clock requeues nothing, so trigger a reconcile with a change.
         patch(
             &world,
             &format!("{CRONS}/tick"),
             json!({"metadata": {"annotations": {"minute": minute.to_string()}}}),
         )
         .await;
-        let cron = seen(&world, &format!("{CRONS}/tick"), "an active Job", |cron| {
+        let cron = wait_for(&world, &format!("{CRONS}/tick"), "an active Job", |cron| {
             cron["status"]["active"]
                 .as_array()
                 .is_some_and(|active| active.len() == minute)

@@ -1,4 +1,4 @@
-//! Jobs run Pods and count them once, whoever leads.
+//! Job lifecycle and Pod counting, including across a leader change.
 
 use serde_json::{Value, json};
 
@@ -18,17 +18,17 @@ async fn a_job_completes() {
         .create(JOBS, job("sum", json!({"completions": 3, "parallelism": 2})))
         .await;
     let first = pods(&world, "Pending", 2).await;
-    let begun = seen(&world, &format!("{JOBS}/sum"), "active Pods", |job| {
+    let begun = wait_for(&world, &format!("{JOBS}/sum"), "active Pods", |job| {
         job["status"]["active"] == 2
     })
     .await;
     assert!(begun["status"]["startTime"].is_string());
     for pod in &first {
-        is_now(&world, pod, "Succeeded").await;
+        set_phase(&world, pod, "Succeeded").await;
     }
     let last = pods(&world, "Pending", 1).await;
-    is_now(&world, &last[0], "Succeeded").await;
-    let done = seen(&world, &format!("{JOBS}/sum"), "the end", |job| {
+    set_phase(&world, &last[0], "Succeeded").await;
+    let done = wait_for(&world, &format!("{JOBS}/sum"), "the end", |job| {
         job["status"]["completionTime"].is_string()
     })
     .await;
@@ -42,13 +42,13 @@ async fn a_job_completes() {
         pods.iter().all(|pod| pod["metadata"]["finalizers"].is_null()),
         "{pods:?}"
     );
-    rest(&world).await;
+    wait_until_idle(&world).await;
     assert_eq!(list(&world, PODS).await.len(), 3);
     term.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_fails_and_ends_its_pods() {
+async fn failed_job_deletes_its_active_pods() {
     let (world, term) = world().await;
     world
         .create(
@@ -57,8 +57,8 @@ async fn a_job_fails_and_ends_its_pods() {
         )
         .await;
     let all = pods(&world, "Pending", 3).await;
-    is_now(&world, &all[0], "Failed").await;
-    let failed = seen(&world, &format!("{JOBS}/bad"), "the end", |job| {
+    set_phase(&world, &all[0], "Failed").await;
+    let failed = wait_for(&world, &format!("{JOBS}/bad"), "the end", |job| {
         conditions(job).len() == 2
     })
     .await;
@@ -78,16 +78,16 @@ async fn a_suspended_job_has_no_pods() {
     world
         .create(JOBS, job("late", json!({"suspend": true, "activeDeadlineSeconds": 60})))
         .await;
-    let suspended = seen(&world, &path, "suspension", |job| !conditions(job).is_empty()).await;
+    let suspended = wait_for(&world, &path, "suspension", |job| !conditions(job).is_empty()).await;
     assert_eq!(
         (conditions(&suspended), &suspended["status"]["startTime"]),
         (vec!["Suspended:JobSuspended".into()], &Value::Null)
     );
     patch(&world, &path, json!({"spec": {"suspend": false}})).await;
     pods(&world, "Pending", 1).await;
-    seen(&world, &path, "a start", |job| job["status"]["startTime"].is_string()).await;
+    wait_for(&world, &path, "a start", |job| job["status"]["startTime"].is_string()).await;
     patch(&world, &path, json!({"spec": {"suspend": true}})).await;
-    seen(&world, &path, "suspension again", |job| {
+    wait_for(&world, &path, "suspension again", |job| {
         !conditions(job).is_empty() && job["status"]["failed"].is_null()
     })
     .await;
@@ -96,7 +96,7 @@ async fn a_suspended_job_has_no_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_next_leader_goes_on() {
+async fn job_completes_after_a_leader_change() {
     let (world, term) = world().await;
     world
         .create(
@@ -111,11 +111,11 @@ async fn the_next_leader_goes_on() {
     assert!(all.iter().any(|pod| pod.starts_with("long-0-")) && all.iter().any(|pod| pod.starts_with("long-1-")));
     term.stop().await;
     for pod in &all {
-        is_now(&world, pod, "Succeeded").await;
+        set_phase(&world, pod, "Succeeded").await;
     }
     world.consensus.set_term(2);
     let term = world.run(2, engenho_jobs::add);
-    let done = seen(&world, &format!("{JOBS}/long"), "the end", |job| {
+    let done = wait_for(&world, &format!("{JOBS}/long"), "the end", |job| {
         conditions(job).len() == 2
     })
     .await;
@@ -127,7 +127,7 @@ async fn the_next_leader_goes_on() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pods_of_a_lost_job_are_freed() {
+async fn pods_of_a_deleted_job_lose_the_finalizer() {
     let (world, term) = world().await;
     world.create(JOBS, job("gone", json!({}))).await;
     let all = pods(&world, "Pending", 1).await;
@@ -140,18 +140,18 @@ async fn pods_of_a_lost_job_are_freed() {
         .await;
     assert_eq!(code, 200);
     let free = |pod: &Value| pod["metadata"]["finalizers"].is_null();
-    seen(&world, &format!("{PODS}/{}", all[0]), "a Pod without finalizers", free).await;
+    wait_for(&world, &format!("{PODS}/{}", all[0]), "a Pod without finalizers", free).await;
     term.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_is_over_expires() {
+async fn finished_job_is_deleted_after_its_ttl() {
     let (world, term) = world().await;
     world
         .create(JOBS, job("short", json!({"ttlSecondsAfterFinished": 0})))
         .await;
     let all = pods(&world, "Pending", 1).await;
-    is_now(&world, &all[0], "Succeeded").await;
+    set_phase(&world, &all[0], "Succeeded").await;
     let path = format!("{JOBS}/short");
     until("the deletion", || async {
         let job = world.get(&path).await;
@@ -163,18 +163,18 @@ async fn a_job_that_is_over_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_adopts_and_leaves_pods() {
+async fn job_adopts_and_releases_pods() {
     let (world, term) = world().await;
     world.create(JOBS, job("keep", json!({}))).await;
     let path = format!("{PODS}/{}", pods(&world, "Pending", 1).await[0]);
-    rest(&world).await;
+    wait_until_idle(&world).await;
     patch(&world, &path, json!({"metadata": {"ownerReferences": null}})).await;
     let is_owned = |pod: &Value| pod["metadata"]["ownerReferences"][0]["name"] == "keep";
-    seen(&world, &path, "an owner", is_owned).await;
-    rest(&world).await;
+    wait_for(&world, &path, "an owner", is_owned).await;
+    wait_until_idle(&world).await;
     assert_eq!(list(&world, PODS).await.len(), 1);
     patch(&world, &path, json!({"metadata": {"labels": null}})).await;
-    let left = seen(&world, &path, "no owner", |pod| {
+    let left = wait_for(&world, &path, "no owner", |pod| {
         pod["metadata"]["ownerReferences"].is_null()
     })
     .await;
@@ -184,10 +184,10 @@ async fn a_job_adopts_and_leaves_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_wide_job_takes_few_writes() {
+async fn highly_parallel_job_needs_few_status_writes() {
     const PODS_COUNT: usize = 120;
     let (world, term) = world().await;
-    rest(&world).await;
+    wait_until_idle(&world).await;
     let before = world.store.store.revision();
     world
         .create(
@@ -196,16 +196,17 @@ async fn a_wide_job_takes_few_writes() {
         )
         .await;
     for pod in pods(&world, "Pending", PODS_COUNT).await {
-        is_now(&world, &pod, "Succeeded").await;
+        set_phase(&world, &pod, "Succeeded").await;
     }
-    let done = seen(&world, &format!("{JOBS}/wide"), "the end", |job| {
+    let done = wait_for(&world, &format!("{JOBS}/wide"), "the end", |job| {
         job["status"]["completionTime"].is_string()
     })
     .await;
     assert_eq!(done["status"]["succeeded"], PODS_COUNT);
-    rest(&world).await;
+    wait_until_idle(&world).await;
     let writes = world.store.store.revision() - before;
-    // Each Pod is created, told of, ended by the test and freed. What remains is the status of the Job.
+    // Four writes per Pod: creation, its Event, completion by the test, and finalizer removal. The rest are Job status
+    // updates.
     let of_job = writes.saturating_sub(4 * PODS_COUNT as u64);
     assert!(of_job < 60, "{of_job} writes beside those of Pods");
     term.stop().await;

@@ -1,4 +1,4 @@
-//! The controllers of this crate over a real API server and store, in one process. The tests are kubelet and user.
+//! Integration tests against an in-process API server and store. The tests play the kubelet's and the user's parts.
 
 mod autoscalers;
 mod budgets;
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 const JOBS: &str = "/apis/batch/v1/namespaces/ns/jobs";
 
-/// A world with its first objects and the namespace `ns`, and the controllers.
+/// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
     let world = World::new(Vec::new());
     engenho_apiserver::bootstrap(&world.api, None)
         .await
-        .expect("the first objects are made");
+        .expect("bootstrap succeeds");
     world
         .create("/api/v1/namespaces", json!({"metadata": {"name": "ns"}}))
         .await;
@@ -32,8 +32,8 @@ async fn world() -> (World, Term) {
     (world, term)
 }
 
-/// Waits until the object at `path` is as `check` wants it.
-async fn seen(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+/// Waits until the object at `path` satisfies `check`.
+async fn wait_for(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
     until(what, || async { world.get(path).await.filter(|object| check(object)) }).await
 }
 
@@ -43,10 +43,10 @@ async fn patch(world: &World, path: &str, patch: Value) -> Value {
     answer
 }
 
-/// Waits until nobody writes any more.
-async fn rest(world: &World) {
+/// Waits until writes have stopped.
+async fn wait_until_idle(world: &World) {
     let mut last = (0, Instant::now());
-    until("the store to rest", || {
+    until("writes to stop", || {
         let revision = world.store.store.revision();
         if revision != last.0 {
             last = (revision, Instant::now());
@@ -57,7 +57,7 @@ async fn rest(world: &World) {
     .await;
 }
 
-/// The objects in the collection at `path`.
+/// Lists the collection at `path`.
 async fn list(world: &World, path: &str) -> Vec<Value> {
     world.get(path).await.unwrap()["items"]
         .as_array()
@@ -65,7 +65,7 @@ async fn list(world: &World, path: &str) -> Vec<Value> {
         .unwrap_or_default()
 }
 
-/// Waits for so many Pods that are in this phase and not deleted, and gives their names.
+/// Waits for exactly `count` non-terminating Pods in a phase, and returns their names.
 async fn pods(world: &World, phase: &str, count: usize) -> Vec<String> {
     let what = format!("{count} Pods that are {phase}");
     let is_meant = |pod: &&Value| pod["status"]["phase"] == phase && pod["metadata"]["deletionTimestamp"].is_null();
@@ -81,8 +81,8 @@ fn name(object: &Value) -> String {
     object["metadata"]["name"].as_str().unwrap().to_owned()
 }
 
-/// Says in which phase a Pod is.
-async fn is_now(world: &World, pod: &str, phase: &str) {
+/// Sets a Pod's phase.
+async fn set_phase(world: &World, pod: &str, phase: &str) {
     patch(
         world,
         &format!("{PODS}/{pod}/status"),
@@ -91,16 +91,17 @@ async fn is_now(world: &World, pod: &str, phase: &str) {
     .await;
 }
 
-/// The conditions of an object that are true, with their reasons.
+/// Returns an object's true conditions with their reasons.
 fn conditions(object: &Value) -> Vec<String> {
     let all = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    let told = all.iter().filter(|condition| condition["status"] == "True");
-    told.map(|condition| {
-        format!(
-            "{}:{}",
-            condition["type"].as_str().unwrap(),
-            condition["reason"].as_str().unwrap_or("")
-        )
-    })
-    .collect()
+    let true_conditions = all.iter().filter(|condition| condition["status"] == "True");
+    true_conditions
+        .map(|condition| {
+            format!(
+                "{}:{}",
+                condition["type"].as_str().unwrap(),
+                condition["reason"].as_str().unwrap_or("")
+            )
+        })
+        .collect()
 }

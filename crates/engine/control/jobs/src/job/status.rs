@@ -1,4 +1,4 @@
-//! What the status of a Job should say, which Pods can then lose their finalizer, and which ones have to end.
+//! Job status calculation, with the finalizer removals and Pod deletions that follow from it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -9,36 +9,36 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::indexes::Indexes;
 use super::policy::Failure;
-use super::tally::{Ending, IndexTally, Tally, condition, count, has_failed, is_suspended};
-use crate::note::Note;
+use super::state::{IndexState, JobState, Outcome, condition, count, has_failed, is_suspended};
+use crate::events::PlannedEvent;
 use crate::pods;
 
-/// Most Pods that are named in a status at a time.
+/// Maximum number of Pods in `uncountedTerminatedPods`.
 const UNCOUNTED_MAX: usize = 500;
 
-/// What is to be done, in this order. Each part may be lost in a crash: the next look finds what remains.
+/// Writes to perform, in field order. A crash may drop any suffix; the next reconcile finds the remaining work.
 #[derive(Debug, Default, PartialEq)]
-pub(crate) struct Settling {
-    /// The status, if it differs.
+pub(crate) struct StatusPlan {
+    /// The new status, if it changed.
     pub status: Option<JobStatus>,
-    /// What that status tells users.
-    pub notes: Vec<Note>,
-    /// Pods that are accounted for once the status is written, and lose their finalizer.
+    /// Events to record once the status is written.
+    pub events: Vec<PlannedEvent>,
+    /// Pods whose tracking finalizer is removed once the status accounts for them.
     pub release: Vec<Arc<Pod>>,
-    /// Pods that are deleted, since the Job is over.
+    /// Active Pods to delete because the Job has finished.
     pub end: Vec<Arc<Pod>>,
 }
 
-impl Settling {
+impl StatusPlan {
     pub fn is_nothing(&self) -> bool {
         self.status.is_none() && self.release.is_empty() && self.end.is_empty()
     }
 }
 
-/// What is to be done once the number of Pods is right.
-pub(crate) fn settle(tally: &Tally<'_>) -> Settling {
+/// Computes the status update. Called when no Pods need to be created or scaled down.
+pub(crate) fn settle(tally: &JobState<'_>) -> StatusPlan {
     let mut status = tally.status.clone();
-    let mut notes = Vec::new();
+    let mut events = Vec::new();
     if status.start_time.is_none() && !is_suspended(&tally.spec) {
         status.start_time = Some(times::typed(tally.view.now));
     }
@@ -62,22 +62,23 @@ pub(crate) fn settle(tally: &Tally<'_>) -> Settling {
             let uncounted = status.uncounted_terminated_pods.as_ref();
             let is_counted = uncounted.is_none_or(|pods| is_none(&pods.succeeded) && is_none(&pods.failed));
             if is_counted && release.is_empty() && end.is_empty() && tally.terminating == 0 {
-                finish(tally, ending, &mut status, &mut notes);
+                finish(tally, ending, &mut status, &mut events);
             }
         }
-        None if tally.view.job.metadata.deletion_timestamp.is_none() => suspend(tally, &mut status, &mut notes),
+        None if tally.view.job.metadata.deletion_timestamp.is_none() => suspend(tally, &mut status, &mut events),
         None => {}
     }
-    Settling {
+    StatusPlan {
         status: (normal(&status) != normal(&tally.status)).then_some(status),
-        notes,
+        events,
         release,
         end,
     }
 }
 
-/// Names the Pods that ended since, counts those that were named and are released, and gives those to be released.
-fn account(tally: &Tally<'_>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
+/// Adds newly terminated Pods to `uncountedTerminatedPods`, and moves those without a finalizer into the counters.
+/// Returns the Pods whose finalizer can be removed.
+fn account(tally: &JobState<'_>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
     let tracked: Vec<&Arc<Pod>> = tally.view.pods.iter().filter(|pod| pods::is_tracked(pod)).collect();
     let uids: BTreeSet<&str> = tracked.iter().map(|pod| pods::uid(pod)).collect();
     let uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
@@ -124,7 +125,7 @@ fn account(tally: &Tally<'_>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
                 (None, _) => succeeded.push(uid),
             }
         } else if (has_failed || has_job_failed) && tally.failure(pod) != Failure::Ignored {
-            // When a Job fails, so does each of its Pods that didn't succeed.
+            // When a Job fails, all its Pods that have not succeeded count as failed.
             failed.push(uid);
         }
     }
@@ -138,14 +139,14 @@ fn account(tally: &Tally<'_>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
     release
 }
 
-fn name_indexes(indexes: &IndexTally<'_>, completed: &BTreeSet<i32>, status: &mut JobStatus) {
+fn name_indexes(indexes: &IndexState<'_>, completed: &BTreeSet<i32>, status: &mut JobStatus) {
     let done = indexes.recorded.with(&Indexes::from(completed));
     status.succeeded = some(done.count());
     status.completed_indexes = Some(done.to_string()).filter(|text| !text.is_empty());
     status.failed_indexes = indexes.failed.as_ref().map(Indexes::to_string);
 }
 
-fn finish(tally: &Tally<'_>, ending: &Ending, status: &mut JobStatus, notes: &mut Vec<Note>) {
+fn finish(tally: &JobState<'_>, ending: &Outcome, status: &mut JobStatus, events: &mut Vec<PlannedEvent>) {
     let change = (
         ending.terminal(),
         "True",
@@ -154,7 +155,7 @@ fn finish(tally: &Tally<'_>, ending: &Ending, status: &mut JobStatus, notes: &mu
     );
     set_condition(status, change, tally.view.now);
     if !ending.is_success {
-        return notes.push(Note::warning(event_reason(&ending.reason), &ending.message));
+        return events.push(PlannedEvent::warning(event_reason(&ending.reason), &ending.message));
     }
     status.completion_time = Some(times::typed(tally.view.now));
     if tally
@@ -162,27 +163,27 @@ fn finish(tally: &Tally<'_>, ending: &Ending, status: &mut JobStatus, notes: &mu
         .is_some_and(|wanted| status.succeeded.unwrap_or(0) > wanted)
     {
         let message = "Too many succeeded pods running after completion count reached";
-        notes.push(Note::warning("TooManySucceededPods", message));
+        events.push(PlannedEvent::warning("TooManySucceededPods", message));
     }
-    notes.push(Note::normal("Completed", "Job completed"));
+    events.push(PlannedEvent::normal("Completed", "Job completed"));
 }
 
-/// Says whether the Job is suspended. One that goes on has its full time again.
-fn suspend(tally: &Tally<'_>, status: &mut JobStatus, notes: &mut Vec<Note>) {
+/// Updates the `Suspended` condition. Resuming resets `startTime`, and with it the active deadline.
+fn suspend(tally: &JobState<'_>, status: &mut JobStatus, events: &mut Vec<PlannedEvent>) {
     let now = tally.view.now;
     if is_suspended(&tally.spec) {
         if set_condition(status, ("Suspended", "True", "JobSuspended", "Job suspended"), now) {
-            notes.push(Note::normal("Suspended", "Job suspended"));
+            events.push(PlannedEvent::normal("Suspended", "Job suspended"));
         }
     } else if condition(status, "Suspended").is_some()
         && set_condition(status, ("Suspended", "False", "JobResumed", "Job resumed"), now)
     {
-        notes.push(Note::normal("Resumed", "Job resumed"));
+        events.push(PlannedEvent::normal("Resumed", "Job resumed"));
         status.start_time = Some(times::typed(now));
     }
 }
 
-/// Sets a condition to (type, status, reason, message); `false` if it says that already.
+/// Sets a condition from (type, status, reason, message). Returns `false` if it was unchanged.
 fn set_condition(status: &mut JobStatus, change: (&str, &str, &str, &str), now: u64) -> bool {
     let (name, state, reason, message) = change;
     let conditions = status.conditions.get_or_insert_default();
@@ -226,7 +227,7 @@ fn some(number: i32) -> Option<i32> {
     Some(number).filter(|number| *number != 0)
 }
 
-/// A status in which what says nothing is left out.
+/// Normalizes a status for comparison by dropping zero and empty values.
 fn normal(status: &JobStatus) -> JobStatus {
     let mut normal = status.clone();
     for number in [&mut normal.active, &mut normal.succeeded, &mut normal.failed] {

@@ -1,38 +1,38 @@
-//! How fast an autoscaler may change the number of replicas, and within which bounds.
+//! HPA scaling behavior: stabilization windows, rate-limiting policies, and minimum and maximum replicas.
 
 use k8s_openapi::api::autoscaling::v2::{HPAScalingRules, HorizontalPodAutoscalerBehavior};
 
-/// How long a lower number waits for a higher one, where nothing else is said.
+/// Default scale-down stabilization window.
 const DOWN_WINDOW_S: i32 = 300;
-/// Without behavior, replicas at most double, and may always reach this number.
+/// Without `behavior`, one scale-up may double the replicas or reach this number, whichever is more.
 const UP_MIN: i32 = 4;
 
-/// What an autoscaler did and wanted lately. It begins anew with each term.
+/// Recent recommendations and scale events of one HPA. Kept in memory, so it resets with each leader term.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct History {
-    /// Numbers of replicas that metrics asked for, and when.
-    wishes: Vec<(i32, u64)>,
-    /// Replicas that were added, and when.
+    /// Recommended replica counts with their times.
+    recommendations: Vec<(i32, u64)>,
+    /// Scale-up events: replicas added, and the time.
     added: Vec<(i32, u64)>,
-    /// Replicas that were removed, and when.
+    /// Scale-down events: replicas removed, and the time.
     removed: Vec<(i32, u64)>,
 }
 
-/// What a condition says: reason and message.
-pub(crate) type Told = (&'static str, &'static str);
+/// Reason and message of a condition.
+pub(crate) type ReasonMessage = (&'static str, &'static str);
 
-/// A number of replicas within what is allowed.
+/// A replica count after stabilization and limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Limited {
     pub replicas: i32,
-    /// Says that earlier wishes decided, or that none did.
-    pub stable: Told,
-    /// Whether a limit decided, and what it says.
+    /// Reason and message of the `AbleToScale` condition.
+    pub stable: ReasonMessage,
+    /// Status of the `ScalingLimited` condition; `limit` has its reason and message.
     pub is_limited: bool,
-    pub limit: Told,
+    pub limit: ReasonMessage,
 }
 
-/// The bounds that an autoscaler's spec sets.
+/// Limits from an HPA's spec.
 #[derive(Clone, Copy)]
 pub(crate) struct Bounds<'a> {
     pub min: i32,
@@ -40,29 +40,29 @@ pub(crate) struct Bounds<'a> {
     pub behavior: Option<&'a HorizontalPodAutoscalerBehavior>,
 }
 
-const WITHIN: Told = ("DesiredWithinRange", "the desired count is within the acceptable range");
-const TOO_MANY: Told = (
+const WITHIN: ReasonMessage = ("DesiredWithinRange", "the desired count is within the acceptable range");
+const TOO_MANY: ReasonMessage = (
     "TooManyReplicas",
     "the desired replica count is more than the maximum replica count",
 );
-const TOO_FEW: Told = (
+const TOO_FEW: ReasonMessage = (
     "TooFewReplicas",
     "the desired replica count is less than the minimum replica count",
 );
-const TOO_FAST_UP: Told = (
+const TOO_FAST_UP: ReasonMessage = (
     "ScaleUpLimit",
     "the desired replica count is increasing faster than the maximum scale rate",
 );
-const TOO_FAST_DOWN: Told = (
+const TOO_FAST_DOWN: ReasonMessage = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const READY: Told = ("ReadyForNewScale", "recommended size matches current size");
-const LOWEST: Told = (
+const READY: ReasonMessage = ("ReadyForNewScale", "recommended size matches current size");
+const LOWEST: ReasonMessage = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const HIGHEST: Told = (
+const HIGHEST: ReasonMessage = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
@@ -75,14 +75,14 @@ fn window(rules: Option<&HPAScalingRules>, default_s: i32) -> u64 {
 }
 
 impl History {
-    /// Notes the first number of replicas that was seen, so that a new term doesn't begin with a leap.
+    /// Seeds the history with the current replicas, so that a new leader does not scale down abruptly.
     pub fn begin(&mut self, current: i32, now: u64) {
-        if self.wishes.is_empty() {
-            self.wishes.push((current, now));
+        if self.recommendations.is_empty() {
+            self.recommendations.push((current, now));
         }
     }
 
-    /// Notes that the number of replicas changed.
+    /// Records a scale event.
     pub fn changed(&mut self, behavior: Option<&HorizontalPodAutoscalerBehavior>, from: i32, to: i32, now: u64) {
         let Some(behavior) = behavior else { return };
         let (events, rules) = if to > from {
@@ -96,9 +96,9 @@ impl History {
         events.push((to.abs_diff(from).try_into().unwrap_or(i32::MAX), now));
     }
 
-    /// The number of replicas for the one that metrics ask for.
+    /// Applies stabilization and limits to the recommended replica count.
     pub fn limit(&mut self, current: i32, wanted: i32, bounds: Bounds<'_>, now: u64) -> Limited {
-        let (stable, told) = match bounds.behavior {
+        let (stable, reason_message) = match bounds.behavior {
             Some(behavior) => self.stable_by_behavior(current, wanted, behavior, now),
             None => self.stable(wanted, now),
         };
@@ -108,18 +108,22 @@ impl History {
         };
         Limited {
             replicas: replicas.clamp(bounds.min.min(bounds.max), bounds.max),
-            stable: if stable == wanted { READY } else { told },
+            stable: if stable == wanted { READY } else { reason_message },
             is_limited: replicas != stable,
             limit,
         }
     }
 
-    /// The highest wish of the last minutes.
-    fn stable(&mut self, wanted: i32, now: u64) -> (i32, Told) {
+    /// Returns the highest recommendation within the default stabilization window.
+    fn stable(&mut self, wanted: i32, now: u64) -> (i32, ReasonMessage) {
         let window = window(None, DOWN_WINDOW_S);
-        self.wishes.retain(|(_, at)| at.saturating_add(window) >= now);
-        let highest = self.wishes.iter().map(|(wish, _)| *wish).fold(wanted, i32::max);
-        self.wishes.push((wanted, now));
+        self.recommendations.retain(|(_, at)| at.saturating_add(window) >= now);
+        let highest = self
+            .recommendations
+            .iter()
+            .map(|(recommendation, _)| *recommendation)
+            .fold(wanted, i32::max);
+        self.recommendations.push((wanted, now));
         (highest, HIGHEST)
     }
 
@@ -129,20 +133,25 @@ impl History {
         wanted: i32,
         behavior: &HorizontalPodAutoscalerBehavior,
         now: u64,
-    ) -> (i32, Told) {
+    ) -> (i32, ReasonMessage) {
         let up = window(behavior.scale_up.as_ref(), 0);
         let down = window(behavior.scale_down.as_ref(), DOWN_WINDOW_S);
-        self.wishes.retain(|(_, at)| at.saturating_add(up.max(down)) >= now);
+        self.recommendations
+            .retain(|(_, at)| at.saturating_add(up.max(down)) >= now);
         let within = |window: u64| {
-            self.wishes
+            self.recommendations
                 .iter()
                 .filter(move |(_, at)| at.saturating_add(window) > now)
         };
-        let lowest = within(up).map(|(wish, _)| *wish).fold(wanted, i32::min);
-        let highest = within(down).map(|(wish, _)| *wish).fold(wanted, i32::max);
-        self.wishes.push((wanted, now));
-        let told = if wanted >= current { LOWEST } else { HIGHEST };
-        (current.max(lowest).min(highest), told)
+        let lowest = within(up)
+            .map(|(recommendation, _)| *recommendation)
+            .fold(wanted, i32::min);
+        let highest = within(down)
+            .map(|(recommendation, _)| *recommendation)
+            .fold(wanted, i32::max);
+        self.recommendations.push((wanted, now));
+        let reason_message = if wanted >= current { LOWEST } else { HIGHEST };
+        (current.max(lowest).min(highest), reason_message)
     }
 
     fn within_rates(
@@ -152,37 +161,37 @@ impl History {
         bounds: Bounds<'_>,
         behavior: &HorizontalPodAutoscalerBehavior,
         now: u64,
-    ) -> (i32, Told) {
+    ) -> (i32, ReasonMessage) {
         if wanted > current {
-            let fastest = self
-                .fastest(current, behavior.scale_up.as_ref(), true, now)
+            let rate_limit = self
+                .rate_limit(current, behavior.scale_up.as_ref(), true, now)
                 .max(current);
-            let (most, told) = if bounds.max > fastest {
-                (fastest, TOO_FAST_UP)
+            let (most, reason_message) = if bounds.max > rate_limit {
+                (rate_limit, TOO_FAST_UP)
             } else {
                 (bounds.max, TOO_MANY)
             };
             if wanted > most {
-                return (most, told);
+                return (most, reason_message);
             }
         } else if wanted < current {
-            let fastest = self
-                .fastest(current, behavior.scale_down.as_ref(), false, now)
+            let rate_limit = self
+                .rate_limit(current, behavior.scale_down.as_ref(), false, now)
                 .min(current);
-            let (least, told) = if bounds.min < fastest {
-                (fastest, TOO_FAST_DOWN)
+            let (least, reason_message) = if bounds.min < rate_limit {
+                (rate_limit, TOO_FAST_DOWN)
             } else {
                 (bounds.min, TOO_FEW)
             };
             if wanted < least {
-                return (least, told);
+                return (least, reason_message);
             }
         }
         (wanted, WITHIN)
     }
 
-    /// As far as the rules for a direction let the number go now.
-    fn fastest(&self, current: i32, rules: Option<&HPAScalingRules>, is_up: bool, now: u64) -> i32 {
+    /// Returns the furthest replica count that the scaling policies of one direction allow now.
+    fn rate_limit(&self, current: i32, rules: Option<&HPAScalingRules>, is_up: bool, now: u64) -> i32 {
         let select = rules.and_then(|rules| rules.select_policy.as_deref()).unwrap_or("Max");
         if select == "Disabled" {
             return current;
@@ -197,7 +206,7 @@ impl History {
             match (type_, is_up) {
                 ("Pods", true) => began.saturating_add(value),
                 ("Pods", false) => began.saturating_sub(value),
-                // Rounded up, or a few replicas could never become more.
+                // Round up, or small replica counts could never grow.
                 (_, true) => (f64::from(began) * (1.0 + share)).ceil() as i32,
                 (_, false) => (f64::from(began) * (1.0 - share)) as i32,
             }
@@ -213,7 +222,7 @@ impl History {
                 reaches.push(reach("Pods", 4, 15));
             }
         }
-        // The greater change is the higher number on the way up, and the lower one on the way down.
+        // The larger change is the higher count when scaling up, and the lower count when scaling down.
         let wants_highest = (select == "Min") != is_up;
         let chosen = if wants_highest {
             reaches.into_iter().max()
@@ -228,17 +237,17 @@ fn is_since(at: u64, period_s: i32, now: u64) -> bool {
     at.saturating_add(u64::try_from(period_s).unwrap_or(0) * 1000) > now
 }
 
-fn within(current: i32, wanted: i32, bounds: Bounds<'_>) -> (i32, Told) {
-    let fastest = current.saturating_mul(2).max(UP_MIN);
-    let (most, told) = if bounds.max > fastest {
-        (fastest, TOO_FAST_UP)
+fn within(current: i32, wanted: i32, bounds: Bounds<'_>) -> (i32, ReasonMessage) {
+    let rate_limit = current.saturating_mul(2).max(UP_MIN);
+    let (most, reason_message) = if bounds.max > rate_limit {
+        (rate_limit, TOO_FAST_UP)
     } else {
         (bounds.max, TOO_MANY)
     };
     if wanted < bounds.min {
         (bounds.min, TOO_FEW)
     } else if wanted > most {
-        (most, told)
+        (most, reason_message)
     } else {
         (wanted, WITHIN)
     }
@@ -255,7 +264,11 @@ mod tests {
         serde_json::from_value(value).unwrap()
     }
 
-    fn steps(behavior: Option<&HorizontalPodAutoscalerBehavior>, wishes: &[(u64, i32)], mut current: i32) -> Vec<i32> {
+    fn steps(
+        behavior: Option<&HorizontalPodAutoscalerBehavior>,
+        recommendations: &[(u64, i32)],
+        mut current: i32,
+    ) -> Vec<i32> {
         let mut history = History::default();
         let bounds = Bounds {
             min: 1,
@@ -263,7 +276,7 @@ mod tests {
             behavior,
         };
         let mut steps = Vec::new();
-        for (at_s, wanted) in wishes {
+        for (at_s, wanted) in recommendations {
             let now = 1_000_000 + at_s * 1000;
             history.begin(current, now);
             let next = history.limit(current, *wanted, bounds, now).replicas;
@@ -277,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn without_behavior_replicas_double_and_fall_late() {
+    fn default_behavior_doubles_up_and_delays_down() {
         assert_eq!(steps(None, &[(0, 30), (15, 30), (30, 30), (45, 60)], 1), [4, 8, 16, 32]);
         assert_eq!(steps(None, &[(0, 2), (299, 2), (301, 2)], 9), [9, 9, 2]);
     }
@@ -320,12 +333,12 @@ mod tests {
         fn replicas_never_leave_their_bounds(
             (min, max) in (1..20_i32).prop_flat_map(|min| (Just(min), min..60)),
             (up, down, has_behavior) in (rules(), rules(), any::<bool>()),
-            wishes in prop::collection::vec((0..200_u64, prop_oneof![0..100_i32, Just(i32::MAX)]), 1..40),
+            recommendations in prop::collection::vec((0..200_u64, prop_oneof![0..100_i32, Just(i32::MAX)]), 1..40),
         ) {
             let behavior = behavior(json!({"scaleUp": up, "scaleDown": down}));
             let behavior = has_behavior.then_some(&behavior);
             let (mut history, mut current, mut now) = (History::default(), min, 1_000_000);
-            for (pause_s, wanted) in wishes {
+            for (pause_s, wanted) in recommendations {
                 now += pause_s * 1000;
                 history.begin(current, now);
                 let limited = history.limit(current, wanted, Bounds { min, max, behavior }, now);

@@ -1,8 +1,8 @@
-//! Where a Job stands: what its status and its Pods say together, each Pod counted once.
+//! Current state of a Job, combined from its status and its Pods, with each Pod counted once.
 //!
-//! A Pod that ended keeps its finalizer until the status names it: by its uid, or by its index in an indexed Job. So
-//! whatever a crash leaves half done, a Pod with the finalizer that is not named has not been counted, and one that is
-//! named and has lost the finalizer has only to move from the list into the number.
+//! A terminated Pod keeps its tracking finalizer until the status records it: by UID in `uncountedTerminatedPods`, or
+//! by index for an Indexed Job. So after a crash at any point, a Pod that has the finalizer and is not recorded has not
+//! been counted, and a recorded Pod without the finalizer only needs to move from the list into the counter.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,40 +12,40 @@ use k8s_openapi::api::batch::v1::{Job, JobCondition, JobSpec, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 
 use super::indexes::Indexes;
-use super::policy::{Failure, suffices};
+use super::policy::{Failure, matches_success_policy};
 use crate::pods;
 
-/// Annotation and label with the index of a Pod.
+/// Annotation and label with a Pod's completion index.
 pub(crate) const INDEX: &str = "batch.kubernetes.io/job-completion-index";
-/// Failures of an index that counted, before this Pod.
+/// Annotation with the index's counted failures before this Pod.
 pub(crate) const FAILURES: &str = "batch.kubernetes.io/job-index-failure-count";
-/// Failures of an index that did not count, before this Pod.
+/// Annotation with the index's ignored failures before this Pod.
 pub(crate) const IGNORED_FAILURES: &str = "batch.kubernetes.io/job-index-ignored-failure-count";
-/// How often Pods may fail where the Job doesn't say.
+/// Default `backoffLimit`.
 const BACKOFF_LIMIT: i32 = 6;
 
-/// What is looked at.
+/// Inputs of Job planning.
 #[derive(Clone, Copy)]
 pub(crate) struct View<'a> {
     /// The Job.
     pub job: &'a Job,
-    /// The Pods that it controls.
+    /// The Pods that the Job controls.
     pub pods: &'a [Arc<Pod>],
-    /// When Pods ended that failed by being deleted, and are gone. A new term knows of none.
-    pub losses: &'a [u64],
+    /// Finish times of Pods that failed by being deleted and no longer exist. Empty at the start of a leader term.
+    pub deleted_failures: &'a [u64],
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }
 
-/// Why a Job is over, or about to be.
+/// The success or failure that a Job has reached, with the condition's reason and message.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Ending {
+pub(crate) struct Outcome {
     pub is_success: bool,
     pub reason: String,
     pub message: String,
 }
 
-impl Ending {
+impl Outcome {
     fn failure(reason: &str, message: impl Into<String>) -> Self {
         Self {
             is_success: false,
@@ -61,7 +61,7 @@ impl Ending {
         }
     }
 
-    /// The condition that says so before the last Pod is counted.
+    /// Returns the interim condition type, which is set before all Pods are counted.
     pub fn interim(&self) -> &'static str {
         if self.is_success {
             "SuccessCriteriaMet"
@@ -70,38 +70,38 @@ impl Ending {
         }
     }
 
-    /// The condition that says so at last.
+    /// Returns the terminal condition type.
     pub fn terminal(&self) -> &'static str {
         if self.is_success { "Complete" } else { "Failed" }
     }
 }
 
-/// The indexes of an indexed Job.
-pub(crate) struct IndexTally<'a> {
-    /// Those that the status names.
+/// Index state of an Indexed Job.
+pub(crate) struct IndexState<'a> {
+    /// Indexes in `status.completedIndexes`.
     pub recorded: Indexes,
-    /// Those and the ones that Pods completed since.
+    /// The recorded indexes plus those completed since.
     pub done: Indexes,
-    /// Those that failed for good, if each index has a limit of its own.
+    /// Permanently failed indexes, with `backoffLimitPerIndex`.
     pub failed: Option<Indexes>,
-    /// Pods that stay until there is another one for their index, which takes over the count of failures.
+    /// Failed Pods that keep their finalizer until a replacement inherits the index's failure count.
     pub held: BTreeMap<i32, &'a Arc<Pod>>,
 }
 
-/// Where a Job stands.
-pub(crate) struct Tally<'a> {
+/// Pod counts and outcome of a Job.
+pub(crate) struct JobState<'a> {
     pub view: View<'a>,
     pub spec: JobSpec,
     pub status: JobStatus,
-    /// Pods that run, or will.
+    /// Pods that are neither terminal nor terminating.
     pub active: Vec<&'a Arc<Pod>>,
     pub ready: i32,
     pub terminating: i32,
     pub succeeded: i32,
-    pub indexes: Option<IndexTally<'a>>,
-    pub ending: Option<Ending>,
-    /// Uids of the Pods that the status names as failed. Whatever becomes of them, that is what they count as.
-    written_off: BTreeSet<String>,
+    pub indexes: Option<IndexState<'a>>,
+    pub ending: Option<Outcome>,
+    /// UIDs of the Pods that the status records as failed. They count as failed even if they succeed later.
+    recorded_failed: BTreeSet<String>,
 }
 
 pub(crate) fn condition<'s>(status: &'s JobStatus, name: &str) -> Option<&'s JobCondition> {
@@ -113,25 +113,25 @@ fn is_true(status: &JobStatus, name: &str) -> bool {
     condition(status, name).is_some_and(|condition| condition.status == "True")
 }
 
-/// The Pods that a status names and does not count yet: those that succeeded, and those that failed.
+/// Returns the succeeded and the failed UIDs in `uncountedTerminatedPods`.
 fn uncounted(status: &JobStatus) -> (Vec<String>, Vec<String>) {
     let named = status.uncounted_terminated_pods.clone().unwrap_or_default();
     (named.succeeded.unwrap_or_default(), named.failed.unwrap_or_default())
 }
 
-/// Whether a Job is over.
+/// Returns whether a Job has the condition `Complete` or `Failed`.
 pub(crate) fn is_finished(job: &Job) -> bool {
     let status = job.status.as_ref();
     status.is_some_and(|status| is_true(status, "Complete") || is_true(status, "Failed"))
 }
 
-/// The index that a Pod is for.
+/// Returns a Pod's completion index.
 pub(crate) fn index(pod: &Pod) -> Option<i32> {
     let index = pod.metadata.annotations.as_ref()?.get(INDEX)?;
     index.parse().ok().filter(|index| *index >= 0)
 }
 
-/// A count in an annotation, 0 if there is none.
+/// Parses a count from an annotation; 0 if it is absent or invalid.
 pub(crate) fn annotated(pod: &Pod, annotation: &str) -> i32 {
     let count = pod.metadata.annotations.as_ref().and_then(|all| all.get(annotation));
     count
@@ -148,22 +148,22 @@ pub(crate) fn is_suspended(spec: &JobSpec) -> bool {
     spec.suspend == Some(true)
 }
 
-/// Whether a Pod is replaced only once it has ended, not when it's told to.
-pub(crate) fn waits_for_ends(spec: &JobSpec) -> bool {
+/// Returns whether a terminating Pod is replaced only after it has fully terminated.
+pub(crate) fn replaces_only_failed(spec: &JobSpec) -> bool {
     spec.pod_replacement_policy.as_deref() == Some("Failed") || spec.pod_failure_policy.is_some()
 }
 
-/// Whether a Pod has failed, as far as the Job is concerned.
+/// Returns whether the Job treats a Pod as failed.
 pub(crate) fn has_failed(pod: &Pod, spec: &JobSpec) -> bool {
     match pods::phase(pod) {
         "Failed" => true,
         "Succeeded" => false,
-        _ => pods::is_deleted(pod) && !waits_for_ends(spec),
+        _ => pods::is_deleted(pod) && !replaces_only_failed(spec),
     }
 }
 
-impl<'a> Tally<'a> {
-    /// Counts.
+impl<'a> JobState<'a> {
+    /// Computes the state of a Job.
     pub fn of(view: View<'a>) -> Self {
         let spec = view.job.spec.clone().unwrap_or_default();
         let status = view.job.status.clone().unwrap_or_default();
@@ -176,7 +176,7 @@ impl<'a> Tally<'a> {
             succeeded: 0,
             indexes: None,
             ending: None,
-            written_off: uncounted(&status).1.into_iter().collect(),
+            recorded_failed: uncounted(&status).1.into_iter().collect(),
             spec,
             status,
             active,
@@ -191,17 +191,18 @@ impl<'a> Tally<'a> {
         tally
     }
 
-    /// How many indexes, or successes, complete the Job.
+    /// Returns `spec.completions`.
     pub fn completions(&self) -> Option<i32> {
         self.spec.completions
     }
 
-    /// The index of a Pod, if it is one of the Job's.
+    /// Returns a Pod's completion index if it is within the Job's range.
     pub fn index(&self, pod: &Pod) -> Option<i32> {
         index(pod).filter(|index| *index < self.spec.completions.unwrap_or(0))
     }
 
-    /// Whether the end of a Pod can matter to the counts: it's not counted, and of an index of the Job if it has some.
+    /// Returns whether a Pod can affect the counts: it has the tracking finalizer and, in an Indexed Job, a valid
+    /// index.
     pub fn matters(&self, pod: &Pod) -> bool {
         pods::is_tracked(pod) && (!is_indexed(&self.spec) || self.index(pod).is_some())
     }
@@ -210,7 +211,7 @@ impl<'a> Tally<'a> {
         Failure::of(pod, self.spec.pod_failure_policy.as_ref())
     }
 
-    /// Sets the number of successes, and gives that of failures that count.
+    /// Sets `succeeded`, and returns the number of failures that count toward the backoff limit.
     fn count_ended(&mut self) -> i32 {
         let (succeeded, failed) = uncounted(&self.status);
         let named: BTreeSet<&str> = succeeded.iter().chain(&failed).map(String::as_str).collect();
@@ -228,14 +229,14 @@ impl<'a> Tally<'a> {
         all
     }
 
-    fn count_indexes(&self) -> IndexTally<'a> {
+    fn count_indexes(&self) -> IndexState<'a> {
         let completions = self.spec.completions.unwrap_or(0);
         let recorded = Indexes::parse(
             self.status.completed_indexes.as_deref().unwrap_or_default(),
             completions,
         );
         let lost = Indexes::parse(self.status.failed_indexes.as_deref().unwrap_or_default(), completions);
-        // Of an index that has two Pods, the one that ends first decides.
+        // If an index has two Pods, the first to terminate decides.
         let new = |fits: &dyn Fn(&Pod) -> bool, decided: &Indexes| {
             let fitting = self.view.pods.iter().filter(|pod| pods::is_tracked(pod) && fits(pod));
             let indexes = fitting.filter_map(|pod| self.index(pod));
@@ -245,10 +246,11 @@ impl<'a> Tally<'a> {
                     .collect::<BTreeSet<i32>>(),
             )
         };
-        let has_succeeded = |pod: &Pod| pods::phase(pod) == "Succeeded" && !self.written_off.contains(pods::uid(pod));
+        let has_succeeded =
+            |pod: &Pod| pods::phase(pod) == "Succeeded" && !self.recorded_failed.contains(pods::uid(pod));
         let done = recorded.with(&new(&has_succeeded, &lost));
         let Some(limit) = self.spec.backoff_limit_per_index else {
-            return IndexTally {
+            return IndexState {
                 recorded,
                 done,
                 failed: None,
@@ -279,14 +281,14 @@ impl<'a> Tally<'a> {
             let rank = |pod: &Pod| {
                 (
                     annotated(pod, FAILURES) + annotated(pod, IGNORED_FAILURES),
-                    pods::ended_unix_ms(pod),
+                    pods::finished_unix_ms(pod),
                 )
             };
             if held.get(&index).is_none_or(|other| rank(other) <= rank(pod)) {
                 held.insert(index, pod);
             }
         }
-        IndexTally {
+        IndexState {
             recorded,
             done,
             failed: Some(failed),
@@ -294,17 +296,17 @@ impl<'a> Tally<'a> {
         }
     }
 
-    fn ending(&self, failed: i32) -> Option<Ending> {
+    fn ending(&self, failed: i32) -> Option<Outcome> {
         for (name, is_success) in [("SuccessCriteriaMet", true), ("FailureTarget", false)] {
             if let Some(recorded) = condition(&self.status, name).filter(|condition| condition.status == "True") {
-                return Some(Ending {
+                return Some(Outcome {
                     is_success,
                     reason: recorded.reason.clone().unwrap_or_default(),
                     message: recorded.message.clone().unwrap_or_default(),
                 });
             }
         }
-        // Those that were counted before were judged then.
+        // Pods that were already counted were checked against the failure policy at that time.
         let tracked = self.view.pods.iter().filter(|pod| pods::is_tracked(pod));
         let mut failures = tracked.filter(|pod| has_failed(pod, &self.spec));
         let fatal = failures.find_map(|pod| match self.failure(pod) {
@@ -312,43 +314,43 @@ impl<'a> Tally<'a> {
             _ => None,
         });
         if let Some(message) = fatal {
-            return Some(Ending::failure("PodFailurePolicy", message));
+            return Some(Outcome::failure("PodFailurePolicy", message));
         }
         let limit = self.spec.backoff_limit.unwrap_or(BACKOFF_LIMIT);
         if failed > limit || self.restarts_exceed(limit) {
             let message = "Job has reached the specified backoff limit";
-            return Some(Ending::failure("BackoffLimitExceeded", message));
+            return Some(Outcome::failure("BackoffLimitExceeded", message));
         }
         if self.deadline().is_some_and(|deadline| deadline <= self.view.now) {
             let message = "Job was active longer than specified deadline";
-            return Some(Ending::failure("DeadlineExceeded", message));
+            return Some(Outcome::failure("DeadlineExceeded", message));
         }
         self.ending_by_indexes().or_else(|| self.completion())
     }
 
-    fn ending_by_indexes(&self) -> Option<Ending> {
+    fn ending_by_indexes(&self) -> Option<Outcome> {
         let indexes = self.indexes.as_ref()?;
         let completions = self.spec.completions.unwrap_or(0);
         let failed = indexes.failed.as_ref().map_or(0, Indexes::count);
         if self.spec.max_failed_indexes.is_some_and(|most| failed > most) {
             let message = "Job has exceeded the specified maximal number of failed indexes";
-            return Some(Ending::failure("MaxFailedIndexesExceeded", message));
+            return Some(Outcome::failure("MaxFailedIndexesExceeded", message));
         }
         if failed > 0 && failed + indexes.done.count() >= completions {
-            return Some(Ending::failure("FailedIndexes", "Job has failed indexes"));
+            return Some(Outcome::failure("FailedIndexes", "Job has failed indexes"));
         }
-        let why = suffices(self.spec.success_policy.as_ref(), &indexes.done, completions)?;
-        Some(Ending::success("SuccessPolicy", why))
+        let why = matches_success_policy(self.spec.success_policy.as_ref(), &indexes.done, completions)?;
+        Some(Outcome::success("SuccessPolicy", why))
     }
 
-    fn completion(&self) -> Option<Ending> {
-        // Without a number of completions, one success tells that the work is done, and the others are left to end.
+    fn completion(&self) -> Option<Outcome> {
+        // Without `completions`, one success is enough once the other Pods have terminated.
         let is_enough = self.succeeded >= self.spec.completions.unwrap_or(1);
         let is_complete = is_enough && self.active.is_empty();
-        is_complete.then(|| Ending::success("CompletionsReached", "Reached expected number of succeeded pods"))
+        is_complete.then(|| Outcome::success("CompletionsReached", "Reached expected number of succeeded pods"))
     }
 
-    /// Whether containers that are started again in place have failed too often.
+    /// Returns whether container restarts have reached the backoff limit, with `restartPolicy: OnFailure`.
     fn restarts_exceed(&self, limit: i32) -> bool {
         let template = self.spec.template.spec.as_ref();
         if template.and_then(|pod| pod.restart_policy.as_deref()) != Some("OnFailure") {
@@ -364,7 +366,8 @@ impl<'a> Tally<'a> {
         restarts >= i64::from(limit.max(1))
     }
 
-    /// When the Job has run for too long. The time of one that goes on after it was suspended has yet to begin anew.
+    /// Returns the active deadline in Unix milliseconds. There is none while the Job is suspended, or resumed without a
+    /// new `startTime` yet.
     pub fn deadline(&self) -> Option<u64> {
         let is_running = !is_suspended(&self.spec) && !is_true(&self.status, "Suspended");
         let seconds = self.spec.active_deadline_seconds.filter(|_| is_running)?;
@@ -373,7 +376,7 @@ impl<'a> Tally<'a> {
     }
 }
 
-/// A number of Pods as the API has it.
+/// Converts a count to `i32`, saturating.
 pub(crate) fn count(pods: usize) -> i32 {
     i32::try_from(pods).unwrap_or(i32::MAX)
 }

@@ -1,4 +1,4 @@
-//! Which Pods each disruption budget selects, kept up to date change by change.
+//! Incremental index of the Pods that each PodDisruptionBudget selects.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use parking_lot::Mutex;
 
 struct Budget {
-    /// `None` if it selects nothing: the budget has no selector, or one that cannot be read.
+    /// `None` if the selector is missing or invalid, which selects nothing.
     selector: Option<Selector>,
     pods: BTreeSet<Key>,
 }
@@ -23,13 +23,13 @@ impl Budget {
     }
 }
 
-/// The Pods of each budget, so that no look at a budget has to go through a whole namespace.
+/// The Pods of each budget, so that a reconcile need not scan the namespace.
 #[derive(Default)]
-pub(crate) struct Members(Mutex<BTreeMap<Key, Budget>>);
+pub(crate) struct SelectorIndex(Mutex<BTreeMap<Key, Budget>>);
 
-impl Members {
-    /// Takes note of a change of a budget.
-    pub fn note_budget(&self, change: &Change<PodDisruptionBudget>, cache: &Cache) {
+impl SelectorIndex {
+    /// Updates the index for a changed budget.
+    pub fn budget_changed(&self, change: &Change<PodDisruptionBudget>, cache: &Cache) {
         let Some(budget) = &change.after else {
             self.0.lock().remove(&change.key);
             return;
@@ -46,7 +46,7 @@ impl Members {
             selector,
             pods: BTreeSet::new(),
         };
-        let pods = cache.within::<Pod>(&change.key.namespace);
+        let pods = cache.in_namespace::<Pod>(&change.key.namespace);
         budget.pods = pods
             .iter()
             .filter(|pod| budget.selects(pod))
@@ -55,8 +55,8 @@ impl Members {
         all.insert(change.key.clone(), budget);
     }
 
-    /// Takes note of a change of a Pod, and gives the budgets that it matters to.
-    pub fn note_pod(&self, change: &Change<Pod>) -> Vec<Key> {
+    /// Updates the index for a changed Pod, and returns the affected budgets.
+    pub fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
         let mut all = self.0.lock();
         let first = Key::new(&change.key.namespace, "");
         let near = all
@@ -77,7 +77,7 @@ impl Members {
         concerned
     }
 
-    /// The Pods of a budget.
+    /// Returns the Pods that a budget selects.
     pub fn of(&self, budget: &Key) -> BTreeSet<Key> {
         self.0
             .lock()
