@@ -1,15 +1,17 @@
-//! Stored Leases of API servers go when they have run out (KEP-1965), such as those that came with another cluster's backup.
-//! The Leases of members are not stored, and need nobody for that.
+//! Garbage collector of expired API server identity Leases (KEP-1965), such as those restored from another cluster's
+//! backup. The Leases of members are not stored and need no cleanup.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching, times};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches, times,
+};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-/// When the Lease of an API server ends, milliseconds since 1970; `None` for any other Lease.
-fn ends_at(lease: &Lease) -> Option<u64> {
+/// Returns the expiry of an API server identity Lease in Unix milliseconds, or `None` for any other Lease.
+fn expires_at(lease: &Lease) -> Option<u64> {
     let component = lease
         .metadata
         .labels
@@ -23,17 +25,17 @@ fn ends_at(lease: &Lease) -> Option<u64> {
         .then(|| end.unwrap_or(0))
 }
 
-/// Deletes them.
+/// Deletes expired identity Leases.
 pub(crate) struct LeaseCollector {
-    frame: Frame,
-    objects: Objects,
+    context: ControllerContext,
+    objects: TypedClient,
 }
 
 impl LeaseCollector {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects_as(Self::NAME, "generic-garbage-collector"),
+            context: context.clone(),
+            objects: context.client_as(Self::NAME, "generic-garbage-collector"),
         }
     }
 }
@@ -42,18 +44,18 @@ impl Reconciler for LeaseCollector {
     const NAME: &'static str = "apiserver-lease-collector";
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Lease>(|change, _| {
-            Vec::from_iter(change.after.as_deref().and_then(ends_at).map(|_| change.key.clone()))
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Lease>(|change, _| {
+            Vec::from_iter(change.after.as_deref().and_then(expires_at).map(|_| change.key.clone()))
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        if let Some(lease) = self.frame.cache.get::<Lease>(key)
-            && let Some(end) = ends_at(&lease)
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        if let Some(lease) = self.context.cache.get::<Lease>(key)
+            && let Some(end) = expires_at(&lease)
         {
-            if let Some(left_ms @ 1..) = end.checked_sub(self.frame.now_unix_ms()) {
-                return Ok(Next::After(Duration::from_millis(left_ms)));
+            if let Some(left_ms @ 1..) = end.checked_sub(self.context.now_unix_ms()) {
+                return Ok(Requeue::After(Duration::from_millis(left_ms)));
             }
             let unless_renewed = Delete {
                 resource_version: lease.metadata.resource_version.as_deref(),
@@ -61,6 +63,6 @@ impl Reconciler for LeaseCollector {
             };
             self.objects.delete::<Lease>(key, &unless_renewed).await?;
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

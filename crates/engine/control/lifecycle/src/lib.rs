@@ -1,42 +1,43 @@
-//! Controllers that end things: garbage, evictions, requests for certificates, tokens of joining machines.
+//! Lifecycle controllers: garbage collector, pod GC, node lifecycle, taint eviction, CertificateSigningRequests and
+//! bootstrap tokens.
 
-mod evictions;
-mod garbage;
+mod bootstrap_tokens;
+mod csr;
+mod garbage_collector;
 mod leases;
-mod nodes;
+mod node_lifecycle;
 mod podgc;
 mod pods;
-mod requests;
-mod tokens;
+mod taint_eviction;
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 
-pub use requests::{Authority, AuthorityError};
+pub use csr::{Authority, AuthorityError};
 
-/// Upstream's account for all that is done about nodes.
+/// Upstream's ServiceAccount for the node controllers.
 const NODE_CONTROLLER: &str = "node-controller";
-/// What an earlier leader wrote about a silent node counts only after this time, milliseconds: whoever leads now hears
-/// within it which nodes live.
-const SETTLE_MS: u64 = 40_000;
+/// Grace period in milliseconds before a new leader acts on an earlier leader's NotReady verdict. Within it, the new
+/// leader learns which nodes are alive.
+const FAILOVER_GRACE_MS: u64 = 40_000;
 
-/// Adds all controllers of this crate that need nothing but the API.
-pub fn add(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    starter.keyed(garbage::GarbageCollector::new(&frame));
-    starter.keyed(podgc::PodCollector::new(&frame));
-    starter.keyed(evictions::TaintEviction::new(&frame));
-    starter.keyed(nodes::NodeLifecycle::new(&frame));
-    starter.keyed(requests::Approver::new(&frame));
-    starter.keyed(requests::Cleaner::new(&frame));
-    starter.keyed(tokens::BootstrapSigner::new(&frame));
-    starter.keyed(tokens::TokenCleaner::new(&frame));
-    starter.keyed(leases::LeaseCollector::new(&frame));
+/// Adds all controllers of this crate except the CSR signer.
+pub fn add(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(garbage_collector::GarbageCollector::new(&context));
+    manager.add_reconciler(podgc::PodCollector::new(&context));
+    manager.add_reconciler(taint_eviction::TaintEviction::new(&context));
+    manager.add_reconciler(node_lifecycle::NodeLifecycle::new(&context));
+    manager.add_reconciler(csr::Approver::new(&context));
+    manager.add_reconciler(csr::Cleaner::new(&context));
+    manager.add_reconciler(bootstrap_tokens::BootstrapSigner::new(&context));
+    manager.add_reconciler(bootstrap_tokens::TokenCleaner::new(&context));
+    manager.add_reconciler(leases::LeaseCollector::new(&context));
 }
 
-/// Adds the controller that signs approved requests for certificates.
-pub fn add_signer(starter: &mut Starter, authority: Arc<dyn Authority>) {
-    let frame = starter.frame().clone();
-    starter.keyed(requests::Signer::new(&frame, authority));
+/// Adds the controller that signs approved CertificateSigningRequests.
+pub fn add_signer(manager: &mut Manager, authority: Arc<dyn Authority>) {
+    let context = manager.context().clone();
+    manager.add_reconciler(csr::Signer::new(&context, authority));
 }

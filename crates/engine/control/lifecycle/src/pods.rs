@@ -1,19 +1,19 @@
-//! Status of Pods, as these controllers change it, and deletions of many.
+//! Pod helpers shared by the lifecycle controllers: status patches, conditions and concurrent deletion.
 
 use std::future::Future;
 
-use engenho_controller_runtime::{ControlError, Delete, Key, Objects, times};
+use engenho_controller_runtime::{ControlError, Delete, Key, TypedClient, times};
 use futures_util::StreamExt;
 use futures_util::stream::iter;
 use k8s_openapi::api::core::v1::{Node, Pod, PodCondition, PodStatus};
 use serde_json::{Value, json};
 
-/// Objects that are written at once in one pass.
+/// Maximum number of concurrent writes in one reconcile.
 const CONCURRENCY: usize = 16;
-/// Condition of a Pod that goes because of a disruption.
+/// Condition type of a Pod that is about to be deleted by a disruption.
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
-/// Name of the node that a Pod is on, "" for none.
+/// Returns the Pod's node name, or "" if it is unscheduled.
 pub(crate) fn node_of(pod: &Pod) -> &str {
     pod.spec
         .as_ref()
@@ -21,7 +21,7 @@ pub(crate) fn node_of(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// Phase of a Pod.
+/// Returns the Pod's phase.
 pub(crate) fn phase(pod: &Pod) -> &str {
     pod.status
         .as_ref()
@@ -29,12 +29,12 @@ pub(crate) fn phase(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether the Pod has ended by itself.
-pub(crate) fn has_ended(pod: &Pod) -> bool {
+/// Returns whether the Pod's phase is `Succeeded` or `Failed`.
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether the Node says that it is ready.
+/// Returns whether the Node's `Ready` condition is true.
 pub(crate) fn is_ready(node: &Node) -> bool {
     let conditions = node.status.iter().flat_map(|status| status.conditions.iter().flatten());
     conditions
@@ -42,7 +42,7 @@ pub(crate) fn is_ready(node: &Node) -> bool {
         .any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// The condition that tells of a disruption.
+/// Builds a `DisruptionTarget` condition.
 pub(crate) fn disruption(reason: &str, message: &str) -> PodCondition {
     PodCondition {
         type_: DISRUPTION_TARGET.into(),
@@ -53,7 +53,7 @@ pub(crate) fn disruption(reason: &str, message: &str) -> PodCondition {
     }
 }
 
-/// Sets a condition. Its time is that of the last change of its status.
+/// Sets a condition. `lastTransitionTime` changes only when the status does.
 pub(crate) fn set_condition(pod: &Pod, status: &mut PodStatus, mut condition: PodCondition, now_unix_ms: u64) {
     let conditions = status.conditions.get_or_insert_default();
     condition.observed_generation = pod.metadata.generation;
@@ -69,7 +69,8 @@ pub(crate) fn set_condition(pod: &Pod, status: &mut PodStatus, mut condition: Po
     }
 }
 
-/// The patch of a Pod's status that `change` makes, guarded by the Pod's revision; `None` if it changes nothing.
+/// Returns the status patch that `change` produces, with UID and resourceVersion preconditions, or `None` if nothing
+/// changes.
 pub(crate) fn status_patch(pod: &Pod, change: impl FnOnce(&mut PodStatus)) -> Option<Value> {
     let before = pod.status.clone().unwrap_or_default();
     let mut after = before.clone();
@@ -87,16 +88,16 @@ pub(crate) fn status_patch(pod: &Pod, change: impl FnOnce(&mut PodStatus)) -> Op
     }))
 }
 
-/// Writes a status patch. A Pod that is gone is no error.
-pub(crate) async fn patch_status(objects: &Objects, pod: &Pod, patch: &Value) -> Result<(), ControlError> {
+/// Applies a status patch. NotFound is not an error.
+pub(crate) async fn patch_status(objects: &TypedClient, pod: &Pod, patch: &Value) -> Result<(), ControlError> {
     match objects.merge::<Pod>(&Key::of(pod), "status", patch).await {
         Err(error) if !error.is_not_found() => Err(error),
         _ => Ok(()),
     }
 }
 
-/// Deletes a Pod, if it is still the same one.
-pub(crate) async fn delete(objects: &Objects, pod: &Pod, grace_s: Option<i64>) -> Result<(), ControlError> {
+/// Deletes a Pod with a UID precondition.
+pub(crate) async fn delete(objects: &TypedClient, pod: &Pod, grace_s: Option<i64>) -> Result<(), ControlError> {
     let how = Delete {
         uid: pod.metadata.uid.as_deref(),
         grace_s,
@@ -105,7 +106,7 @@ pub(crate) async fn delete(objects: &Objects, pod: &Pod, grace_s: Option<i64>) -
     objects.delete::<Pod>(&Key::of(pod), &how).await
 }
 
-/// Does something with many objects, some at once, and gives their errors as one.
+/// Runs `act` on all items concurrently, and combines the errors into one.
 pub(crate) async fn each<T, F>(what: &'static str, of: Vec<T>, act: impl Fn(T) -> F) -> Result<(), ControlError>
 where
     F: Future<Output = Result<(), ControlError>>,
@@ -113,5 +114,5 @@ where
     let count = of.len();
     let results: Vec<_> = iter(of).map(act).buffer_unordered(CONCURRENCY).collect().await;
     let errors = results.into_iter().filter_map(Result::err).collect();
-    ControlError::of_several(what, count, errors).map_or(Ok(()), Err)
+    ControlError::partial(what, count, errors).map_or(Ok(()), Err)
 }

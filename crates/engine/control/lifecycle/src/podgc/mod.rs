@@ -1,7 +1,7 @@
-//! Ends Pods that no kubelet will end: on nodes that are gone or out of service, without a node, and too many that have
-//! ended by themselves.
+//! Pod garbage collector (PodGC): force-deletes Pods on missing or out-of-service nodes, terminating unscheduled Pods,
+//! and terminated Pods above the threshold.
 //!
-//! Keys are Pods, nodes (without a namespace), and one without a name for the Pods that have ended.
+//! A queue key is a Pod, a node (no namespace), or the empty key, which stands for all terminated Pods.
 
 mod plan;
 
@@ -9,43 +9,43 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 
 use self::plan::{Cause, QUARANTINE_MS, Rank, TERMINATED_MAX};
 use crate::pods;
 
-/// Collects Pods.
+/// The pod garbage collector.
 pub(crate) struct PodCollector {
-    frame: Frame,
-    objects: Objects,
-    /// Pods that have ended.
+    context: ControllerContext,
+    objects: TypedClient,
+    /// Terminated Pods in deletion order.
     ended: Arc<Mutex<BTreeSet<Rank>>>,
-    /// Nodes that Pods are on and that are not there, and since when that is known, Unix milliseconds.
+    /// Missing nodes that still have Pods, with the time they were first found missing, in Unix milliseconds.
     missing: Mutex<BTreeMap<Arc<str>, u64>>,
 }
 
 impl PodCollector {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(Self::NAME),
+            context: context.clone(),
+            objects: context.client(Self::NAME),
             ended: Arc::default(),
             missing: Mutex::default(),
         }
     }
 
     async fn end(&self, pod: &Pod, cause: Option<Cause>) -> Result<(), ControlError> {
-        tracing::info!(pod = %Key::of(pod), ?cause, "a pod is ended by force");
-        if let Some(patch) = plan::failure(pod, cause, self.frame.now_unix_ms()) {
+        tracing::info!(pod = %Key::of(pod), ?cause, "force-deleting pod");
+        if let Some(patch) = plan::failure(pod, cause, self.context.now_unix_ms()) {
             pods::patch_status(&self.objects, pod, &patch).await?;
         }
         pods::delete(&self.objects, pod, Some(0)).await
     }
 
-    /// The oldest Pods that have ended go, as far as there are too many.
-    async fn ended(&self) -> Result<Next, ControlError> {
+    /// Deletes the oldest terminated Pods above the threshold.
+    async fn ended(&self) -> Result<Requeue, ControlError> {
         let surplus: Vec<Key> = {
             let ended = self.ended.lock();
             let surplus = ended.len().saturating_sub(TERMINATED_MAX);
@@ -57,49 +57,51 @@ impl PodCollector {
         };
         let surplus: Vec<Arc<Pod>> = surplus
             .iter()
-            .filter_map(|key| self.frame.cache.get::<Pod>(key))
+            .filter_map(|key| self.context.cache.get::<Pod>(key))
             .collect();
-        // One that only waits for its finalizers is deleted already.
+        // Skip Pods that are already deleted and only wait for finalizers.
         let surplus = surplus
             .into_iter()
             .filter(|pod| pod.metadata.deletion_timestamp.is_none())
             .collect();
-        pods::each("pods that have ended", surplus, |pod| async move {
-            self.end(&pod, None).await
-        })
+        pods::each(
+            "terminated pods",
+            surplus,
+            |pod| async move { self.end(&pod, None).await },
+        )
         .await?;
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 
-    async fn node(&self, name: &Arc<str>) -> Result<Next, ControlError> {
-        let node = self.frame.cache.get::<Node>(&Key::new("", name));
-        let on_it = self.frame.cache.placed::<Pod>(name);
+    async fn node(&self, name: &Arc<str>) -> Result<Requeue, ControlError> {
+        let node = self.context.cache.get::<Node>(&Key::new("", name));
+        let on_it = self.context.cache.by_index::<Pod>(name);
         let mut is_missed = false;
         if node.is_some() || on_it.is_empty() {
             self.missing.lock().remove(name);
         } else {
-            let now = self.frame.now_unix_ms();
+            let now = self.context.now_unix_ms();
             let since = *self.missing.lock().entry(name.clone()).or_insert(now);
             let missing_ms = now.saturating_sub(since);
             if missing_ms < QUARANTINE_MS {
-                return Ok(Next::After(Duration::from_millis(QUARANTINE_MS - missing_ms)));
+                return Ok(Requeue::After(Duration::from_millis(QUARANTINE_MS - missing_ms)));
             }
             is_missed = true;
         }
         let to_end = |pod: Arc<Pod>| plan::cause(&pod, node.as_deref(), is_missed).map(|cause| (pod, cause));
         let to_end = on_it.into_iter().filter_map(to_end).collect();
         let end = |(pod, cause): (Arc<Pod>, Cause)| async move { self.end(&pod, Some(cause)).await };
-        pods::each("pods without a node", to_end, end).await?;
-        Ok(Next::OnChange)
+        pods::each("pods on a missing or out-of-service node", to_end, end).await?;
+        Ok(Requeue::OnChange)
     }
 }
 
 impl Reconciler for PodCollector {
     const NAME: &'static str = "pod-garbage-collector";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         let ended = self.ended.clone();
-        on.keys::<Pod>(move |change, cache| {
+        on.watches::<Pod>(move |change, cache| {
             let mut keys = Vec::new();
             let rank = |pod: &Option<Arc<Pod>>| pod.as_ref().and_then(|pod| plan::rank(pod));
             let (before, after) = (rank(&change.before), rank(&change.after));
@@ -125,7 +127,7 @@ impl Reconciler for PodCollector {
             }
             keys
         });
-        on.keys::<Node>(|change, _| {
+        on.watches::<Node>(|change, _| {
             let ends_pods = change.after.as_ref().is_none_or(|node| plan::is_out_of_service(node));
             if ends_pods {
                 vec![change.key.clone()]
@@ -135,7 +137,7 @@ impl Reconciler for PodCollector {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         if key.namespace.is_empty() {
             return if key.name.is_empty() {
                 self.ended().await
@@ -143,13 +145,13 @@ impl Reconciler for PodCollector {
                 self.node(&key.name).await
             };
         }
-        let Some(pod) = self.frame.cache.get::<Pod>(key) else {
-            return Ok(Next::OnChange);
+        let Some(pod) = self.context.cache.get::<Pod>(key) else {
+            return Ok(Requeue::OnChange);
         };
-        let node = self.frame.cache.get::<Node>(&Key::new("", pods::node_of(&pod)));
+        let node = self.context.cache.get::<Node>(&Key::new("", pods::node_of(&pod)));
         if let Some(cause) = plan::cause(&pod, node.as_deref(), false) {
             self.end(&pod, Some(cause)).await?;
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

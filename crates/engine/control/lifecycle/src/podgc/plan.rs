@@ -1,19 +1,19 @@
-//! Which Pods nobody will end but the collector.
+//! Selection of the Pods that PodGC force-deletes.
 
 use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use serde_json::Value;
 
-use crate::pods::{disruption, has_ended, is_ready, node_of, phase, set_condition, status_patch};
+use crate::pods::{disruption, is_ready, is_terminal, node_of, phase, set_condition, status_patch};
 
-/// Pods that have ended and are kept.
+/// Number of terminated Pods to keep (upstream's `--terminated-pod-gc-threshold`).
 pub(super) const TERMINATED_MAX: usize = 12_500;
-/// For so long a node may be missing before its Pods are given up, milliseconds.
+/// Time in milliseconds that a node must be missing before its Pods are deleted.
 pub(super) const QUARANTINE_MS: u64 = 40_000;
-/// Taint of a node that somebody has taken out of service.
+/// Taint with which an administrator marks a node as out of service.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
-/// The order in which Pods that have ended go: evicted ones first, then by age.
+/// Deletion order of terminated Pods: evicted ones first, then the oldest.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Rank {
     is_not_evicted: bool,
@@ -22,7 +22,7 @@ pub(super) struct Rank {
     pub namespace: String,
 }
 
-/// The rank of a Pod that has ended.
+/// Returns the rank of a terminated Pod, or `None` for any other.
 pub(super) fn rank(pod: &Pod) -> Option<Rank> {
     if matches!(phase(pod), "Pending" | "Running" | "Unknown") {
         return None;
@@ -36,29 +36,29 @@ pub(super) fn rank(pod: &Pod) -> Option<Rank> {
     })
 }
 
-/// Why a Pod is ended by force.
+/// Reason for force-deleting a Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Cause {
-    /// Its node is no longer there.
+    /// The Pod's node no longer exists.
     Orphaned,
-    /// It is being deleted, and its node is out of service.
+    /// The Pod is terminating on an out-of-service node.
     OutOfService,
-    /// It is being deleted, and no node ever had it.
+    /// The Pod is terminating and was never scheduled.
     Unscheduled,
 }
 
-/// Whether terminating Pods on a node are ended by force.
+/// Returns whether a node is NotReady and has the out-of-service taint.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     !is_ready(node) && taints.into_iter().any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
-/// Why a Pod is to be ended now. `node` is the one that it is on, if there is one; `is_missed` says that a node has been
-/// missing for long enough.
+/// Returns the reason to force-delete a Pod now, if any. `node` is its Node if that exists. `is_missed` is set if the
+/// Node has been missing for the quarantine period.
 pub(super) fn cause(pod: &Pod, node: Option<&Node>, is_missed: bool) -> Option<Cause> {
     let is_terminating = pod.metadata.deletion_timestamp.is_some();
-    // What has ended and been deleted by force waits for its finalizers.
-    if is_terminating && has_ended(pod) && pod.metadata.deletion_grace_period_seconds == Some(0) {
+    // A terminal Pod that was already force-deleted only waits for its finalizers.
+    if is_terminating && is_terminal(pod) && pod.metadata.deletion_grace_period_seconds == Some(0) {
         return None;
     }
     if node_of(pod).is_empty() {
@@ -70,9 +70,10 @@ pub(super) fn cause(pod: &Pod, node: Option<&Node>, is_missed: bool) -> Option<C
     }
 }
 
-/// What a Pod's status gets before the Pod is deleted: without a kubelet it would run for ever.
+/// Returns the patch that marks a Pod as Failed before its deletion. Without a kubelet it would otherwise stay Running
+/// forever.
 pub(super) fn failure(pod: &Pod, cause: Option<Cause>, now_unix_ms: u64) -> Option<Value> {
-    if has_ended(pod) {
+    if is_terminal(pod) {
         return None;
     }
     status_patch(pod, |status| {
@@ -111,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn pods_that_nobody_else_ends() {
+    fn cause_selects_orphaned_unscheduled_and_out_of_service_pods() {
         let (down, up, silent) = (
             node("Unknown", OUT_OF_SERVICE),
             node("True", OUT_OF_SERVICE),
@@ -137,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_fails_before_it_goes() {
+    fn pod_is_marked_failed_before_deletion() {
         let now = 1_700_000_000_000;
         assert_eq!(failure(&pod("n", "Succeeded", false), Some(Cause::Orphaned), now), None);
         let patch = failure(&pod("n", "Running", false), Some(Cause::Orphaned), now).expect("a change");

@@ -1,9 +1,9 @@
-//! Deletion in the background, in the foreground, and without the dependents.
+//! Background, foreground and orphan deletion.
 
 use engenho_controller_runtime::testing::World;
 use serde_json::{Value, json};
 
-use crate::{event, gone, patch, seen, world};
+use crate::{event, gone, patch, wait_for, world};
 
 const MAPS: &str = "/api/v1/namespaces/ns/configmaps";
 
@@ -27,7 +27,7 @@ async fn delete(world: &World, name: &str, policy: &str) {
 }
 
 #[tokio::test]
-async fn dependents_follow_their_owner() {
+async fn background_deletion_cascades_to_dependents() {
     let (world, term) = world().await;
     let a = map(&world, "a", json!([])).await;
     let b = map(&world, "b", json!([owner(&a, true)])).await;
@@ -37,7 +37,7 @@ async fn dependents_follow_their_owner() {
     delete(&world, "a", "Background").await;
     gone(&world, &format!("{MAPS}/b")).await;
     gone(&world, &format!("{MAPS}/c")).await;
-    let shared = seen(&world, &format!("{MAPS}/shared"), "one owner less", |shared| {
+    let shared = wait_for(&world, &format!("{MAPS}/shared"), "one owner less", |shared| {
         shared["metadata"]["ownerReferences"].as_array().map(Vec::len) == Some(1)
     })
     .await;
@@ -46,14 +46,14 @@ async fn dependents_follow_their_owner() {
 }
 
 #[tokio::test]
-async fn an_owner_waits_for_dependents_that_block_it() {
+async fn foreground_deletion_waits_for_blocking_dependents() {
     let (world, term) = world().await;
     let a = map(&world, "a", json!([])).await;
     let held = json!({"metadata": {"name": "held", "finalizers": ["x.test/y"], "ownerReferences": [owner(&a, true)]}});
     world.create(MAPS, held).await;
     delete(&world, "a", "Foreground").await;
     let path = format!("{MAPS}/held");
-    seen(&world, &path, "the dependent's deletion", |held| {
+    wait_for(&world, &path, "the dependent's deletion", |held| {
         held["metadata"]["deletionTimestamp"].is_string()
     })
     .await;
@@ -65,7 +65,7 @@ async fn an_owner_waits_for_dependents_that_block_it() {
 }
 
 #[tokio::test]
-async fn orphans_lose_their_owner_and_stay() {
+async fn orphan_deletion_keeps_dependents() {
     let (world, term) = world().await;
     let a = map(&world, "a", json!([])).await;
     map(&world, "b", json!([owner(&a, true)])).await;
@@ -88,7 +88,7 @@ async fn custom_resources_own_and_are_owned() {
         },
     });
     let a = map(&world, "a", json!([])).await;
-    // A reference to a kind that comes only later.
+    // An owner reference to a kind whose CRD is created later.
     let foreign = json!({"apiVersion": "x.test/v1", "kind": "Thing", "name": "t", "uid": "never"});
     map(&world, "early", json!([foreign])).await;
     world
@@ -113,7 +113,7 @@ async fn custom_resources_own_and_are_owned() {
 }
 
 #[tokio::test]
-async fn an_owner_in_another_namespace_counts_for_nothing() {
+async fn owner_in_another_namespace_counts_as_absent() {
     let (world, term) = world().await;
     world
         .create("/api/v1/namespaces", json!({"metadata": {"name": "far"}}))

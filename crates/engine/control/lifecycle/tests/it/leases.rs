@@ -1,4 +1,4 @@
-//! Leases that API servers left.
+//! Garbage collection of API server identity Leases.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::{gone, world};
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases";
 
 #[tokio::test]
-async fn only_those_of_api_servers_go_and_only_when_they_have_run_out() {
+async fn only_expired_api_server_leases_are_deleted() {
     let (world, term) = world().await;
     for (name, component, year) in [
         ("other", "other", 2003),

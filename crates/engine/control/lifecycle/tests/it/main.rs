@@ -1,9 +1,9 @@
-//! The controllers of this crate over a real API server and store, in one process.
+//! Integration tests against an in-process API server and store.
 
+mod csr;
 mod garbage;
 mod leases;
 mod pods;
-mod requests;
 mod tokens;
 
 use std::time::{Duration, Instant};
@@ -11,15 +11,15 @@ use std::time::{Duration, Instant};
 use engenho_controller_runtime::testing::{Term, World, until};
 use serde_json::{Value, json};
 
-/// A store without a new revision for so long is at rest.
+/// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(300);
 
-/// A world with its first objects and the namespace `ns`, and the controllers.
+/// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
     let world = World::new(Vec::new());
     engenho_apiserver::bootstrap(&world.api, None)
         .await
-        .expect("the first objects are made");
+        .expect("bootstrap succeeds");
     world
         .create("/api/v1/namespaces", json!({"metadata": {"name": "ns"}}))
         .await;
@@ -33,15 +33,15 @@ async fn world() -> (World, Term) {
     (world, term)
 }
 
-/// Waits until the object at `path` is as `check` wants it.
-async fn seen(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+/// Waits until the object at `path` satisfies `check`.
+async fn wait_for(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
     until(what, || async { world.get(path).await.filter(|object| check(object)) }).await
 }
 
-/// Waits until nobody has written anything for a while.
-async fn at_rest(world: &World) {
+/// Waits until writes have stopped.
+async fn wait_until_idle(world: &World) {
     let last = std::cell::Cell::new((0, Instant::now()));
-    until("the store to rest", || async {
+    until("writes to stop", || async {
         let revision = world.store.store.revision();
         if revision != last.get().0 {
             last.set((revision, Instant::now()));
@@ -53,13 +53,13 @@ async fn at_rest(world: &World) {
 
 /// Waits until the object at `path` is gone.
 async fn gone(world: &World, path: &str) {
-    until(&format!("the end of {path}"), || async {
+    until(&format!("the deletion of {path}"), || async {
         world.get(path).await.is_none().then_some(())
     })
     .await;
 }
 
-/// Waits for an event with this reason in a namespace, and gives its message.
+/// Waits for an Event with this reason in a namespace, and returns its message.
 async fn event(world: &World, namespace: &str, reason: &str) -> String {
     let path = format!("/api/v1/namespaces/{namespace}/events");
     until(&format!("an event {reason}"), || async {

@@ -1,11 +1,11 @@
-//! Pods on nodes that are silent, tainted or gone.
+//! Pods on NotReady, tainted and missing nodes.
 
 use std::sync::atomic::Ordering;
 
 use engenho_controller_runtime::testing::{World, condition};
 use serde_json::{Value, json};
 
-use crate::{at_rest, event, gone, patch, seen, world};
+use crate::{event, gone, patch, wait_for, wait_until_idle, world};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 const NODES: &str = "/api/v1/nodes";
@@ -25,7 +25,7 @@ async fn ready(world: &World, name: &str, status: &str) {
     .await;
 }
 
-/// A running Pod on a node.
+/// Creates a running Pod on a node.
 async fn pod(world: &World, name: &str, node: &str) {
     tolerant(world, name, node, json!([])).await;
 }
@@ -48,7 +48,7 @@ fn is_terminating(object: &Value) -> bool {
 }
 
 #[tokio::test]
-async fn a_taint_evicts_what_does_not_tolerate_it() {
+async fn no_execute_taint_evicts_pods_without_toleration() {
     let (world, term) = world().await;
     node(&world, "n").await;
     pod(&world, "p", "n").await;
@@ -56,7 +56,7 @@ async fn a_taint_evicts_what_does_not_tolerate_it() {
     tolerant(&world, "stays", "n", tolerations).await;
     let taint = json!({"spec": {"taints": [{"key": "a", "effect": "NoExecute"}]}});
     patch(&world, &format!("{NODES}/n"), taint).await;
-    let evicted = seen(&world, &format!("{PODS}/p"), "an eviction", is_terminating).await;
+    let evicted = wait_for(&world, &format!("{PODS}/p"), "an eviction", is_terminating).await;
     assert_eq!(
         condition(&evicted, "DisruptionTarget")["reason"],
         "DeletionByTaintManager"
@@ -71,19 +71,19 @@ async fn a_taint_evicts_what_does_not_tolerate_it() {
 }
 
 #[tokio::test]
-async fn pods_of_a_silent_node_are_not_ready() {
+async fn pods_on_an_unreachable_node_become_not_ready() {
     let (world, term) = world().await;
     node(&world, "n").await;
     node(&world, "other").await;
     pod(&world, "p", "n").await;
-    // Only what becomes silent before their eyes is silent to the controllers at once.
+    // Wait until the controller has seen the Node. It acts immediately only on transitions that it observes.
     assert_eq!(
         event(&world, "default", "RegisteredNode").await,
         "Node n event: Registered Node n in Controller"
     );
     ready(&world, "n", "Unknown").await;
     let marked = |pod: &Value| condition(pod, "Ready")["status"] == "False";
-    seen(&world, &format!("{PODS}/p"), "a pod that is not ready", marked).await;
+    wait_for(&world, &format!("{PODS}/p"), "a pod that is not ready", marked).await;
     assert_eq!(event(&world, "ns", "NodeNotReady").await, "Node is not ready");
     assert_eq!(
         event(&world, "default", "NodeNotReady").await,
@@ -93,11 +93,11 @@ async fn pods_of_a_silent_node_are_not_ready() {
 }
 
 #[tokio::test]
-async fn pods_without_a_node_end() {
+async fn orphaned_and_unscheduled_pods_are_collected() {
     let (world, term) = world().await;
-    // On a node that never was.
+    // A Pod on a node that never existed.
     pod(&world, "orphan", "gone").await;
-    at_rest(&world).await;
+    wait_until_idle(&world).await;
     world.clock.0.fetch_add(41_000, Ordering::SeqCst);
     patch(
         &world,
@@ -111,20 +111,20 @@ async fn pods_without_a_node_end() {
     let path = format!("{PODS}/held");
     patch(&world, &path, json!({"metadata": {"finalizers": ["x.test/y"]}})).await;
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    seen(&world, &path, "a failed pod", |pod| pod["status"]["phase"] == "Failed").await;
-    at_rest(&world).await;
+    wait_for(&world, &path, "a failed pod", |pod| pod["status"]["phase"] == "Failed").await;
+    wait_until_idle(&world).await;
     term.stop().await;
 }
 
 #[tokio::test]
-async fn a_node_out_of_service_loses_its_terminating_pods() {
+async fn terminating_pods_on_an_out_of_service_node_are_force_deleted() {
     let (world, term) = world().await;
     node(&world, "n").await;
     pod(&world, "p", "n").await;
     ready(&world, "n", "Unknown").await;
     let path = format!("{PODS}/p");
     assert_eq!(world.send("DELETE", &path, Value::Null).await.0, 200);
-    seen(&world, &path, "a terminating pod", is_terminating).await;
+    wait_for(&world, &path, "a terminating pod", is_terminating).await;
     let taint = json!({"spec": {"taints": [{"key": "node.kubernetes.io/out-of-service", "effect": "NoExecute"}]}});
     patch(&world, &format!("{NODES}/n"), taint).await;
     gone(&world, &path).await;

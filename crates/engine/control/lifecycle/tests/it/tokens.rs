@@ -1,13 +1,13 @@
-//! Tokens of joining machines.
+//! Bootstrap token signing and cleanup.
 
 use serde_json::json;
 
-use crate::{gone, seen, world};
+use crate::{gone, wait_for, world};
 
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 
 #[tokio::test]
-async fn tokens_sign_the_public_information_until_they_end() {
+async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
     let (world, term) = world().await;
     let secret = |id: &str, expiration: &str| {
         json!({
@@ -23,7 +23,7 @@ async fn tokens_sign_the_public_information_until_they_end() {
     let info = json!({"metadata": {"name": "cluster-info"}, "data": {"kubeconfig": "k"}});
     world.create("/api/v1/namespaces/kube-public/configmaps", info).await;
     let path = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
-    seen(&world, path, "a signature", |info| {
+    wait_for(&world, path, "a signature", |info| {
         info["data"]["jws-kubeconfig-abcdef"].is_string()
     })
     .await;
@@ -33,7 +33,7 @@ async fn tokens_sign_the_public_information_until_they_end() {
         .send("DELETE", &format!("{SECRETS}/bootstrap-token-abcdef"), json!(null))
         .await;
     assert_eq!(code, 200);
-    seen(&world, path, "no signature", |info| {
+    wait_for(&world, path, "no signature", |info| {
         info["data"]["jws-kubeconfig-abcdef"].is_null()
     })
     .await;

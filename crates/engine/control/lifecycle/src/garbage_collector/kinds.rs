@@ -1,4 +1,4 @@
-//! Where objects of each served kind are, in the store and in the API.
+//! REST mapping for the garbage collector: storage keys and API paths of the served kinds.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,12 +7,12 @@ use engenho_catalog::{Catalog, Resource, Verb};
 use engenho_controller_runtime::segment;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use super::graph::{Id, Place, Places};
+use super::graph::{Id, OwnerLocation, OwnerResolver};
 
-/// Where everything is stored.
+/// Prefix of all storage keys of API objects.
 pub(super) const REGISTRY: &str = "/registry/";
 
-/// The kinds whose objects can be garbage, by where they are stored.
+/// The kinds that can be garbage collected, by storage prefix.
 pub(super) struct Kinds {
     catalog: Arc<Catalog>,
     by_prefix: BTreeMap<String, Arc<Resource>>,
@@ -32,18 +32,18 @@ impl Kinds {
         Self { catalog, by_prefix }
     }
 
-    /// Whether it was made from this catalog.
+    /// Returns whether the mapping was built from this catalog.
     pub fn is_of(&self, catalog: &Arc<Catalog>) -> bool {
         Arc::ptr_eq(&self.catalog, catalog)
     }
 
-    /// The kind of the object at a place.
+    /// Returns the resource of a storage key.
     pub fn resource(&self, id: &Id) -> Option<&Arc<Resource>> {
         let end = id.match_indices('/').nth(1)?.0;
         self.by_prefix.get(&format!("{REGISTRY}{}", &id[..=end]))
     }
 
-    /// The path of an object in the API.
+    /// Returns the API path of an object.
     pub fn path(resource: &Resource, namespace: &str, name: &str) -> String {
         let (api, plural, name) = (resource.api_path(), &resource.plural, segment(name));
         if resource.namespaced {
@@ -53,7 +53,7 @@ impl Kinds {
         }
     }
 
-    /// The kind that a reference names.
+    /// Returns the resource that an owner reference names.
     pub fn owner(&self, reference: &OwnerReference) -> Option<&Arc<Resource>> {
         let (group, version) = reference
             .api_version
@@ -65,16 +65,16 @@ impl Kinds {
     }
 }
 
-impl Places for Kinds {
-    fn place(&self, namespace: &str, reference: &OwnerReference) -> Place {
+impl OwnerResolver for Kinds {
+    fn place(&self, namespace: &str, reference: &OwnerReference) -> OwnerLocation {
         let Some(resource) = self.owner(reference) else {
-            return Place::Unserved;
+            return OwnerLocation::Unserved;
         };
         if resource.namespaced && namespace.is_empty() {
-            return Place::Nowhere;
+            return OwnerLocation::InvalidScope;
         }
         let key = resource.storage_key(namespace, &reference.name);
-        Place::At(key.strip_prefix(REGISTRY).unwrap_or(&key).into())
+        OwnerLocation::At(key.strip_prefix(REGISTRY).unwrap_or(&key).into())
     }
 }
 
@@ -92,16 +92,16 @@ mod tests {
     }
 
     #[test]
-    fn owners_are_where_their_kind_is() {
+    fn owner_references_resolve_to_storage_keys() {
         let kinds = Kinds::new(Arc::new(Catalog::builtin().clone()));
-        let at = |id: &str| Place::At(id.into());
+        let at = |id: &str| OwnerLocation::At(id.into());
         let cases = [
             ("apps/v1", "ReplicaSet", "ns", at("apps/replicasets/ns/a")),
             ("v1", "Node", "ns", at("core/nodes/a")),
             ("v1", "Node", "", at("core/nodes/a")),
-            ("v1", "Pod", "", Place::Nowhere),
-            ("apps/v9", "ReplicaSet", "ns", Place::Unserved),
-            ("x.test/v1", "Thing", "ns", Place::Unserved),
+            ("v1", "Pod", "", OwnerLocation::InvalidScope),
+            ("apps/v9", "ReplicaSet", "ns", OwnerLocation::Unserved),
+            ("x.test/v1", "Thing", "ns", OwnerLocation::Unserved),
         ];
         for (api_version, kind, namespace, wanted) in cases {
             assert_eq!(kinds.place(namespace, &reference(api_version, kind)), wanted, "{kind}");

@@ -1,11 +1,12 @@
-//! The status of a Pod whose node is silent.
+//! Status patch for a Pod on a NotReady node.
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use serde_json::Value;
 
 use crate::pods::{set_condition, status_patch};
 
-/// The patch that makes a ready Pod one that is not.
+/// Returns the patch that sets a Pod's `Ready` condition to false, or `None` if the condition is absent or already
+/// false.
 pub(super) fn not_ready(pod: &Pod, now_unix_ms: u64) -> Option<Value> {
     let conditions = pod.status.as_ref()?.conditions.as_ref()?;
     let ready = conditions

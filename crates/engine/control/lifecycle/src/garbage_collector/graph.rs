@@ -1,7 +1,7 @@
-//! Who depends on whom: only objects with owners, and their owners, take up room.
+//! The garbage collector's dependency graph. It holds only objects with owner references, and their owners.
 //!
-//! An object is known by its [`Id`], where it is stored. References name an owner by kind and name, and so lead to such a
-//! place; the uid in them says which of the objects that were ever there is meant.
+//! Objects are identified by [`Id`], their storage key. An owner reference resolves to an `Id` by kind and name, and
+//! its UID selects one of the objects that have had that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,29 +10,29 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use super::meta::Meta;
 
-/// Where an object is stored: `<group, or "core">/<plural>/[<namespace>/]<name>`.
+/// A storage key without `/registry/`: `<group, or "core">/<plural>/[<namespace>/]<name>`.
 pub(super) type Id = Arc<str>;
 
-/// Objects that are walked when waiting objects are searched for a circle.
-const CIRCLE_STEPS_MAX: usize = 10_000;
+/// Maximum number of objects visited in a search for a cycle of foreground deletions.
+const CYCLE_STEPS_MAX: usize = 10_000;
 
-/// Where an owner would be.
+/// Result of resolving an owner reference to a storage key.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Place {
-    /// There.
+pub(super) enum OwnerLocation {
+    /// The key at which the owner is stored if it exists.
     At(Id),
-    /// Its kind is not served.
+    /// The owner's kind is not served.
     Unserved,
-    /// An object without a namespace refers to a kind that has one: there is no such place.
-    Nowhere,
+    /// A cluster-scoped object refers to a namespaced kind, which cannot be resolved.
+    InvalidScope,
 }
 
-/// Finds the place of the owner that an object in `namespace` refers to.
-pub(super) trait Places {
-    fn place(&self, namespace: &str, owner: &OwnerReference) -> Place;
+/// Resolves the owner references of an object in `namespace`.
+pub(super) trait OwnerResolver {
+    fn place(&self, namespace: &str, owner: &OwnerReference) -> OwnerLocation;
 }
 
-/// The objects with owners, and what is known of the owners.
+/// Dependents, and the last known state of their owners.
 #[derive(Debug, Default)]
 pub(super) struct Graph {
     dependents: BTreeMap<Id, Dependent>,
@@ -45,13 +45,13 @@ pub(super) struct Graph {
 struct Dependent {
     uid: Box<str>,
     references: Vec<Reference>,
-    /// Whether it is deleted in the foreground.
+    /// Set during foreground deletion.
     is_waiting: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reference {
-    owner: Place,
+    owner: OwnerLocation,
     uid: Box<str>,
     is_blocking: bool,
 }
@@ -59,30 +59,30 @@ struct Reference {
 #[derive(Debug, Default)]
 struct Owner {
     dependents: BTreeSet<Id>,
-    /// Uid of the object that was last seen there.
+    /// UID of the last object seen at this key.
     uid: Option<Box<str>>,
-    /// Whether that object is deleted in the foreground.
+    /// Set during that object's foreground deletion.
     is_waiting: bool,
 }
 
 impl Graph {
-    /// Takes in an object as it is now, and says which objects are worth a look because of it.
-    pub fn put(&mut self, id: &Id, meta: &Meta, places: &impl Places) -> Vec<Id> {
-        let mut look = Vec::new();
+    /// Adds or updates an object, and returns the objects to requeue.
+    pub fn put(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) -> Vec<Id> {
+        let mut requeue = Vec::new();
         if meta.is_waiting() || meta.is_orphaning() {
-            look.push(id.clone());
+            requeue.push(id.clone());
         }
         if let Some(owner) = self.owners.get_mut(id) {
             let is_other = owner.uid.as_deref() != Some(meta.uid.as_str());
             if is_other || meta.is_waiting() && !owner.is_waiting {
-                look.extend(owner.dependents.iter().cloned());
+                requeue.extend(owner.dependents.iter().cloned());
             }
             owner.uid = Some(meta.uid.as_str().into());
             owner.is_waiting = meta.is_waiting();
         }
         let before = self.dependents.remove(id);
         if before.is_none() && meta.owner_references.is_empty() {
-            return look;
+            return requeue;
         }
         let known = before.as_ref().map_or(&[][..], |before| &before.references);
         let references: Vec<Reference> = meta
@@ -90,12 +90,12 @@ impl Graph {
             .iter()
             .map(|reference| {
                 let uid = reference.uid.as_str();
-                let owner = match places.place(&meta.namespace, reference) {
-                    // A kind that is no longer served: where the owner was is still known.
-                    Place::Unserved => known
+                let owner = match resolver.place(&meta.namespace, reference) {
+                    // If the owner's kind is no longer served, keep the key that was resolved earlier.
+                    OwnerLocation::Unserved => known
                         .iter()
                         .find(|k| &*k.uid == uid)
-                        .map_or(Place::Unserved, |k| k.owner.clone()),
+                        .map_or(OwnerLocation::Unserved, |k| k.owner.clone()),
                     place => place,
                 };
                 Reference {
@@ -108,15 +108,15 @@ impl Graph {
         if known != references {
             for old in known.iter().filter(|old| old.is_blocking) {
                 let still = references.iter().any(|new| new.is_blocking && new.uid == old.uid);
-                if let (false, Place::At(owner)) = (still, &old.owner) {
-                    look.push(owner.clone());
+                if let (false, OwnerLocation::At(owner)) = (still, &old.owner) {
+                    requeue.push(owner.clone());
                 }
             }
             if !references.is_empty() {
-                look.push(id.clone());
+                requeue.push(id.clone());
             }
         }
-        // Linked first, so that what is known of an owner outlives the change.
+        // Link before unlinking, so that an owner's entry survives the update.
         let stale: Vec<Reference> = known
             .iter()
             .filter(|old| !leads_to(&references, &old.owner))
@@ -135,91 +135,97 @@ impl Graph {
                 },
             );
         }
-        look
+        requeue
     }
 
-    /// Forgets an object that is gone, and says which objects are worth a look because of it.
+    /// Removes a deleted object, and returns the objects to requeue.
     pub fn remove(&mut self, id: &Id) -> Vec<Id> {
-        let mut look = Vec::new();
+        let mut requeue = Vec::new();
         if let Some(owner) = self.owners.get_mut(id) {
-            // Its uid stays known: it tells an owner that was there from one that never was.
+            // Keep the UID, to distinguish a deleted owner from one that never existed.
             owner.is_waiting = false;
-            look.extend(owner.dependents.iter().cloned());
+            requeue.extend(owner.dependents.iter().cloned());
         }
         if let Some(gone) = self.dependents.remove(id) {
             for reference in gone.references.iter().filter(|reference| reference.is_blocking) {
-                if let Place::At(owner) = &reference.owner {
-                    look.push(owner.clone());
+                if let OwnerLocation::At(owner) = &reference.owner {
+                    requeue.push(owner.clone());
                 }
             }
             self.unserved.remove(id);
             self.unlink(id, &gone.references);
         }
-        look
+        requeue
     }
 
-    /// Notes that all owners of a dependent were found.
+    /// Records that all owners of a dependent were found.
     pub fn found_owners(&mut self, id: &Id) {
         let Some(dependent) = self.dependents.get(id) else {
             return;
         };
         for reference in &dependent.references {
-            let Place::At(owner) = &reference.owner else { return };
+            let OwnerLocation::At(owner) = &reference.owner else {
+                return;
+            };
             if let Some(owner) = self.owners.get_mut(owner) {
                 owner.uid.get_or_insert_with(|| reference.uid.clone());
             }
         }
     }
 
-    /// Looks once more for owners whose kind was not served.
-    pub fn place_again(&mut self, id: &Id, meta: &Meta, places: &impl Places) {
+    /// Retries resolving the owners whose kind was not served.
+    pub fn resolve_again(&mut self, id: &Id, meta: &Meta, resolver: &impl OwnerResolver) {
         if !self.unserved.remove(id) {
             return;
         }
         let Some(dependent) = self.dependents.get_mut(id) else {
             return;
         };
-        for reference in dependent.references.iter_mut().filter(|of| of.owner == Place::Unserved) {
+        for reference in dependent
+            .references
+            .iter_mut()
+            .filter(|of| of.owner == OwnerLocation::Unserved)
+        {
             let named = meta.owner_references.iter().find(|named| *named.uid == *reference.uid);
             if let Some(named) = named {
-                reference.owner = places.place(&meta.namespace, named);
+                reference.owner = resolver.place(&meta.namespace, named);
             }
         }
         let references = dependent.references.clone();
         self.link(id, &references);
     }
 
-    /// Whether the object with this uid was ever seen at the place.
+    /// Returns whether an object with this UID was seen at the key `owner`.
     pub fn was_at(&self, owner: &Id, uid: &str) -> bool {
         self.owners
             .get(owner)
             .is_some_and(|owner| owner.uid.as_deref() == Some(uid))
     }
 
-    /// Dependents with an owner whose kind is not served: worth a look when other kinds are.
+    /// Returns the dependents with an owner of an unserved kind, to requeue when CRDs change.
     pub fn unserved(&self) -> Vec<Id> {
         self.unserved.iter().cloned().collect()
     }
 
-    /// Where the owner with this uid would be, if the dependent is known with it.
-    pub fn place_of(&self, dependent: &Id, uid: &str) -> Option<Place> {
+    /// Returns the resolved location of a dependent's owner with this UID, if the graph has that reference.
+    pub fn location_of(&self, dependent: &Id, uid: &str) -> Option<OwnerLocation> {
         let references = &self.dependents.get(dependent)?.references;
         let reference = references.iter().find(|reference| &*reference.uid == uid)?;
         Some(reference.owner.clone())
     }
 
-    /// The objects that refer to the owner with this uid.
+    /// Returns the dependents of the owner with this UID.
     pub fn dependents(&self, owner: &Id, uid: &str) -> Vec<Id> {
         self.referring(owner, uid).map(|(id, ..)| id.clone()).collect()
     }
 
-    /// Whether a dependent of the owner with this uid is itself deleted in the foreground.
+    /// Returns whether any dependent of this owner is itself in foreground deletion.
     pub fn has_waiting_dependent(&self, owner: &Id, uid: &str) -> bool {
         self.referring(owner, uid).any(|(_, dependent, _)| dependent.is_waiting)
     }
 
-    /// Whether an object that is deleted in the foreground still waits for a dependent. Of objects that wait for each
-    /// other in a circle none does: it would wait for ever.
+    /// Returns whether an object in foreground deletion still has a blocking dependent. Objects that wait for each
+    /// other in a cycle are not blocked, because they would wait forever.
     pub fn is_blocked(&self, owner: &Id, uid: &str) -> bool {
         let mut blocking = self
             .referring(owner, uid)
@@ -227,7 +233,7 @@ impl Graph {
         blocking.any(|(id, dependent, _)| !dependent.is_waiting || !self.waits_for(id, owner))
     }
 
-    /// Whether `from` waits for `target`, over others that wait.
+    /// Returns whether `from` transitively waits for `target`.
     fn waits_for(&self, from: &Id, target: &Id) -> bool {
         let (mut seen, mut next) = (BTreeSet::from([from]), vec![from]);
         while let Some(id) = next.pop() {
@@ -241,7 +247,7 @@ impl Graph {
                 if blocker == target {
                     return true;
                 }
-                if of.is_waiting && seen.len() < CIRCLE_STEPS_MAX && seen.insert(blocker) {
+                if of.is_waiting && seen.len() < CYCLE_STEPS_MAX && seen.insert(blocker) {
                     next.push(blocker);
                 }
             }
@@ -249,7 +255,7 @@ impl Graph {
         false
     }
 
-    /// Dependents of the owner with this uid, and whether they block its deletion.
+    /// Iterates over an owner's dependents, each with its `blockOwnerDeletion`.
     fn referring<'g>(&'g self, owner: &Id, uid: &'g str) -> impl Iterator<Item = (&'g Id, &'g Dependent, bool)> {
         let all = self.owners.get(owner).into_iter().flat_map(|owner| &owner.dependents);
         all.filter_map(move |id| {
@@ -267,24 +273,26 @@ impl Graph {
     fn link(&mut self, id: &Id, references: &[Reference]) {
         for reference in references {
             match &reference.owner {
-                Place::At(owner) => {
+                OwnerLocation::At(owner) => {
                     self.owners
                         .entry(owner.clone())
                         .or_default()
                         .dependents
                         .insert(id.clone());
                 }
-                Place::Unserved => {
+                OwnerLocation::Unserved => {
                     self.unserved.insert(id.clone());
                 }
-                Place::Nowhere => {}
+                OwnerLocation::InvalidScope => {}
             }
         }
     }
 
     fn unlink(&mut self, id: &Id, references: &[Reference]) {
         for reference in references {
-            let Place::At(owner) = &reference.owner else { continue };
+            let OwnerLocation::At(owner) = &reference.owner else {
+                continue;
+            };
             if let Some(of) = self.owners.get_mut(owner) {
                 of.dependents.remove(id);
                 if of.dependents.is_empty() {
@@ -295,13 +303,13 @@ impl Graph {
     }
 }
 
-fn leads_to(references: &[Reference], place: &Place) -> bool {
+fn leads_to(references: &[Reference], place: &OwnerLocation) -> bool {
     references.iter().any(|reference| reference.owner == *place)
 }
 
 #[cfg(test)]
 impl Graph {
-    /// Whether it remembers nothing but objects that are there, and their owners.
+    /// Returns whether the graph holds only the objects in `there` and their owners.
     pub fn is_empty_without(&self, there: &BTreeSet<Id>) -> bool {
         let owned = |owner: &Owner| !owner.dependents.is_empty() && owner.dependents.is_subset(there);
         self.dependents.keys().all(|id| there.contains(id)) && self.owners.values().all(owned)

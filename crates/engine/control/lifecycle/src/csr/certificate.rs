@@ -1,7 +1,7 @@
-//! Puts certificates together: X.690 DER, RFC 5280.
+//! X.509 certificate construction for the CSR signer (X.690 DER, RFC 5280).
 //!
-//! Subject, key and names are taken over from the request as they are there, so that every kind of key and subject is
-//! served. All else, the request's other extensions above all, is ours.
+//! The subject, public key and subject alternative names are copied verbatim from the request, so any key type and
+//! subject work. Everything else is set here; in particular, the request's other extensions are ignored.
 
 use engenho_pki::der::{ECDSA_SHA256, signed_certificate};
 use k8s_openapi::jiff::Timestamp;
@@ -23,10 +23,10 @@ const SUBJECT_ALT_NAME: u64 = 17;
 const BASIC_CONSTRAINTS: u64 = 19;
 const AUTHORITY_KEY_IDENTIFIER: u64 = 35;
 const EXTENDED_KEY_USAGE: u64 = 37;
-/// From this year on times have four digits for the year.
+/// Start of 2050, from which times are encoded as `GeneralizedTime`.
 const GENERALIZED_FROM_S: i64 = 2_524_608_000;
 
-/// Usages in the words of the API, and their bit in the extension keyUsage.
+/// API usage names and their bits in the keyUsage extension.
 const KEY_USAGES: [(&str, u32); 10] = [
     ("signing", 0),
     ("digital signature", 0),
@@ -39,7 +39,7 @@ const KEY_USAGES: [(&str, u32); 10] = [
     ("encipher only", 7),
     ("decipher only", 8),
 ];
-/// Usages in the words of the API, and the object identifier of their purpose.
+/// API usage names and their extKeyUsage OIDs.
 const PURPOSES: [(&str, &[u64]); 13] = [
     ("any", &[2, 5, 29, 37, 0]),
     ("server auth", &[1, 3, 6, 1, 5, 5, 7, 3, 1]),
@@ -56,40 +56,44 @@ const PURPOSES: [(&str, &[u64]); 13] = [
     ("netscape sgc", &[2, 16, 840, 1, 113730, 4, 1]),
 ];
 
-/// Why there is no certificate.
+/// Error of issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CertificateError {
-    /// The request is damaged or not signed with its own key.
+    /// The request is malformed or its signature is invalid.
     #[error("unable to verify certificate request signature: {0}")]
     Request(String),
     /// A usage is unknown.
     #[error("unrecognized usage values: [{0:?}]")]
     Usage(String),
-    /// The authority's certificate is unusable, or it has none here.
-    #[error("the cluster authority has no usable certificate on this member")]
+    /// The CA certificate is missing on this member or cannot be parsed.
+    #[error("no usable cluster CA certificate on this member")]
     NoAuthority,
-    /// The authority did not sign.
+    /// Signing failed.
     #[error(transparent)]
     Authority(#[from] AuthorityError),
 }
 
-/// What a certificate gets besides what its request asks for.
-pub(super) struct Terms<'a> {
-    /// Usages in the words of the API.
+/// Certificate fields that do not come from the PKCS #10 request.
+pub(super) struct CertificateTerms<'a> {
+    /// The CSR's `spec.usages`.
     pub usages: &'a [String],
-    /// First moment, seconds since the Unix epoch.
+    /// `notBefore` in Unix seconds.
     pub not_before_s: i64,
-    /// Last moment, seconds since the Unix epoch. The authority's end comes first.
+    /// `notAfter` in Unix seconds. It is capped at the CA's expiry.
     pub not_after_s: i64,
-    /// Unique for the authority.
+    /// Serial number, unique per CA.
     pub serial: [u8; 16],
 }
 
 /// Issues a certificate for a PKCS #10 request (DER), as DER.
-pub(super) fn issue(request: &[u8], terms: &Terms<'_>, authority: &dyn Authority) -> Result<Vec<u8>, CertificateError> {
-    let unfit = |error: &dyn std::fmt::Display| CertificateError::Request(error.to_string());
-    let (_, request) = X509CertificationRequest::from_der(request).map_err(|error| unfit(&error))?;
-    request.verify_signature().map_err(|error| unfit(&error))?;
+pub(super) fn issue(
+    request: &[u8],
+    terms: &CertificateTerms<'_>,
+    authority: &dyn Authority,
+) -> Result<Vec<u8>, CertificateError> {
+    let csr_error = |error: &dyn std::fmt::Display| CertificateError::Request(error.to_string());
+    let (_, request) = X509CertificationRequest::from_der(request).map_err(|error| csr_error(&error))?;
+    request.verify_signature().map_err(|error| csr_error(&error))?;
     let issuer = authority.certificate().ok_or(CertificateError::NoAuthority)?;
     let (_, issuer) = X509Certificate::from_der(&issuer).map_err(|_| CertificateError::NoAuthority)?;
 
@@ -111,7 +115,7 @@ pub(super) fn issue(request: &[u8], terms: &Terms<'_>, authority: &dyn Authority
 
     let not_after_s = terms.not_after_s.min(issuer.validity().not_after.timestamp());
     let mut serial = terms.serial;
-    // Positive, and of full length.
+    // Make the serial number positive and exactly 16 bytes long.
     serial[0] = (serial[0] & 0x7f) | 0x40;
     let tbs = construct_der(|writer| {
         writer.write_sequence(|tbs| {
@@ -135,19 +139,10 @@ pub(super) fn issue(request: &[u8], terms: &Terms<'_>, authority: &dyn Authority
     Ok(signed_certificate(&tbs, &signature))
 }
 
-/// PEM (RFC 7468) of a certificate.
+/// Encodes a certificate as PEM (RFC 7468).
 pub(super) fn pem(der: &[u8]) -> String {
-    let encoded = data_encoding::BASE64.encode(der);
-    let mut out = "-----BEGIN CERTIFICATE-----\n".to_owned();
-    let mut rest = encoded.as_str();
-    while !rest.is_empty() {
-        let (line, more) = rest.split_at(rest.len().min(64));
-        out.push_str(line);
-        out.push('\n');
-        rest = more;
-    }
-    out.push_str("-----END CERTIFICATE-----\n");
-    out
+    let config = ::pem::EncodeConfig::new().set_line_ending(::pem::LineEnding::LF);
+    ::pem::encode_config(&::pem::Pem::new("CERTIFICATE", der), config)
 }
 
 /// Encodes the extension 2.5.29.`arc` with an encoded value.
@@ -174,7 +169,7 @@ fn authority_key_identifier(id: &[u8]) -> Vec<u8> {
     })
 }
 
-/// The extensions keyUsage and extKeyUsage.
+/// Encodes the keyUsage and extKeyUsage extensions.
 fn usages(usages: &[String]) -> Result<Vec<u8>, CertificateError> {
     let mut bits = 0_u16;
     let mut purposes: Vec<&[u64]> = Vec::new();
@@ -210,7 +205,7 @@ fn usages(usages: &[String]) -> Result<Vec<u8>, CertificateError> {
     Ok(extensions)
 }
 
-/// The identifier of the authority's key, as its certificate says it.
+/// Returns the subject key identifier of the CA certificate.
 fn key_id<'a>(issuer: &X509Certificate<'a>) -> Option<&'a [u8]> {
     issuer
         .extensions()
@@ -221,7 +216,7 @@ fn key_id<'a>(issuer: &X509Certificate<'a>) -> Option<&'a [u8]> {
         })
 }
 
-/// The alternative names that the request asks for, as the extension's value.
+/// Returns the encoded value of the request's subjectAltName extension.
 fn names<'a>(request: &'a X509CertificationRequest<'_>) -> Option<&'a [u8]> {
     request
         .certification_request_info

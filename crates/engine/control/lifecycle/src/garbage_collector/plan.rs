@@ -1,78 +1,78 @@
-//! What is to be done about one object: the rules of upstream's garbage collector.
+//! The garbage collector's decision for one object, after upstream's `attemptToDeleteItem`.
 
 use engenho_controller_runtime::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use super::graph::{Graph, Id, Place, Places};
+use super::graph::{Graph, Id, OwnerLocation, OwnerResolver};
 use super::meta::{FOREGROUND, Meta, ORPHAN};
 
-/// The next step with an object.
+/// The next action for an object.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
-    /// There is none.
+    /// Nothing to do.
     Nothing,
-    /// These objects lose their reference to it.
+    /// Remove the references to the object from these dependents.
     Orphan(Vec<Id>),
-    /// It loses this finalizer.
-    Finish(&'static str),
-    /// It keeps only these owners.
+    /// Remove this finalizer.
+    RemoveFinalizer(&'static str),
+    /// Replace the owner references with these live ones.
     Keep(Vec<OwnerReference>),
-    /// It is deleted, because none of its owners is left.
+    /// Delete the object, because it has no live owner.
     Delete {
         propagation: Propagation,
-        /// These are its owners from now on, before it is deleted: none of them waits for it any more.
+        /// Owner references to write first, without `blockOwnerDeletion`, to break a possible cycle.
         unblocked: Option<Vec<OwnerReference>>,
-        /// References to owners that never were where they should be.
-        strange: Vec<OwnerReference>,
+        /// References to owners that were never seen at their expected key.
+        never_seen: Vec<OwnerReference>,
     },
 }
 
-/// What became of an owner.
-enum Found {
-    /// It is there.
+/// State of an object's owner.
+enum OwnerState {
+    /// The owner exists.
     Solid,
-    /// It is there until its dependents are gone.
+    /// The owner is in foreground deletion.
     Waiting,
-    /// It is gone; whether it ever was there is in the second word.
+    /// The owner does not exist. `was_there` is set if it was seen earlier.
     Absent { was_there: bool },
 }
 
-/// Decides about the object at `id`. `read` gives the metadata of what is stored at a place now.
+/// Returns the next action for the object at `id`. `read` reads an object's current metadata from the store.
 pub(super) fn decide<E>(
     id: &Id,
     meta: &Meta,
     graph: &Graph,
-    places: &impl Places,
+    resolver: &impl OwnerResolver,
     read: impl Fn(&Id) -> Result<Option<Meta>, E>,
 ) -> Result<Step, E> {
     if meta.is_terminating() {
         return Ok(terminating(id, meta, graph));
     }
-    let (mut solid, mut waiting, mut strange) = (Vec::new(), false, Vec::new());
+    let (mut solid, mut waiting, mut never_seen) = (Vec::new(), false, Vec::new());
     for reference in &meta.owner_references {
-        let place = match graph.place_of(id, &reference.uid) {
-            Some(place @ Place::At(_)) => place,
-            _ => places.place(&meta.namespace, reference),
+        let place = match graph.location_of(id, &reference.uid) {
+            Some(place @ OwnerLocation::At(_)) => place,
+            _ => resolver.place(&meta.namespace, reference),
         };
-        // As long as one owner cannot be judged, nothing is done at all.
-        let Place::At(owner) = place else {
+        // Do nothing while any owner cannot be resolved.
+        let OwnerLocation::At(owner) = place else {
             return Ok(Step::Nothing);
         };
         let found = match read(&owner)? {
-            Some(found) if found.uid != reference.uid => Found::Absent {
+            Some(found) if found.uid != reference.uid => OwnerState::Absent {
                 was_there: graph.was_at(&owner, &reference.uid),
             },
-            Some(found) if found.is_waiting() => Found::Waiting,
-            Some(_) => Found::Solid,
-            None => Found::Absent {
+            Some(found) if found.is_waiting() => OwnerState::Waiting,
+            Some(_) => OwnerState::Solid,
+            None => OwnerState::Absent {
                 was_there: graph.was_at(&owner, &reference.uid),
             },
         };
         match found {
-            Found::Solid => solid.push(reference.clone()),
-            Found::Waiting => waiting = true,
-            Found::Absent { was_there: true } => {}
-            Found::Absent { was_there: false } => strange.push(reference.clone()),
+            OwnerState::Solid => solid.push(reference.clone()),
+            OwnerState::Waiting => waiting = true,
+            OwnerState::Absent { was_there: true } => {}
+            OwnerState::Absent { was_there: false } => never_seen.push(reference.clone()),
         }
     }
     if meta.owner_references.is_empty() || solid.len() == meta.owner_references.len() {
@@ -86,7 +86,7 @@ pub(super) fn decide<E>(
         return Ok(Step::Delete {
             propagation: Propagation::Foreground,
             unblocked: circle.then(|| unblocked(&meta.owner_references)).flatten(),
-            strange,
+            never_seen,
         });
     }
     let propagation = if meta.has(ORPHAN) {
@@ -99,7 +99,7 @@ pub(super) fn decide<E>(
     Ok(Step::Delete {
         propagation,
         unblocked: None,
-        strange,
+        never_seen,
     })
 }
 
@@ -107,18 +107,18 @@ fn terminating(id: &Id, meta: &Meta, graph: &Graph) -> Step {
     if meta.is_orphaning() {
         let dependents = graph.dependents(id, &meta.uid);
         return if dependents.is_empty() {
-            Step::Finish(ORPHAN)
+            Step::RemoveFinalizer(ORPHAN)
         } else {
             Step::Orphan(dependents)
         };
     }
     if meta.is_waiting() && !graph.is_blocked(id, &meta.uid) {
-        return Step::Finish(FOREGROUND);
+        return Step::RemoveFinalizer(FOREGROUND);
     }
     Step::Nothing
 }
 
-/// The same references, none of which keeps its owner from going; `None` if that is so already.
+/// Returns the references with `blockOwnerDeletion` cleared, or `None` if none is blocking.
 fn unblocked(references: &[OwnerReference]) -> Option<Vec<OwnerReference>> {
     let blocks = |reference: &OwnerReference| reference.block_owner_deletion == Some(true);
     references.iter().any(blocks).then(|| {
@@ -130,7 +130,7 @@ fn unblocked(references: &[OwnerReference]) -> Option<Vec<OwnerReference>> {
     })
 }
 
-/// The references without those to the owner with this uid; `None` if there is none.
+/// Returns the references without those to `uid`, or `None` if there are none to remove.
 pub(super) fn without(references: &[OwnerReference], uid: &str) -> Option<Vec<OwnerReference>> {
     let left: Vec<OwnerReference> = references.iter().filter(|of| of.uid != uid).cloned().collect();
     (left.len() < references.len()).then_some(left)

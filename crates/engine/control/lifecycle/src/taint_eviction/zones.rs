@@ -1,8 +1,8 @@
-//! How fast Pods of silent nodes are evicted: not all at once, and not at all where it looks as if the network were to
-//! blame rather than the nodes.
+//! Per-zone rate limiting of evictions from unhealthy nodes. Evictions stop when a network partition is more likely
+//! than node failures.
 //!
-//! The rates are those of upstream's node lifecycle controller. There they hold back taints; here the taints are set at
-//! once, for the scheduler, and what is held back is the time from which they count against Pods.
+//! The rates are those of upstream's node lifecycle controller. Upstream delays the taints. Here taints are set
+//! immediately, for the scheduler's sake, and the delay applies to the time from which they evict Pods.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,18 +11,19 @@ use k8s_openapi::api::core::v1::Node;
 
 use crate::pods::is_ready;
 
-/// Time between two nodes of a zone, milliseconds: a node in ten seconds.
+/// Interval between two nodes of a zone in milliseconds (upstream's `--node-eviction-rate` of 0.1).
 const GAP_MS: u64 = 10_000;
-/// The same in a large zone where most nodes are silent.
+/// The interval in a large, partially disrupted zone (`--secondary-node-eviction-rate`).
 const SLOW_GAP_MS: u64 = 100_000;
-/// A zone with more nodes is large.
+/// A zone with more nodes than this is large (`--large-cluster-size-threshold`).
 const LARGE_NODES: usize = 50;
-/// More silent nodes than this make a disruption, if they are enough in a hundred.
-const SILENT_NODES_MIN: usize = 2;
-const SILENT_PERCENT: usize = 55;
-/// A stop that is no longer than this delays nothing: so much passes while all nodes are read at the beginning.
+/// A zone is partially disrupted if more than this many nodes, and at least this percentage, are not ready.
+const UNHEALTHY_NODES_MIN: usize = 2;
+const UNHEALTHY_PERCENT: usize = 55;
+/// A pause in evictions up to this long does not delay them afterwards. Such pauses occur during the initial list of
+/// Nodes.
 const BRIEF_STOP_MS: u64 = 5_000;
-/// Label of nodes that don't count.
+/// Label that excludes a node from the disruption check.
 const EXCLUDED: &str = "node.kubernetes.io/exclude-disruption";
 const REGION: &str = "topology.kubernetes.io/region";
 const ZONE: &str = "topology.kubernetes.io/zone";
@@ -30,19 +31,19 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// Region and zone.
 pub(super) type ZoneKey = (String, String);
 
-/// What a zone needs to know of a node.
+/// The state of a node that its zone tracks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Member {
+pub(super) struct ZoneNode {
     zone: ZoneKey,
     is_ready: bool,
     is_excluded: bool,
-    /// Since when it is silent, Unix milliseconds, if it is.
-    silent_since: Option<u64>,
+    /// Time of the node's unreachable or not-ready taint in Unix milliseconds, if it has one.
+    tainted_since: Option<u64>,
 }
 
-impl Member {
-    /// Of a node that is silent since then.
-    pub fn of(node: &Node, silent_since: Option<u64>) -> Self {
+impl ZoneNode {
+    /// Extracts the zone and readiness of a node.
+    pub fn of(node: &Node, tainted_since: Option<u64>) -> Self {
         let label = |key: &str| {
             node.metadata
                 .labels
@@ -53,7 +54,7 @@ impl Member {
             zone: (label(REGION).unwrap_or_default(), label(ZONE).unwrap_or_default()),
             is_ready: is_ready(node),
             is_excluded: label(EXCLUDED).is_some(),
-            silent_since,
+            tainted_since,
         }
     }
 }
@@ -62,21 +63,22 @@ impl Member {
 struct Zone {
     ready: usize,
     not_ready: usize,
-    silent: BTreeSet<(u64, Arc<str>)>,
-    /// Time between two nodes; `None` for no evictions.
+    tainted: BTreeSet<(u64, Arc<str>)>,
+    /// Interval between two nodes; `None` while evictions are stopped.
     gap_ms: Option<u64>,
-    /// When evictions were stopped, Unix milliseconds.
+    /// Time at which evictions were stopped, in Unix milliseconds.
     stopped_unix_ms: u64,
-    /// When evictions began again after a stop, Unix milliseconds.
+    /// Time at which evictions were resumed, in Unix milliseconds.
     resumed_unix_ms: u64,
 }
 
 impl Zone {
-    /// Time between two nodes, unless all zones are down; `None` for no evictions.
+    /// Returns the interval between two nodes, or `None` to stop evictions. Does not consider the case that all zones
+    /// are down.
     fn wanted_gap_ms(&self) -> Option<u64> {
         let nodes = self.ready + self.not_ready;
         let is_partial =
-            self.ready > 0 && self.not_ready > SILENT_NODES_MIN && self.not_ready * 100 >= nodes * SILENT_PERCENT;
+            self.ready > 0 && self.not_ready > UNHEALTHY_NODES_MIN && self.not_ready * 100 >= nodes * UNHEALTHY_PERCENT;
         match is_partial {
             false => Some(GAP_MS),
             true if nodes > LARGE_NODES => Some(SLOW_GAP_MS),
@@ -89,16 +91,17 @@ impl Zone {
     }
 }
 
-/// All zones.
+/// Health and eviction rate of all zones.
 #[derive(Debug, Default)]
 pub(super) struct Zones {
-    members: BTreeMap<Arc<str>, Member>,
+    members: BTreeMap<Arc<str>, ZoneNode>,
     zones: BTreeMap<ZoneKey, Zone>,
 }
 
 impl Zones {
-    /// Takes in a node, `None` if it is gone, and says for which nodes it is another time from which silence counts.
-    pub fn change(&mut self, name: &Arc<str>, member: Option<Member>, now_unix_ms: u64) -> Vec<Arc<str>> {
+    /// Updates a node, or removes it if `member` is `None`. Returns the tainted nodes of the zones whose eviction rate
+    /// changed.
+    pub fn change(&mut self, name: &Arc<str>, member: Option<ZoneNode>, now_unix_ms: u64) -> Vec<Arc<str>> {
         if self.members.get(name) == member.as_ref() {
             return Vec::new();
         }
@@ -110,7 +113,7 @@ impl Zones {
             self.members.insert(name.clone(), member);
         }
         self.zones
-            .retain(|_, zone| zone.ready + zone.not_ready + zone.silent.len() > 0);
+            .retain(|_, zone| zone.ready + zone.not_ready + zone.tainted.len() > 0);
         let counted = |zone: &&Zone| zone.ready + zone.not_ready > 0;
         let mut counted = self.zones.values().filter(counted).peekable();
         let is_all_down = counted.peek().is_some() && counted.all(Zone::is_down);
@@ -126,12 +129,12 @@ impl Zones {
                 zone.resumed_unix_ms = now_unix_ms;
             }
             zone.gap_ms = gap_ms;
-            moved.extend(zone.silent.iter().map(|(_, name)| name.clone()));
+            moved.extend(zone.tainted.iter().map(|(_, name)| name.clone()));
         }
         moved
     }
 
-    fn count(&mut self, name: &Arc<str>, member: &Member, is_there: bool, now_unix_ms: u64) {
+    fn count(&mut self, name: &Arc<str>, member: &ZoneNode, is_there: bool, now_unix_ms: u64) {
         let zone = self.zones.entry(member.zone.clone()).or_insert_with(|| Zone {
             stopped_unix_ms: now_unix_ms,
             ..Zone::default()
@@ -144,27 +147,28 @@ impl Zones {
             };
             *of = if is_there { *of + 1 } else { of.saturating_sub(1) };
         }
-        if let Some(since) = member.silent_since {
+        if let Some(since) = member.tainted_since {
             let entry = (since, name.clone());
             if is_there {
-                zone.silent.insert(entry);
+                zone.tainted.insert(entry);
             } else {
-                zone.silent.remove(&entry);
+                zone.tainted.remove(&entry);
             }
         }
     }
 
-    /// From when on the silence of a node counts against its Pods, Unix milliseconds; `None` while nothing is evicted.
+    /// Returns the time in Unix milliseconds from which a node's unreachable or not-ready taint evicts Pods, or `None`
+    /// while evictions are stopped.
     pub fn counts_from(&self, name: &str) -> Option<u64> {
         let zone = self.zones.get(&self.members.get(name)?.zone)?;
         let gap_ms = zone.gap_ms?;
-        let mut turn = 0;
-        for (since, other) in &zone.silent {
-            let from = turn.max(*since).max(zone.resumed_unix_ms);
+        let mut next_slot = 0;
+        for (since, other) in &zone.tainted {
+            let from = next_slot.max(*since).max(zone.resumed_unix_ms);
             if &**other == name {
                 return Some(from);
             }
-            turn = from + gap_ms;
+            next_slot = from + gap_ms;
         }
         None
     }
@@ -174,12 +178,12 @@ impl Zones {
 mod tests {
     use super::*;
 
-    fn member(zone: &str, silent_since: Option<u64>) -> Option<Member> {
-        Some(Member {
+    fn member(zone: &str, tainted_since: Option<u64>) -> Option<ZoneNode> {
+        Some(ZoneNode {
             zone: (String::new(), zone.to_owned()),
-            is_ready: silent_since.is_none(),
+            is_ready: tainted_since.is_none(),
             is_excluded: false,
-            silent_since,
+            tainted_since,
         })
     }
 
@@ -194,19 +198,19 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_a_zone_take_turns() {
+    fn nodes_of_a_zone_are_evicted_ten_seconds_apart() {
         let mut zones = Zones::default();
         zone_of(&mut zones, "a", 10);
         assert_eq!(zones.counts_from("a0"), None);
         for number in 0..3 {
             zones.change(&name("a", number), member("a", Some(1_000)), 1_000);
         }
-        let turns: Vec<_> = (0..3).map(|number| zones.counts_from(&name("a", number))).collect();
-        assert_eq!(turns, [Some(1_000), Some(11_000), Some(21_000)]);
+        let slots: Vec<_> = (0..3).map(|number| zones.counts_from(&name("a", number))).collect();
+        assert_eq!(slots, [Some(1_000), Some(11_000), Some(21_000)]);
     }
 
     #[test]
-    fn a_small_zone_that_is_mostly_silent_keeps_its_pods() {
+    fn partial_disruption_stops_evictions_in_a_small_zone() {
         let mut zones = Zones::default();
         zone_of(&mut zones, "a", 5);
         zone_of(&mut zones, "b", 5);
@@ -215,10 +219,10 @@ mod tests {
         assert!(silence(&mut zones, 1).is_empty());
         assert_eq!(silence(&mut zones, 2).len(), 3);
         assert_eq!(zones.counts_from("a0"), None);
-        // One is back: what is left begins anew.
+        // One node recovers, and evictions resume from now.
         assert_eq!(zones.change(&name("a", 0), member("a", None), 90_000).len(), 2);
         assert_eq!(zones.counts_from("a1"), Some(90_000));
-        // A zone that is down as a whole is given up, as long as another one stands.
+        // A fully disrupted zone is evicted as long as another zone is healthy.
         for number in 0..5 {
             silence(&mut zones, number);
         }
@@ -230,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_zone_that_is_mostly_silent_is_slow() {
+    fn partial_disruption_slows_evictions_in_a_large_zone() {
         let mut zones = Zones::default();
         zone_of(&mut zones, "a", 60);
         for number in 0..40 {

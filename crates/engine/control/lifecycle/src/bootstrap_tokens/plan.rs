@@ -1,20 +1,22 @@
-//! Signatures of the cluster's public information, by which a joining machine knows that it is true.
+//! Signatures of the ConfigMap `cluster-info`, with which a joining node verifies it.
 //!
-//! Each token signs it: a detached JWS (RFC 7515, appendix F) with HMAC SHA-256, keyed with the token's secret part.
+//! Each bootstrap token produces a detached JWS (RFC 7515, appendix F) with HMAC SHA-256, keyed with the token's
+//! secret.
 
 use std::collections::BTreeMap;
 
-use data_encoding::BASE64URL_NOPAD;
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
 use ring::hmac;
 
-/// Type of the Secrets that hold tokens.
+/// Type of bootstrap token Secrets.
 pub(super) const SECRET_TYPE: &str = "bootstrap.kubernetes.io/token";
 const SECRET_PREFIX: &str = "bootstrap-token-";
-/// What is signed.
+/// The ConfigMap key whose value is signed.
 const KUBECONFIG: &str = "kubeconfig";
-/// What the keys of signatures begin with; the token's id follows.
+/// Prefix of the ConfigMap keys of signatures. The token ID follows.
 const SIGNATURE_PREFIX: &str = "jws-kubeconfig-";
 
 fn text<'a>(secret: &'a Secret, key: &str) -> &'a str {
@@ -23,13 +25,14 @@ fn text<'a>(secret: &'a Secret, key: &str) -> &'a str {
         .unwrap_or_default()
 }
 
-/// When a token ends, Unix milliseconds; `None` if it doesn't. One whose end is unreadable has ended.
-pub(super) fn ends_at(secret: &Secret) -> Option<u64> {
+/// Returns a token's expiry in Unix milliseconds, or `None` if it never expires. An unparseable expiry counts as
+/// expired.
+pub(super) fn expires_at(secret: &Secret) -> Option<u64> {
     let expiration = text(secret, "expiration");
     (!expiration.is_empty()).then(|| times::parse(expiration).unwrap_or(0))
 }
 
-/// Id and secret of a token that may sign now.
+/// Returns the ID and secret of a token that is currently valid for signing.
 fn signing(secret: &Secret, now_unix_ms: u64) -> Option<(&str, &str)> {
     let (id, key) = (text(secret, "token-id"), text(secret, "token-secret"));
     let name = secret.metadata.name.as_deref()?;
@@ -37,24 +40,24 @@ fn signing(secret: &Secret, now_unix_ms: u64) -> Option<(&str, &str)> {
         && name.strip_prefix(SECRET_PREFIX) == Some(id)
         && !id.is_empty()
         && !key.is_empty()
-        && ends_at(secret).is_none_or(|at| at > now_unix_ms)
+        && expires_at(secret).is_none_or(|at| at > now_unix_ms)
         && text(secret, "usage-bootstrap-signing") == "true";
     is_fit.then_some((id, key))
 }
 
-/// The detached signature of `content`.
+/// Returns the detached JWS of `content`.
 fn signature(content: &str, id: &str, key: &str) -> String {
     let header = format!(r#"{{"alg":"HS256","kid":"{id}"}}"#);
     let (header, content) = (
-        BASE64URL_NOPAD.encode(header.as_bytes()),
-        BASE64URL_NOPAD.encode(content.as_bytes()),
+        URL_SAFE_NO_PAD.encode(header.as_bytes()),
+        URL_SAFE_NO_PAD.encode(content.as_bytes()),
     );
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.as_bytes());
     let tag = hmac::sign(&key, format!("{header}.{content}").as_bytes());
-    format!("{header}..{}", BASE64URL_NOPAD.encode(tag.as_ref()))
+    format!("{header}..{}", URL_SAFE_NO_PAD.encode(tag.as_ref()))
 }
 
-/// The information with the signatures of these tokens and no others; `None` if it has them.
+/// Returns the ConfigMap with exactly the signatures of the valid tokens, or `None` if it is up to date.
 pub(super) fn signed<'a>(
     info: &ConfigMap,
     secrets: impl Iterator<Item = &'a Secret>,
@@ -99,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_sign_as_long_as_they_live() {
+    fn only_unexpired_signing_tokens_sign() {
         let old = json!({"data": {"kubeconfig": "foo", "jws-kubeconfig-old": "x", "other": "y"}});
         let info: ConfigMap = from_value(old).expect("a map");
         let now = 1_700_000_000_000;
@@ -122,9 +125,9 @@ mod tests {
             .split_once("..")
             .expect("a detached signature");
         assert_eq!(
-            BASE64URL_NOPAD.decode(header.as_bytes()).expect("a header"),
+            URL_SAFE_NO_PAD.decode(header.as_bytes()).expect("a header"),
             br#"{"alg":"HS256","kid":"abcdef"}"#
         );
-        assert_eq!(BASE64URL_NOPAD.decode(tag.as_bytes()).expect("a tag").len(), 32);
+        assert_eq!(URL_SAFE_NO_PAD.decode(tag.as_bytes()).expect("a tag").len(), 32);
     }
 }

@@ -1,45 +1,45 @@
-//! Which requests for certificates are approved, signed, or cleaned away, and when.
+//! Rules for approving, signing and deleting CertificateSigningRequests.
 
 use engenho_controller_runtime::times;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use serde_json::{Value, json};
 use x509_parser::pem::parse_x509_pem;
 
-use super::request::{Asked, KUBELET_CLIENT, certificate, conditions, has};
+use super::request::{KUBELET_CLIENT, ParsedCsr, certificate, conditions, has};
 
 const HOUR_MS: u64 = 3_600_000;
-/// How long requests are kept that are issued, denied or failed, milliseconds.
+/// Retention of issued, denied and failed CSRs in milliseconds.
 const SETTLED_MS: u64 = HOUR_MS;
-/// How long requests are kept that nobody has judged, milliseconds.
+/// Retention of pending CSRs in milliseconds.
 const PENDING_MS: u64 = 24 * HOUR_MS;
-/// How long certificates last unless a shorter time is asked for, seconds.
+/// Default and maximum certificate lifetime in seconds.
 const LIFETIME_S: i64 = 8760 * 3600;
-/// The shortest time that can be asked for, seconds.
+/// Minimum certificate lifetime in seconds.
 const LIFETIME_MIN_S: i64 = 600;
-/// How far certificates are dated back, for clocks that are behind, seconds.
+/// Backdating of `notBefore` in seconds, to tolerate clock skew.
 const BACKDATE_S: i64 = 300;
-/// A shorter life does not end earlier for having begun earlier, seconds.
+/// For lifetimes shorter than this many seconds, backdating does not move `notAfter`.
 const SHORT_S: i64 = 8 * 3600;
 
-/// A right that lets a request be approved, and what the approval says.
+/// A permission that allows auto-approval, and the message of the resulting condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Ground {
-    /// Subresource of certificatesigningrequests that the sender must be allowed to create.
+pub(super) struct ApprovalRule {
+    /// The subresource of `certificatesigningrequests` that the requester must be allowed to create.
     pub subresource: &'static str,
     pub message: &'static str,
 }
 
-const SELF: Ground = Ground {
+const SELF: ApprovalRule = ApprovalRule {
     subresource: "selfnodeclient",
     message: "Auto approving self kubelet client certificate after SubjectAccessReview.",
 };
-const NODE: Ground = Ground {
+const NODE: ApprovalRule = ApprovalRule {
     subresource: "nodeclient",
     message: "Auto approving kubelet client certificate after SubjectAccessReview.",
 };
 
-/// The grounds on which a request that nobody has judged may be approved, in their order.
-pub(super) fn grounds(request: &CertificateSigningRequest, asked: &Asked) -> Vec<Ground> {
+/// Returns the auto-approval rules that apply to a pending CSR, in the order in which to try them.
+pub(super) fn approval_rules(request: &CertificateSigningRequest, asked: &ParsedCsr) -> Vec<ApprovalRule> {
     let usages = request.spec.usages.as_deref().unwrap_or_default();
     let is_kubelet = request.spec.signer_name == KUBELET_CLIENT && asked.kubelet_client(usages).is_ok();
     if !is_kubelet {
@@ -52,19 +52,19 @@ pub(super) fn grounds(request: &CertificateSigningRequest, asked: &Asked) -> Vec
     }
 }
 
-/// Whether nobody has judged the request.
-pub(super) fn is_open(request: &CertificateSigningRequest) -> bool {
+/// Returns whether a CSR is neither issued, approved nor denied.
+pub(super) fn is_pending(request: &CertificateSigningRequest) -> bool {
     certificate(request).is_none() && !has(request, "Approved") && !has(request, "Denied")
 }
 
-/// Whether the request waits for its certificate.
-pub(super) fn is_to_sign(request: &CertificateSigningRequest) -> bool {
+/// Returns whether a CSR is approved and still waits for its certificate.
+pub(super) fn needs_signing(request: &CertificateSigningRequest) -> bool {
     let is_refused = has(request, "Denied") || has(request, "Failed");
     certificate(request).is_none() && has(request, "Approved") && !is_refused
 }
 
-/// The question whether the sender of a request has a right.
-pub(super) fn review(request: &CertificateSigningRequest, ground: Ground) -> Value {
+/// Builds the SubjectAccessReview that checks the requester against a rule.
+pub(super) fn review(request: &CertificateSigningRequest, rule: ApprovalRule) -> Value {
     let spec = &request.spec;
     json!({
         "kind": "SubjectAccessReview",
@@ -77,14 +77,14 @@ pub(super) fn review(request: &CertificateSigningRequest, ground: Ground) -> Val
             "resourceAttributes": {
                 "group": "certificates.k8s.io",
                 "resource": "certificatesigningrequests",
-                "subresource": ground.subresource,
+                "subresource": rule.subresource,
                 "verb": "create",
             },
         },
     })
 }
 
-/// The request with a further condition.
+/// Returns the CSR with a condition appended.
 pub(super) fn with_condition(
     request: &CertificateSigningRequest,
     type_: &str,
@@ -109,7 +109,7 @@ pub(super) fn with_condition(
     request
 }
 
-/// First and last moment of a certificate that lasts for as long as is asked for, seconds since the Unix epoch.
+/// Returns `notBefore` and `notAfter` in Unix seconds for the requested `expirationSeconds`.
 pub(super) fn validity(asked_s: Option<i32>, now_s: i64) -> (i64, i64) {
     let lifetime_s = asked_s.map_or(LIFETIME_S, |asked_s| {
         i64::from(asked_s).clamp(LIFETIME_MIN_S, LIFETIME_S)
@@ -118,8 +118,8 @@ pub(super) fn validity(asked_s: Option<i32>, now_s: i64) -> (i64, i64) {
     (now_s - BACKDATE_S, now_s + lifetime_s - backdate_s)
 }
 
-/// When a request is to be deleted, Unix milliseconds, if that is known yet.
-pub(super) fn ends_at(request: &CertificateSigningRequest) -> Option<u64> {
+/// Returns the time at which to delete a CSR in Unix milliseconds, or `None` if that is not determined yet.
+pub(super) fn expires_at(request: &CertificateSigningRequest) -> Option<u64> {
     if conditions(request).is_empty() {
         let created = request.metadata.creation_timestamp.as_ref()?;
         return Some(times::unix_ms(created) + PENDING_MS);
@@ -153,7 +153,7 @@ mod tests {
     use serde_json::from_value;
 
     #[test]
-    fn requests_are_kept_for_a_while() {
+    fn csr_retention_depends_on_its_state() {
         let of = |conditions: Value, certificate: Value| {
             let request = json!({
                 "metadata": {"name": "a", "creationTimestamp": "2023-11-14T00:00:00Z"},
@@ -161,7 +161,7 @@ mod tests {
                 "status": {"conditions": conditions, "certificate": certificate},
             });
             let request: CertificateSigningRequest = from_value(request).expect("a request");
-            ends_at(&request).map(times::text)
+            expires_at(&request).map(times::text)
         };
         let condition =
             |type_: &str| json!([{"type": type_, "status": "True", "lastUpdateTime": "2023-11-14T05:00:00Z"}]);
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_life_can_be_shortened() {
+    fn requested_lifetime_is_clamped_and_backdated() {
         let hour = 3600;
         for (asked_s, wanted) in [
             (None, (-300, 8760 * hour - 300)),

@@ -1,4 +1,4 @@
-//! What a CertificateSigningRequest asks for, and whom upstream's signers give it to.
+//! Parsing of a CertificateSigningRequest, and validation by the rules of upstream's built-in signers.
 
 use std::collections::BTreeSet;
 
@@ -8,21 +8,21 @@ use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::pem::parse_x509_pem;
 use x509_parser::prelude::FromDer;
 
-/// Signer of clients of the API.
+/// Signer of API client certificates.
 pub(super) const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
-/// Signer of kubelets as clients of the API.
+/// Signer of kubelet client certificates.
 pub(super) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
-/// Signer of kubelets as servers.
+/// Signer of kubelet serving certificates.
 pub(super) const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
-/// Signer of whatever was asked for before signers had names.
+/// Signer of requests made before `signerName` existed.
 pub(super) const LEGACY: &str = "kubernetes.io/legacy-unknown";
 
 const SIGNATURE: &str = "digital signature";
 const ENCIPHERMENT: &str = "key encipherment";
 
-/// Subject and names that a PKCS #10 request asks for.
+/// Subject of a PKCS #10 request, and counts of its subject alternative names by type.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Asked {
+pub(super) struct ParsedCsr {
     pub common_name: String,
     pub organizations: Vec<String>,
     dns: usize,
@@ -31,7 +31,7 @@ pub(super) struct Asked {
     uris: usize,
 }
 
-/// The PKCS #10 request in `spec.request`, DER.
+/// Decodes the PEM in `spec.request` to DER.
 pub(super) fn der(request: &CertificateSigningRequest) -> Result<Vec<u8>, String> {
     let (_, pem) = parse_x509_pem(&request.spec.request.0).map_err(|error| error.to_string())?;
     if pem.label == "CERTIFICATE REQUEST" {
@@ -41,8 +41,8 @@ pub(super) fn der(request: &CertificateSigningRequest) -> Result<Vec<u8>, String
     }
 }
 
-impl Asked {
-    /// Reads a request, DER.
+impl ParsedCsr {
+    /// Parses a PKCS #10 request from DER.
     pub fn read(der: &[u8]) -> Result<Self, String> {
         let (_, request) = X509CertificationRequest::from_der(der).map_err(|error| error.to_string())?;
         let subject = &request.certification_request_info.subject;
@@ -71,7 +71,7 @@ impl Asked {
         Ok(asked)
     }
 
-    /// Why it is no request of a kubelet for its certificate as a client, if it isn't.
+    /// Validates the request as a kubelet client certificate.
     pub fn kubelet_client(&self, usages: &[String]) -> Result<(), String> {
         self.of_node()?;
         let refused = [
@@ -87,7 +87,7 @@ impl Asked {
         exactly(usages, "client auth")
     }
 
-    /// Why it is no request of a kubelet for its certificate as a server, if it isn't.
+    /// Validates the request as a kubelet serving certificate.
     pub fn kubelet_serving(&self, usages: &[String]) -> Result<(), String> {
         self.of_node()?;
         if self.dns + self.ips == 0 {
@@ -118,7 +118,7 @@ impl Asked {
     }
 }
 
-/// Keys that are not RSA encipher nothing, so that usage may be missing.
+/// Checks for exactly the expected usages. Key encipherment is optional, because it applies only to RSA keys.
 fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     let given: BTreeSet<&str> = usages.iter().map(String::as_str).collect();
     let full = BTreeSet::from([purpose, SIGNATURE, ENCIPHERMENT]);
@@ -129,7 +129,7 @@ fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     Err(format!("usages did not match [{}]", full.join(" ")))
 }
 
-/// Why a client of the API may not have a certificate for these usages.
+/// Validates the usages of an API client certificate.
 fn client(usages: &[String]) -> Result<(), String> {
     const PURPOSE: &str = "client auth";
     if let Some(other) = usages
@@ -144,8 +144,8 @@ fn client(usages: &[String]) -> Result<(), String> {
     Err(format!("missing required usage for client certificate: {PURPOSE}"))
 }
 
-/// Whether the signer is one of ours, and why it refuses the request if it does.
-pub(super) fn judge(signer: &str, asked: &Asked, usages: &[String]) -> Option<Result<(), String>> {
+/// Validates a request for a built-in signer. Returns `None` for any other signer.
+pub(super) fn validate(signer: &str, asked: &ParsedCsr, usages: &[String]) -> Option<Result<(), String>> {
     match signer {
         CLIENT => Some(client(usages)),
         KUBELET_CLIENT => Some(asked.kubelet_client(usages)),
@@ -155,18 +155,18 @@ pub(super) fn judge(signer: &str, asked: &Asked, usages: &[String]) -> Option<Re
     }
 }
 
-/// The conditions of a request.
+/// Returns a CSR's conditions.
 pub(super) fn conditions(request: &CertificateSigningRequest) -> &[CertificateSigningRequestCondition] {
     let conditions = request.status.as_ref().and_then(|status| status.conditions.as_deref());
     conditions.unwrap_or_default()
 }
 
-/// Whether a request has a condition of the type.
+/// Returns whether a CSR has a condition of this type.
 pub(super) fn has(request: &CertificateSigningRequest, type_: &str) -> bool {
     conditions(request).iter().any(|condition| condition.type_ == type_)
 }
 
-/// The certificate of a request, PEM.
+/// Returns the issued certificate in PEM, if any.
 pub(super) fn certificate(request: &CertificateSigningRequest) -> Option<&[u8]> {
     let certificate = request.status.as_ref()?.certificate.as_ref()?;
     Some(&certificate.0[..]).filter(|pem| !pem.is_empty())
@@ -177,13 +177,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn kubelets_are_recognised() {
+    fn signers_validate_subject_names_and_usages() {
         let of = |text: &str| text.split(',').map(str::to_owned).collect::<Vec<String>>();
-        let asked = |common_name: &str, organization: &str, dns: usize| Asked {
+        let asked = |common_name: &str, organization: &str, dns: usize| ParsedCsr {
             common_name: common_name.into(),
             organizations: vec![organization.into()],
             dns,
-            ..Asked::default()
+            ..ParsedCsr::default()
         };
         let node = || asked("system:node:a", "system:nodes", 0);
         let usages = of("digital signature,key encipherment,client auth");
@@ -223,9 +223,9 @@ mod tests {
             node().kubelet_serving(&serving),
             Err("DNS or IP subjectAltName is required".into())
         );
-        assert_eq!(judge(CLIENT, &node(), &of("client auth")), Some(Ok(())));
+        assert_eq!(validate(CLIENT, &node(), &of("client auth")), Some(Ok(())));
         let refusal = Some(Err("invalid usage for client certificate: server auth".into()));
-        assert_eq!(judge(CLIENT, &node(), &of("client auth,server auth")), refusal);
-        assert_eq!(judge("x.test/y", &node(), &usages), None);
+        assert_eq!(validate(CLIENT, &node(), &of("client auth,server auth")), refusal);
+        assert_eq!(validate("x.test/y", &node(), &usages), None);
     }
 }

@@ -1,8 +1,9 @@
-//! The garbage collector: what has lost all its owners goes, what is deleted waits for its dependents or lets them go.
+//! Garbage collector: deletes objects whose owners are all gone, and implements foreground and orphan deletion.
 //!
-//! Every stored object passes by once, of whatever kind; only metadata are read, and only what has owners is kept, in the
-//! [`Graph`]. A pass looks at one object and at its owners as they are stored, and its writes are refused if the object
-//! has changed since: an object whose owner lives is never deleted, however late a message is.
+//! The collector watches stored objects of every kind but decodes only their metadata. The [`Graph`] holds only objects
+//! with owner references, and their owners. A reconcile reads one object and its owners from the store, and its writes
+//! have a resourceVersion precondition. An object with a live owner is therefore never deleted, however late a watch
+//! event arrives.
 
 mod graph;
 mod kinds;
@@ -12,7 +13,8 @@ mod plan;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    Client, ControlError, Delete, EventKind, Frame, Key, Next, Propagation, Reconciler, Recorder, Watching,
+    Client, ControlError, ControllerContext, Delete, EventKind, EventRecorder, Key, Propagation, Reconciler, Requeue,
+    Watches,
 };
 use engenho_store::{KeyRange, RangeRequest};
 use futures_util::StreamExt;
@@ -22,28 +24,28 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use parking_lot::{Mutex, RwLock};
 use serde_json::json;
 
-use self::graph::{Graph, Id, Place, Places};
+use self::graph::{Graph, Id, OwnerLocation, OwnerResolver};
 use self::kinds::{Kinds, REGISTRY};
 use self::meta::Meta;
 use self::plan::Step;
 
-/// Dependents that lose their owner at once.
+/// Maximum number of dependents orphaned concurrently.
 const CONCURRENCY: usize = 16;
-/// Objects that are read at once when an owner is searched.
+/// Page size when searching for an owner in other namespaces.
 const PAGE: usize = 500;
-/// Where nothing has owners that matter: events end by their age.
+/// Events are ignored, because they expire by TTL.
 const IGNORED: &str = "core/events/";
-/// Other kinds are served when one of these changes.
+/// A change to a CRD may change the set of served kinds.
 const DEFINITIONS: &str = "apiextensions.k8s.io/customresourcedefinitions/";
 
-/// Deletes what is no longer owned.
+/// The garbage collector.
 pub(crate) struct GarbageCollector {
     client: Client,
-    recorder: Recorder,
+    recorder: EventRecorder,
     shared: Arc<Shared>,
 }
 
-/// What passes share with the task that follows the store.
+/// State shared between the workers and the event handler.
 struct Shared {
     client: Client,
     graph: Mutex<Graph>,
@@ -51,7 +53,7 @@ struct Shared {
 }
 
 impl Shared {
-    /// The kinds that are served now.
+    /// Returns the currently served kinds.
     fn kinds(&self) -> Arc<Kinds> {
         let catalog = self.client.api().catalog();
         let known = self.kinds.read().clone();
@@ -63,36 +65,36 @@ impl Shared {
         fresh
     }
 
-    /// Takes in a change, and says what is worth a look.
+    /// Applies a watch event to the graph, and returns the objects to requeue.
     fn change(&self, id: &Id, value: Option<&[u8]>) -> Vec<Id> {
-        let mut look = match value.map(Meta::read) {
+        let mut requeue = match value.map(Meta::read) {
             None => self.graph.lock().remove(id),
             Some(Ok(meta)) => self.graph.lock().put(id, &meta, self),
             Some(Err(error)) => {
-                tracing::warn!(%id, %error, "the metadata of a stored object are unreadable; it is no garbage");
+                tracing::warn!(%id, %error, "failed to decode the metadata of a stored object; skipping garbage collection");
                 return Vec::new();
             }
         };
         if id.starts_with(DEFINITIONS) {
-            look.extend(self.graph.lock().unserved());
+            requeue.extend(self.graph.lock().unserved());
         }
-        look
+        requeue
     }
 }
 
-/// Most objects have no owner: the kinds are only looked up for those that have one.
-impl Places for Shared {
-    fn place(&self, namespace: &str, owner: &OwnerReference) -> Place {
+/// Looks up the served kinds lazily, because most objects have no owner.
+impl OwnerResolver for Shared {
+    fn place(&self, namespace: &str, owner: &OwnerReference) -> OwnerLocation {
         self.kinds().place(namespace, owner)
     }
 }
 
 impl GarbageCollector {
-    pub fn new(frame: &Frame) -> Self {
-        let client = frame.objects(Self::NAME).client().clone();
+    pub fn new(context: &ControllerContext) -> Self {
+        let client = context.client(Self::NAME).client().clone();
         let kinds = Arc::new(Kinds::new(client.api().catalog()));
         Self {
-            recorder: frame.recorder(Self::NAME),
+            recorder: context.recorder(Self::NAME),
             shared: Arc::new(Shared {
                 client: client.clone(),
                 graph: Mutex::default(),
@@ -102,11 +104,11 @@ impl GarbageCollector {
         }
     }
 
-    /// The metadata of what is stored at a place.
+    /// Reads an object's metadata from the store.
     fn read(&self, id: &Id) -> Result<Option<Meta>, ControlError> {
         let stored = self.client.api().storage().get(&format!("{REGISTRY}{id}"));
         let stored = stored.map_err(|source| ControlError::Storage {
-            what: "reading an object that may be garbage",
+            what: "read an object for garbage collection",
             source,
         })?;
         let meta = stored.map(|stored| Meta::read(&stored.bytes)).transpose();
@@ -116,7 +118,7 @@ impl GarbageCollector {
         })
     }
 
-    /// Takes the reference to an owner away from a dependent.
+    /// Removes an owner reference from a dependent.
     async fn orphan(&self, kinds: &Kinds, id: &Id, owner: &str) -> Result<(), ControlError> {
         let (Some(resource), Some(meta)) = (kinds.resource(id), self.read(id)?) else {
             return Ok(());
@@ -131,15 +133,15 @@ impl GarbageCollector {
         }
     }
 
-    /// Replaces the owners of an object that is still as it was read.
+    /// Replaces an object's owner references, with UID and resourceVersion preconditions.
     async fn own(&self, path: &str, meta: &Meta, owners: &[OwnerReference]) -> Result<(), ControlError> {
         let changes = json!({"uid": meta.uid, "resourceVersion": meta.resource_version, "ownerReferences": owners});
         self.client.merge(path, &json!({"metadata": changes})).await.map(drop)
     }
 
-    async fn apply(&self, kinds: &Kinds, id: &Id, meta: &Meta, step: Step) -> Result<Next, ControlError> {
+    async fn apply(&self, kinds: &Kinds, id: &Id, meta: &Meta, step: Step) -> Result<Requeue, ControlError> {
         let Some(resource) = kinds.resource(id) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let path = Kinds::path(resource, &meta.namespace, &meta.name);
         match step {
@@ -149,13 +151,13 @@ impl GarbageCollector {
                 let all = iter(dependents).map(|id| async move { self.orphan(kinds, &id, &meta.uid).await });
                 let results: Vec<_> = all.buffer_unordered(CONCURRENCY).collect().await;
                 let errors = results.into_iter().filter_map(Result::err).collect();
-                if let Some(error) = ControlError::of_several("dependents to be orphaned", of, errors) {
+                if let Some(error) = ControlError::partial("dependents to be orphaned", of, errors) {
                     return Err(error);
                 }
-                // Once more: whoever has come meanwhile is to be orphaned too.
-                return Ok(Next::After(std::time::Duration::ZERO));
+                // Requeue, to orphan any dependents that were created meanwhile.
+                return Ok(Requeue::After(std::time::Duration::ZERO));
             }
-            Step::Finish(finalizer) => {
+            Step::RemoveFinalizer(finalizer) => {
                 let left: Vec<&String> = meta.finalizers.iter().filter(|have| *have != finalizer).collect();
                 let changes = json!({"uid": meta.uid, "resourceVersion": meta.resource_version, "finalizers": left});
                 match self.client.merge(&path, &json!({"metadata": changes})).await {
@@ -167,24 +169,24 @@ impl GarbageCollector {
             Step::Delete {
                 propagation,
                 unblocked,
-                strange,
+                never_seen,
             } => {
-                for reference in &strange {
-                    self.tell_if_elsewhere(kinds, id, meta, reference)?;
+                for reference in &never_seen {
+                    self.warn_if_in_other_namespace(kinds, id, meta, reference)?;
                 }
                 if let Some(owners) = unblocked {
                     self.own(&path, meta, &owners).await?;
-                    // Its own change leads to another look, which deletes it.
-                    return Ok(Next::After(std::time::Duration::ZERO));
+                    // The next reconcile sees the updated object and deletes it.
+                    return Ok(Requeue::After(std::time::Duration::ZERO));
                 }
                 self.delete(&path, meta, propagation).await?;
             }
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 
     async fn delete(&self, path: &str, meta: &Meta, propagation: Propagation) -> Result<(), ControlError> {
-        tracing::debug!(path, ?propagation, "an object has lost its owners");
+        tracing::debug!(path, ?propagation, "deleting object whose owners are gone");
         let how = Delete {
             uid: Some(&meta.uid),
             resource_version: Some(&meta.resource_version),
@@ -194,8 +196,8 @@ impl GarbageCollector {
         self.client.delete_how(path, &how).await
     }
 
-    /// Tells the users of an object whose owner is in another namespace: such references count for nothing.
-    fn tell_if_elsewhere(
+    /// Records a warning Event if the owner exists in another namespace. Such a reference counts as absent.
+    fn warn_if_in_other_namespace(
         &self,
         kinds: &Kinds,
         id: &Id,
@@ -228,12 +230,12 @@ impl GarbageCollector {
             "ownerRef [{api_version}/{kind}, namespace: {namespace}, name: {name}, uid: {uid}] does not exist in namespace {namespace:?}"
         );
         self.recorder
-            .about(object, EventKind::Warning, "OwnerRefInvalidNamespace", text);
+            .record(object, EventKind::Warning, "OwnerRefInvalidNamespace", text);
         Ok(())
     }
 
-    /// Whether an object with this uid is stored under a prefix. Only asked for owners that never were where they
-    /// should be.
+    /// Searches a storage prefix for an object with this UID. Used only for owners that were never seen at their
+    /// expected key.
     fn is_anywhere(&self, prefix: &str, uid: &str) -> Result<bool, ControlError> {
         let storage = self.client.api().storage();
         let mut range = KeyRange::prefix(prefix.to_owned());
@@ -261,7 +263,7 @@ impl Reconciler for GarbageCollector {
     const NAME: &'static str = "generic-garbage-collector";
     const WORKERS: usize = 20;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         let (shared, queue) = (self.shared.clone(), on.queue().clone());
         on.cache().subscribe_raw(move |change, _| {
             let Some(id) = change.key.strip_prefix(REGISTRY).filter(|id| !id.starts_with(IGNORED)) else {
@@ -273,15 +275,15 @@ impl Reconciler for GarbageCollector {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let id = &key.name;
         let Some(meta) = self.read(id)? else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let kinds = self.shared.kinds();
         let step = {
             let mut graph = self.shared.graph.lock();
-            graph.place_again(id, &meta, &*kinds);
+            graph.resolve_again(id, &meta, &*kinds);
             let step = plan::decide(id, &meta, &graph, &*kinds, |owner| self.read(owner))?;
             if step == Step::Nothing && !meta.is_terminating() {
                 graph.found_owners(id);

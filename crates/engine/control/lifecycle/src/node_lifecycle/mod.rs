@@ -1,38 +1,41 @@
-//! What a node's silence means for its Pods: they are not ready any more, and Services leave them out.
+//! Node lifecycle controller: marks the Pods of a NotReady node as not ready, which removes them from Service
+//! endpoints.
 //!
-//! Conditions and taints of Nodes come from the members of the cluster; see the controllers of nodes in engenho-control.
+//! Node conditions and taints are derived from cluster membership by the node controller in `engenho-control`.
 
 mod plan;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching, times};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches, times,
+};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use crate::pods::{self, is_ready};
-use crate::{NODE_CONTROLLER, SETTLE_MS};
+use crate::{FAILOVER_GRACE_MS, NODE_CONTROLLER};
 
-/// Marks the Pods of silent nodes.
+/// Marks the Pods of NotReady nodes as not ready, and records Node Events.
 pub(crate) struct NodeLifecycle {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     began_unix_ms: u64,
 }
 
 impl NodeLifecycle {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(NODE_CONTROLLER),
-            recorder: frame.recorder(NODE_CONTROLLER),
-            began_unix_ms: frame.now_unix_ms(),
+            context: context.clone(),
+            objects: context.client(NODE_CONTROLLER),
+            recorder: context.recorder(NODE_CONTROLLER),
+            began_unix_ms: context.now_unix_ms(),
         }
     }
 
     async fn mark(&self, pod: &Pod) -> Result<(), ControlError> {
-        if let Some(patch) = plan::not_ready(pod, self.frame.now_unix_ms()) {
+        if let Some(patch) = plan::not_ready(pod, self.context.now_unix_ms()) {
             pods::patch_status(&self.objects, pod, &patch).await?;
             self.recorder.warning(pod, "NodeNotReady", "Node is not ready");
         }
@@ -43,21 +46,21 @@ impl NodeLifecycle {
 impl Reconciler for NodeLifecycle {
     const NAME: &'static str = NODE_CONTROLLER;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         let (recorder, began, queue) = (self.recorder.clone(), self.began_unix_ms, on.queue().clone());
-        on.keys::<Node>(move |change, _| {
+        on.watches::<Node>(move |change, _| {
             let name = &change.key.name;
             match (&change.before, &change.after) {
                 (None, Some(node)) => {
                     let created = node.metadata.creation_timestamp.as_ref().map_or(0, times::unix_ms);
-                    // Times are whole seconds.
+                    // Timestamps are truncated to seconds.
                     if created + 1000 > began {
                         let text = format!("Node {name} event: Registered Node {name} in Controller");
                         recorder.normal(&**node, "RegisteredNode", text);
                     }
                     if !is_ready(node) {
-                        // What an earlier leader thought of it may be long past.
-                        queue.add_after(change.key.clone(), Duration::from_millis(SETTLE_MS));
+                        // A condition set by an earlier leader may be stale.
+                        queue.add_after(change.key.clone(), Duration::from_millis(FAILOVER_GRACE_MS));
                     }
                 }
                 (Some(node), None) => {
@@ -73,7 +76,7 @@ impl Reconciler for NodeLifecycle {
             }
             Vec::new()
         });
-        on.keys::<Pod>(|change, cache| {
+        on.watches::<Pod>(|change, cache| {
             let (Some(before), Some(after)) = (&change.before, &change.after) else {
                 return Vec::new();
             };
@@ -81,10 +84,10 @@ impl Reconciler for NodeLifecycle {
             if node.is_empty() || node == pods::node_of(before) {
                 return Vec::new();
             }
-            let is_silent = cache
+            let is_not_ready = cache
                 .get::<Node>(&Key::new("", node))
                 .is_some_and(|node| !is_ready(&node));
-            if is_silent {
+            if is_not_ready {
                 vec![change.key.clone()]
             } else {
                 Vec::new()
@@ -92,28 +95,28 @@ impl Reconciler for NodeLifecycle {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
-        let is_silent = |name: &str| {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
+        let is_not_ready = |name: &str| {
             cache
                 .get::<Node>(&Key::new("", name))
                 .is_some_and(|node| !is_ready(&node))
         };
         if key.namespace.is_empty() {
-            let on_it = if is_silent(&key.name) {
-                cache.placed::<Pod>(&key.name)
+            let on_it = if is_not_ready(&key.name) {
+                cache.by_index::<Pod>(&key.name)
             } else {
                 Vec::new()
             };
             pods::each(
-                "pods of a silent node",
+                "pods on a NotReady node",
                 on_it,
                 |pod| async move { self.mark(&pod).await },
             )
             .await?;
-        } else if let Some(pod) = cache.get::<Pod>(key).filter(|pod| is_silent(pods::node_of(pod))) {
+        } else if let Some(pod) = cache.get::<Pod>(key).filter(|pod| is_not_ready(pods::node_of(pod))) {
             self.mark(&pod).await?;
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -1,33 +1,33 @@
-//! When a Pod has to leave its node because of taints with the effect NoExecute.
+//! Eviction time of a Pod, from its tolerations and its node's NoExecute taints.
 
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
-/// Effect of the taints that this is about.
+/// The taint effect that evicts running Pods.
 const NO_EXECUTE: &str = "NoExecute";
-/// Taints that say that nothing is heard of a node, or that it is not ready.
-const SILENCE: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
+/// The taints that follow from a node's `Ready` condition.
+const CONDITION_TAINTS: [&str; 2] = ["node.kubernetes.io/unreachable", "node.kubernetes.io/not-ready"];
 
-/// A taint that evicts.
+/// A NoExecute taint with the time it was added.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Evicting {
+pub(super) struct NoExecuteTaint {
     pub taint: Taint,
-    /// Since when it is there, Unix milliseconds.
+    /// Time at which the taint was added, in Unix milliseconds.
     pub since: u64,
 }
 
-impl Evicting {
-    /// Whether it comes from the node's condition.
-    pub fn is_silence(&self) -> bool {
-        SILENCE.contains(&self.taint.key.as_str())
+impl NoExecuteTaint {
+    /// Returns whether this is the unreachable or the not-ready taint.
+    pub fn is_condition_taint(&self) -> bool {
+        CONDITION_TAINTS.contains(&self.taint.key.as_str())
     }
 }
 
-/// The taints of a node that evict. One that doesn't say since when it is there counts from when it was first seen,
-/// which `known` remembers.
-pub(super) fn evicting(node: &Node, known: &[Evicting], now_unix_ms: u64) -> Arc<[Evicting]> {
+/// Returns a node's NoExecute taints. A taint without `timeAdded` is dated from its first observation, which `known`
+/// records.
+pub(super) fn evicting(node: &Node, known: &[NoExecuteTaint], now_unix_ms: u64) -> Arc<[NoExecuteTaint]> {
     let taints = node.spec.iter().flat_map(|spec| spec.taints.iter().flatten());
     let taints = taints.filter(|taint| taint.effect == NO_EXECUTE);
     let since = |taint: &Taint| match &taint.time_added {
@@ -37,14 +37,14 @@ pub(super) fn evicting(node: &Node, known: &[Evicting], now_unix_ms: u64) -> Arc
             .find(|known| known.taint == *taint)
             .map_or(now_unix_ms, |known| known.since),
     };
-    let all = taints.map(|taint| Evicting {
+    let all = taints.map(|taint| NoExecuteTaint {
         taint: taint.clone(),
         since: since(taint),
     });
     all.collect()
 }
 
-/// Whether a toleration is for a taint.
+/// Returns whether a toleration matches a taint.
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let given = |text: &Option<String>| text.clone().filter(|text| !text.is_empty());
     let fits = |wanted: Option<String>, have: &str| wanted.is_none_or(|wanted| wanted == have);
@@ -54,7 +54,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         && (exists || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default())
 }
 
-/// When the Pod came to its node, Unix milliseconds.
+/// Returns the time at which the Pod was scheduled, in Unix milliseconds.
 fn bound_unix_ms(pod: &Pod) -> u64 {
     let conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let scheduled = conditions
@@ -65,15 +65,15 @@ fn bound_unix_ms(pod: &Pod) -> u64 {
         .map_or(0, times::unix_ms)
 }
 
-/// When the Pod has to go, Unix milliseconds; `None` if it may stay. `silence_from` is from when on the node's silence
-/// counts, `None` if it doesn't.
-pub(super) fn leaves_at(pod: &Pod, taints: &[Evicting], silence_from: Option<u64>) -> Option<u64> {
+/// Returns the Pod's eviction time in Unix milliseconds, or `None` if it may stay. `condition_from` is the rate-limited
+/// time from which the unreachable and not-ready taints apply; `None` suspends them.
+pub(super) fn eviction_time(pod: &Pod, taints: &[NoExecuteTaint], condition_from: Option<u64>) -> Option<u64> {
     let tolerations = pod.spec.iter().flat_map(|spec| spec.tolerations.iter().flatten());
     let tolerations: Vec<&Toleration> = tolerations.collect();
     let bound = bound_unix_ms(pod);
-    let of_taint = |evicting: &Evicting| {
-        let from = if evicting.is_silence() {
-            silence_from?
+    let of_taint = |evicting: &NoExecuteTaint| {
+        let from = if evicting.is_condition_taint() {
+            condition_from?
         } else {
             evicting.since
         };
@@ -97,7 +97,7 @@ mod tests {
     const ADDED: &str = "2023-11-14T22:13:20Z";
     const ADDED_MS: u64 = 1_700_000_000_000;
 
-    fn taints(list: Value) -> Arc<[Evicting]> {
+    fn taints(list: Value) -> Arc<[NoExecuteTaint]> {
         let node = json!({"metadata": {"name": "n"}, "spec": {"taints": list}});
         evicting(&from_value(node).expect("a node"), &[], 5)
     }
@@ -111,13 +111,13 @@ mod tests {
     }
 
     #[test]
-    fn the_shortest_toleration_counts() {
-        let silent = json!([
+    fn earliest_expiring_toleration_applies() {
+        let tainted = json!([
             {"key": "node.kubernetes.io/unreachable", "effect": "NoSchedule"},
             {"key": "node.kubernetes.io/unreachable", "effect": "NoExecute", "timeAdded": ADDED},
         ]);
         let own = json!([{"key": "a", "value": "b", "effect": "NoExecute", "timeAdded": ADDED}]);
-        let both = json!([silent[1], own[0]]);
+        let both = json!([tainted[1], own[0]]);
         let for_300_s = json!({
             "key": "node.kubernetes.io/unreachable", "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 300,
         });
@@ -132,7 +132,7 @@ mod tests {
             ("for a while", own.clone(), json!([equal(json!(7))]), at(7)),
             ("not at all", own.clone(), json!([equal(json!(-7))]), at(0)),
             ("everything", both.clone(), json!([{"operator": "Exists"}]), None),
-            ("the node is silent", silent.clone(), json!([for_300_s]), at(301)),
+            ("the node is silent", tainted.clone(), json!([for_300_s]), at(301)),
             (
                 "the first that comes",
                 both.clone(),
@@ -143,21 +143,21 @@ mod tests {
         ];
         for (what, list, tolerations, wanted) in cases {
             assert_eq!(
-                leaves_at(&pod(tolerations), &taints(list), Some(ADDED_MS + 1000)),
+                eviction_time(&pod(tolerations), &taints(list), Some(ADDED_MS + 1000)),
                 wanted,
                 "{what}"
             );
         }
-        assert_eq!(leaves_at(&pod(json!([])), &taints(silent), None), None);
+        assert_eq!(eviction_time(&pod(json!([])), &taints(tainted), None), None);
     }
 
     #[test]
-    fn a_late_pod_has_its_time_and_a_taint_without_one_counts_from_sight() {
+    fn toleration_starts_at_the_later_of_scheduling_and_first_observation() {
         let list = taints(json!([{"key": "a", "effect": "NoExecute"}]));
         assert_eq!(list[0].since, 5);
         let node = json!({"metadata": {}, "spec": {"taints": [{"key": "a", "effect": "NoExecute"}]}});
         assert_eq!(evicting(&from_value(node).expect("a node"), &list, 9)[0].since, 5);
         let pod = pod(json!([{"key": "a", "operator": "Exists", "tolerationSeconds": 7}]));
-        assert_eq!(leaves_at(&pod, &list, None), Some(1_699_999_980_000 + 7_000));
+        assert_eq!(eviction_time(&pod, &list, None), Some(1_699_999_980_000 + 7_000));
     }
 }

@@ -1,4 +1,5 @@
-//! Evicts Pods from nodes with a taint that they don't tolerate, or no longer.
+//! Taint eviction controller: deletes Pods that do not tolerate a NoExecute taint of their node, or whose toleration
+//! has expired.
 
 mod plan;
 mod zones;
@@ -8,90 +9,91 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Recorder, Watching,
+    Cache, Change, ControlError, ControllerContext, EventKind, EventRecorder, Key, Reconciler, Requeue, TypedClient,
+    Watches,
 };
 use k8s_openapi::api::core::v1::{Node, ObjectReference, Pod};
 use parking_lot::Mutex;
 
-use self::plan::Evicting;
-use self::zones::{Member, Zones};
+use self::plan::NoExecuteTaint;
+use self::zones::{ZoneNode, Zones};
 use crate::pods::{self, disruption, set_condition, status_patch};
-use crate::{NODE_CONTROLLER, SETTLE_MS};
+use crate::{FAILOVER_GRACE_MS, NODE_CONTROLLER};
 
 const REASON: &str = "TaintManagerEviction";
 
-/// Evicts Pods.
+/// The taint eviction controller.
 pub(crate) struct TaintEviction {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     nodes: Arc<Mutex<Nodes>>,
-    /// Pods that are to go later.
+    /// Pods with a pending, delayed eviction.
     planned: Mutex<BTreeSet<Key>>,
     began_unix_ms: u64,
 }
 
-/// The nodes' taints, and how fast they count.
+/// The NoExecute taints of all nodes, and the eviction rate limits of their zones.
 #[derive(Default)]
 struct Nodes {
-    taints: BTreeMap<Arc<str>, Arc<[Evicting]>>,
+    taints: BTreeMap<Arc<str>, Arc<[NoExecuteTaint]>>,
     zones: Zones,
 }
 
 impl Nodes {
-    /// Takes in a node, and names the nodes whose Pods are worth a look.
+    /// Applies a Node change, and returns the nodes whose Pods must be requeued.
     fn change(&mut self, name: &Arc<str>, node: Option<&Node>, now_unix_ms: u64) -> BTreeSet<Arc<str>> {
         let known = self.taints.remove(name);
         let taints = node.map(|node| plan::evicting(node, known.as_deref().unwrap_or_default(), now_unix_ms));
         let taints = taints.filter(|taints| !taints.is_empty());
-        let silent_since = taints
+        let tainted_since = taints
             .iter()
             .flat_map(|taints| taints.iter())
-            .filter(|taint| taint.is_silence());
-        let silent_since = silent_since.map(|taint| taint.since).min();
-        let member = node.map(|node| Member::of(node, silent_since));
-        let mut look: BTreeSet<Arc<str>> = self.zones.change(name, member, now_unix_ms).into_iter().collect();
+            .filter(|taint| taint.is_condition_taint());
+        let tainted_since = tainted_since.map(|taint| taint.since).min();
+        let member = node.map(|node| ZoneNode::of(node, tainted_since));
+        let mut affected: BTreeSet<Arc<str>> = self.zones.change(name, member, now_unix_ms).into_iter().collect();
         if taints != known {
-            look.insert(name.clone());
+            affected.insert(name.clone());
         }
         if let Some(taints) = taints {
             self.taints.insert(name.clone(), taints);
         }
-        look
+        affected
     }
 }
 
 impl TaintEviction {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(NODE_CONTROLLER),
-            recorder: frame.recorder_as(Self::NAME, NODE_CONTROLLER),
+            context: context.clone(),
+            objects: context.client(NODE_CONTROLLER),
+            recorder: context.recorder_as(Self::NAME, NODE_CONTROLLER),
             nodes: Arc::default(),
             planned: Mutex::default(),
-            began_unix_ms: frame.now_unix_ms(),
+            began_unix_ms: context.now_unix_ms(),
         }
     }
 
-    /// When the Pod has to go, Unix milliseconds.
-    fn leaves_at(&self, pod: &Pod) -> Option<u64> {
+    /// Returns the Pod's eviction time in Unix milliseconds, if any.
+    fn eviction_time(&self, pod: &Pod) -> Option<u64> {
         let nodes = self.nodes.lock();
         let name = pods::node_of(pod);
         let taints = nodes.taints.get(name)?;
-        let at = plan::leaves_at(pod, taints, nodes.zones.counts_from(name))?;
-        // What an earlier leader thought of a node may be long past: it is given the time to be corrected. Times are whole
-        // seconds.
+        let at = plan::eviction_time(pod, taints, nodes.zones.counts_from(name))?;
+        // A taint set by an earlier leader may be stale, so allow time for its removal. The 1000 ms cover the
+        // truncation of timestamps to seconds.
         let is_old = taints
             .iter()
-            .any(|taint| taint.is_silence() && taint.since + 1000 < self.began_unix_ms);
+            .any(|taint| taint.is_condition_taint() && taint.since + 1000 < self.began_unix_ms);
         Some(if is_old {
-            at.max(self.began_unix_ms + SETTLE_MS)
+            at.max(self.began_unix_ms + FAILOVER_GRACE_MS)
         } else {
             at
         })
     }
 
-    fn tell(&self, key: &Key, what: &str) {
+    fn record_event(&self, key: &Key, what: &str) {
         let object = ObjectReference {
             api_version: Some("v1".into()),
             kind: Some("Pod".into()),
@@ -100,11 +102,11 @@ impl TaintEviction {
             ..ObjectReference::default()
         };
         self.recorder
-            .about(object, EventKind::Normal, REASON, format!("{what} Pod {key}"));
+            .record(object, EventKind::Normal, REASON, format!("{what} Pod {key}"));
     }
 }
 
-/// Whether a change of a Pod changes when it has to go.
+/// Returns whether a Pod change can affect its eviction time.
 fn matters(change: &Change<Pod>) -> bool {
     let (Some(before), Some(after)) = (&change.before, &change.after) else {
         return true;
@@ -117,42 +119,43 @@ impl Reconciler for TaintEviction {
     const NAME: &'static str = "taint-eviction-controller";
     const WORKERS: usize = 8;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         let nodes = self.nodes.clone();
-        on.keys::<Pod>(move |change, _| {
+        on.watches::<Pod>(move |change, _| {
             let is_on_tainted = |pod: &Arc<Pod>| nodes.lock().taints.contains_key(pods::node_of(pod));
             let is_worth = matters(change) && change.states().any(is_on_tainted);
             if is_worth { vec![change.key.clone()] } else { Vec::new() }
         });
-        let (nodes, clock) = (self.nodes.clone(), self.frame.deps.clock.clone());
-        on.keys::<Node>(move |change, cache: &Cache| {
-            let look = nodes
+        let (nodes, clock) = (self.nodes.clone(), self.context.deps.clock.clone());
+        on.watches::<Node>(move |change, cache: &Cache| {
+            let affected = nodes
                 .lock()
                 .change(&change.key.name, change.after.as_deref(), clock.unix_ms());
-            look.iter()
-                .flat_map(|node| cache.placed::<Pod>(node))
+            affected
+                .iter()
+                .flat_map(|node| cache.by_index::<Pod>(node))
                 .map(|pod| Key::of(&*pod))
                 .collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let pod = self.frame.cache.get::<Pod>(key);
-        let now = self.frame.now_unix_ms();
-        let leaves = pod.as_ref().and_then(|pod| Some((pod, self.leaves_at(pod)?)));
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let pod = self.context.cache.get::<Pod>(key);
+        let now = self.context.now_unix_ms();
+        let leaves = pod.as_ref().and_then(|pod| Some((pod, self.eviction_time(pod)?)));
         let Some((pod, at)) = leaves else {
             if self.planned.lock().remove(key) {
-                self.tell(key, "Cancelling deletion of");
+                self.record_event(key, "Cancelling deletion of");
             }
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         if pod.metadata.deletion_timestamp.is_some() {
             self.planned.lock().remove(key);
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         if at > now {
             self.planned.lock().insert(key.clone());
-            return Ok(Next::After(Duration::from_millis(at - now)));
+            return Ok(Requeue::After(Duration::from_millis(at - now)));
         }
         let patch = status_patch(pod, |status| {
             let condition = disruption(
@@ -164,9 +167,9 @@ impl Reconciler for TaintEviction {
         if let Some(patch) = patch {
             pods::patch_status(&self.objects, pod, &patch).await?;
         }
-        self.tell(key, "Marking for deletion");
+        self.record_event(key, "Marking for deletion");
         pods::delete(&self.objects, pod, None).await?;
         self.planned.lock().remove(key);
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

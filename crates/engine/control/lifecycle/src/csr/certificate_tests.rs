@@ -1,4 +1,4 @@
-//! Certificates are read back, and verified against their authority.
+//! Tests that parse issued certificates and verify them against the CA.
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DnType, IsCa, KeyPair,
@@ -8,12 +8,12 @@ use x509_parser::extensions::GeneralName;
 
 use super::*;
 
-struct Own {
+struct TestCa {
     key: KeyPair,
     certificate: Vec<u8>,
 }
 
-impl Own {
+impl TestCa {
     fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
@@ -27,7 +27,7 @@ impl Own {
     }
 }
 
-impl Authority for Own {
+impl Authority for TestCa {
     fn certificate(&self) -> Option<Vec<u8>> {
         Some(self.certificate.clone())
     }
@@ -51,8 +51,8 @@ fn request(names: &[&str]) -> Vec<u8> {
     request.der().to_vec()
 }
 
-fn terms(usages: &[String]) -> Terms<'_> {
-    Terms {
+fn terms(usages: &[String]) -> CertificateTerms<'_> {
+    CertificateTerms {
         usages,
         not_before_s: 1_700_000_000,
         not_after_s: 1_800_000_000,
@@ -61,8 +61,8 @@ fn terms(usages: &[String]) -> Terms<'_> {
 }
 
 #[test]
-fn a_certificate_is_what_its_request_asks_for() {
-    let authority = Own::new();
+fn certificate_matches_its_request() {
+    let authority = TestCa::new();
     let usages = ["digital signature", "key encipherment", "client auth"].map(str::to_owned);
     let der = issue(&request(&["a.test"]), &terms(&usages), &authority).expect("a certificate");
     let (rest, certificate) = X509Certificate::from_der(&der).expect("a sound certificate");
@@ -86,8 +86,8 @@ fn a_certificate_is_what_its_request_asks_for() {
 }
 
 #[test]
-fn nothing_outlives_its_authority_or_passes_unverified() {
-    let authority = Own::new();
+fn expiry_is_capped_by_the_ca_and_invalid_requests_are_rejected() {
+    let authority = TestCa::new();
     let mut far = terms(&[]);
     far.not_after_s = 99_999_999_999;
     let der = issue(&request(&[]), &far, &authority).expect("a certificate");

@@ -1,20 +1,21 @@
-//! Requests for certificates, from their creation to the certificate.
+//! Approval and signing of CertificateSigningRequests.
 
 use std::sync::Arc;
 
-use data_encoding::BASE64;
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use engenho_controller_runtime::testing::{Term, World, condition};
 use engenho_lifecycle::{Authority, AuthorityError};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, KeyPair, PKCS_ECDSA_P256_SHA256, SigningKey};
 use serde_json::{Value, json};
 
-use crate::{at_rest, patch, seen, world};
+use crate::{patch, wait_for, wait_until_idle, world};
 
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-struct Own(KeyPair, Vec<u8>);
+struct TestCa(KeyPair, Vec<u8>);
 
-impl Authority for Own {
+impl Authority for TestCa {
     fn certificate(&self) -> Option<Vec<u8>> {
         Some(self.1.clone())
     }
@@ -27,14 +28,14 @@ impl Authority for Own {
     }
 }
 
-/// Starts the controller that signs, too.
+/// Starts the signer with a new CA.
 fn signer(world: &World) -> Term {
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut params = CertificateParams::default();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = params.self_signed(&key).expect("a certificate").der().to_vec();
-    world.run(1, |starter| {
-        engenho_lifecycle::add_signer(starter, Arc::new(Own(key, certificate)))
+    world.run(1, |manager| {
+        engenho_lifecycle::add_signer(manager, Arc::new(TestCa(key, certificate)))
     })
 }
 
@@ -56,7 +57,7 @@ async fn request(world: &World, name: &str, signer: &str, common_name: &str, gro
 }
 
 #[tokio::test]
-async fn kubelets_get_their_certificates_and_others_with_approval() {
+async fn kubelet_csr_is_auto_approved_and_others_need_approval() {
     let (world, term) = world().await;
     let signing = signer(&world);
     let has_certificate = |request: &Value| request["status"]["certificate"].is_string();
@@ -72,7 +73,7 @@ async fn kubelets_get_their_certificates_and_others_with_approval() {
         usages.clone(),
     )
     .await;
-    let signed = seen(&world, &path, "a certificate", has_certificate).await;
+    let signed = wait_for(&world, &path, "a certificate", has_certificate).await;
     let approved = condition(&signed, "Approved");
     assert_eq!(approved["reason"], "AutoApproved");
     assert_eq!(
@@ -89,12 +90,12 @@ async fn kubelets_get_their_certificates_and_others_with_approval() {
         usages,
     )
     .await;
-    at_rest(&world).await;
+    wait_until_idle(&world).await;
     let pending = world.get(&path).await.expect("it waits");
     assert!(pending["status"]["conditions"].is_null(), "{pending}");
     let approval = json!({"status": {"conditions": [{"type": "Approved", "status": "True", "reason": "Test"}]}});
     patch(&world, &format!("{path}/approval"), approval.clone()).await;
-    let signed = seen(&world, &path, "a certificate", has_certificate).await;
+    let signed = wait_for(&world, &path, "a certificate", has_certificate).await;
     let pem = BASE64
         .decode(signed["status"]["certificate"].as_str().expect("text").as_bytes())
         .expect("base64");
@@ -111,7 +112,7 @@ async fn kubelets_get_their_certificates_and_others_with_approval() {
     )
     .await;
     patch(&world, &format!("{path}/approval"), approval).await;
-    let failed = seen(&world, &path, "a refusal", |request| {
+    let failed = wait_for(&world, &path, "a refusal", |request| {
         condition(request, "Failed").is_object()
     })
     .await;

@@ -1,4 +1,4 @@
-//! The collector's rules by example, and its promises in any order of events.
+//! Table tests of the garbage collector's rules, and property tests over event orderings.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -8,15 +8,15 @@ use proptest::prelude::*;
 
 use super::*;
 
-/// Kinds of a small world: `k/<namespace>/<name>`.
+/// Resolver for a test cluster with the single resource `k/things`.
 struct Flat;
 
-impl Places for Flat {
-    fn place(&self, namespace: &str, owner: &OwnerReference) -> Place {
+impl OwnerResolver for Flat {
+    fn place(&self, namespace: &str, owner: &OwnerReference) -> OwnerLocation {
         match owner.kind.as_str() {
-            "Unserved" => Place::Unserved,
-            "Namespaced" if namespace.is_empty() => Place::Nowhere,
-            _ => Place::At(place(&owner.name)),
+            "Unserved" => OwnerLocation::Unserved,
+            "Namespaced" if namespace.is_empty() => OwnerLocation::InvalidScope,
+            _ => OwnerLocation::At(place(&owner.name)),
         }
     }
 }
@@ -55,7 +55,7 @@ fn ending(meta: Meta, finalizer: &str) -> Meta {
     }
 }
 
-/// The step with `of`, when all of `world` is known and stored, and `gone` was there before.
+/// Returns the action for the object `of`, given that `world` is stored and the objects in `gone` were deleted.
 fn step(of: &str, world: &[Meta], gone: &[&str]) -> Step {
     let mut graph = Graph::default();
     for meta in world {
@@ -72,11 +72,11 @@ fn step(of: &str, world: &[Meta], gone: &[&str]) -> Step {
 }
 
 #[test]
-fn one_look_at_one_object() {
+fn decide_returns_the_expected_action() {
     let delete = |propagation| Step::Delete {
         propagation,
         unblocked: None,
-        strange: Vec::new(),
+        never_seen: Vec::new(),
     };
     let (a, b) = (|| owner("a", 1, true), || owner("b", 1, true));
     let foreign = OwnerReference {
@@ -120,7 +120,7 @@ fn one_look_at_one_object() {
             Step::Delete {
                 propagation: Propagation::Background,
                 unblocked: None,
-                strange: vec![owner("a", 0, true)],
+                never_seen: vec![owner("a", 0, true)],
             },
         ),
         (
@@ -165,7 +165,7 @@ fn one_look_at_one_object() {
             Step::Delete {
                 propagation: Propagation::Foreground,
                 unblocked: Some(vec![owner("a", 1, false)]),
-                strange: Vec::new(),
+                never_seen: Vec::new(),
             },
         ),
         (
@@ -190,13 +190,13 @@ fn one_look_at_one_object() {
             "waits for nothing",
             vec![ending(thing("x", &[]), FOREGROUND)],
             vec![],
-            Step::Finish(FOREGROUND),
+            Step::RemoveFinalizer(FOREGROUND),
         ),
         (
             "waits for nothing that blocks",
             vec![ending(thing("x", &[]), FOREGROUND), thing("y", &[owner("x", 1, false)])],
             vec![],
-            Step::Finish(FOREGROUND),
+            Step::RemoveFinalizer(FOREGROUND),
         ),
         (
             "waits",
@@ -208,7 +208,7 @@ fn one_look_at_one_object() {
             "waits for itself",
             vec![ending(thing("x", &[owner("x", 1, true)]), FOREGROUND)],
             vec![],
-            Step::Finish(FOREGROUND),
+            Step::RemoveFinalizer(FOREGROUND),
         ),
         (
             "wait for each other",
@@ -217,13 +217,13 @@ fn one_look_at_one_object() {
                 ending(thing("y", &[owner("x", 1, true)]), FOREGROUND),
             ],
             vec![],
-            Step::Finish(FOREGROUND),
+            Step::RemoveFinalizer(FOREGROUND),
         ),
         (
             "lets none go",
             vec![ending(thing("x", &[]), ORPHAN)],
             vec![],
-            Step::Finish(ORPHAN),
+            Step::RemoveFinalizer(ORPHAN),
         ),
         (
             "lets others go",
@@ -237,7 +237,7 @@ fn one_look_at_one_object() {
     }
 }
 
-/// A store with its log of changes, a collector that follows it, and steps that are decided and not yet taken.
+/// Simulated store with a watch log, a collector, and actions that were planned but not yet applied.
 #[derive(Default)]
 struct World {
     stored: RefCell<BTreeMap<Id, Meta>>,
@@ -292,7 +292,7 @@ impl World {
         owners
     }
 
-    /// As the API deletes.
+    /// Deletes an object as the API server does.
     fn delete(&mut self, id: &Id, propagation: Propagation) {
         let Some(mut meta) = self.get(id) else { return };
         meta.finalizers
@@ -310,15 +310,15 @@ impl World {
         let Some((id, meta)) = self.log.pop_front() else {
             return false;
         };
-        let look = match meta {
+        let requeue = match meta {
             Some(meta) => self.graph.put(&id, &meta, &Flat),
             None => self.graph.remove(&id),
         };
-        self.queue.extend(look);
+        self.queue.extend(requeue);
         true
     }
 
-    /// A pass begins when all changes have been delivered.
+    /// Plans one queued object. As in a reconcile, all watch events are delivered first.
     fn decide(&mut self, nth: usize) {
         while self.deliver() {}
         let Some(id) = self.queue.iter().nth(nth % self.queue.len().max(1)).cloned() else {
@@ -332,7 +332,7 @@ impl World {
         }
     }
 
-    /// Takes a step that was decided a while ago. The API refuses it if the object has changed.
+    /// Applies an action that was planned earlier. It conflicts if the object has changed since.
     fn take(&mut self, nth: usize) {
         if self.decided.is_empty() {
             return;
@@ -359,7 +359,7 @@ impl World {
             return;
         }
         match step {
-            Step::Finish(finalizer) => {
+            Step::RemoveFinalizer(finalizer) => {
                 let mut meta = meta;
                 meta.finalizers.retain(|have| have != finalizer);
                 self.write(&id, Some(meta));
@@ -401,14 +401,14 @@ impl World {
         }
     }
 
-    /// Lets the collector do all it has to.
+    /// Runs the collector until it is idle.
     fn rest(&mut self) {
         let mut steps = 0;
         while !(self.log.is_empty() && self.queue.is_empty() && self.decided.is_empty()) {
             self.decide(steps);
             self.take(steps);
             steps += 1;
-            assert!(steps < 2000, "the collector never rests");
+            assert!(steps < 2000, "the collector never becomes idle");
         }
     }
 
@@ -456,7 +456,7 @@ impl World {
     }
 }
 
-/// The names that are left of a, b and c, which own each other in a row or a circle, and d, after a was deleted.
+/// Deletes a from the ownership chain or cycle a, b, c, beside the unrelated d, and returns the remaining names.
 fn left(propagation: Propagation, is_circle: bool) -> Vec<String> {
     let mut world = World::default();
     let (a, b, c, d) = (0, 1, 2, 3);
@@ -503,9 +503,9 @@ fn event() -> impl Strategy<Value = Event> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 2000, ..ProptestConfig::default() })]
 
-    /// Nothing whose owner lives is deleted, deletions end, and what has lost its owners goes.
+    /// No object with a live owner is deleted, every deletion completes, and objects without live owners are collected.
     #[test]
-    fn owned_objects_stay_and_the_rest_goes(events in prop::collection::vec(event(), 1..60)) {
+    fn only_objects_without_live_owners_are_collected(events in prop::collection::vec(event(), 1..60)) {
         let mut world = World::default();
         for event in events {
             world.happen(event);

@@ -1,15 +1,15 @@
-//! The metadata that the garbage collector looks at, read out of a stored object without the rest of it.
+//! Partial decoding of a stored object's metadata for the garbage collector.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use serde::{Deserialize, Deserializer};
 
-/// Finalizer of an object whose dependents are to lose their reference to it first.
+/// Finalizer that orphans an object's dependents before the object is removed.
 pub(super) const ORPHAN: &str = "orphan";
-/// Finalizer of an object whose blocking dependents are to go first.
+/// Finalizer that deletes an object's blocking dependents before the object is removed.
 pub(super) const FOREGROUND: &str = "foregroundDeletion";
-/// What comes before the metadata of a stored object.
+/// The bytes that precede the metadata in a stored object.
 const BEFORE: &[u8] = br#""metadata":"#;
-/// Kind and version are before it, and both are short.
+/// Search limit. Only `kind` and `apiVersion` come before the metadata, and both are short.
 const BEFORE_BYTES_MAX: usize = 1024;
 
 /// Metadata of any object.
@@ -42,7 +42,7 @@ fn without_nulls<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::E
 }
 
 impl Meta {
-    /// Reads the metadata of a stored object, which begins with kind, apiVersion and metadata.
+    /// Decodes the metadata of a stored object, which begins with `kind`, `apiVersion` and `metadata`.
     pub fn read(object: &[u8]) -> Result<Self, serde_json::Error> {
         let head = &object[..object.len().min(BEFORE_BYTES_MAX)];
         if let Some(at) = head.windows(BEFORE.len()).position(|part| part == BEFORE) {
@@ -56,22 +56,22 @@ impl Meta {
         serde_json::from_slice::<Headed>(object).map(|headed| headed.metadata)
     }
 
-    /// Whether it is being deleted.
+    /// Returns whether the object has a deletion timestamp.
     pub fn is_terminating(&self) -> bool {
         self.deletion_timestamp.is_some()
     }
 
-    /// Whether it has a finalizer.
+    /// Returns whether the object has this finalizer.
     pub fn has(&self, finalizer: &str) -> bool {
         self.finalizers.iter().any(|have| have == finalizer)
     }
 
-    /// Whether it is deleted in the foreground: it waits for its dependents.
+    /// Returns whether the object is in foreground deletion, waiting for its dependents.
     pub fn is_waiting(&self) -> bool {
         self.is_terminating() && self.has(FOREGROUND)
     }
 
-    /// Whether its dependents are to be orphaned before it goes.
+    /// Returns whether the object is terminating and its dependents must be orphaned.
     pub fn is_orphaning(&self) -> bool {
         self.is_terminating() && self.has(ORPHAN)
     }
