@@ -1,49 +1,49 @@
-//! Keys of objects by what else they can be found by.
+//! Secondary index from arbitrary values to object keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_controller_runtime::Key;
 use parking_lot::RwLock;
 
-/// Keys by places; a key can be at several.
+/// Object keys by index value. A key may have several values.
 pub(crate) struct Index<P> {
-    places: RwLock<BTreeMap<P, BTreeSet<Key>>>,
+    entries: RwLock<BTreeMap<P, BTreeSet<Key>>>,
 }
 
 impl<P: Ord> Default for Index<P> {
     fn default() -> Self {
         Self {
-            places: RwLock::default(),
+            entries: RwLock::default(),
         }
     }
 }
 
 impl<P: Ord> Index<P> {
-    /// Moves a key from where it was to where it is.
+    /// Replaces a key's index values.
     pub fn change(&self, key: &Key, before: impl IntoIterator<Item = P>, after: impl IntoIterator<Item = P>) {
         let (before, after): (BTreeSet<P>, BTreeSet<P>) = (before.into_iter().collect(), after.into_iter().collect());
         if before == after {
             return;
         }
-        let mut places = self.places.write();
-        for place in before.difference(&after) {
-            if let Some(keys) = places.get_mut(place) {
+        let mut entries = self.entries.write();
+        for value in before.difference(&after) {
+            if let Some(keys) = entries.get_mut(value) {
                 keys.remove(key);
                 if keys.is_empty() {
-                    places.remove(place);
+                    entries.remove(value);
                 }
             }
         }
-        for place in after {
-            if !before.contains(&place) {
-                places.entry(place).or_default().insert(key.clone());
+        for value in after {
+            if !before.contains(&value) {
+                entries.entry(value).or_default().insert(key.clone());
             }
         }
     }
 
-    /// The keys at a place.
-    pub fn at(&self, place: &P) -> Vec<Key> {
-        self.places.read().get(place).into_iter().flatten().cloned().collect()
+    /// Returns the keys with this index value.
+    pub fn at(&self, value: &P) -> Vec<Key> {
+        self.entries.read().get(value).into_iter().flatten().cloned().collect()
     }
 }
 
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_move() {
+    fn change_moves_a_key_between_values() {
         let index = Index::default();
         let key = Key::new("n", "a");
         index.change(&key, [], [1, 2]);
@@ -61,6 +61,6 @@ mod tests {
         assert!(index.at(&1).is_empty());
         assert_eq!(index.at(&2), std::slice::from_ref(&key));
         index.change(&key, [2, 3], []);
-        assert!(index.places.read().is_empty());
+        assert!(index.entries.read().is_empty());
     }
 }

@@ -1,43 +1,47 @@
-//! Controllers of claims and volumes.
+//! Volume controllers.
 //!
-//! `binder/` brings claims and volumes together and reclaims what is left, `local/` makes volumes that are directories on
-//! a node, `attach/` has volumes attached where their Pods are, `ephemeral/` gives Pods claims of their own, and
-//! `expand/` says who makes a volume larger.
+//! | module | controller |
+//! |---|---|
+//! | `binder` | PV binder: binds PVCs to PVs and reclaims released PVs |
+//! | `local` | local-path provisioner: volumes that are directories on a node |
+//! | `attach` | attach/detach controller |
+//! | `ephemeral` | creates the PVCs of generic ephemeral volumes |
+//! | `expand` | hands volume expansion to external resizers |
 
 mod attach;
 mod binder;
 mod ephemeral;
+mod events;
 mod expand;
 mod index;
 mod local;
 mod migrated;
 mod step;
 mod storage;
-mod told;
 mod users;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 
 /// Adds the controllers of this crate.
-pub fn add(starter: &mut Starter) {
-    add_binding(starter);
-    add_local_path(starter);
+pub fn add(manager: &mut Manager) {
+    add_binding(manager);
+    add_local_path(manager);
 }
 
 /// Adds the provisioner of the StorageClass `local-path`, and creates that class in a new cluster.
-pub fn add_local_path(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    starter.keyed(local::LocalPath::new(&frame));
-    starter.keyed(local::FirstClass::new(&frame));
+pub fn add_local_path(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(local::LocalPath::new(&context));
+    manager.add_reconciler(local::DefaultClass::new(&context));
 }
 
 /// Adds the controllers that every kind of storage needs.
-pub fn add_binding(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    // Before the controllers: who is told of a change after the index finds the index up to date.
-    let users = users::ClaimUsers::follow(&frame.cache);
-    starter.keyed(binder::Binder::new(&frame, &users));
-    starter.keyed(ephemeral::Ephemeral::new(&frame));
-    starter.keyed(expand::Expand::new(&frame));
-    starter.keyed(attach::AttachDetach::new(&frame, &users));
+pub fn add_binding(manager: &mut Manager) {
+    let context = manager.context().clone();
+    // Create the index first. Event handlers run in order, so the controllers' handlers see it up to date.
+    let users = users::ClaimUsers::follow(&context.cache);
+    manager.add_reconciler(binder::Binder::new(&context, &users));
+    manager.add_reconciler(ephemeral::Ephemeral::new(&context));
+    manager.add_reconciler(expand::Expand::new(&context));
+    manager.add_reconciler(attach::AttachDetach::new(&context, &users));
 }

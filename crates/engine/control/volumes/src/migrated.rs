@@ -1,6 +1,6 @@
-//! Storage plugins that once were built in, and the CSI drivers that took over from them.
+//! CSI migration: in-tree volume plugins and the CSI drivers that replaced them.
 
-/// Names of plugins that were built in begin so.
+/// Name prefix of in-tree plugins.
 const IN_TREE: &str = "kubernetes.io/";
 
 const DRIVERS: [(&str, &str); 7] = [
@@ -13,13 +13,14 @@ const DRIVERS: [(&str, &str); 7] = [
     ("kubernetes.io/vsphere-volume", "csi.vsphere.vmware.com"),
 ];
 
-/// The driver that does the work of a plugin.
+/// Returns the CSI driver that replaced an in-tree plugin.
 pub(crate) fn driver_of(plugin: &str) -> Option<&'static str> {
     let found = DRIVERS.iter().find(|(name, _)| *name == plugin);
     found.map(|(_, driver)| *driver)
 }
 
-/// Who makes and deletes volumes for a provisioner's name; `None` if nobody does: no built-in plugin is left.
+/// Returns the effective provisioner for a name, or `None` for an in-tree plugin without a CSI driver. No in-tree
+/// plugins are built in.
 pub(crate) fn provisioner(name: &str) -> Option<&str> {
     driver_of(name).or_else(|| (!name.starts_with(IN_TREE)).then_some(name))
 }
@@ -29,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn provisioners() {
+    fn in_tree_names_map_to_csi_drivers() {
         assert_eq!(provisioner("kubernetes.io/gce-pd"), Some("pd.csi.storage.gke.io"));
         assert_eq!(provisioner("kubernetes.io/no-provisioner"), None);
         assert_eq!(provisioner("example.com/nfs"), Some("example.com/nfs"));

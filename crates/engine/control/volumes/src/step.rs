@@ -1,37 +1,38 @@
-//! Writes of claims and volumes that follow one another.
+//! Sequences of PV and PVC writes.
 //!
-//! A plan is made of objects as they were read. Each write is guarded by the version that the step before it left: if
-//! anybody else changed the object, the rest is given up and planned anew.
+//! A plan is computed from cached objects. Each write uses the resourceVersion left by the previous write to that
+//! object as its precondition. If another client changed the object, the remaining steps are abandoned and planned
+//! again.
 
 use std::collections::BTreeMap;
 
-use engenho_controller_runtime::{ControlError, Delete, Key, Kind, Objects};
+use engenho_controller_runtime::{ControlError, Delete, Key, Kind, TypedClient};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use crate::events::{DedupRecorder, PlannedEvent};
 use crate::storage::uid;
-use crate::told::{Note, Teller};
 
-/// One thing to do.
+/// One write or Event.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Step {
     /// Replace a volume, but not its status.
     Volume(Box<PersistentVolume>),
     /// Replace the status of a volume.
     VolumeStatus(Box<PersistentVolume>),
-    /// Create a volume; one that is there already is as good.
+    /// Create a volume. AlreadyExists is not an error.
     CreateVolume(Box<PersistentVolume>),
-    /// Delete the volume of this name and uid.
+    /// Delete the volume with this name and UID.
     DeleteVolume(String, String),
     /// Replace a claim, but not its status.
     Claim(Box<PersistentVolumeClaim>),
     /// Replace the status of a claim.
     ClaimStatus(Box<PersistentVolumeClaim>),
-    /// Tell users.
-    Tell(Note),
+    /// Record an Event.
+    Event(PlannedEvent),
 }
 
-/// Newest versions of the objects that were written, by uid.
+/// Latest resourceVersion of each written object, by UID.
 #[derive(Default)]
 struct Versions(BTreeMap<String, Option<String>>);
 
@@ -42,29 +43,34 @@ impl Versions {
         }
     }
 
-    fn note<T: Kind>(&mut self, written: &T) {
+    fn observe<T: Kind>(&mut self, written: &T) {
         let metadata = written.metadata();
         self.0
             .insert(uid(metadata).to_owned(), metadata.resource_version.clone());
     }
 }
 
-/// Does one step after the other, until one fails.
-pub(crate) async fn run(steps: Vec<Step>, objects: &Objects, teller: &Teller, now: u64) -> Result<(), ControlError> {
+/// Runs the steps in order, stopping at the first failure.
+pub(crate) async fn run(
+    steps: Vec<Step>,
+    objects: &TypedClient,
+    recorder: &DedupRecorder,
+    now: u64,
+) -> Result<(), ControlError> {
     let mut versions = Versions::default();
     for step in steps {
         match step {
             Step::Volume(mut volume) => {
                 versions.guard(&mut volume.metadata);
-                versions.note(&objects.replace(&*volume).await?);
+                versions.observe(&objects.replace(&*volume).await?);
             }
             Step::VolumeStatus(mut volume) => {
                 versions.guard(&mut volume.metadata);
-                versions.note(&objects.replace_status(&*volume).await?);
+                versions.observe(&objects.replace_status(&*volume).await?);
             }
             Step::CreateVolume(volume) => match objects.create(&*volume).await {
                 Err(error) if error.is_conflict() => {}
-                created => versions.note(&created?),
+                created => versions.observe(&created?),
             },
             Step::DeleteVolume(name, uid) => {
                 let only = Delete {
@@ -75,13 +81,13 @@ pub(crate) async fn run(steps: Vec<Step>, objects: &Objects, teller: &Teller, no
             }
             Step::Claim(mut claim) => {
                 versions.guard(&mut claim.metadata);
-                versions.note(&objects.replace(&*claim).await?);
+                versions.observe(&objects.replace(&*claim).await?);
             }
             Step::ClaimStatus(mut claim) => {
                 versions.guard(&mut claim.metadata);
-                versions.note(&objects.replace_status(&*claim).await?);
+                versions.observe(&objects.replace_status(&*claim).await?);
             }
-            Step::Tell(note) => teller.tell(note, now),
+            Step::Event(event) => recorder.record(event, now),
         }
     }
     Ok(())

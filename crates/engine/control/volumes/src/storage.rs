@@ -1,4 +1,4 @@
-//! What claims, volumes and classes say, and how they compare.
+//! Annotations, accessors and matching predicates for PVCs, PVs and StorageClasses.
 
 use std::collections::BTreeMap;
 
@@ -9,33 +9,33 @@ use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// The binding of a claim is complete: what is missing afterwards was lost.
+/// PVC annotation set when binding is complete. If the volume is missing afterwards, the claim is Lost.
 pub(crate) const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
-/// The controller chose the other side, and not a user.
+/// Annotation set when the controller chose the binding, as opposed to a user pre-binding it.
 pub(crate) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// The node that the scheduler chose for the first Pod of a claim.
+/// PVC annotation with the node that the scheduler selected for the first consumer.
 pub(crate) const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
-/// Who is to make the volume of a claim.
+/// PVC annotation that names the provisioner.
 pub(crate) const STORAGE_PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
-/// The same, for provisioners of old.
+/// Beta form of [`STORAGE_PROVISIONER`], for older provisioners.
 pub(crate) const BETA_STORAGE_PROVISIONER: &str = "volume.beta.kubernetes.io/storage-provisioner";
-/// Who made a volume.
+/// PV annotation that names its provisioner.
 pub(crate) const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
-/// The driver that took over from an in-tree plugin.
+/// Annotation that names the CSI driver replacing an in-tree plugin.
 pub(crate) const MIGRATED_TO: &str = "pv.kubernetes.io/migrated-to";
-/// Size of the filesystem on a volume that grew.
+/// PV annotation with the capacity before a resize, which the filesystem still has.
 pub(crate) const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
-/// Where claims and volumes could name their class before there was a field.
+/// Legacy annotation for the storage class of a PV or PVC.
 const BETA_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
-/// Either makes a class the default.
+/// Either annotation marks a StorageClass as the default.
 const DEFAULT_CLASS: [&str; 2] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
 ];
-/// The amount that matters of a volume.
+/// Resource name of a volume's size.
 pub(crate) const STORAGE: &str = "storage";
 
-/// An annotation of an object.
+/// Returns an annotation's value.
 pub(crate) fn annotation<'a>(metadata: &'a ObjectMeta, key: &str) -> Option<&'a str> {
     metadata.annotations.as_ref()?.get(key).map(String::as_str)
 }
@@ -46,7 +46,7 @@ pub(crate) fn annotate(metadata: &mut ObjectMeta, key: &str, value: &str) {
     annotations.insert(key.to_owned(), value.to_owned());
 }
 
-/// Removes an annotation; whether it was there.
+/// Removes an annotation, and returns whether it was present.
 pub(crate) fn remove_annotation(metadata: &mut ObjectMeta, key: &str) -> bool {
     let removed = metadata
         .annotations
@@ -58,62 +58,62 @@ pub(crate) fn remove_annotation(metadata: &mut ObjectMeta, key: &str) -> bool {
     removed.is_some()
 }
 
-/// The name of an object.
+/// Returns an object's name.
 pub(crate) fn name(metadata: &ObjectMeta) -> &str {
     metadata.name.as_deref().unwrap_or_default()
 }
 
-/// The uid of an object.
+/// Returns an object's UID.
 pub(crate) fn uid(metadata: &ObjectMeta) -> &str {
     metadata.uid.as_deref().unwrap_or_default()
 }
 
-/// Whether an object is being deleted.
-pub(crate) fn is_leaving(metadata: &ObjectMeta) -> bool {
+/// Returns whether an object has a deletion timestamp.
+pub(crate) fn is_terminating(metadata: &ObjectMeta) -> bool {
     metadata.deletion_timestamp.is_some()
 }
 
-/// The spec of a claim.
+/// Returns a claim's spec.
 pub(crate) fn claim_spec(claim: &PersistentVolumeClaim) -> PersistentVolumeClaimSpec {
     claim.spec.clone().unwrap_or_default()
 }
 
-/// The volume that a claim names, "" if none.
+/// Returns a claim's `volumeName`, or "".
 pub(crate) fn volume_name(claim: &PersistentVolumeClaim) -> &str {
     let spec = claim.spec.as_ref();
     spec.and_then(|spec| spec.volume_name.as_deref()).unwrap_or_default()
 }
 
-/// The phase of a claim, "" if it has none.
+/// Returns a claim's phase, or "".
 pub(crate) fn claim_phase(claim: &PersistentVolumeClaim) -> &str {
     let status = claim.status.as_ref();
     status.and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// The phase of a volume, "" if it has none.
+/// Returns a volume's phase, or "".
 pub(crate) fn volume_phase(volume: &PersistentVolume) -> &str {
     let status = volume.status.as_ref();
     status.and_then(|status| status.phase.as_deref()).unwrap_or_default()
 }
 
-/// What a volume says of its claim.
+/// Returns a volume's `claimRef`.
 pub(crate) fn claim_ref(volume: &PersistentVolume) -> Option<&ObjectReference> {
     volume.spec.as_ref()?.claim_ref.as_ref()
 }
 
-/// The key of the claim that a reference leads to.
+/// Returns the key of the claim in a `claimRef`.
 pub(crate) fn referred(reference: &ObjectReference) -> Key {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     Key::new(&text(&reference.namespace), &text(&reference.name))
 }
 
-/// The class that a claim asks for; `None` if it leaves that open.
-pub(crate) fn asked_class(claim: &PersistentVolumeClaim) -> Option<&str> {
+/// Returns a claim's storage class name, or `None` if it is unset.
+pub(crate) fn claim_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     let field = || claim.spec.as_ref()?.storage_class_name.as_deref();
     annotation(&claim.metadata, BETA_CLASS).or_else(field)
 }
 
-/// The class of a volume, "" if it has none.
+/// Returns a volume's storage class name, or "".
 pub(crate) fn volume_class(volume: &PersistentVolume) -> &str {
     let field = || volume.spec.as_ref()?.storage_class_name.as_deref();
     annotation(&volume.metadata, BETA_CLASS)
@@ -121,23 +121,23 @@ pub(crate) fn volume_class(volume: &PersistentVolume) -> &str {
         .unwrap_or_default()
 }
 
-/// Whether claims of a class are bound when their first Pod has a node.
+/// Returns whether a class's binding mode is `WaitForFirstConsumer`.
 pub(crate) fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
-/// Whether claims that name no class get this one.
+/// Returns whether a class is marked as the default.
 pub(crate) fn is_default(class: &StorageClass) -> bool {
     let mut keys = DEFAULT_CLASS.iter();
     keys.any(|key| annotation(&class.metadata, key) == Some("true"))
 }
 
-/// The annotation that makes a class the default.
+/// Returns the annotation that marks a class as the default.
 pub(crate) const fn default_annotation() -> &'static str {
     DEFAULT_CLASS[0]
 }
 
-/// The default class: the newest of them, of several that are as new the first by name.
+/// Returns the default class. If several are marked, the newest wins, then the first by name.
 pub(crate) fn default_class<'a>(classes: impl IntoIterator<Item = &'a StorageClass>) -> Option<&'a StorageClass> {
     let defaults = classes.into_iter().filter(|class| is_default(class));
     defaults.min_by_key(|class| {
@@ -146,7 +146,7 @@ pub(crate) fn default_class<'a>(classes: impl IntoIterator<Item = &'a StorageCla
     })
 }
 
-/// An amount of storage; nothing if there is none or it cannot be read.
+/// Returns the `storage` quantity of a resource list, or zero if it is missing or invalid.
 pub(crate) fn amount(amounts: Option<&BTreeMap<String, Quantity>>) -> Amount {
     let storage = amounts.and_then(|amounts| amounts.get(STORAGE));
     storage
@@ -154,18 +154,18 @@ pub(crate) fn amount(amounts: Option<&BTreeMap<String, Quantity>>) -> Amount {
         .unwrap_or(Amount::ZERO)
 }
 
-/// How much a claim asks for.
+/// Returns a claim's requested size.
 pub(crate) fn requested(claim: &PersistentVolumeClaim) -> Amount {
     let resources = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     amount(resources.and_then(|resources| resources.requests.as_ref()))
 }
 
-/// How much a volume holds.
+/// Returns a volume's capacity.
 pub(crate) fn capacity(volume: &PersistentVolume) -> Amount {
     amount(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
-/// Whether a volume and a claim are of the same mode: a filesystem or a raw device.
+/// Returns whether a volume and a claim have the same `volumeMode`.
 pub(crate) fn same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     const FILESYSTEM: &str = "Filesystem";
     let held = volume.spec.as_ref().and_then(|spec| spec.volume_mode.as_deref());
@@ -173,25 +173,25 @@ pub(crate) fn same_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim
     held.unwrap_or(FILESYSTEM) == asked.unwrap_or(FILESYSTEM)
 }
 
-/// Ways in which a volume may be used.
+/// Returns a volume's access modes.
 pub(crate) fn access_modes(volume: &PersistentVolume) -> &[String] {
     let modes = volume.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
     modes.unwrap_or_default()
 }
 
-/// Ways in which a claim wants to use its volume.
-pub(crate) fn asked_modes(claim: &PersistentVolumeClaim) -> &[String] {
+/// Returns a claim's access modes.
+pub(crate) fn claim_access_modes(claim: &PersistentVolumeClaim) -> &[String] {
     let modes = claim.spec.as_ref().and_then(|spec| spec.access_modes.as_deref());
     modes.unwrap_or_default()
 }
 
-/// Whether a volume may be used in all ways that a claim asks for.
+/// Returns whether a volume supports all access modes of a claim.
 pub(crate) fn allows_modes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let held = access_modes(volume);
-    asked_modes(claim).iter().all(|mode| held.contains(mode))
+    claim_access_modes(claim).iter().all(|mode| held.contains(mode))
 }
 
-/// Whether a volume is kept for a claim or bound to it.
+/// Returns whether a volume is bound or pre-bound to a claim.
 pub(crate) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     claim_ref(volume).is_some_and(|reference| {
         let given = reference.uid.as_deref().unwrap_or_default();

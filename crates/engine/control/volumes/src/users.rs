@@ -1,4 +1,4 @@
-//! Which Pods use a claim.
+//! Index of the Pods that use each PersistentVolumeClaim.
 
 use std::sync::Arc;
 
@@ -6,9 +6,9 @@ use engenho_controller_runtime::{Cache, Key};
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
 use crate::index::Index;
-use crate::storage::{is_leaving, name};
+use crate::storage::{is_terminating, name};
 
-/// The claim behind a volume of a Pod, by name; one of the Pod's own is named after both.
+/// Returns the claim name of a Pod's volume. A generic ephemeral volume's claim is named `POD-VOLUME`.
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     if let Some(claim) = &volume.persistent_volume_claim {
         return Some(claim.claim_name.clone());
@@ -17,25 +17,25 @@ pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<String> {
     Some(format!("{}-{}", name(&pod.metadata), volume.name))
 }
 
-/// The volumes of a Pod.
+/// Returns a Pod's volumes.
 pub(crate) fn volumes(pod: &Pod) -> &[Volume] {
     let volumes = pod.spec.as_ref().and_then(|spec| spec.volumes.as_deref());
     volumes.unwrap_or_default()
 }
 
-/// The claims that a Pod uses.
+/// Returns the keys of the claims that a Pod uses.
 pub(crate) fn claims(pod: &Pod) -> impl Iterator<Item = Key> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let names = volumes(pod).iter().filter_map(|volume| claim_of(pod, volume));
     names.map(|name| Key::new(namespace, &name))
 }
 
-/// Whether none of a Pod's containers will run any more.
-pub(crate) fn is_over(pod: &Pod) -> bool {
+/// Returns whether none of a Pod's containers will run again.
+pub(crate) fn is_terminated(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
     let mut containers = status.container_statuses.iter().flatten();
     matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"))
-        || is_leaving(&pod.metadata)
+        || is_terminating(&pod.metadata)
             && containers.all(|container| {
                 let state = container.state.as_ref();
                 state.is_some_and(|state| state.terminated.is_some() || state.waiting.is_some())
@@ -49,7 +49,7 @@ pub(crate) struct ClaimUsers {
 }
 
 impl ClaimUsers {
-    /// Follows the Pods of a cache. To be called before anybody who uses it subscribes.
+    /// Creates the index and adds its event handler. Call this before adding handlers that read the index.
     pub fn follow(cache: &Cache) -> Arc<Self> {
         let users = Arc::new(Self::default());
         let index = users.clone();
@@ -62,7 +62,7 @@ impl ClaimUsers {
         users
     }
 
-    /// The Pods that use a claim, by name.
+    /// Returns the Pods that use a claim, sorted by name.
     pub fn of(&self, claim: &Key, cache: &Cache) -> Vec<Arc<Pod>> {
         let pods = self.by_claim.at(claim);
         pods.iter().filter_map(|pod| cache.get::<Pod>(pod)).collect()
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_are_named_or_owned() {
+    fn claims_include_named_and_ephemeral_ones() {
         let pod = pod(
             json!({"metadata": {"name": "p", "namespace": "n"}, "spec": {"containers": [], "volumes": [
             {"name": "a", "persistentVolumeClaim": {"claimName": "c"}},
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_over_when_nothing_runs() {
+    fn pod_is_terminated_when_no_container_runs() {
         let running = json!({"name": "c", "image": "", "imageID": "", "ready": true, "restartCount": 0,
             "state": {"running": {}}});
         let mut ended = running.clone();
@@ -101,11 +101,11 @@ mod tests {
             pod(json!({"metadata": {"deletionTimestamp": "2023-11-14T22:13:20Z"},
                 "status": {"phase": "Running", "containerStatuses": [container]}}))
         };
-        assert!(!is_over(&leaving(&running)));
-        assert!(is_over(&leaving(&ended)));
-        assert!(is_over(&pod(
+        assert!(!is_terminated(&leaving(&running)));
+        assert!(is_terminated(&leaving(&ended)));
+        assert!(is_terminated(&pod(
             json!({"status": {"phase": "Failed", "containerStatuses": [running]}})
         )));
-        assert!(!is_over(&pod(json!({"status": {"phase": "Pending"}}))));
+        assert!(!is_terminated(&pod(json!({"status": {"phase": "Pending"}}))));
     }
 }

@@ -1,7 +1,7 @@
-//! Volumes are attached to the nodes whose Pods need them, as upstream's attachdetach-controller has it: by
-//! VolumeAttachments, which the volume's CSI driver carries out.
+//! Attach/detach controller: creates and deletes the VolumeAttachments that CSI drivers act on.
 //!
-//! Keys are nodes. There is one worker, so that two nodes never ask for the same exclusive volume at a time.
+//! Queue keys are nodes. There is a single worker, so that two nodes never attach the same exclusive volume
+//! concurrently.
 
 mod names;
 mod plan;
@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{Cache, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{
+    Cache, ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches,
+};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::{CSIDriver, VolumeAttachment};
@@ -19,26 +21,27 @@ use serde_json::{Value, json};
 
 use self::plan::{Detach, Plan, View, Wanted, in_use, is_out_of_service, is_ready};
 use crate::ephemeral;
+use crate::events::DedupRecorder;
 use crate::index::Index;
 use crate::storage::{access_modes, annotation, claim_phase, claim_ref, name, referred, uid, volume_name};
-use crate::told::Teller;
-use crate::users::{ClaimUsers, claim_of, claims, is_over, volumes};
+use crate::users::{ClaimUsers, claim_of, claims, is_terminated, volumes};
 
-/// Requests under way at a time.
+/// Maximum number of concurrent requests.
 const BATCH: usize = 16;
-/// Annotation of a Node whose kubelet keeps the volumes of Pods that ended.
+/// Annotation of a Node whose kubelet keeps the volumes of terminated Pods.
 const KEEPS_VOLUMES: &str = "volumes.kubernetes.io/keep-terminated-pod-volumes";
-/// Annotation of a Node that says whether attaching is the control plane's work. That is so unless it's denied.
+/// Node annotation that selects controller-managed attach and detach. Only the value `false` disables it.
 const MANAGED: &str = "volumes.kubernetes.io/controller-managed-attach-detach";
 
 /// Attaches and detaches volumes.
 pub(crate) struct AttachDetach {
-    frame: Frame,
-    objects: Objects,
-    teller: Teller,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: DedupRecorder,
     users: Arc<ClaimUsers>,
     attachments: Arc<Attachments>,
-    /// Since when attachments are not needed, by node. A new leader counts anew, which is the safe side.
+    /// By node, the time since which each attachment has been unneeded. A new leader restarts these timers, which errs
+    /// on the safe side.
     unwanted_since: Mutex<BTreeMap<Arc<str>, BTreeMap<String, u64>>>,
 }
 
@@ -72,14 +75,14 @@ fn node_of(pod: &Pod) -> Option<&str> {
     pod.spec.as_ref()?.node_name.as_deref().filter(|node| !node.is_empty())
 }
 
-/// The nodes of the Pods that use a claim.
+/// Returns the nodes of the Pods that use a claim.
 fn nodes_using(users: &ClaimUsers, claim: &Key, cache: &Cache) -> Vec<Key> {
     let pods = users.of(claim, cache);
     let nodes: BTreeSet<&str> = pods.iter().filter_map(|pod| node_of(pod)).collect();
     nodes.into_iter().map(|node| Key::new("", node)).collect()
 }
 
-/// Whether several nodes may have a volume at a time. Where nothing is said the driver knows.
+/// Returns whether a volume may be attached to several nodes. Without access modes, that is left to the driver.
 fn is_shared(volume: &PersistentVolume) -> bool {
     let modes = access_modes(volume);
     modes.is_empty()
@@ -89,20 +92,20 @@ fn is_shared(volume: &PersistentVolume) -> bool {
 }
 
 impl AttachDetach {
-    pub fn new(frame: &Frame, users: &Arc<ClaimUsers>) -> Self {
+    pub fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(Self::NAME),
-            teller: Teller::new(frame.recorder(Self::NAME)),
+            context: context.clone(),
+            objects: context.client(Self::NAME),
+            recorder: DedupRecorder::new(context.recorder(Self::NAME)),
             users: users.clone(),
-            attachments: Attachments::follow(&frame.cache),
+            attachments: Attachments::follow(&context.cache),
             unwanted_since: Mutex::default(),
         }
     }
 
-    /// The PersistentVolume behind a volume of a Pod, if it is bound and its driver attaches.
+    /// Returns the PersistentVolume of a Pod's volume, if it is bound and its CSI driver requires attachment.
     fn attachable(&self, pod: &Pod, volume: &Volume) -> Option<Arc<PersistentVolume>> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let claim = cache.get::<PersistentVolumeClaim>(&Key::new(namespace, &claim_of(pod, volume)?))?;
         if claim_phase(&claim) != "Bound"
@@ -118,9 +121,9 @@ impl AttachDetach {
         (attaches && owner == Some(uid(&claim.metadata))).then_some(found)
     }
 
-    /// Pods on other nodes that have an exclusive volume; `None` if no node has it.
+    /// If an exclusive volume is attached to another node, returns the Pods that use it there.
     fn elsewhere(&self, node: &str, volume: &PersistentVolume) -> Option<Vec<Arc<Pod>>> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let attachments = self.attachments.by_volume.at(&name(&volume.metadata).to_owned());
         let attachments = attachments.iter().filter_map(|key| cache.get::<VolumeAttachment>(key));
         let nodes: BTreeSet<String> = attachments.map(|found| found.spec.node_name.clone()).collect();
@@ -129,17 +132,19 @@ impl AttachDetach {
         }
         let claim = claim_ref(volume).map(referred)?;
         let mut pods = self.users.of(&claim, cache);
-        pods.retain(|pod| !is_over(pod) && node_of(pod).is_some_and(|other| other != node && nodes.contains(other)));
+        pods.retain(|pod| {
+            !is_terminated(pod) && node_of(pod).is_some_and(|other| other != node && nodes.contains(other))
+        });
         Some(pods)
     }
 
-    /// The volumes that the Pods on a node need, by the name of their attachment.
+    /// Returns the volumes that a node's Pods need, by VolumeAttachment name.
     fn wanted(&self, node: &Node) -> BTreeMap<String, Wanted> {
         let mut wanted: BTreeMap<String, Wanted> = BTreeMap::new();
         let node_name = name(&node.metadata);
         let keeps = annotation(&node.metadata, KEEPS_VOLUMES) == Some("true");
-        for pod in self.frame.cache.placed::<Pod>(node_name) {
-            if is_over(&pod) && !keeps {
+        for pod in self.context.cache.by_index::<Pod>(node_name) {
+            if is_terminated(&pod) && !keeps {
                 continue;
             }
             for volume in volumes(&pod) {
@@ -164,7 +169,7 @@ impl AttachDetach {
     }
 
     fn plan(&self, key: &Key, now: u64) -> Plan {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let node = cache.get::<Node>(key);
         let attachments = self.attachments.by_node.at(&key.name.to_string());
         let attachments: Vec<_> = attachments
@@ -186,7 +191,8 @@ impl AttachDetach {
         plan
     }
 
-    /// Detaches volumes that the node can't mount any more, unless it did so just before it was told.
+    /// Deletes VolumeAttachments. Re-reads the Node first, in case it mounted a volume just before `volumesAttached`
+    /// was updated.
     async fn detach(&self, node: &Key, detach: Vec<Detach>) -> Result<(), ControlError> {
         if detach.is_empty() {
             return Ok(());
@@ -205,7 +211,7 @@ impl AttachDetach {
         for batch in safe.chunks(BATCH) {
             let deletions = batch.iter().map(|detach| async move {
                 if detach.is_forced {
-                    tracing::warn!(%node, attachment = detach.name, "is detached although it may be mounted");
+                    tracing::warn!(%node, attachment = detach.name, "force-detaching volume that may still be mounted");
                 }
                 let only = Delete {
                     uid: Some(&detach.uid),
@@ -237,38 +243,38 @@ impl AttachDetach {
 fn first_error(what: &'static str, results: Vec<Result<(), ControlError>>) -> Result<(), ControlError> {
     let of = results.len();
     let errors = results.into_iter().filter_map(Result::err).collect();
-    ControlError::of_several(what, of, errors).map_or(Ok(()), Err)
+    ControlError::partial(what, of, errors).map_or(Ok(()), Err)
 }
 
 impl Reconciler for AttachDetach {
     const NAME: &'static str = "attachdetach-controller";
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Pod>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Pod>(|change, _| {
             let pods = change.states().filter(|pod| claims(pod).next().is_some());
             let nodes: BTreeSet<&str> = pods.filter_map(|pod| node_of(pod)).collect();
             nodes.into_iter().map(|node| Key::new("", node)).collect()
         });
-        on.keys::<Node>(|change, _| {
-            // Of what changes often little matters.
-            let facts = |node: &Arc<Node>| (in_use(node), is_ready(node), is_out_of_service(node));
+        on.watches::<Node>(|change, _| {
+            // Nodes change often, but only these fields matter.
+            let relevant = |node: &Arc<Node>| (in_use(node), is_ready(node), is_out_of_service(node));
             let is_same = match (&change.before, &change.after) {
                 (Some(before), Some(after)) => {
                     let attached = |node: &Arc<Node>| node.status.as_ref().and_then(|s| s.volumes_attached.clone());
-                    facts(before) == facts(after) && attached(before) == attached(after)
+                    relevant(before) == relevant(after) && attached(before) == attached(after)
                 }
                 _ => false,
             };
             if is_same { Vec::new() } else { vec![change.key.clone()] }
         });
         let users = self.users.clone();
-        on.keys::<VolumeAttachment>(move |change, cache| {
+        on.watches::<VolumeAttachment>(move |change, cache| {
             let Some(attachment) = change.latest() else {
                 return Vec::new();
             };
             let mut nodes = vec![Key::new("", &attachment.spec.node_name)];
-            // Another node may wait for it.
+            // Another node may be waiting for the volume.
             if change.after.is_none()
                 && let Some(volume) = volume_of(attachment)
                 && let Some(volume) = cache.get::<PersistentVolume>(&Key::new("", volume))
@@ -279,7 +285,7 @@ impl Reconciler for AttachDetach {
             nodes
         });
         let users = self.users.clone();
-        on.keys::<PersistentVolumeClaim>(move |change, cache| {
+        on.watches::<PersistentVolumeClaim>(move |change, cache| {
             let phase =
                 |claim: &Option<Arc<PersistentVolumeClaim>>| claim.as_deref().map(claim_phase).map(str::to_owned);
             if phase(&change.before) == phase(&change.after) {
@@ -288,7 +294,7 @@ impl Reconciler for AttachDetach {
             nodes_using(&users, &change.key, cache)
         });
         let users = self.users.clone();
-        on.keys::<PersistentVolume>(move |change, cache| {
+        on.watches::<PersistentVolume>(move |change, cache| {
             let claim = |volume: &Option<Arc<PersistentVolume>>| volume.as_deref().and_then(claim_ref).cloned();
             if claim(&change.before) == claim(&change.after) {
                 return Vec::new();
@@ -297,7 +303,7 @@ impl Reconciler for AttachDetach {
             claims.flat_map(|claim| nodes_using(&users, &claim, cache)).collect()
         });
         let users = self.users.clone();
-        on.keys::<CSIDriver>(move |change, cache| {
+        on.watches::<CSIDriver>(move |change, cache| {
             let volumes = cache.all::<PersistentVolume>();
             let is_driven = |volume: &&Arc<PersistentVolume>| {
                 let csi = volume.spec.as_ref().and_then(|spec| spec.csi.as_ref());
@@ -312,12 +318,12 @@ impl Reconciler for AttachDetach {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let node = self.frame.cache.get::<Node>(key);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let node = self.context.cache.get::<Node>(key);
         if node.is_some_and(|node| annotation(&node.metadata, MANAGED) == Some("false")) {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         let plan = self.plan(key, now);
         if let Some(attached) = &plan.attached {
             let attached = if attached.is_empty() {
@@ -331,13 +337,13 @@ impl Reconciler for AttachDetach {
                 done => drop(done?),
             }
         }
-        for note in plan.notes {
-            self.teller.tell(note, now);
+        for event in plan.events {
+            self.recorder.record(event, now);
         }
         self.detach(key, plan.detach).await?;
         self.attach(plan.attach).await?;
-        Ok(plan
-            .again_ms
-            .map_or(Next::OnChange, |wait| Next::After(Duration::from_millis(wait.max(1)))))
+        Ok(plan.again_ms.map_or(Requeue::OnChange, |wait| {
+            Requeue::After(Duration::from_millis(wait.max(1)))
+        }))
     }
 }

@@ -1,4 +1,4 @@
-//! Which volumes are to be attached to a node, and which can go without harm.
+//! Attach and detach decisions for one node.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use k8s_openapi::api::storage::v1::{VolumeAttachment, VolumeAttachmentSource, Vo
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use super::names;
-use crate::storage::{is_leaving, name, uid};
-use crate::told::Note;
+use crate::events::PlannedEvent;
+use crate::storage::{is_terminating, name, uid};
 
-/// A volume that a dead node may still have mounted is detached after this time all the same.
+/// Time after which a volume is force-detached from a NotReady node that may still have it mounted.
 pub(super) const UNMOUNT_MAX_MS: u64 = 6 * 60 * 1000;
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
@@ -23,46 +23,46 @@ pub(super) struct Wanted {
     pub handle: String,
     /// Name of the PersistentVolume.
     pub volume: String,
-    /// Those Pods.
+    /// The Pods on this node that use the volume.
     pub pods: Vec<Arc<Pod>>,
-    /// Whether it may not be attached here because another node has it, and the Pods there that use it.
+    /// Set if the volume is exclusively attached to another node, with the Pods that use it there.
     pub elsewhere: Option<Vec<Arc<Pod>>>,
 }
 
-/// What is known of a node.
+/// Desired and actual attachments of a node.
 pub(super) struct View<'a> {
     pub node_name: &'a str,
     pub node: Option<&'a Node>,
-    /// By the name that the attachment has to have.
+    /// Keyed by VolumeAttachment name.
     pub wanted: BTreeMap<String, Wanted>,
     pub attachments: &'a [Arc<VolumeAttachment>],
-    /// Since when an attachment is not needed, milliseconds since the Unix epoch.
+    /// Time since which each attachment has been unneeded, in Unix milliseconds.
     pub unwanted_since: BTreeMap<String, u64>,
 }
 
-/// An attachment that is to go.
+/// A VolumeAttachment to delete.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Detach {
     pub name: String,
     pub uid: String,
-    /// Whether it goes although the node may have it mounted.
+    /// Set if the volume is detached even though it may be mounted.
     pub is_forced: bool,
 }
 
-/// What is to be done for a node.
+/// The writes and Events for one node.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// The Node's new `volumesAttached`, if it differs. To be written before anything is detached.
+    /// The Node's new `volumesAttached`, if it changed. Must be written before anything is detached.
     pub attached: Option<Vec<AttachedVolume>>,
     pub detach: Vec<Detach>,
     pub attach: Vec<VolumeAttachment>,
-    pub notes: Vec<Note>,
+    pub events: Vec<PlannedEvent>,
     pub unwanted_since: BTreeMap<String, u64>,
-    /// When to look again if nothing changes, in milliseconds.
+    /// Requeue delay in milliseconds, if any.
     pub again_ms: Option<u64>,
 }
 
-/// Attachments of volumes that a node says to have mounted.
+/// Returns the VolumeAttachment names of the volumes in a Node's `volumesInUse`.
 pub(super) fn in_use(node: &Node) -> BTreeSet<String> {
     let status = node.status.as_ref();
     let volumes = status
@@ -74,7 +74,7 @@ pub(super) fn in_use(node: &Node) -> BTreeSet<String> {
         .collect()
 }
 
-/// What a Node says to be attached.
+/// Returns a Node's `volumesAttached`.
 fn reported(node: &Node) -> &[AttachedVolume] {
     let status = node.status.as_ref();
     status
@@ -82,14 +82,14 @@ fn reported(node: &Node) -> &[AttachedVolume] {
         .unwrap_or_default()
 }
 
-/// Whether a node answers.
+/// Returns whether a Node is ready.
 pub(super) fn is_ready(node: &Node) -> bool {
     let conditions = node.status.as_ref().and_then(|status| status.conditions.as_deref());
     let mut conditions = conditions.unwrap_or_default().iter();
     conditions.any(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Whether somebody said that a node is switched off for good.
+/// Returns whether a Node has the out-of-service taint.
 pub(super) fn is_out_of_service(node: &Node) -> bool {
     let taints = node.spec.as_ref().and_then(|spec| spec.taints.as_deref());
     taints
@@ -99,7 +99,7 @@ pub(super) fn is_out_of_service(node: &Node) -> bool {
 }
 
 impl View<'_> {
-    /// What brings the node in line.
+    /// Computes the node's attach and detach operations.
     pub fn plan(&self, now: u64) -> Plan {
         let mut plan = Plan::default();
         let there: BTreeMap<&str, &VolumeAttachment> = self
@@ -108,13 +108,13 @@ impl View<'_> {
             .map(|attachment| (name(&attachment.metadata), &**attachment))
             .collect();
         for (name, attachment) in &there {
-            if names::is_ours(name) && !self.wanted.contains_key(*name) && !is_leaving(&attachment.metadata) {
-                self.let_go(attachment, now, &mut plan);
+            if names::is_ours(name) && !self.wanted.contains_key(*name) && !is_terminating(&attachment.metadata) {
+                self.plan_detach(attachment, now, &mut plan);
             }
         }
         for (name, wanted) in &self.wanted {
             match there.get(name.as_str()) {
-                Some(attachment) => plan.notes.extend(failure(attachment, wanted)),
+                Some(attachment) => plan.events.extend(failure(attachment, wanted)),
                 None => self.attach(name, wanted, &mut plan),
             }
         }
@@ -124,12 +124,12 @@ impl View<'_> {
         plan
     }
 
-    /// Detaches a volume that no Pod needs, as soon as that is safe.
-    fn let_go(&self, attachment: &VolumeAttachment, now: u64, plan: &mut Plan) {
+    /// Detaches an unneeded volume as soon as that is safe.
+    fn plan_detach(&self, attachment: &VolumeAttachment, now: u64, plan: &mut Plan) {
         let name = name(&attachment.metadata);
         let since = self.unwanted_since.get(name).copied().unwrap_or(now);
         let left_ms = UNMOUNT_MAX_MS.saturating_sub(now.saturating_sub(since));
-        // Of a node that is gone nobody knows what it did last.
+        // The mounts of a deleted node are unknown, so assume that the volume is mounted.
         let is_mounted = self.node.is_none_or(|node| in_use(node).contains(name));
         let is_alive = self.node.is_some_and(is_ready);
         let is_forced = !is_alive && left_ms == 0 || self.node.is_some_and(is_out_of_service);
@@ -152,8 +152,8 @@ impl View<'_> {
             return;
         }
         if let Some(users) = &wanted.elsewhere {
-            plan.notes
-                .extend(wanted.pods.iter().map(|pod| taken(pod, wanted, users)));
+            plan.events
+                .extend(wanted.pods.iter().map(|pod| multi_attach_event(pod, wanted, users)));
             return;
         }
         plan.attach.push(VolumeAttachment {
@@ -173,19 +173,21 @@ impl View<'_> {
         });
     }
 
-    /// The node may mount what its status says to be attached.
+    /// Updates `volumesAttached`, which lists the volumes that the kubelet may mount.
     fn report(&self, node: &Node, there: &BTreeMap<&str, &VolumeAttachment>, plan: &mut Plan) {
         let going: BTreeSet<&str> = plan.detach.iter().map(|detach| detach.name.as_str()).collect();
         let before = reported(node);
         let attachment = |volume: &AttachedVolume| names::attachment_of(&volume.name, self.node_name);
         let holds = |name: &str| {
-            let found = there.get(name).filter(|attachment| !is_leaving(&attachment.metadata));
+            let found = there
+                .get(name)
+                .filter(|attachment| !is_terminating(&attachment.metadata));
             let is_attached = found
                 .and_then(|found| found.status.as_ref())
                 .is_some_and(|status| status.attached);
             is_attached && !going.contains(name)
         };
-        // Volumes of no driver are not ours to judge.
+        // Leave non-CSI volumes alone.
         let kept = before
             .iter()
             .filter(|volume| attachment(volume).is_none_or(|name| holds(&name)));
@@ -207,8 +209,9 @@ impl View<'_> {
             };
             now.insert(name, volume);
             let message = format!("AttachVolume.Attach succeeded for volume {:?}", wanted.volume);
-            let told = |pod: &Arc<Pod>| note(pod, EventKind::Normal, "SuccessfulAttachVolume", message.clone());
-            plan.notes.extend(wanted.pods.iter().map(told));
+            let attached_event =
+                |pod: &Arc<Pod>| pod_event(pod, EventKind::Normal, "SuccessfulAttachVolume", message.clone());
+            plan.events.extend(wanted.pods.iter().map(attached_event));
         }
         let is_same = now.len() == before.len() && before.iter().all(|volume| now.contains_key(volume.name.as_str()));
         if !is_same {
@@ -217,8 +220,8 @@ impl View<'_> {
     }
 }
 
-fn note(pod: &Pod, kind: EventKind, reason: &'static str, message: String) -> Note {
-    Note {
+fn pod_event(pod: &Pod, kind: EventKind, reason: &'static str, message: String) -> PlannedEvent {
+    PlannedEvent {
         about: reference(pod),
         kind,
         reason,
@@ -226,8 +229,8 @@ fn note(pod: &Pod, kind: EventKind, reason: &'static str, message: String) -> No
     }
 }
 
-/// What the driver says of a volume that it could not attach.
-fn failure(attachment: &VolumeAttachment, wanted: &Wanted) -> Vec<Note> {
+/// Returns the Events for an attach error that the driver reported.
+fn failure(attachment: &VolumeAttachment, wanted: &Wanted) -> Vec<PlannedEvent> {
     let status = attachment.status.as_ref().filter(|status| !status.attached);
     let Some(error) = status.and_then(|status| status.attach_error.as_ref()) else {
         return Vec::new();
@@ -235,12 +238,12 @@ fn failure(attachment: &VolumeAttachment, wanted: &Wanted) -> Vec<Note> {
     let error = error.message.as_deref().unwrap_or_default();
     let message = format!("AttachVolume.Attach failed for volume {:?} : {error}", wanted.volume);
     let pods = wanted.pods.iter();
-    pods.map(|pod| note(pod, EventKind::Warning, "FailedAttachVolume", message.clone()))
+    pods.map(|pod| pod_event(pod, EventKind::Warning, "FailedAttachVolume", message.clone()))
         .collect()
 }
 
-/// Tells a Pod who has its volume. Names of Pods stay within their Namespace.
-fn taken(pod: &Pod, wanted: &Wanted, users: &[Arc<Pod>]) -> Note {
+/// Builds the Multi-Attach Event for a Pod. Pods in other Namespaces are counted but not named.
+fn multi_attach_event(pod: &Pod, wanted: &Wanted, users: &[Arc<Pod>]) -> PlannedEvent {
     let is_near = |user: &&Arc<Pod>| user.metadata.namespace == pod.metadata.namespace;
     let near: Vec<&str> = users.iter().filter(is_near).map(|user| name(&user.metadata)).collect();
     let far = users.len() - near.len();
@@ -254,7 +257,7 @@ fn taken(pod: &Pod, wanted: &Wanted, users: &[Arc<Pod>]) -> Note {
         }
     };
     let message = format!("Multi-Attach error for volume {:?} {why}", wanted.volume);
-    note(pod, EventKind::Warning, "FailedAttachVolume", message)
+    pod_event(pod, EventKind::Warning, "FailedAttachVolume", message)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! What is attached and detached, case by case.
+//! Table tests of attach and detach decisions.
 
 use serde_json::{Value, json};
 
@@ -36,7 +36,7 @@ fn wanted(handle: &str, elsewhere: Option<Vec<Arc<Pod>>>) -> (String, Wanted) {
     (names::attachment(DRIVER, handle, "n1"), wanted)
 }
 
-/// A node that says to have these volumes attached and mounted.
+/// Builds a Node with these volumes in `volumesAttached` and `volumesInUse`.
 fn node(attached: &[&str], mounted: &[&str], ready: &str, taint: Option<&str>) -> Node {
     let unique = |handle: &&str| names::unique(DRIVER, handle);
     let attached: Vec<Value> = attached
@@ -53,7 +53,7 @@ fn node(attached: &[&str], mounted: &[&str], ready: &str, taint: Option<&str>) -
     serde_json::from_value(node).expect("a node")
 }
 
-/// The plan in lines.
+/// Formats a plan as lines of text.
 fn lines(plan: &Plan) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     if let Some(attached) = &plan.attached {
@@ -72,16 +72,16 @@ fn lines(plan: &Plan) -> Vec<String> {
     let volume = |made: &VolumeAttachment| made.spec.source.persistent_volume_name.clone().unwrap();
     lines.extend(plan.attach.iter().map(|made| format!("attach {}", volume(made))));
     lines.extend(
-        plan.notes
+        plan.events
             .iter()
-            .map(|note| format!("{}: {}", note.reason, note.message)),
+            .map(|event| format!("{}: {}", event.reason, event.message)),
     );
     lines.extend(plan.again_ms.map(|wait| format!("again after {wait}")));
     lines
 }
 
 #[test]
-fn volumes_come_and_go() {
+fn volumes_are_attached_and_safely_detached() {
     let minute = 60_000;
     let none = || Vec::new();
     let there = |more: Value| vec![attachment("a", &more)];
@@ -243,7 +243,7 @@ fn volumes_come_and_go() {
 }
 
 #[test]
-fn attachments_of_others_are_left_alone() {
+fn foreign_attachments_are_ignored() {
     let mut foreign = (*attachment("a", &json!({}))).clone();
     foreign.metadata.name = Some("mine".into());
     let node = node(&[], &[], "True", None);

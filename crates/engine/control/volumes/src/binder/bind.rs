@@ -1,6 +1,7 @@
-//! Claims and volumes as they are when they belong together, or do no longer.
+//! The writes that bind and unbind a PV and a PVC.
 //!
-//! A volume is written before its claim: whoever sees a claim that names a volume finds that volume bound to it.
+//! The volume is written before the claim, so a client that sees a claim's `volumeName` also finds that volume bound to
+//! it.
 
 use engenho_apimachinery::quantity::Quantity as Amount;
 use engenho_controller_runtime::times;
@@ -13,24 +14,24 @@ use crate::storage::{
     is_for, name, remove_annotation, uid, volume_name, volume_phase,
 };
 
-/// What is left to do until both are bound to each other; nothing if they are.
+/// Returns the remaining steps to bind a volume and a claim; none if they are bound.
 pub(super) fn bind(volume: &PersistentVolume, claim: &PersistentVolumeClaim, now: u64) -> Vec<Step> {
     let mut steps = Vec::new();
     let mut bound = volume.clone();
-    if taken(&mut bound, claim) {
+    if bind_volume_to_claim(&mut bound, claim) {
         steps.push(Step::Volume(Box::new(bound.clone())));
     }
     steps.extend(phase(&mut bound, "Bound", "", now));
     let mut owner = claim.clone();
-    if given(&mut owner, volume) {
+    if bind_claim_to_volume(&mut owner, volume) {
         steps.push(Step::Claim(Box::new(owner.clone())));
     }
     steps.extend(claim_status(&owner, "Bound", Some(volume)));
     steps
 }
 
-/// Writes a claim into a volume; whether it wasn't there.
-fn taken(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
+/// Sets a volume's `claimRef`. Returns whether that changed the volume.
+fn bind_volume_to_claim(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let was_kept = is_for(volume, claim);
     let has_uid = claim_ref(volume).is_some_and(|given| given.uid.as_deref() == Some(uid(&claim.metadata)));
     if was_kept && has_uid {
@@ -43,7 +44,7 @@ fn taken(volume: &mut PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     true
 }
 
-/// A reference from a volume to its claim.
+/// Builds the `claimRef` for a claim.
 pub(crate) fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     ObjectReference {
         field_path: None,
@@ -51,8 +52,8 @@ pub(crate) fn reference(claim: &PersistentVolumeClaim) -> ObjectReference {
     }
 }
 
-/// Writes a volume into a claim; whether it wasn't there.
-fn given(claim: &mut PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
+/// Sets a claim's `volumeName` and binding annotations. Returns whether that changed the claim.
+fn bind_claim_to_volume(claim: &mut PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     let mut is_changed = false;
     if volume_name(claim) != name(&volume.metadata) {
         claim
@@ -70,7 +71,7 @@ fn given(claim: &mut PersistentVolumeClaim, volume: &PersistentVolume) -> bool {
     is_changed
 }
 
-/// Moves a volume to a phase.
+/// Sets a volume's phase. Returns the status write if the phase changed.
 pub(super) fn phase(volume: &mut PersistentVolume, phase: &str, message: &str, now: u64) -> Option<Step> {
     if volume_phase(volume) == phase {
         return None;
@@ -82,7 +83,7 @@ pub(super) fn phase(volume: &mut PersistentVolume, phase: &str, message: &str, n
     Some(Step::VolumeStatus(Box::new(volume.clone())))
 }
 
-/// Takes a volume back from a claim that has another one. A user's wish for that claim is kept.
+/// Unbinds a volume from a claim that is bound to another one. A user's pre-binding is preserved.
 pub(super) fn unbind(volume: &PersistentVolume, now: u64) -> Vec<Step> {
     let mut free = volume.clone();
     let spec = free.spec.get_or_insert_default();
@@ -97,7 +98,7 @@ pub(super) fn unbind(volume: &PersistentVolume, now: u64) -> Vec<Step> {
     steps
 }
 
-/// Brings the status of a claim in line with the volume that it has or has not.
+/// Returns the write that makes a claim's status match its phase and volume, if one is needed.
 pub(super) fn claim_status(
     claim: &PersistentVolumeClaim,
     phase: &str,
@@ -111,7 +112,8 @@ pub(super) fn claim_status(
     if let Some(volume) = volume {
         let spec = volume.spec.as_ref();
         status.access_modes = spec.and_then(|spec| spec.access_modes.clone());
-        // Afterwards the amount is that of the filesystem, which its node knows better.
+        // Set the capacity only on the phase change. Afterwards it is the filesystem's size, which the kubelet
+        // maintains.
         if is_new {
             let capacity = spec.and_then(|spec| spec.capacity.clone());
             let before_resize = annotation(&volume.metadata, PRE_RESIZE_CAPACITY);

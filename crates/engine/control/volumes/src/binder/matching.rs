@@ -1,4 +1,4 @@
-//! Which volume a claim gets.
+//! Matching of PVCs to PVs.
 
 use std::sync::Arc;
 
@@ -6,12 +6,12 @@ use engenho_apimachinery::selects;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
 use crate::storage::{
-    access_modes, allows_modes, asked_class, capacity, claim_ref, is_for, is_leaving, requested, same_mode,
+    access_modes, allows_modes, capacity, claim_class, claim_ref, is_for, is_terminating, requested, same_mode,
     volume_class, volume_phase,
 };
 
-/// The best of `volumes` for a claim: one that is kept for it, or else, unless that waits for a consumer, a free one:
-/// of those with the fewest access modes the smallest.
+/// Returns the best volume for a claim: a pre-bound one, or else, unless binding is delayed, the smallest available one
+/// among those with the fewest access modes.
 pub(super) fn best<'a>(
     claim: &PersistentVolumeClaim,
     volumes: &'a [Arc<PersistentVolume>],
@@ -19,7 +19,7 @@ pub(super) fn best<'a>(
 ) -> Option<&'a Arc<PersistentVolume>> {
     let size = requested(claim);
     let fits = |volume: &&Arc<PersistentVolume>| {
-        !is_leaving(&volume.metadata)
+        !is_terminating(&volume.metadata)
             && capacity(volume) >= size
             && same_mode(volume, claim)
             && allows_modes(volume, claim)
@@ -37,7 +37,7 @@ pub(super) fn best<'a>(
     if kept.is_some() || is_delayed {
         return kept;
     }
-    let class = asked_class(claim).unwrap_or_default();
+    let class = claim_class(claim).unwrap_or_default();
     let selector = claim.spec.as_ref().and_then(|spec| spec.selector.as_ref());
     let free = fitting().filter(|volume| {
         claim_ref(volume).is_none()
@@ -60,15 +60,15 @@ fn asked_attributes_class(claim: &PersistentVolumeClaim) -> &str {
         .unwrap_or_default()
 }
 
-/// Why a claim cannot have the free volume that it names.
+/// Returns the reason that a claim cannot bind to the available volume that it names, if any.
 pub(super) fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
-    if is_leaving(&volume.metadata) {
+    if is_terminating(&volume.metadata) {
         let name = volume.metadata.name.as_deref().unwrap_or_default();
         return Some(format!("the volume is marked for deletion {name:?}"));
     }
     let reason = if capacity(volume) < requested(claim) {
         "requested PV is too small"
-    } else if volume_class(volume) != asked_class(claim).unwrap_or_default() {
+    } else if volume_class(volume) != claim_class(claim).unwrap_or_default() {
         "storageClassName does not match"
     } else if attributes_class(volume) != asked_attributes_class(claim) {
         "volumeAttributesClassName does not match"

@@ -1,74 +1,75 @@
-//! Claims get volumes, and volumes that their claim left are reclaimed, as upstream's persistent-volume-binder has it.
+//! PV binder (upstream's PersistentVolume controller): binds PVCs to PVs and reclaims released PVs.
 //!
-//! Keys with a namespace are claims, those without one volumes.
+//! Queue keys with a namespace are claims; keys without one are volumes.
 
 mod bind;
 mod matching;
 mod plan;
 #[cfg(test)]
 mod properties;
-mod shelf;
 #[cfg(test)]
 pub(crate) mod testing;
+mod volume_index;
 
 pub(crate) use bind::reference;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Objects, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, TypedClient, Watches};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::storage::v1::StorageClass;
 
-use self::shelf::{Shelf, is_free, is_waiting};
+use self::volume_index::{VolumeIndex, is_free, is_waiting};
+use crate::events::DedupRecorder;
 use crate::step;
 use crate::storage::{
-    asked_class, claim_ref, default_class, is_default, name, referred, uid, volume_class, volume_name,
+    claim_class, claim_ref, default_class, is_default, name, referred, uid, volume_class, volume_name,
     waits_for_consumer,
 };
-use crate::told::Teller;
-use crate::users::{ClaimUsers, claims, is_over};
+use crate::users::{ClaimUsers, claims, is_terminated};
 
-/// A claim whose Pod has no node after this time says so. Upstream looks at pending claims as often.
+/// Delay before a claim reports that its Pod is still unscheduled. It equals upstream's resync period for pending
+/// claims.
 const SCHEDULING: Duration = Duration::from_secs(15);
 
 /// Binds claims and volumes.
 pub(crate) struct Binder {
-    frame: Frame,
-    objects: Objects,
-    teller: Teller,
-    shelf: Arc<Shelf>,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: DedupRecorder,
+    volume_index: Arc<VolumeIndex>,
     users: Arc<ClaimUsers>,
 }
 
 impl Binder {
-    pub fn new(frame: &Frame, users: &Arc<ClaimUsers>) -> Self {
+    pub fn new(context: &ControllerContext, users: &Arc<ClaimUsers>) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(Self::NAME),
-            teller: Teller::new(frame.recorder(Self::NAME)),
-            shelf: Shelf::follow(&frame.cache),
+            context: context.clone(),
+            objects: context.client(Self::NAME),
+            recorder: DedupRecorder::new(context.recorder(Self::NAME)),
+            volume_index: VolumeIndex::follow(&context.cache),
             users: users.clone(),
         }
     }
 
     async fn claim(&self, key: &Key) -> Result<(), ControlError> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let Some(claim) = cache.get::<PersistentVolumeClaim>(key) else {
             return Ok(());
         };
-        let class = asked_class(&claim).filter(|name| !name.is_empty());
+        let class = claim_class(&claim).filter(|name| !name.is_empty());
         let class = class.and_then(|name| cache.get::<StorageClass>(&Key::new("", name)));
         let is_delayed = class.as_deref().is_some_and(waits_for_consumer);
         let chosen = volume_name(&claim);
         let named = (!chosen.is_empty()).then(|| cache.get::<PersistentVolume>(&Key::new("", chosen)));
         let reserved = if chosen.is_empty() {
             let best = |volumes: &[_]| matching::best(&claim, volumes, is_delayed).cloned();
-            self.shelf.reserve(&claim, cache, best)
+            self.volume_index.reserve(&claim, cache, best)
         } else {
             None
         };
-        let classes = if asked_class(&claim).is_none() {
+        let classes = if claim_class(&claim).is_none() {
             cache.all::<StorageClass>()
         } else {
             Vec::new()
@@ -80,23 +81,23 @@ impl Binder {
             found: reserved.as_ref().map(|reserved| &reserved.volume),
             waiting_pods: if is_delayed { self.waiting_pods(key) } else { Vec::new() },
         };
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         let steps = plan::claim(&claim, &view, now);
-        step::run(steps, &self.objects, &self.teller, now).await
+        step::run(steps, &self.objects, &self.recorder, now).await
     }
 
     fn waiting_pods(&self, claim: &Key) -> Vec<String> {
-        let pods = self.users.of(claim, &self.frame.cache);
+        let pods = self.users.of(claim, &self.context.cache);
         let has_node = |pod: &Pod| {
             let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
             node.is_some_and(|node| !node.is_empty())
         };
-        let waiting = pods.iter().filter(|pod| !is_over(pod) && !has_node(pod));
+        let waiting = pods.iter().filter(|pod| !is_terminated(pod) && !has_node(pod));
         waiting.map(|pod| name(&pod.metadata).to_owned()).collect()
     }
 
     async fn volume(&self, key: &Key) -> Result<(), ControlError> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let Some(volume) = cache.get::<PersistentVolume>(key) else {
             return Ok(());
         };
@@ -104,52 +105,52 @@ impl Binder {
             let claim = cache.get::<PersistentVolumeClaim>(&referred(reference))?;
             (reference.uid.as_deref() == Some(uid(&claim.metadata))).then_some(claim)
         });
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         let steps = plan::volume(&volume, claim.as_deref(), now);
-        step::run(steps, &self.objects, &self.teller, now).await
+        step::run(steps, &self.objects, &self.recorder, now).await
     }
 }
 
 impl Reconciler for Binder {
     const NAME: &'static str = "persistent-volume-binder";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        let shelf = self.shelf.clone();
-        on.keys::<PersistentVolumeClaim>(move |change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        let volume_index = self.volume_index.clone();
+        on.watches::<PersistentVolumeClaim>(move |change, _| {
             let named = change
                 .states()
                 .map(|claim| volume_name(claim))
                 .filter(|name| !name.is_empty());
             let mut keys: Vec<Key> = named.map(|name| Key::new("", name)).collect();
-            keys.extend(shelf.kept_for(&change.key));
+            keys.extend(volume_index.kept_for(&change.key));
             keys.push(change.key.clone());
             keys
         });
-        let shelf = self.shelf.clone();
-        on.keys::<PersistentVolume>(move |change, _| {
+        let volume_index = self.volume_index.clone();
+        on.watches::<PersistentVolume>(move |change, _| {
             let mut keys: Vec<Key> = change
                 .states()
                 .filter_map(|volume| claim_ref(volume))
                 .map(referred)
                 .collect();
-            keys.extend(shelf.naming(&change.key.name));
-            // A volume that can be had now is for whoever waits for one of its class.
+            keys.extend(volume_index.naming(&change.key.name));
+            // A newly available volume may satisfy pending claims of its class.
             let was_free = change.before.as_deref().is_some_and(is_free);
             if let Some(volume) = change.after.as_deref().filter(|volume| is_free(volume) && !was_free) {
                 let class = volume_class(volume);
-                keys.extend(shelf.waiting(Some(class)));
+                keys.extend(volume_index.waiting(Some(class)));
                 if class.is_empty() {
-                    keys.extend(shelf.waiting(None));
+                    keys.extend(volume_index.waiting(None));
                 }
             }
             keys.push(change.key.clone());
             keys
         });
-        let shelf = self.shelf.clone();
-        on.keys::<StorageClass>(move |change, _| {
-            let mut keys = shelf.waiting(Some(&change.key.name));
+        let volume_index = self.volume_index.clone();
+        on.watches::<StorageClass>(move |change, _| {
+            let mut keys = volume_index.waiting(Some(&change.key.name));
             if change.after.as_deref().is_some_and(is_default) {
-                keys.extend(shelf.waiting(None));
+                keys.extend(volume_index.waiting(None));
             }
             keys
         });
@@ -167,12 +168,12 @@ impl Reconciler for Binder {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         if key.namespace.is_empty() {
             self.volume(key).await?;
         } else {
             self.claim(key).await?;
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

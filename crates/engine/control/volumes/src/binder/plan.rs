@@ -1,5 +1,5 @@
-//! What brings a claim or a volume forward: to its other half, to somebody who makes or deletes it, or to a phase that
-//! says what is the matter.
+//! The PV binder's decisions, after upstream's `syncClaim` and `syncVolume`: bind, provision, reclaim, or report a
+//! failure.
 
 use std::sync::Arc;
 
@@ -9,32 +9,32 @@ use k8s_openapi::api::storage::v1::StorageClass;
 
 use super::bind::{bind, claim_status, phase, unbind};
 use super::matching::mismatch;
+use crate::events::PlannedEvent;
 use crate::migrated;
 use crate::step::Step;
 use crate::storage::{
     BETA_STORAGE_PROVISIONER, BIND_COMPLETED, MIGRATED_TO, PROVISIONED_BY, SELECTED_NODE, STORAGE_PROVISIONER,
-    annotate, annotation, asked_class, claim_ref, is_for, name, remove_annotation, same_mode, uid, volume_name,
+    annotate, annotation, claim_class, claim_ref, is_for, name, remove_annotation, same_mode, uid, volume_name,
     volume_phase, waits_for_consumer,
 };
-use crate::told::Note;
 
-/// What is known around a claim.
+/// The objects related to a claim.
 #[derive(Default)]
 pub(super) struct View<'a> {
-    /// The class that it names, if there is such a class.
+    /// The claim's StorageClass, if it exists.
     pub class: Option<&'a StorageClass>,
-    /// The class for claims that name none.
+    /// Name of the default StorageClass.
     pub default_class: Option<&'a str>,
-    /// The volume that it names, if there is such a volume.
+    /// The volume in the claim's `volumeName`, if it exists.
     pub named: Option<&'a PersistentVolume>,
-    /// The best volume for it, if it names none.
+    /// The best matching volume, if the claim names none.
     pub found: Option<&'a Arc<PersistentVolume>>,
-    /// Pods without a node that want it, by name.
+    /// Names of the unscheduled Pods that use the claim.
     pub waiting_pods: Vec<String>,
 }
 
-pub(super) fn tell<T: Kind>(about: &T, kind: EventKind, reason: &'static str, message: impl Into<String>) -> Step {
-    Step::Tell(Note {
+pub(super) fn event<T: Kind>(about: &T, kind: EventKind, reason: &'static str, message: impl Into<String>) -> Step {
+    Step::Event(PlannedEvent {
         about: reference(about),
         kind,
         reason,
@@ -42,7 +42,7 @@ pub(super) fn tell<T: Kind>(about: &T, kind: EventKind, reason: &'static str, me
     })
 }
 
-/// What is to be done for a claim.
+/// Returns the steps for a claim.
 pub(super) fn claim(claim: &PersistentVolumeClaim, view: &View<'_>, now: u64) -> Vec<Step> {
     if annotation(&claim.metadata, BIND_COMPLETED).is_some() {
         return bound_claim(claim, view.named, now);
@@ -72,11 +72,11 @@ pub(super) fn claim(claim: &PersistentVolumeClaim, view: &View<'_>, now: u64) ->
     } else {
         return bind(volume, claim, now);
     };
-    let told = tell(claim, EventKind::Warning, reason, message);
-    [told].into_iter().chain(pending()).collect()
+    let step = event(claim, EventKind::Warning, reason, message);
+    [step].into_iter().chain(pending()).collect()
 }
 
-/// A claim that had a volume. What is gone now is lost.
+/// Handles a claim whose binding was completed. If its volume is gone, the claim becomes Lost.
 fn bound_claim(claim: &PersistentVolumeClaim, volume: Option<&PersistentVolume>, now: u64) -> Vec<Step> {
     let (reason, message) = match volume {
         _ if volume_name(claim).is_empty() => {
@@ -101,13 +101,13 @@ fn bound_claim(claim: &PersistentVolumeClaim, volume: Option<&PersistentVolume>,
     }
     let lost = claim_status(claim, "Lost", None);
     lost.into_iter()
-        .chain([tell(claim, EventKind::Warning, reason, message)])
+        .chain([event(claim, EventKind::Warning, reason, message)])
         .collect()
 }
 
-/// A claim for which there is no volume.
+/// Handles a claim without a matching volume.
 fn without_volume(claim: &PersistentVolumeClaim, view: &View<'_>) -> Vec<Step> {
-    let class = asked_class(claim);
+    let class = claim_class(claim);
     if class.is_none()
         && let Some(default) = view.default_class
     {
@@ -116,7 +116,7 @@ fn without_volume(claim: &PersistentVolumeClaim, view: &View<'_>) -> Vec<Step> {
         return vec![Step::Claim(Box::new(changed))];
     }
     let is_delayed = view.class.is_some_and(waits_for_consumer);
-    let told = if is_delayed && annotation(&claim.metadata, SELECTED_NODE).is_none() {
+    let step = if is_delayed && annotation(&claim.metadata, SELECTED_NODE).is_none() {
         let (reason, message) = match view.waiting_pods.as_slice() {
             [] => (
                 "WaitForFirstConsumer",
@@ -128,19 +128,19 @@ fn without_volume(claim: &PersistentVolumeClaim, view: &View<'_>) -> Vec<Step> {
                 ("WaitForPodScheduled", message)
             }
         };
-        tell(claim, EventKind::Normal, reason, message)
+        event(claim, EventKind::Normal, reason, message)
     } else if let Some(class) = class.filter(|class| !class.is_empty()) {
         return provision(claim, class, view.class);
     } else {
         let message = "no persistent volumes available for this claim and no storage class is set";
-        tell(claim, EventKind::Normal, "FailedBinding", message)
+        event(claim, EventKind::Normal, "FailedBinding", message)
     };
-    [told].into_iter().chain(claim_status(claim, "Pending", None)).collect()
+    [step].into_iter().chain(claim_status(claim, "Pending", None)).collect()
 }
 
-/// Asks whoever makes volumes of a class for one.
+/// Hands a claim to the external provisioner of its class.
 fn provision(claim: &PersistentVolumeClaim, name: &str, class: Option<&StorageClass>) -> Vec<Step> {
-    let failed = |message: String| vec![tell(claim, EventKind::Warning, "ProvisioningFailed", message)];
+    let failed = |message: String| vec![event(claim, EventKind::Warning, "ProvisioningFailed", message)];
     let Some(class) = class else {
         return failed(format!("storageclass.storage.k8s.io {name:?} not found"));
     };
@@ -164,15 +164,15 @@ fn provision(claim: &PersistentVolumeClaim, name: &str, class: Option<&StorageCl
          system administrator. If volume creation is delayed, please verify that the provisioner is running and \
          correctly registered."
     );
-    steps.push(tell(claim, EventKind::Normal, "ExternalProvisioning", message));
+    steps.push(event(claim, EventKind::Normal, "ExternalProvisioning", message));
     steps
 }
 
-/// What is to be done for a volume. `claim` is the one of the name and uid that it says, if that is there.
+/// Returns the steps for a volume. `claim` is the claim that matches its `claimRef` by name and UID, if it exists.
 pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeClaim>, now: u64) -> Vec<Step> {
     let mut volume = volume.clone();
     if follow_migration(&mut volume) {
-        // The rest is for the next look.
+        // The update triggers another reconcile, which does the rest.
         return vec![Step::Volume(Box::new(volume))];
     }
     let is_bound = claim_ref(&volume).is_some_and(|reference| reference.uid.as_deref().is_some_and(|u| !u.is_empty()));
@@ -187,7 +187,7 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
         return phase(&mut volume, "Bound", "", now).into_iter().collect();
     }
     if chosen.is_empty() {
-        // The claim's own turn binds it, unless it never can.
+        // The claim's reconcile completes the binding, unless the volume modes differ.
         if same_mode(&volume, claim) {
             return Vec::new();
         }
@@ -201,11 +201,11 @@ pub(super) fn volume(volume: &PersistentVolume, claim: Option<&PersistentVolumeC
              volumeMode."
         );
         return vec![
-            tell(&volume, EventKind::Warning, "VolumeMismatch", to_volume),
-            tell(claim, EventKind::Warning, "VolumeMismatch", to_claim),
+            event(&volume, EventKind::Warning, "VolumeMismatch", to_volume),
+            event(claim, EventKind::Warning, "VolumeMismatch", to_claim),
         ];
     }
-    // The claim has another one. What was made for it alone goes.
+    // The claim is bound to another volume. Delete this one if it was provisioned for the claim.
     if annotation(&volume.metadata, PROVISIONED_BY).is_some() && policy(&volume) == "Delete" {
         return release(volume, now);
     }
@@ -218,13 +218,13 @@ fn policy(volume: &PersistentVolume) -> &str {
     policy.unwrap_or("Retain")
 }
 
-/// Says which driver deletes a volume that an in-tree plugin is said to have made; whether that was not said yet.
+/// Updates the `migrated-to` annotation of a volume provisioned by an in-tree plugin. Returns whether it changed.
 fn follow_migration(volume: &mut PersistentVolume) -> bool {
     let Some(plugin) = annotation(&volume.metadata, PROVISIONED_BY) else {
         return false;
     };
-    let (driver, said) = (migrated::driver_of(plugin), annotation(&volume.metadata, MIGRATED_TO));
-    if driver == said {
+    let (driver, migrated_to) = (migrated::driver_of(plugin), annotation(&volume.metadata, MIGRATED_TO));
+    if driver == migrated_to {
         return false;
     }
     match driver {
@@ -234,10 +234,10 @@ fn follow_migration(volume: &mut PersistentVolume) -> bool {
     true
 }
 
-/// A volume whose claim is gone: it is released, and then goes the way of its reclaim policy.
+/// Marks a volume whose claim is gone as Released, and applies its reclaim policy.
 fn release(mut volume: PersistentVolume, now: u64) -> Vec<Step> {
     let mut steps = Vec::new();
-    // That something went wrong before stays visible.
+    // Keep an earlier failure visible.
     if volume_phase(&volume) != "Failed" {
         steps.extend(phase(&mut volume, "Released", "", now));
     }
@@ -257,12 +257,12 @@ fn release(mut volume: PersistentVolume, now: u64) -> Vec<Step> {
     if let Some((reason, message)) = failure
         && let Some(failed) = phase(&mut volume, "Failed", &message, now)
     {
-        steps.extend([failed, tell(&volume, EventKind::Warning, reason, message)]);
+        steps.extend([failed, event(&volume, EventKind::Warning, reason, message)]);
     }
     steps
 }
 
-/// Why nobody will delete a volume. Those who make volumes delete them too, when they are released.
+/// Returns the error if no provisioner will delete a released volume. External provisioners delete their own volumes.
 fn undeletable(volume: &PersistentVolume) -> Option<String> {
     match annotation(&volume.metadata, PROVISIONED_BY) {
         Some(plugin) if !plugin.is_empty() => match migrated::provisioner(plugin) {

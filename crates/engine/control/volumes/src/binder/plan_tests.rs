@@ -1,4 +1,4 @@
-//! What claims and volumes lead to, case by case.
+//! Table tests of the PV binder's decisions.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ fn check(case: &str, steps: &[Step], expected: &[&str]) {
 }
 
 #[test]
-fn claims_that_name_no_volume() {
+fn claim_without_volume_name_is_matched_or_provisioned() {
     let free = Arc::new(volume_with("v", &json!({})));
     let made = |mode: &str| class("fast", "d.example.com", &json!({"volumeBindingMode": mode}));
     let (now, later) = (made("Immediate"), made("WaitForFirstConsumer"));
@@ -156,7 +156,7 @@ fn claims_that_name_no_volume() {
 }
 
 #[test]
-fn claims_that_name_a_volume() {
+fn claim_with_volume_name_is_bound_or_rejected() {
     let names = json!({"spec": {"volumeName": "v"}});
     let bound = json!({"spec": {"volumeName": "v"}, "status": {"phase": "Bound", "accessModes": ["ReadWriteOnce"],
         "capacity": {"storage": "5Gi"}}, "metadata": {"annotations": {"pv.kubernetes.io/bind-completed": "yes"}}});
@@ -254,7 +254,7 @@ fn claims_that_name_a_volume() {
 }
 
 #[test]
-fn volumes_go_the_way_of_their_policy() {
+fn released_volumes_follow_their_reclaim_policy() {
     let taken = |policy: &str, phase: &str, by: Value| {
         json!({"metadata": {"annotations": {"pv.kubernetes.io/provisioned-by": by}},
             "spec": {"persistentVolumeReclaimPolicy": policy,
@@ -269,11 +269,11 @@ fn volumes_go_the_way_of_their_policy() {
     let (here, unnamed) = (json!({"spec": {"volumeName": "v"}}), json!({}));
     let block = json!({"spec": {"volumeMode": "Block"}});
     let undeletable = "error getting deleter volume plugin for volume \"v\": no deletable volume plugin matched";
-    let (failed, told) = (
+    let (failed, failure_event) = (
         format!("volume v is Failed: {undeletable}"),
         format!("Warning VolumeFailedDelete of v: {undeletable}"),
     );
-    let (failed, told) = (failed.as_str(), told.as_str());
+    let (failed, failure_event) = (failed.as_str(), failure_event.as_str());
     let driver = || json!("d.example.com");
     let cases: Vec<(&str, Value, Option<&Value>, Vec<&str>)> = vec![
         (
@@ -329,7 +329,7 @@ fn volumes_go_the_way_of_their_policy() {
             "nobody deletes it",
             taken("Delete", "Bound", Value::Null),
             None,
-            vec!["volume v is Released", failed, told],
+            vec!["volume v is Released", failed, failure_event],
         ),
         ("failed before", taken("Delete", "Failed", Value::Null), None, vec![]),
         (
@@ -369,7 +369,7 @@ fn the_smallest_volume_that_fits_is_chosen() {
         more["spec"]["capacity"] = json!({"storage": size});
         Arc::new(volume_with(name, &more))
     };
-    let shelf = vec![
+    let volume_index = vec![
         sized("small", "4Gi", json!({})),
         sized(
             "many",
@@ -392,7 +392,7 @@ fn the_smallest_volume_that_fits_is_chosen() {
         ),
         sized("released", "6Gi", json!({"status": {"phase": "Released"}})),
     ];
-    let mut with_kept = shelf.clone();
+    let mut with_kept = volume_index.clone();
     with_kept.push(sized(
         "kept",
         "30Gi",
@@ -402,16 +402,21 @@ fn the_smallest_volume_that_fits_is_chosen() {
     let modes = |mode: &str| json!({"spec": {"accessModes": [mode]}});
     let selecting = |disk: &str| json!({"spec": {"selector": {"matchLabels": {"disk": disk}}}});
     let cases = [
-        (json!({}), &shelf, false, Some("right")),
-        (json!({}), &shelf, true, None),
+        (json!({}), &volume_index, false, Some("right")),
+        (json!({}), &volume_index, true, None),
         (json!({}), &with_kept, false, Some("kept")),
         (json!({}), &with_kept, true, Some("kept")),
-        (modes("ReadWriteMany"), &shelf, false, Some("many")),
-        (modes("ReadOnlyMany"), &shelf, false, None),
-        (selecting("ssd"), &shelf, false, Some("right")),
-        (selecting("hdd"), &shelf, false, None),
-        (json!({"spec": {"storageClassName": ""}}), &shelf, false, None),
-        (json!({"spec": {"volumeMode": "Block"}}), &shelf, false, Some("raw")),
+        (modes("ReadWriteMany"), &volume_index, false, Some("many")),
+        (modes("ReadOnlyMany"), &volume_index, false, None),
+        (selecting("ssd"), &volume_index, false, Some("right")),
+        (selecting("hdd"), &volume_index, false, None),
+        (json!({"spec": {"storageClassName": ""}}), &volume_index, false, None),
+        (
+            json!({"spec": {"volumeMode": "Block"}}),
+            &volume_index,
+            false,
+            Some("raw"),
+        ),
     ];
     for (more, volumes, is_delayed, expected) in cases {
         let found = best(&claim_with(&more), volumes, is_delayed).map(|volume| name(&volume.metadata));

@@ -1,5 +1,5 @@
-//! What holds whatever users do and whenever passes are cut off or meet: two claims never have one volume, and what is
-//! bound stays so.
+//! Property test of the PV binder with concurrent and interrupted reconciles: no volume is bound to two claims, and
+//! bindings are stable.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,18 @@ use super::testing::{are_bound, claim, volume};
 use crate::step::Step;
 use crate::storage::{claim_ref, name, referred, uid, volume_name};
 
-/// One thing that happens.
+/// One step of a random history.
 #[derive(Debug, Clone)]
 enum Event {
     /// A user creates a claim, which may name a volume.
     Claim(u8, Option<u8>),
-    /// A user creates a volume of this size, which may be kept for a claim.
+    /// A user creates a volume of this size, which may be pre-bound to a claim.
     Volume(u8, u8, Option<u8>),
     DeleteClaim(u8),
-    /// A pass begins: it looks at everything and plans.
-    LookAtClaim(u8),
-    LookAtVolume(u8),
-    /// One of the passes under way does so many of its steps. What is left of them is lost with their leader.
+    /// A reconcile reads the current state and plans.
+    PlanClaim(u8),
+    PlanVolume(u8),
+    /// A running reconcile performs this many steps. If the flag is set, a leader change drops the rest.
     Go(usize, usize, bool),
 }
 
@@ -36,24 +36,24 @@ fn event() -> impl Strategy<Value = Event> {
         2 => (0_u8..4, some()).prop_map(|(claim, volume)| Event::Claim(claim, volume)),
         2 => (0_u8..4, 5_u8..7, some()).prop_map(|(volume, size, claim)| Event::Volume(volume, size, claim)),
         1 => (0_u8..4).prop_map(Event::DeleteClaim),
-        5 => (0_u8..4).prop_map(Event::LookAtClaim),
-        5 => (0_u8..4).prop_map(Event::LookAtVolume),
+        5 => (0_u8..4).prop_map(Event::PlanClaim),
+        5 => (0_u8..4).prop_map(Event::PlanVolume),
         9 => (0_usize..4, 1_usize..5, any::<bool>()).prop_map(|(pass, steps, ends)| Event::Go(pass, steps, ends)),
     ]
 }
 
-/// A store of claims and volumes that refuses writes to what has changed since.
+/// Simulated store that rejects writes with a stale resourceVersion.
 #[derive(Default)]
 struct World {
     claims: BTreeMap<String, PersistentVolumeClaim>,
     volumes: BTreeMap<String, PersistentVolume>,
     version: u64,
-    passes: Vec<Pass>,
+    reconciles: Vec<Reconcile>,
 }
 
-struct Pass {
+struct Reconcile {
     steps: Vec<Step>,
-    /// Newest versions of what the pass itself wrote, by uid.
+    /// Latest resourceVersions of the objects that this reconcile wrote, by UID.
     versions: BTreeMap<String, String>,
 }
 
@@ -85,29 +85,29 @@ impl World {
                 });
             }
             Event::DeleteClaim(n) => drop(self.claims.remove(&format!("c{n}"))),
-            Event::LookAtClaim(n) => {
+            Event::PlanClaim(n) => {
                 if let Some(claim) = self.claims.get(&format!("c{n}")) {
                     let steps = self.plan_claim(claim);
                     self.begin(steps);
                 }
             }
-            Event::LookAtVolume(n) => {
+            Event::PlanVolume(n) => {
                 if let Some(volume) = self.volumes.get(&format!("v{n}")) {
                     let steps = self.plan_volume(volume);
                     self.begin(steps);
                 }
             }
             Event::Go(pass, steps, ends) => {
-                if self.passes.is_empty() {
+                if self.reconciles.is_empty() {
                     return;
                 }
-                let at = pass % self.passes.len();
-                let mut pass = self.passes.remove(at);
+                let at = pass % self.reconciles.len();
+                let mut pass = self.reconciles.remove(at);
                 let count = (*steps).min(pass.steps.len());
                 let done: Vec<Step> = pass.steps.drain(..count).collect();
                 let is_refused = done.into_iter().any(|step| !self.write(step, &mut pass.versions));
                 if !is_refused && !ends && !pass.steps.is_empty() {
-                    self.passes.push(pass);
+                    self.reconciles.push(pass);
                 }
             }
         }
@@ -137,14 +137,14 @@ impl World {
 
     fn begin(&mut self, steps: Vec<Step>) {
         if !steps.is_empty() {
-            self.passes.push(Pass {
+            self.reconciles.push(Reconcile {
                 steps,
                 versions: BTreeMap::new(),
             });
         }
     }
 
-    /// Writes as the API does; whether it was accepted.
+    /// Applies a step as the API server would. Returns whether it was accepted.
     fn write(&mut self, step: Step, versions: &mut BTreeMap<String, String>) -> bool {
         let version = self.next();
         let mut accept = |given: &mut ObjectMeta, stored: Option<&ObjectMeta>| {
@@ -199,11 +199,11 @@ impl World {
                 }
                 is_accepted
             }
-            Step::Tell(_) | Step::CreateVolume(_) | Step::DeleteVolume(..) => true,
+            Step::Event(_) | Step::CreateVolume(_) | Step::DeleteVolume(..) => true,
         }
     }
 
-    /// Pairs that say each other, by the uids of volume and claim.
+    /// Returns the mutually bound pairs, as volume UID and claim UID.
     fn pairs(&self) -> Vec<(String, String)> {
         let pairs = self.volumes.values().flat_map(|volume| {
             let bound = self.claims.values().filter(|claim| are_bound(volume, claim));
@@ -212,9 +212,9 @@ impl World {
         pairs.collect()
     }
 
-    /// Does everything that is to be done, a pass after the other.
+    /// Reconciles everything serially. Returns whether the state converged.
     fn settle(&mut self) -> bool {
-        self.passes.clear();
+        self.reconciles.clear();
         for _ in 0..40 {
             let claims: Vec<_> = self.claims.keys().cloned().collect();
             let volumes: Vec<_> = self.volumes.keys().cloned().collect();
@@ -234,12 +234,12 @@ impl World {
         false
     }
 
-    /// Whether there was nothing to write.
+    /// Applies all steps. Returns `true` if none was a write.
     fn finish(&mut self, steps: Vec<Step>) -> bool {
         let mut versions = BTreeMap::new();
-        let is_at_rest = steps.iter().all(|step| matches!(step, Step::Tell(_)));
+        let is_at_rest = steps.iter().all(|step| matches!(step, Step::Event(_)));
         for step in steps {
-            assert!(self.write(step, &mut versions), "nobody else writes");
+            assert!(self.write(step, &mut versions), "there is no concurrent writer");
         }
         is_at_rest
     }
@@ -265,10 +265,10 @@ proptest! {
             before = pairs;
         }
         let kept = before;
-        prop_assert!(world.settle(), "the passes never come to an end");
+        prop_assert!(world.settle(), "the reconciles do not converge");
         let pairs = world.pairs();
         prop_assert!(kept.iter().all(|pair| pairs.contains(pair)));
-        // Whoever waits and names nothing has every free volume that would do.
+        // No claim stays pending while a suitable volume is available.
         let is_free = world.volumes.values().any(|volume| claim_ref(volume).is_none());
         let is_waiting = world.claims.values().any(|claim| volume_name(claim).is_empty());
         prop_assert!(!(is_free && is_waiting));

@@ -1,4 +1,4 @@
-//! Claims, volumes and classes in short, and steps as text, for tests.
+//! Test fixtures for claims, volumes and classes, and a text format for steps.
 
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 use k8s_openapi::api::storage::v1::StorageClass;
@@ -10,7 +10,7 @@ use crate::storage::{
     claim_phase, claim_ref, name, uid, volume_name, volume_phase,
 };
 
-/// `base` with the fields of `more`; null removes one.
+/// Merges `more` into `base`. A null value clears a field.
 fn merged(mut base: Value, more: &Value) -> Value {
     let Value::Object(fields) = more else {
         return more.clone();
@@ -25,7 +25,7 @@ fn merged(mut base: Value, more: &Value) -> Value {
     base
 }
 
-/// A pending claim `n/c` for 5Gi of the class `fast`, with `more`.
+/// Builds the pending claim `n/c` for 5Gi of the class `fast`. `more` overrides the defaults.
 pub fn claim(more: &Value) -> PersistentVolumeClaim {
     let claim = json!({
         "metadata": {"name": "c", "namespace": "n", "uid": "c1", "resourceVersion": "1"},
@@ -36,7 +36,7 @@ pub fn claim(more: &Value) -> PersistentVolumeClaim {
     serde_json::from_value(merged(claim, more)).expect("a claim")
 }
 
-/// A free volume of 5Gi of the class `fast`, with `more`.
+/// Builds an available 5Gi volume of the class `fast`. `more` overrides the defaults.
 pub fn volume(name: &str, more: &Value) -> PersistentVolume {
     let volume = json!({
         "metadata": {"name": name, "uid": name, "resourceVersion": "1"},
@@ -47,7 +47,7 @@ pub fn volume(name: &str, more: &Value) -> PersistentVolume {
     serde_json::from_value(merged(volume, more)).expect("a volume")
 }
 
-/// A class, with `more`.
+/// Builds a StorageClass. `more` overrides the defaults.
 pub fn class(name: &str, provisioner: &str, more: &Value) -> StorageClass {
     let class = json!({"metadata": {"name": name}, "provisioner": provisioner, "volumeBindingMode": "Immediate"});
     serde_json::from_value(merged(class, more)).expect("a class")
@@ -67,7 +67,7 @@ fn marks(metadata: &k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta) 
         .collect()
 }
 
-/// One line a step.
+/// Formats each step as a line.
 pub fn lines(steps: &[Step]) -> Vec<String> {
     let line = |step: &Step| match step {
         Step::Volume(volume) => {
@@ -109,9 +109,9 @@ pub fn lines(steps: &[Step]) -> Vec<String> {
             let capacity = capacity.map(|amount| format!(" with {}", amount.0)).unwrap_or_default();
             format!("claim {} is {}{capacity}", name(&claim.metadata), claim_phase(claim))
         }
-        Step::Tell(note) => {
-            let about = note.about.name.as_deref().unwrap_or_default();
-            format!("{:?} {} of {about}: {}", note.kind, note.reason, note.message)
+        Step::Event(event) => {
+            let about = event.about.name.as_deref().unwrap_or_default();
+            format!("{:?} {} of {about}: {}", event.kind, event.reason, event.message)
         }
         Step::CreateVolume(volume) => format!("create {}", name(&volume.metadata)),
         Step::DeleteVolume(name, _) => format!("delete {name}"),
@@ -119,12 +119,12 @@ pub fn lines(steps: &[Step]) -> Vec<String> {
     steps.iter().map(line).collect()
 }
 
-/// The uid of the claim that a volume is bound to.
+/// Returns the UID of the claim that a volume is bound to.
 pub fn owner(volume: &PersistentVolume) -> Option<&str> {
     claim_ref(volume)?.uid.as_deref().filter(|uid| !uid.is_empty())
 }
 
-/// Whether both say each other.
+/// Returns whether a volume and a claim refer to each other.
 pub fn are_bound(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim) == name(&volume.metadata) && owner(volume) == Some(uid(&claim.metadata))
 }

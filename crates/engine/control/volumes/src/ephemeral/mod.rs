@@ -1,52 +1,53 @@
-//! Volumes that live as long as their Pod get a claim of their own, as upstream's ephemeral-volume-controller has it.
+//! Ephemeral volume controller: creates the PVCs of a Pod's generic ephemeral volumes.
 
 pub(crate) mod plan;
 
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    ControlError, EventKind, Frame, Key, Next, Objects, Reconciler, Watching, controller_of, reference,
+    ControlError, ControllerContext, EventKind, Key, Reconciler, Requeue, TypedClient, Watches, controller_of,
+    reference,
 };
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 
-use crate::storage::is_leaving;
-use crate::told::{Note, Teller};
+use crate::events::{DedupRecorder, PlannedEvent};
+use crate::storage::is_terminating;
 use crate::users::volumes;
 
-/// Creates the claims.
+/// The ephemeral volume controller.
 pub(crate) struct Ephemeral {
-    frame: Frame,
-    objects: Objects,
-    teller: Teller,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: DedupRecorder,
 }
 
 impl Ephemeral {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(Self::NAME),
-            teller: Teller::new(frame.recorder(Self::NAME)),
+            context: context.clone(),
+            objects: context.client(Self::NAME),
+            recorder: DedupRecorder::new(context.recorder(Self::NAME)),
         }
     }
 
     async fn ensure(&self, claim: &PersistentVolumeClaim, pod: &Pod) -> Result<(), ControlError> {
-        if let Some(there) = self.frame.cache.get::<PersistentVolumeClaim>(&Key::of(claim)) {
+        if let Some(there) = self.context.cache.get::<PersistentVolumeClaim>(&Key::of(claim)) {
             let foreign = plan::foreign(pod, &there);
-            return foreign.map_or(Ok(()), |what| Err(ControlError::Unfit { what }));
+            return foreign.map_or(Ok(()), |what| Err(ControlError::Other { what }));
         }
         self.objects.create(claim).await.map(drop)
     }
 }
 
 fn needs_claims(pod: &Pod) -> bool {
-    !is_leaving(&pod.metadata) && volumes(pod).iter().any(|volume| volume.ephemeral.is_some())
+    !is_terminating(&pod.metadata) && volumes(pod).iter().any(|volume| volume.ephemeral.is_some())
 }
 
 impl Reconciler for Ephemeral {
     const NAME: &'static str = "ephemeral-volume-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Pod>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Pod>(|change, _| {
             // The volumes of a Pod never change.
             let pod = change
                 .after
@@ -54,7 +55,7 @@ impl Reconciler for Ephemeral {
                 .filter(|pod| change.before.is_none() && needs_claims(pod));
             pod.map(|_| change.key.clone()).into_iter().collect()
         });
-        on.keys::<PersistentVolumeClaim>(|change, _| {
+        on.watches::<PersistentVolumeClaim>(|change, _| {
             let gone = change.before.as_deref().filter(|_| change.after.is_none());
             let owner = gone
                 .and_then(|claim| controller_of(&claim.metadata))
@@ -66,9 +67,9 @@ impl Reconciler for Ephemeral {
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(pod) = self.frame.cache.get::<Pod>(key).filter(|pod| needs_claims(pod)) else {
-            return Ok(Next::OnChange);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(pod) = self.context.cache.get::<Pod>(key).filter(|pod| needs_claims(pod)) else {
+            return Ok(Requeue::OnChange);
         };
         for volume in volumes(&pod) {
             let Some(claim) = plan::claim(&pod, volume) else {
@@ -77,18 +78,18 @@ impl Reconciler for Ephemeral {
             let Err(error) = self.ensure(&claim, &pod).await else {
                 continue;
             };
-            if error.is_namespace_ending() {
-                return Ok(Next::OnChange);
+            if error.is_namespace_terminating() {
+                return Ok(Requeue::OnChange);
             }
-            let note = Note {
+            let event = PlannedEvent {
                 about: reference(&*pod),
                 kind: EventKind::Warning,
                 reason: "FailedBinding",
                 message: format!("ephemeral volume {}: {error}", volume.name),
             };
-            self.teller.tell(note, self.frame.now_unix_ms());
+            self.recorder.record(event, self.context.now_unix_ms());
             return Err(error);
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -1,4 +1,4 @@
-//! The claims that a Pod's own volumes need.
+//! Construction and ownership check of a generic ephemeral volume's PVC.
 
 use engenho_controller_runtime::{controller_of, controller_reference};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Volume};
@@ -7,7 +7,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use crate::storage::{name, uid};
 use crate::users::claim_of;
 
-/// The claim for one volume of a Pod; `None` if it's not the Pod's own.
+/// Builds the claim for a Pod's volume, or returns `None` if the volume is not ephemeral.
 pub(super) fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim> {
     let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
     let given = template.metadata.clone().unwrap_or_default();
@@ -25,7 +25,7 @@ pub(super) fn claim(pod: &Pod, volume: &Volume) -> Option<PersistentVolumeClaim>
     })
 }
 
-/// Why a claim of that name cannot be the Pod's.
+/// Returns an error message if the Pod does not control an existing claim.
 pub(crate) fn foreign(pod: &Pod, claim: &PersistentVolumeClaim) -> Option<String> {
     if controller_of(&claim.metadata).is_some_and(|owner| owner.uid == uid(&pod.metadata)) {
         return None;

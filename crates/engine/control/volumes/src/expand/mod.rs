@@ -1,26 +1,26 @@
-//! Claims that grow: who makes their volume larger is told, as upstream's expand-controller has it.
+//! Volume expand controller: reports in Events that a PVC waits for an external resizer, or cannot be expanded.
 
 mod plan;
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Reconciler, Watching, reference};
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches, reference};
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
 
+use crate::events::{DedupRecorder, PlannedEvent};
 use crate::storage::{requested, volume_name};
-use crate::told::{Note, Teller};
 
-/// Tells of the growth of volumes.
+/// The volume expand controller.
 pub(crate) struct Expand {
-    frame: Frame,
-    teller: Teller,
+    context: ControllerContext,
+    recorder: DedupRecorder,
 }
 
 impl Expand {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            teller: Teller::new(frame.recorder(Self::NAME)),
+            context: context.clone(),
+            recorder: DedupRecorder::new(context.recorder(Self::NAME)),
         }
     }
 }
@@ -29,8 +29,8 @@ impl Reconciler for Expand {
     const NAME: &'static str = "expand-controller";
     const WORKERS: usize = 1;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<PersistentVolumeClaim>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<PersistentVolumeClaim>(|change, _| {
             let (before, after) = (change.before.as_deref(), change.after.as_deref());
             let grown = after.filter(|claim| {
                 plan::wants_more(claim) && before.is_none_or(|before| requested(before) < requested(claim))
@@ -40,20 +40,20 @@ impl Reconciler for Expand {
         on.reads::<PersistentVolume>();
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
         if let Some(claim) = cache.get::<PersistentVolumeClaim>(key)
             && let Some(volume) = cache.get::<PersistentVolume>(&Key::new("", volume_name(&claim)))
-            && let Some((kind, reason, message)) = plan::said(&claim, &volume)
+            && let Some((kind, reason, message)) = plan::expansion_event(&claim, &volume)
         {
-            let note = Note {
+            let event = PlannedEvent {
                 about: reference(&*claim),
                 kind,
                 reason,
                 message: message.to_owned(),
             };
-            self.teller.tell(note, self.frame.now_unix_ms());
+            self.recorder.record(event, self.context.now_unix_ms());
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -1,4 +1,4 @@
-//! What there is to say of a claim that asks for more than it has.
+//! The Event for a PVC that requests more than its capacity.
 
 use engenho_controller_runtime::EventKind;
 use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim};
@@ -8,14 +8,14 @@ use crate::storage::{
     PRE_RESIZE_CAPACITY, PROVISIONED_BY, amount, annotation, claim_phase, claim_ref, requested, uid, volume_name,
 };
 
-/// Whether a claim may want its volume to grow.
+/// Returns whether a bound claim requests more than its current capacity.
 pub(super) fn wants_more(claim: &PersistentVolumeClaim) -> bool {
     let held = claim.status.as_ref().and_then(|status| status.capacity.as_ref());
     claim_phase(claim) == "Bound" && !volume_name(claim).is_empty() && requested(claim) > amount(held)
 }
 
-/// What is said of the growth of a volume; nothing if it has its size. No plugin that could do it is built in.
-pub(super) fn said(
+/// Returns the Event for a pending expansion, if there is one. No in-tree plugin can expand volumes here.
+pub(super) fn expansion_event(
     claim: &PersistentVolumeClaim,
     volume: &PersistentVolume,
 ) -> Option<(EventKind, &'static str, &'static str)> {
@@ -25,7 +25,7 @@ pub(super) fn said(
         return None;
     }
     if annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER) {
-        let message = "a volume of the local-path provisioner cannot be expanded: its size is that of its node's disk";
+        let message = "local-path volumes cannot be expanded: they are limited only by the size of the node's disk";
         return Some((EventKind::Warning, "VolumeResizeFailed", message));
     }
     let message = "waiting for an external controller to expand this PVC";
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn growth_is_somebody_elses() {
+    fn expansion_is_left_to_external_resizers() {
         let claim = |asked: &str, held: &str| -> PersistentVolumeClaim {
             serde_json::from_value(json!({"metadata": {"name": "c", "namespace": "n", "uid": "u"},
                 "spec": {"volumeName": "v", "resources": {"requests": {"storage": asked}}},
@@ -52,8 +52,9 @@ mod tests {
                 "spec": {"claimRef": {"namespace": "n", "name": "c", "uid": uid}}}))
             .expect("a volume")
         };
-        let reason =
-            |claim: &PersistentVolumeClaim, volume: &PersistentVolume| said(claim, volume).map(|(_, reason, _)| reason);
+        let reason = |claim: &PersistentVolumeClaim, volume: &PersistentVolume| {
+            expansion_event(claim, volume).map(|(_, reason, _)| reason)
+        };
         let (grown, same) = (claim("2Gi", "1Gi"), claim("1Gi", "1024Mi"));
         assert_eq!(
             reason(&grown, &volume("u", "csi.example.com")),

@@ -1,4 +1,4 @@
-//! Volumes that are directories on one node: which claims get one, and what it is.
+//! Validation of local-path claims, and construction of their PersistentVolumes.
 
 use std::collections::BTreeMap;
 
@@ -13,69 +13,69 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::binder::reference;
 use crate::storage::{
-    BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, STORAGE, STORAGE_PROVISIONER, annotation, asked_class, asked_modes,
-    claim_spec, default_annotation, is_default, is_leaving, uid, volume_name, volume_phase,
+    BIND_COMPLETED, PROVISIONED_BY, SELECTED_NODE, STORAGE, STORAGE_PROVISIONER, annotation, claim_access_modes,
+    claim_class, claim_spec, default_annotation, is_default, is_terminating, uid, volume_name, volume_phase,
 };
 
-/// The provisioner that StorageClasses name.
+/// The provisioner name in StorageClasses.
 pub(crate) const PROVISIONER: &str = "engenho.io/local-path";
-/// The class that a cluster begins with.
+/// Name of the initial StorageClass.
 pub(super) const CLASS: &str = "local-path";
-/// Where volumes are on their node, unless their class says otherwise.
+/// Default parent directory of volumes on a node.
 const ROOT: &str = "/var/lib/engenho/volumes";
-/// Parameter of a class: the directory on each node that volumes are made in.
+/// StorageClass parameter that overrides the parent directory.
 const ROOT_PARAMETER: &str = "nodePath";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
-/// Why a claim gets no volume.
+/// Reason that a volume cannot be provisioned.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Refusal {
-    /// For people.
+pub(super) struct ProvisionError {
+    /// Human-readable message.
     pub reason: String,
-    /// Whether another node may do.
-    pub is_nodes: bool,
+    /// Set if provisioning might succeed on another node.
+    pub is_node_specific: bool,
 }
 
-impl Refusal {
+impl ProvisionError {
     fn of_claim(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
-            is_nodes: false,
+            is_node_specific: false,
         }
     }
 
     fn of_node(reason: impl Into<String>) -> Self {
         Self {
             reason: reason.into(),
-            is_nodes: true,
+            is_node_specific: true,
         }
     }
 }
 
-/// Whether a claim is to get its volume from here.
-pub(super) fn is_asked(claim: &PersistentVolumeClaim) -> bool {
+/// Returns whether an unbound claim is assigned to this provisioner.
+pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
     annotation(&claim.metadata, STORAGE_PROVISIONER) == Some(PROVISIONER)
         && annotation(&claim.metadata, BIND_COMPLETED).is_none()
         && volume_name(claim).is_empty()
-        && !is_leaving(&claim.metadata)
+        && !is_terminating(&claim.metadata)
 }
 
-/// The name of the volume that is made for a claim.
+/// Returns the name of the volume provisioned for a claim.
 pub(super) fn volume_name_for(claim: &PersistentVolumeClaim) -> String {
     format!("pvc-{}", uid(&claim.metadata))
 }
 
-/// The volume for a claim: a directory of its own on the node that its first Pod goes to.
+/// Builds the volume for a claim: a dedicated directory on the selected node.
 ///
 /// # Errors
-/// A directory cannot be what the claim or its class asks for, or the node is not there.
+/// The claim or its class requests an unsupported feature, or the node is missing.
 pub(super) fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     node: Option<&Node>,
-) -> Result<PersistentVolume, Refusal> {
+) -> Result<PersistentVolume, ProvisionError> {
     let spec = claim_spec(claim);
-    let refused = |reason: &str| Err(Refusal::of_claim(reason));
+    let refused = |reason: &str| Err(ProvisionError::of_claim(reason));
     if spec.volume_mode.as_deref() == Some("Block") {
         return refused("block volumes are not supported");
     }
@@ -85,7 +85,7 @@ pub(super) fn volume(
     if spec.data_source.is_some() || spec.data_source_ref.is_some() {
         return refused("data sources are not supported");
     }
-    if asked_modes(claim)
+    if claim_access_modes(claim)
         .iter()
         .any(|mode| !matches!(mode.as_str(), "ReadWriteOnce" | "ReadWriteOncePod"))
     {
@@ -96,13 +96,15 @@ pub(super) fn volume(
     }
     let root = root(class)?;
     let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) else {
-        return refused("no node was chosen: the StorageClass needs volumeBindingMode WaitForFirstConsumer");
+        return refused("no node was selected: the StorageClass needs volumeBindingMode WaitForFirstConsumer");
     };
     let Some(node) = node else {
-        return Err(Refusal::of_node(format!("node {selected:?} not found")));
+        return Err(ProvisionError::of_node(format!("node {selected:?} not found")));
     };
     let Some(hostname) = node.metadata.labels.as_ref().and_then(|labels| labels.get(HOSTNAME)) else {
-        return Err(Refusal::of_node(format!("node {selected:?} has no label {HOSTNAME}")));
+        return Err(ProvisionError::of_node(format!(
+            "node {selected:?} has no label {HOSTNAME}"
+        )));
     };
     let volume = volume_name_for(claim);
     let requests = spec
@@ -129,7 +131,7 @@ pub(super) fn volume(
             }),
             node_affinity: Some(only_on(hostname)),
             persistent_volume_reclaim_policy: class.reclaim_policy.clone(),
-            storage_class_name: asked_class(claim).map(str::to_owned),
+            storage_class_name: claim_class(claim).map(str::to_owned),
             volume_attributes_class_name: spec.volume_attributes_class_name,
             volume_mode: Some("Filesystem".into()),
             ..PersistentVolumeSpec::default()
@@ -138,12 +140,12 @@ pub(super) fn volume(
     })
 }
 
-/// The directory that the volumes of a class are made in.
-fn root(class: &StorageClass) -> Result<&str, Refusal> {
+/// Returns the parent directory of a class's volumes.
+fn root(class: &StorageClass) -> Result<&str, ProvisionError> {
     let mut root = ROOT;
     for (key, value) in class.parameters.iter().flatten() {
         if key != ROOT_PARAMETER {
-            return Err(Refusal::of_claim(format!(
+            return Err(ProvisionError::of_claim(format!(
                 "unknown parameter {key:?} of the StorageClass"
             )));
         }
@@ -156,8 +158,9 @@ fn root(class: &StorageClass) -> Result<&str, Refusal> {
     if is_plain {
         return Ok(root);
     }
-    let reason = format!("parameter {ROOT_PARAMETER} of the StorageClass is no absolute path of a directory");
-    Err(Refusal::of_claim(reason))
+    let reason =
+        format!("parameter {ROOT_PARAMETER} of the StorageClass must be an absolute, normalized directory path");
+    Err(ProvisionError::of_claim(reason))
 }
 
 fn only_on(hostname: &str) -> VolumeNodeAffinity {
@@ -176,8 +179,8 @@ fn only_on(hostname: &str) -> VolumeNodeAffinity {
     }
 }
 
-/// Whether a volume was made here and is to go now.
-pub(super) fn is_to_go(volume: &PersistentVolume) -> bool {
+/// Returns whether a local-path volume is Released and has the reclaim policy Delete.
+pub(super) fn needs_deletion(volume: &PersistentVolume) -> bool {
     let policy = volume
         .spec
         .as_ref()
@@ -185,10 +188,10 @@ pub(super) fn is_to_go(volume: &PersistentVolume) -> bool {
     annotation(&volume.metadata, PROVISIONED_BY) == Some(PROVISIONER)
         && volume_phase(volume) == "Released"
         && policy == Some("Delete")
-        && !is_leaving(&volume.metadata)
+        && !is_terminating(&volume.metadata)
 }
 
-/// The class that a cluster begins with. It is the default if there is no other.
+/// Builds the initial StorageClass. It is marked as the default unless another class is.
 pub(super) fn first_class<'a>(mut others: impl Iterator<Item = &'a StorageClass>) -> StorageClass {
     let is_alone = !others.any(is_default);
     let annotations = BTreeMap::from([(default_annotation().to_owned(), is_alone.to_string())]);
@@ -205,9 +208,9 @@ pub(super) fn first_class<'a>(mut others: impl Iterator<Item = &'a StorageClass>
     }
 }
 
-/// The key of a class.
+/// Returns the key of a claim's StorageClass.
 pub(super) fn class_key(claim: &PersistentVolumeClaim) -> Key {
-    Key::new("", asked_class(claim).unwrap_or_default())
+    Key::new("", claim_class(claim).unwrap_or_default())
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Which claims get a directory, and what it looks like.
+//! Tests of the local-path provisioner.
 
 use serde_json::{Value, json};
 
@@ -22,7 +22,7 @@ fn asking(more: &Value) -> PersistentVolumeClaim {
 fn a_volume_is_a_directory_on_the_node() {
     let class = class("fast", PROVISIONER, &json!({"reclaimPolicy": "Delete"}));
     let claim = asking(&json!({}));
-    assert!(is_asked(&claim));
+    assert!(needs_provisioning(&claim));
     let volume = volume(&claim, &class, Some(&node())).expect("a volume");
     assert_eq!(
         serde_json::to_value(&volume).expect("JSON"),
@@ -47,7 +47,7 @@ fn a_volume_is_a_directory_on_the_node() {
 }
 
 #[test]
-fn what_a_directory_cannot_be_is_refused() {
+fn unsupported_claims_and_parameters_are_rejected() {
     let plain = json!({});
     let rooted = |path: &str| json!({"parameters": {"nodePath": path}});
     let cases = [
@@ -84,17 +84,17 @@ fn what_a_directory_cannot_be_is_refused() {
         (
             plain.clone(),
             rooted("/data/../etc"),
-            "parameter nodePath of the StorageClass is no absolute path of a directory",
+            "parameter nodePath of the StorageClass must be an absolute, normalized directory path",
         ),
         (
             plain.clone(),
             rooted("/"),
-            "parameter nodePath of the StorageClass is no absolute path of a directory",
+            "parameter nodePath of the StorageClass must be an absolute, normalized directory path",
         ),
     ];
     for (claim, more, reason) in cases {
         let refusal = volume(&asking(&claim), &class("fast", PROVISIONER, &more), Some(&node())).expect_err(reason);
-        assert_eq!(refusal, Refusal::of_claim(reason));
+        assert_eq!(refusal, ProvisionError::of_claim(reason));
     }
     let made = volume(
         &asking(&plain),
@@ -107,11 +107,11 @@ fn what_a_directory_cannot_be_is_refused() {
         .map(|host| host.path);
     assert_eq!(path.as_deref(), Some("/data/pvc-c1"));
     let gone = volume(&asking(&plain), &class("fast", PROVISIONER, &plain), None);
-    assert_eq!(gone, Err(Refusal::of_node("node \"n1\" not found")));
+    assert_eq!(gone, Err(ProvisionError::of_node("node \"n1\" not found")));
 }
 
 #[test]
-fn the_first_class_is_the_default_unless_there_is_one() {
+fn local_path_class_is_default_only_if_no_default_exists() {
     let default = json!({"metadata": {"annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}});
     let other = class("other", "d.example.com", &default);
     let plain = class("plain", "d.example.com", &json!({}));

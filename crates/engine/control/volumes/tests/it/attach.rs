@@ -1,14 +1,14 @@
-//! A volume of a CSI driver follows its Pod from node to node.
+//! Attachment of a CSI volume as its Pod moves between nodes.
 
 use serde_json::{Value, json};
 
-use crate::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, rest, wait};
+use crate::{CLAIMS, PODS, VOLUMES, claim, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
 use engenho_controller_runtime::testing::{World, until};
 
 const ATTACHMENTS: &str = "/apis/storage.k8s.io/v1/volumeattachments";
 const UNIQUE: &str = "kubernetes.io/csi/d.example.com^vol-1";
 
-/// Waits for the one attachment on a node and gives its path.
+/// Waits for a VolumeAttachment on a node and returns its path.
 async fn attachment(world: &World, node: &str) -> String {
     until("an attachment", || async {
         let all = world.get(ATTACHMENTS).await?;
@@ -46,7 +46,7 @@ async fn a_volume_follows_its_pod() {
     let mounts = |volumes: Value| json!({"status": {"volumesInUse": volumes}});
     patch(&world, "/api/v1/nodes/n1/status", mounts(json!([UNIQUE]))).await;
 
-    // One node at a time.
+    // The volume can be attached to only one node at a time.
     world.create(PODS, pod("b", Some("n2"), &source)).await;
     let message = event(&world, "FailedAttachVolume", "b").await;
     assert_eq!(
@@ -54,7 +54,7 @@ async fn a_volume_follows_its_pod() {
         "Multi-Attach error for volume \"v\" Volume is already used by pod(s) a"
     );
     delete(&world, &format!("{PODS}/a")).await;
-    rest(&world).await;
+    wait_until_idle(&world).await;
     let kept = world.get(&first).await.expect("mounted volumes stay attached");
     assert!(kept["metadata"]["deletionTimestamp"].is_null());
     patch(&world, "/api/v1/nodes/n1/status", mounts(Value::Null)).await;

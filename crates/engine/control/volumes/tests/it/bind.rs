@@ -1,8 +1,8 @@
-//! Claims and volumes find each other, and part when the claim goes.
+//! Binding and release of PersistentVolumes.
 
 use serde_json::json;
 
-use crate::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event, patch, rest, wait};
+use crate::{CLAIMS, CLASSES, VOLUMES, claim, cluster, delete, event, patch, wait, wait_until_idle};
 
 fn volume(name: &str, size: &str, policy: &str) -> serde_json::Value {
     json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": {
@@ -62,21 +62,21 @@ async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() {
     wait(
         &world,
         &format!("{VOLUMES}/small"),
-        "nobody to delete the volume",
+        "the volume to fail for lack of a deleter",
         failed,
     )
     .await;
-    // Taken back by a user, it is free again.
+    // Clearing the `claimRef` makes the volume Available again.
     patch(&world, &format!("{VOLUMES}/large"), json!({"spec": {"claimRef": null}})).await;
     let free = |volume: &serde_json::Value| volume["status"]["phase"] == "Available";
     wait(&world, &format!("{VOLUMES}/large"), "the volume to be free", free).await;
-    let revision = rest(&world).await;
-    assert_eq!(rest(&world).await, revision, "at rest nothing is written");
+    let revision = wait_until_idle(&world).await;
+    assert_eq!(wait_until_idle(&world).await, revision, "at rest nothing is written");
     running.stop().await;
 }
 
 #[tokio::test]
-async fn many_claims_share_out_as_many_volumes() {
+async fn concurrent_claims_bind_distinct_volumes() {
     let (world, running) = cluster().await;
     for n in 0..12 {
         world.create(CLAIMS, claim(&format!("c{n}"), Some("manual"))).await;
@@ -102,7 +102,7 @@ async fn a_claim_without_a_class_gets_the_default_when_there_is_one() {
     let (world, running) = cluster().await;
     let first = format!("{CLASSES}/local-path");
     wait(&world, &first, "the first class", |_| true).await;
-    // Deleted and not forced back: a claim has no class then.
+    // The initial class is not recreated after deletion, so the claim gets no class.
     delete(&world, &first).await;
     world.create(CLAIMS, claim("c", None)).await;
     event(&world, "FailedBinding", "c").await;

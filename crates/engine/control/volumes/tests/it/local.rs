@@ -1,11 +1,11 @@
-//! Volumes on the node of their Pod, and claims that belong to a Pod.
+//! Local-path provisioning and generic ephemeral volumes.
 
 use serde_json::{Value, json};
 
-use crate::{CLAIMS, CLASSES, PODS, VOLUMES, cluster, delete, event, node, patch, pod, rest, wait};
+use crate::{CLAIMS, CLASSES, PODS, VOLUMES, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
 
 #[tokio::test]
-async fn a_pods_own_volume_is_made_on_its_node_and_goes_with_the_claim() {
+async fn ephemeral_volume_is_provisioned_and_deleted_with_its_claim() {
     let (world, running) = cluster().await;
     wait(&world, &format!("{CLASSES}/local-path"), "the first class", |_| true).await;
     world.create("/api/v1/nodes", node("n1")).await;
@@ -34,8 +34,8 @@ async fn a_pods_own_volume_is_made_on_its_node_and_goes_with_the_claim() {
         format!("/var/lib/engenho/volumes/{name}")
     );
     event(&world, "ProvisioningSucceeded", "p-data").await;
-    let revision = rest(&world).await;
-    assert_eq!(rest(&world).await, revision, "at rest nothing is written");
+    let revision = wait_until_idle(&world).await;
+    assert_eq!(wait_until_idle(&world).await, revision, "at rest nothing is written");
 
     delete(&world, &path).await;
     let goes = |volume: &Value| !volume["metadata"]["deletionTimestamp"].is_null();
@@ -44,7 +44,7 @@ async fn a_pods_own_volume_is_made_on_its_node_and_goes_with_the_claim() {
 }
 
 #[tokio::test]
-async fn a_node_that_is_gone_is_not_waited_for() {
+async fn missing_selected_node_triggers_rescheduling() {
     let (world, running) = cluster().await;
     wait(&world, &format!("{CLASSES}/local-path"), "the first class", |_| true).await;
     world.create(CLAIMS, crate::claim("c", Some("local-path"))).await;

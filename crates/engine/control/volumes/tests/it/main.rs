@@ -1,4 +1,5 @@
-//! The controllers against the real API and store; the tests play scheduler, nodes, drivers and users.
+//! Integration tests against an in-process API server and store. The tests play the scheduler, kubelets, CSI drivers
+//! and users.
 
 mod attach;
 mod bind;
@@ -10,19 +11,19 @@ use engenho_controller_runtime::testing::{Term, World, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-/// A store without a new revision for so long is at rest.
+/// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(200);
 pub const CLAIMS: &str = "/api/v1/namespaces/default/persistentvolumeclaims";
 pub const VOLUMES: &str = "/api/v1/persistentvolumes";
 pub const PODS: &str = "/api/v1/namespaces/default/pods";
 pub const CLASSES: &str = "/apis/storage.k8s.io/v1/storageclasses";
 
-/// A cluster with what every cluster begins with, and the controllers of this crate.
+/// Bootstraps a cluster and starts this crate's controllers.
 pub async fn cluster() -> (World, Term) {
     let world = World::new(vec![member(1, Role::Voter)]);
     engenho_apiserver::bootstrap(&world.api, None)
         .await
-        .expect("the first objects");
+        .expect("bootstrap succeeds");
     let account = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
     world
         .create("/api/v1/namespaces/default/serviceaccounts", account)
@@ -31,15 +32,15 @@ pub async fn cluster() -> (World, Term) {
     (world, running)
 }
 
-/// Waits until the object at `path` is as `is_so` says.
+/// Waits until the object at `path` satisfies `is_so`.
 pub async fn wait(world: &World, path: &str, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     until(what, || async { world.get(path).await.filter(&is_so) }).await
 }
 
-/// Waits until nothing is written for a while, and gives the revision.
-pub async fn rest(world: &World) -> u64 {
+/// Waits until writes have stopped. Returns the store's revision.
+pub async fn wait_until_idle(world: &World) -> u64 {
     let mut last = (0, Instant::now());
-    until("the store to rest", || {
+    until("writes to stop", || {
         let revision = world.store.store.revision();
         if revision != last.0 {
             last = (revision, Instant::now());
@@ -50,14 +51,14 @@ pub async fn rest(world: &World) -> u64 {
     .await
 }
 
-/// Changes an object as whoever may do all.
+/// Patches an object as an administrator.
 pub async fn patch(world: &World, path: &str, patch: Value) -> Value {
     let (code, answer) = world.send("PATCH", path, patch).await;
     assert_eq!(code, 200, "{answer}");
     answer
 }
 
-/// Deletes an object, and does what the controllers that protect storage do.
+/// Deletes an object and removes its finalizers, as the protection controllers would.
 pub async fn delete(world: &World, path: &str) {
     let (code, answer) = world.send("DELETE", path, Value::Null).await;
     assert!(code < 300, "{answer}");
@@ -66,7 +67,7 @@ pub async fn delete(world: &World, path: &str) {
     }
 }
 
-/// Waits for an event with this reason about an object of this name.
+/// Waits for an Event with this reason on the named object, and returns its message.
 pub async fn event(world: &World, reason: &str, about: &str) -> String {
     let path = "/api/v1/namespaces/default/events";
     until(reason, || async {

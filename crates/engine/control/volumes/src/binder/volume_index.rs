@@ -1,4 +1,4 @@
-//! Which volumes and claims may concern each other, so that none has to look through all.
+//! Indexes of PVs and PVCs for the binder, so that a reconcile need not scan all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,39 +9,39 @@ use parking_lot::Mutex;
 
 use crate::index::Index;
 use crate::storage::{
-    BIND_COMPLETED, annotation, asked_class, claim_ref, referred, volume_class, volume_name, volume_phase,
+    BIND_COMPLETED, annotation, claim_class, claim_ref, referred, volume_class, volume_name, volume_phase,
 };
 
-/// Claims and volumes by what they say of each other.
+/// Volumes and claims, indexed by their references and classes.
 #[derive(Default)]
-pub(super) struct Shelf {
-    /// Volumes by the claim that they say.
+pub(super) struct VolumeIndex {
+    /// Volumes by their `claimRef`.
     kept: Index<Key>,
-    /// Free volumes by class.
+    /// Available volumes by class.
     free: Index<String>,
-    /// Claims by the volume that they say.
+    /// Claims by their `volumeName`.
     naming: Index<String>,
-    /// Claims without a volume, by the class that they ask for.
+    /// Claims without a volume, by class.
     waiting: Index<Option<String>>,
-    /// Volumes that a pass is about to give to a claim.
+    /// Volumes that a running reconcile is about to bind, with their claims.
     reserved: Mutex<BTreeMap<Key, Key>>,
 }
 
-/// Whether nobody has a volume and a claim can get it.
+/// Returns whether a volume is Available and has no `claimRef`.
 pub(super) fn is_free(volume: &PersistentVolume) -> bool {
     claim_ref(volume).is_none() && volume_phase(volume) == "Available"
 }
 
-/// Whether a claim still looks for a volume.
+/// Returns whether a claim is unbound and names no volume.
 pub(super) fn is_waiting(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_empty() && annotation(&claim.metadata, BIND_COMPLETED).is_none()
 }
 
-impl Shelf {
-    /// Follows the claims and volumes of a cache. To be called before anybody who uses it subscribes.
+impl VolumeIndex {
+    /// Creates the indexes and adds their event handlers. Call this before adding handlers that read them.
     pub fn follow(cache: &Cache) -> Arc<Self> {
-        let shelf = Arc::new(Self::default());
-        let index = shelf.clone();
+        let volume_index = Arc::new(Self::default());
+        let index = volume_index.clone();
         cache.subscribe::<PersistentVolume>(move |change, _| {
             let (before, after) = (change.before.as_deref(), change.after.as_deref());
             let claim = |volume: Option<&PersistentVolume>| volume.and_then(claim_ref).map(referred);
@@ -53,7 +53,7 @@ impl Shelf {
             };
             index.free.change(&change.key, class(before), class(after));
         });
-        let index = shelf.clone();
+        let index = volume_index.clone();
         cache.subscribe::<PersistentVolumeClaim>(move |change, _| {
             let (before, after) = (change.before.as_deref(), change.after.as_deref());
             let volume = |claim: Option<&PersistentVolumeClaim>| {
@@ -66,29 +66,29 @@ impl Shelf {
             let class = |claim: Option<&PersistentVolumeClaim>| {
                 claim
                     .filter(|claim| is_waiting(claim))
-                    .map(|claim| asked_class(claim).map(str::to_owned))
+                    .map(|claim| claim_class(claim).map(str::to_owned))
             };
             index.waiting.change(&change.key, class(before), class(after));
         });
-        shelf
+        volume_index
     }
 
-    /// Volumes that say a claim.
+    /// Returns the volumes whose `claimRef` names a claim.
     pub fn kept_for(&self, claim: &Key) -> Vec<Key> {
         self.kept.at(claim)
     }
 
-    /// Claims that say a volume.
+    /// Returns the claims whose `volumeName` is `volume`.
     pub fn naming(&self, volume: &str) -> Vec<Key> {
         self.naming.at(&volume.to_owned())
     }
 
-    /// Claims without a volume that ask for a class; for `None` those that leave it open.
+    /// Returns the waiting claims of a class, or those without a class name for `None`.
     pub fn waiting(&self, class: Option<&str>) -> Vec<Key> {
         self.waiting.at(&class.map(str::to_owned))
     }
 
-    /// Finds the volume for a claim among those that may do, and keeps other passes off it until that is let go.
+    /// Picks a claim's volume with `best`, and reserves it against concurrent reconciles until the guard is dropped.
     pub fn reserve<'a>(
         &'a self,
         claim: &PersistentVolumeClaim,
@@ -96,7 +96,7 @@ impl Shelf {
         best: impl FnOnce(&[Arc<PersistentVolume>]) -> Option<Arc<PersistentVolume>>,
     ) -> Option<Reserved<'a>> {
         let key = Key::of(claim);
-        let class = asked_class(claim).unwrap_or_default().to_owned();
+        let class = claim_class(claim).unwrap_or_default().to_owned();
         let mut reserved = self.reserved.lock();
         let mut names = self.kept.at(&key);
         names.extend(self.free.at(&class));
@@ -109,22 +109,22 @@ impl Shelf {
         let name = Key::of(&*volume);
         reserved.insert(name.clone(), key);
         Some(Reserved {
-            shelf: self,
+            volume_index: self,
             name,
             volume,
         })
     }
 }
 
-/// A volume that no other pass takes.
+/// Guard of a reserved volume.
 pub(super) struct Reserved<'a> {
-    shelf: &'a Shelf,
+    volume_index: &'a VolumeIndex,
     name: Key,
     pub volume: Arc<PersistentVolume>,
 }
 
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
-        self.shelf.reserved.lock().remove(&self.name);
+        self.volume_index.reserved.lock().remove(&self.name);
     }
 }
