@@ -1,4 +1,4 @@
-//! Short names for pod templates, in the alphabet that upstream uses for them: no vowels, so that no words arise.
+//! Pod template hash, encoded in upstream's vowel-free alphabet so that it forms no words.
 
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
@@ -7,9 +7,9 @@ const ALPHABET: &[u8; 27] = b"bcdfghjklmnpqrstvwxz2456789";
 const BASIS: u32 = 0x811c_9dc5;
 const PRIME: u32 = 0x0100_0193;
 
-/// A name for a template, at most 10 letters. `collisions` gives another one to a template whose first name is taken.
+/// Returns a template's hash, at most 10 characters long. A nonzero `collisions` count changes the hash.
 pub(crate) fn of(template: &PodTemplateSpec, collisions: i32) -> String {
-    // All maps in typed objects are sorted: the same template always gives the same text.
+    // Maps in typed objects are sorted, so the JSON of a template is deterministic.
     let mut text = serde_json::to_vec(template).unwrap_or_default();
     if collisions != 0 {
         text.extend(collisions.to_le_bytes());
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn templates_have_stable_names_of_their_own() {
+    fn hash_is_stable_and_depends_on_template_and_collisions() {
         let template = |image: &str| -> PodTemplateSpec {
             serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "image": image}]}})).unwrap()
         };

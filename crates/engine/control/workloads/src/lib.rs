@@ -1,22 +1,22 @@
-//! Controllers that keep Pods running: Deployments, ReplicaSets, StatefulSets, DaemonSets.
+//! Workload controllers: Deployment, ReplicaSet, ReplicationController, StatefulSet and DaemonSet.
 //!
-//! Each has a `plan.rs` that says what should be different, from objects in and with the time as an argument, and a
-//! `mod.rs` that makes it so. What they share lies beside them: adopting and releasing (`claims.rs`), creating and deleting
-//! Pods (`hands.rs`), and earlier templates (`revisions/`).
+//! Each has a pure `plan.rs`, which computes the changes from the objects and the time, and a `mod.rs`, which performs
+//! them. Shared code: adoption and release (`adoption.rs`), Pod creation and deletion (`pod_control.rs`), and
+//! ControllerRevisions (`revisions/`).
 
-mod amount;
-mod calm;
-mod claims;
+mod adoption;
 mod daemonset;
+mod debounce;
 mod deployment;
-mod hands;
 mod hash;
+mod int_or_percent;
+mod pod_control;
 mod pods;
 mod replicas;
 mod revisions;
 mod statefulset;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 
@@ -26,11 +26,11 @@ use replicas::Replicas;
 use statefulset::StatefulSets;
 
 /// Adds the controllers of this crate.
-pub fn add(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    starter.keyed(Deployments::new(&frame));
-    starter.keyed(Replicas::<ReplicaSet>::new(&frame));
-    starter.keyed(Replicas::<ReplicationController>::new(&frame));
-    starter.keyed(StatefulSets::new(&frame));
-    starter.keyed(DaemonSets::new(&frame));
+pub fn add(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(Deployments::new(&context));
+    manager.add_reconciler(Replicas::<ReplicaSet>::new(&context));
+    manager.add_reconciler(Replicas::<ReplicationController>::new(&context));
+    manager.add_reconciler(StatefulSets::new(&context));
+    manager.add_reconciler(DaemonSets::new(&context));
 }

@@ -1,32 +1,32 @@
-//! What workloads have to know of a Pod: whether it counts, is ready, and since when.
+//! Pod state for workload controllers: active, ready and available.
 
 use k8s_openapi::api::core::v1::{Pod, PodCondition, PodTemplateSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference};
 
 use engenho_controller_runtime::times;
 
-/// `status.phase`, empty before the API has seen the Pod.
+/// Returns `status.phase`, which is empty for a Pod that was not created yet.
 pub(crate) fn phase(pod: &Pod) -> &str {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     phase.unwrap_or_default()
 }
 
-/// Whether it is being deleted.
-pub(crate) fn is_ending(pod: &Pod) -> bool {
+/// Returns whether the Pod has a deletion timestamp.
+pub(crate) fn is_terminating(pod: &Pod) -> bool {
     pod.metadata.deletion_timestamp.is_some()
 }
 
-/// Whether all of its containers have ended for good.
+/// Returns whether the Pod's phase is `Succeeded` or `Failed`.
 pub(crate) fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
-/// Whether it counts as a replica.
+/// Returns whether the Pod counts as a replica: it is neither terminating nor finished.
 pub(crate) fn is_active(pod: &Pod) -> bool {
-    !is_ending(pod) && !is_finished(pod)
+    !is_terminating(pod) && !is_finished(pod)
 }
 
-/// The node that it is bound to, "" if there is none.
+/// Returns the Pod's node name, or "" if it is unscheduled.
 pub(crate) fn node(pod: &Pod) -> &str {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     node.unwrap_or_default()
@@ -38,17 +38,18 @@ fn ready(pod: &Pod) -> Option<&PodCondition> {
     conditions.find(|condition| condition.type_ == "Ready" && condition.status == "True")
 }
 
-/// Whether it is ready.
+/// Returns whether the Pod is ready.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
     ready(pod).is_some()
 }
 
-/// Since when it is ready, milliseconds since the Unix epoch; `None` if it isn't, or if nobody knows.
+/// Returns the time at which the Pod became ready in Unix milliseconds, or `None` if it is not ready or the time is
+/// unknown.
 pub(crate) fn ready_since(pod: &Pod) -> Option<u64> {
     ready(pod)?.last_transition_time.as_ref().map(times::unix_ms)
 }
 
-/// When it is available if it stays ready, milliseconds since the Unix epoch.
+/// Returns the time at which a ready Pod becomes available, in Unix milliseconds.
 fn available_at(pod: &Pod, min_ready_s: i32) -> Option<u64> {
     let ready = ready(pod)?;
     match u64::try_from(min_ready_s) {
@@ -60,23 +61,23 @@ fn available_at(pod: &Pod, min_ready_s: i32) -> Option<u64> {
     }
 }
 
-/// Whether it has been ready for long enough.
+/// Returns whether the Pod has been ready for `minReadySeconds`.
 pub(crate) fn is_available(pod: &Pod, min_ready_s: i32, now_unix_ms: u64) -> bool {
     available_at(pod, min_ready_s).is_some_and(|at| at <= now_unix_ms)
 }
 
-/// After how many milliseconds the next ready Pod becomes available; `None` if none is about to.
+/// Returns the milliseconds until the next ready Pod becomes available, if any will.
 pub(crate) fn next_available_ms<'p>(
     pods: impl IntoIterator<Item = &'p Pod>,
     min_ready_s: i32,
     now_unix_ms: u64,
 ) -> Option<u64> {
-    let pods = pods.into_iter().filter(|pod| !is_ending(pod));
+    let pods = pods.into_iter().filter(|pod| !is_terminating(pod));
     let later = pods.filter_map(|pod| available_at(pod, min_ready_s)?.checked_sub(now_unix_ms));
     later.filter(|wait| *wait > 0).min()
 }
 
-/// A new Pod of a template, without a name.
+/// Builds an unnamed Pod from a template.
 pub(crate) fn of_template(template: &PodTemplateSpec, namespace: &str, owner: OwnerReference) -> Pod {
     let metadata = template.metadata.clone().unwrap_or_default();
     Pod {
@@ -100,7 +101,7 @@ pub(crate) mod samples {
 
     use super::*;
 
-    /// A Pod on node `n` in a phase; `ready_s` is when it became ready, seconds since the Unix epoch.
+    /// Builds a Pod on a node in a phase. `ready_s` is the time at which it became ready, in Unix seconds.
     pub fn pod(name: &str, node: &str, phase: &str, ready_s: Option<u64>) -> Pod {
         let mut conditions = Vec::new();
         if let Some(seconds) = ready_s {
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn what_ended_or_is_ending_does_not_count() {
+    fn finished_and_terminating_pods_are_not_active() {
         assert!(is_active(&pod("a", "", "Pending", None)));
         assert!(!is_active(&pod("a", "n", "Failed", None)));
         let mut ending = pod("a", "n", "Running", Some(1));

@@ -1,4 +1,4 @@
-//! A daemon that fails again and again is replaced ever more slowly: its node may refuse it each time.
+//! Exponential backoff for replacing failed daemon Pods, which a kubelet may reject every time.
 
 use std::collections::BTreeMap;
 
@@ -11,16 +11,16 @@ struct Wait {
     since_unix_ms: u64,
 }
 
-/// How long replacements wait, by what is replaced.
+/// Backoff state by key.
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
     waits: BTreeMap<String, Wait>,
 }
 
 impl Backoff {
-    /// Allows a replacement, and makes the next one wait longer; or says how many milliseconds are left.
-    pub fn ask(&mut self, what: &str, now_unix_ms: u64) -> Result<(), u64> {
-        // After twice the longest wait without a failure all is forgotten.
+    /// Permits a replacement and doubles the next delay, or returns the remaining milliseconds as the error.
+    pub fn try_acquire(&mut self, what: &str, now_unix_ms: u64) -> Result<(), u64> {
+        // An entry expires after twice the maximum delay without a failure.
         self.waits
             .retain(|_, wait| now_unix_ms.saturating_sub(wait.since_unix_ms) < 2 * LONGEST_MS);
         let Some(wait) = self.waits.get_mut(what) else {
@@ -48,21 +48,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn waits_double_up_to_a_limit_and_are_forgotten() {
+    fn backoff_doubles_up_to_a_limit_and_expires() {
         let mut backoff = Backoff::default();
-        assert_eq!(backoff.ask("a", 0), Ok(()));
-        assert_eq!(backoff.ask("a", 400), Err(600));
-        assert_eq!(backoff.ask("b", 400), Ok(()));
-        assert_eq!(backoff.ask("a", 1_000), Ok(()));
-        assert_eq!(backoff.ask("a", 1_000), Err(2_000));
+        assert_eq!(backoff.try_acquire("a", 0), Ok(()));
+        assert_eq!(backoff.try_acquire("a", 400), Err(600));
+        assert_eq!(backoff.try_acquire("b", 400), Ok(()));
+        assert_eq!(backoff.try_acquire("a", 1_000), Ok(()));
+        assert_eq!(backoff.try_acquire("a", 1_000), Err(2_000));
         let mut now = 3_000;
         for _ in 0..20 {
-            assert_eq!(backoff.ask("a", now), Ok(()));
-            now += backoff.ask("a", now).unwrap_err();
+            assert_eq!(backoff.try_acquire("a", now), Ok(()));
+            now += backoff.try_acquire("a", now).unwrap_err();
         }
-        assert_eq!(backoff.ask("a", now), Ok(()));
-        assert_eq!(backoff.ask("a", now), Err(LONGEST_MS));
-        assert_eq!(backoff.ask("a", now + 2 * LONGEST_MS), Ok(()));
-        assert_eq!(backoff.ask("a", now + 2 * LONGEST_MS), Err(FIRST_MS));
+        assert_eq!(backoff.try_acquire("a", now), Ok(()));
+        assert_eq!(backoff.try_acquire("a", now), Err(LONGEST_MS));
+        assert_eq!(backoff.try_acquire("a", now + 2 * LONGEST_MS), Ok(()));
+        assert_eq!(backoff.try_acquire("a", now + 2 * LONGEST_MS), Err(FIRST_MS));
     }
 }

@@ -1,4 +1,4 @@
-//! Which nodes a DaemonSet is for.
+//! Node eligibility and default tolerations of a DaemonSet (upstream's `NodeShouldRunDaemonPod`).
 
 use engenho_apimachinery::required_nodes;
 use engenho_apimachinery::selector::{Labels, RequiredNodes};
@@ -8,9 +8,9 @@ use k8s_openapi::api::core::v1::{
     Toleration,
 };
 
-/// The field by which a Pod is meant for one node.
+/// The node affinity field that pins a Pod to one node.
 const NAME_FIELD: &str = "metadata.name";
-/// Troubles of a node that daemons live with, and what is tolerated about them.
+/// Keys and effects of the taints that every daemon Pod tolerates.
 const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/not-ready", "NoExecute"),
     ("node.kubernetes.io/unreachable", "NoExecute"),
@@ -20,25 +20,25 @@ const TOLERATED: [(&str, &str); 6] = [
     ("node.kubernetes.io/unschedulable", "NoSchedule"),
 ];
 
-/// Whether a node gets a Pod.
+/// Eligibility of a node for a daemon Pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fit {
-    /// It should have one.
+    /// The node should run a Pod.
     Run,
-    /// It keeps the one that it has, but gets no new one.
+    /// An existing Pod may stay, but no new one is created.
     Stay,
-    /// It has none.
+    /// The node must not run a Pod.
     No,
 }
 
-/// What a DaemonSet asks of nodes.
-pub(super) struct Wants<'s> {
+/// A DaemonSet's node name, node affinity and tolerations.
+pub(super) struct NodeRequirements<'s> {
     spec: Option<&'s PodSpec>,
     nodes: RequiredNodes,
     tolerations: Vec<Toleration>,
 }
 
-impl<'s> Wants<'s> {
+impl<'s> NodeRequirements<'s> {
     pub fn new(set: &'s DaemonSet) -> Self {
         let spec = set.spec.as_ref().and_then(|spec| spec.template.spec.as_ref());
         Self {
@@ -48,7 +48,7 @@ impl<'s> Wants<'s> {
         }
     }
 
-    /// How a node fits.
+    /// Returns a node's eligibility.
     pub fn fit(&self, node: &Node) -> Fit {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let none = Labels::new();
@@ -87,7 +87,7 @@ fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
         }
 }
 
-/// The tolerations of a daemon: those of the template, and some that every daemon has.
+/// Returns the template's tolerations plus the default daemon tolerations.
 pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     let mut all = spec.tolerations.clone().unwrap_or_default();
     let network = ("node.kubernetes.io/network-unavailable", "NoSchedule");
@@ -105,7 +105,7 @@ pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
                 && had.operator == toleration.operator
                 && had.value.as_deref().unwrap_or_default().is_empty()
         };
-        // One for a limited time becomes one for ever.
+        // Replacing an equal toleration removes its `tolerationSeconds`.
         match all.iter_mut().find(is_same) {
             Some(had) => *had = toleration,
             None => all.push(toleration),
@@ -114,7 +114,7 @@ pub(super) fn tolerations(spec: &PodSpec) -> Vec<Toleration> {
     all
 }
 
-/// Requires one node by its name, in the place of what was required before.
+/// Replaces the required node affinity with one for a single node name.
 pub(super) fn pin(affinity: Option<Affinity>, node: &str) -> Affinity {
     let name = NodeSelectorRequirement {
         key: NAME_FIELD.to_owned(),
@@ -133,7 +133,7 @@ pub(super) fn pin(affinity: Option<Affinity>, node: &str) -> Affinity {
     affinity
 }
 
-/// The node that a Pod is bound to or meant for; `None` if it isn't meant for a single one.
+/// Returns the node that a Pod is bound or pinned to, or `None` if there is not exactly one.
 pub(super) fn target(pod: &Pod) -> Option<&str> {
     let spec = pod.spec.as_ref()?;
     if let Some(node) = spec.node_name.as_deref().filter(|node| !node.is_empty()) {
@@ -225,7 +225,7 @@ mod tests {
         ];
         for (spec, taint, expected) in table {
             assert_eq!(
-                Wants::new(&set(spec.clone())).fit(&node(taint)),
+                NodeRequirements::new(&set(spec.clone())).fit(&node(taint)),
                 expected,
                 "{spec} {taint:?}"
             );
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_is_meant_for_one_node() {
+    fn pinned_pod_targets_one_node() {
         let preferred = json!({"podAntiAffinity": {}, "nodeAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": [{}, {}]}}});
         let affinity = pin(Some(serde_json::from_value(preferred).unwrap()), "n7");

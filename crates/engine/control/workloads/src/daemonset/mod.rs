@@ -1,4 +1,4 @@
-//! DaemonSets: one Pod on each node that fits.
+//! DaemonSet controller: runs one Pod on each eligible node.
 
 mod backoff;
 mod fit;
@@ -9,46 +9,48 @@ use std::time::Duration;
 
 use engenho_apimachinery::selector::Labels;
 use engenho_apimachinery::selects;
-use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, reference};
+use engenho_controller_runtime::{
+    Cache, Change, ControlError, ControllerContext, Key, Reconciler, Requeue, Watches, reference,
+};
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use parking_lot::Mutex;
 
-use crate::hands::Hands;
-use crate::revisions::{self, Found, Owner};
-use crate::{calm, claims, pods};
+use crate::pod_control::PodControl;
+use crate::revisions::{self, Owner, RevisionLookup};
+use crate::{adoption, debounce, pods};
 use backoff::Backoff;
-use fit::{Fit, Wants};
-use plan::{Row, Rows};
+use fit::{Fit, NodeRequirements};
+use plan::{NodeMap, NodePods};
 
-/// Keeps DaemonSets.
+/// The DaemonSet controller.
 pub(crate) struct DaemonSets {
-    frame: Frame,
-    hands: Hands,
+    context: ControllerContext,
+    control: PodControl,
     backoff: Mutex<Backoff>,
 }
 
 impl DaemonSets {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            hands: Hands::new(frame, Self::NAME, "daemonset-controller"),
+            context: context.clone(),
+            control: PodControl::new(context, Self::NAME, "daemonset-controller"),
             backoff: Mutex::default(),
         }
     }
 
     async fn pods(&self, set: &DaemonSet) -> Result<Vec<Arc<Pod>>, ControlError> {
-        let cache = &self.frame.cache;
-        claims::of(cache, set, |_| true, |pod| takes(set, pod))
-            .settle(&self.hands.objects, set)
+        let cache = &self.context.cache;
+        adoption::of(cache, set, |_| true, |pod| matches_selector(set, pod))
+            .settle(&self.control.objects, set)
             .await
     }
 
     async fn revisions(&self, set: &DaemonSet) -> Result<Vec<Arc<ControllerRevision>>, ControlError> {
-        let cache = &self.frame.cache;
-        let takes = |revision: &ControllerRevision| is_selected(set, revision.metadata.labels.as_ref());
-        claims::of(cache, set, |_| true, takes)
-            .settle(&self.hands.objects, set)
+        let cache = &self.context.cache;
+        let matches_selector = |revision: &ControllerRevision| is_selected(set, revision.metadata.labels.as_ref());
+        adoption::of(cache, set, |_| true, matches_selector)
+            .settle(&self.control.objects, set)
             .await
     }
 }
@@ -57,13 +59,13 @@ fn is_selected(set: &DaemonSet, labels: Option<&Labels>) -> bool {
     set.spec.as_ref().is_some_and(|spec| selects!(&spec.selector, labels))
 }
 
-fn takes(set: &DaemonSet, pod: &Pod) -> bool {
+fn matches_selector(set: &DaemonSet, pod: &Pod) -> bool {
     is_selected(set, pod.metadata.labels.as_ref())
 }
 
-/// The sets to which a change of a node matters. Most changes say only how the node is.
+/// Returns the DaemonSets that a Node change affects. Most changes are status updates and affect none.
 fn affected(change: &Change<Node>, cache: &Cache) -> Vec<Key> {
-    let facts = |node: &Arc<Node>| {
+    let relevant = |node: &Arc<Node>| {
         let taints = node
             .spec
             .as_ref()
@@ -75,12 +77,12 @@ fn affected(change: &Change<Node>, cache: &Cache) -> Vec<Key> {
             .collect();
         (node.metadata.labels.clone(), taints)
     };
-    if change.before.as_ref().map(facts) == change.after.as_ref().map(facts) {
+    if change.before.as_ref().map(relevant) == change.after.as_ref().map(relevant) {
         return Vec::new();
     }
     let sets = cache.all::<DaemonSet>();
     let matters = |set: &&Arc<DaemonSet>| {
-        let wants = Wants::new(set);
+        let wants = NodeRequirements::new(set);
         let fit = |node: &Option<Arc<Node>>| node.as_ref().map_or(Fit::No, |node| wants.fit(node));
         fit(&change.before) != fit(&change.after)
     };
@@ -90,22 +92,22 @@ fn affected(change: &Change<Node>, cache: &Cache) -> Vec<Key> {
 impl Reconciler for DaemonSets {
     const NAME: &'static str = "daemon-set-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<DaemonSet>().reads::<ControllerRevision>();
-        calm::pods_of::<DaemonSet>(on, |set| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<DaemonSet>().reads::<ControllerRevision>();
+        debounce::pods_of::<DaemonSet>(on, |set| {
             set.status.as_ref().map_or(0, |status| status.desired_number_scheduled)
         });
-        on.keys::<Node>(affected);
-        on.keys::<Pod>(|change, cache| claims::takers::<Pod, DaemonSet>(change, cache, takes));
+        on.watches::<Node>(affected);
+        on.watches::<Pod>(|change, cache| adoption::adopters::<Pod, DaemonSet>(change, cache, matches_selector));
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
         let Some(set) = cache.get::<DaemonSet>(key) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let Some(spec) = set.spec.as_ref().filter(|_| set.metadata.deletion_timestamp.is_none()) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let mut all = self.revisions(&set).await?;
         let collisions = set
@@ -119,22 +121,22 @@ impl Reconciler for DaemonSets {
             collisions,
             hash_label: plan::HASH,
         };
-        let present = match revisions::present(&self.hands, &*set, &owner, &mut all).await {
-            Ok(Found::Present(revision)) => revision,
-            Ok(Found::Taken(error)) => {
+        let present = match revisions::present(&self.control, &*set, &owner, &mut all).await {
+            Ok(RevisionLookup::Present(revision)) => revision,
+            Ok(RevisionLookup::NameCollision(error)) => {
                 let mut changed = DaemonSet::clone(&set);
                 changed.status.get_or_insert_default().collision_count = Some(collisions.saturating_add(1));
-                self.hands.objects.replace_status(&changed).await?;
+                self.control.objects.replace_status(&changed).await?;
                 return Err(error);
             }
-            Err(error) if error.is_namespace_ending() => return Ok(Next::OnChange),
+            Err(error) if error.is_namespace_terminating() => return Ok(Requeue::OnChange),
             Err(error) => return Err(error),
         };
         let hash = hash_of(&present);
         let pods = self.pods(&set).await?;
-        let now = self.frame.now_unix_ms();
-        let wants = Wants::new(&set);
-        let mut rows: Rows = cache
+        let now = self.context.now_unix_ms();
+        let wants = NodeRequirements::new(&set);
+        let mut rows: NodeMap = cache
             .all::<Node>()
             .iter()
             .map(|node| (node_name(node), row(wants.fit(node))))
@@ -142,18 +144,18 @@ impl Reconciler for DaemonSets {
         plan::place(&mut rows, pods.iter().cloned());
         let plan = plan::plan(&set, &rows, hash, &mut self.backoff.lock(), now);
 
-        for (kind, reason, message) in plan.told {
-            self.hands.recorder.about(reference(&*set), kind, reason, message);
+        for (kind, reason, message) in plan.events {
+            self.control.recorder.record(reference(&*set), kind, reason, message);
         }
         let new = plan.create.iter().map(|node| plan::new_pod(&set, hash, node)).collect();
-        let (created, not_created) = self.hands.create(&*set, new).await;
-        let not_deleted = self.hands.delete(&*set, &plan.delete).await;
+        let (created, not_created) = self.control.create(&*set, new).await;
+        let not_deleted = self.control.delete(&*set, &plan.delete).await;
         plan::place(&mut rows, created);
         let status = plan::status(&set, &rows, hash, now);
         if set.status.as_ref() != Some(&status) {
             let mut changed = DaemonSet::clone(&set);
             changed.status = Some(status);
-            self.hands.objects.replace_status(&changed).await?;
+            self.control.objects.replace_status(&changed).await?;
         }
         if let Some(error) = not_created.or(not_deleted) {
             return Err(error);
@@ -162,11 +164,11 @@ impl Reconciler for DaemonSets {
             let other = hash_of(revision);
             other == hash || pods.iter().any(|pod| plan::is_updated(pod, other))
         };
-        revisions::forget(&self.hands, &all, is_live, spec.revision_history_limit).await?;
+        revisions::truncate_history(&self.control, &all, is_live, spec.revision_history_limit).await?;
         let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
         let available = pods::next_available_ms(pods.iter().map(|pod| &**pod), min_ready_s, now);
-        let wait = available.into_iter().chain(plan.look_again_ms).min();
-        Ok(wait.map_or(Next::OnChange, |wait| Next::After(Duration::from_millis(wait))))
+        let wait = available.into_iter().chain(plan.requeue_ms).min();
+        Ok(wait.map_or(Requeue::OnChange, |wait| Requeue::After(Duration::from_millis(wait))))
     }
 }
 
@@ -182,8 +184,8 @@ fn node_name(node: &Node) -> String {
     node.metadata.name.clone().unwrap_or_default()
 }
 
-fn row(fit: Fit) -> Row {
-    Row {
+fn row(fit: Fit) -> NodePods {
+    NodePods {
         fit: Some(fit),
         pods: Vec::new(),
     }

@@ -1,4 +1,4 @@
-//! What a DaemonSet does next: which nodes get a Pod and which Pods go.
+//! DaemonSet planning: the Pods to create and delete on each node, rolling updates, and status.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,31 +9,31 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::backoff::Backoff;
 use super::fit::{Fit, pin, target, tolerations};
-use crate::amount::{self, Round};
+use crate::int_or_percent::{self, Round};
 use crate::pods;
 
-/// Label with the hash of the revision that a Pod was made from.
+/// Label with the hash of a Pod's ControllerRevision.
 pub(super) const HASH: &str = "controller-revision-hash";
-/// Most Pods that are created in one pass, and most that are deleted.
+/// Maximum number of creations, and of deletions, per reconcile.
 const BURST: usize = 250;
 
-/// What is known of one node.
+/// The eligibility and the daemon Pods of one node.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Row {
-    /// How the node fits, `None` if there is no such node.
+pub(super) struct NodePods {
+    /// `None` if the node does not exist.
     pub fit: Option<Fit>,
-    /// The set's Pods that are there or meant to be.
+    /// The DaemonSet's Pods that are bound or pinned to the node.
     pub pods: Vec<Arc<Pod>>,
 }
 
-/// Rows by the name of the node.
-pub(super) type Rows = BTreeMap<String, Row>;
+/// State by node name.
+pub(super) type NodeMap = BTreeMap<String, NodePods>;
 
-/// Adds Pods to the nodes that they are meant for.
-pub(super) fn place(rows: &mut Rows, pods: impl IntoIterator<Item = Arc<Pod>>) {
+/// Assigns Pods to their target nodes.
+pub(super) fn place(rows: &mut NodeMap, pods: impl IntoIterator<Item = Arc<Pod>>) {
     for pod in pods {
-        // One that has ended and is being deleted is as good as gone.
-        if pods::is_finished(&pod) && pods::is_ending(&pod) {
+        // Ignore a Pod that is both finished and terminating.
+        if pods::is_finished(&pod) && pods::is_terminating(&pod) {
             continue;
         }
         if let Some(node) = target(&pod) {
@@ -41,7 +41,7 @@ pub(super) fn place(rows: &mut Rows, pods: impl IntoIterator<Item = Arc<Pod>>) {
         }
     }
     for row in rows.values_mut() {
-        // The first one speaks for the node.
+        // Bound Pods first, then the oldest. The first Pod represents the node in the status.
         row.pods.sort_by(|a, b| {
             let order = |pod: &Pod| (pods::node(pod).is_empty(), pod.metadata.creation_timestamp.clone());
             (order(a), &a.metadata.name).cmp(&(order(b), &b.metadata.name))
@@ -49,19 +49,19 @@ pub(super) fn place(rows: &mut Rows, pods: impl IntoIterator<Item = Arc<Pod>>) {
     }
 }
 
-/// What is to be done.
+/// The writes and Events of one reconcile.
 #[derive(Debug, Default)]
 pub(super) struct Plan {
-    /// Nodes that get a Pod.
+    /// Nodes on which to create a Pod.
     pub create: Vec<String>,
     pub delete: Vec<Arc<Pod>>,
-    /// What users are told: kind, reason and message.
-    pub told: Vec<(EventKind, &'static str, String)>,
-    /// After how many milliseconds a Pod that failed may be replaced.
-    pub look_again_ms: Option<u64>,
+    /// Events as type, reason and message.
+    pub events: Vec<(EventKind, &'static str, String)>,
+    /// Milliseconds until the backoff of a failed Pod expires.
+    pub requeue_ms: Option<u64>,
 }
 
-/// How many nodes may be without a Pod during an update, or have two.
+/// `maxSurge` and `maxUnavailable`, resolved to numbers of nodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Limits {
     surge: usize,
@@ -75,12 +75,12 @@ impl Limits {
             .filter(|_| is_rolling(spec))
             .and_then(|strategy| strategy.rolling_update.as_ref());
         let nodes = i32::try_from(nodes).unwrap_or(i32::MAX);
-        let count = |amount| usize::try_from(amount::of(amount, nodes, Round::Up)).unwrap_or(0);
+        let count = |amount| usize::try_from(int_or_percent::of(amount, nodes, Round::Up)).unwrap_or(0);
         let surge = count(rolling.and_then(|rolling| rolling.max_surge.as_ref()));
         let unavailable = count(rolling.and_then(|rolling| rolling.max_unavailable.as_ref()));
         Self {
             surge,
-            // With neither, nothing could ever be replaced.
+            // If both were 0, the update could never proceed.
             unavailable: if surge == 0 { unavailable.max(1) } else { unavailable },
         }
     }
@@ -102,8 +102,8 @@ struct Planner<'v> {
     plan: Plan,
 }
 
-/// Decides. `hash` is that of the present revision.
-pub(super) fn plan(set: &DaemonSet, rows: &Rows, hash: &str, backoff: &mut Backoff, now_unix_ms: u64) -> Plan {
+/// Computes the Pods to create and delete. `hash` is that of the current revision.
+pub(super) fn plan(set: &DaemonSet, rows: &NodeMap, hash: &str, backoff: &mut Backoff, now_unix_ms: u64) -> Plan {
     let Some(spec) = set.spec.as_ref() else {
         return Plan::default();
     };
@@ -118,7 +118,7 @@ pub(super) fn plan(set: &DaemonSet, rows: &Rows, hash: &str, backoff: &mut Backo
     for (node, row) in rows {
         planner.keep(node, row, surges, backoff);
     }
-    // First every node has what it should have, then it gets something newer.
+    // Update only once every node has the right number of Pods.
     if planner.plan.create.is_empty() && planner.plan.delete.is_empty() && is_rolling(spec) {
         let nodes = rows.values().filter(|row| row.fit == Some(Fit::Run)).count();
         let limits = Limits::new(spec, nodes);
@@ -143,11 +143,11 @@ impl Planner<'_> {
         is_updated(pod, self.hash)
     }
 
-    /// Gives a node the Pod that it should have, and takes away what it shouldn't.
-    fn keep(&mut self, node: &str, row: &Row, surges: bool, backoff: &mut Backoff) {
-        let there = row.pods.iter().filter(|pod| !pods::is_ending(pod));
+    /// Creates a node's missing Pod and deletes its excess ones.
+    fn keep(&mut self, node: &str, row: &NodePods, surges: bool, backoff: &mut Backoff) {
+        let there = row.pods.iter().filter(|pod| !pods::is_terminating(pod));
         match row.fit {
-            // Pods that are bound to a node that is gone are garbage that others collect.
+            // PodGC deletes the Pods that are bound to a missing node.
             None => self
                 .plan
                 .delete
@@ -158,7 +158,7 @@ impl Planner<'_> {
                 let mut running = Vec::new();
                 for pod in there {
                     match pods::phase(pod) {
-                        "Failed" => self.bury(node, pod, backoff),
+                        "Failed" => self.delete_failed(node, pod, backoff),
                         "Succeeded" => self.end(node, pod),
                         _ => running.push(pod),
                     }
@@ -174,7 +174,7 @@ impl Planner<'_> {
         }
     }
 
-    fn bury(&mut self, node: &str, pod: &Arc<Pod>, backoff: &mut Backoff) {
+    fn delete_failed(&mut self, node: &str, pod: &Arc<Pod>, backoff: &mut Backoff) {
         let observed = self
             .set
             .status
@@ -185,17 +185,17 @@ impl Planner<'_> {
             "{}/{observed}/{node}",
             self.set.metadata.uid.as_deref().unwrap_or_default()
         );
-        match backoff.ask(&what, self.now_unix_ms) {
+        match backoff.try_acquire(&what, self.now_unix_ms) {
             Err(left_ms) => {
-                let earlier = self.plan.look_again_ms.unwrap_or(u64::MAX);
-                self.plan.look_again_ms = Some(earlier.min(left_ms));
+                let earlier = self.plan.requeue_ms.unwrap_or(u64::MAX);
+                self.plan.requeue_ms = Some(earlier.min(left_ms));
             }
             Ok(()) => {
                 let message = format!(
                     "Found failed daemon pod {} on node {node}, will try to kill it",
                     path(pod)
                 );
-                self.plan.told.push((EventKind::Warning, "FailedDaemonPod", message));
+                self.plan.events.push((EventKind::Warning, "FailedDaemonPod", message));
                 self.plan.delete.push(pod.clone());
             }
         }
@@ -206,11 +206,13 @@ impl Planner<'_> {
             "Found succeeded daemon pod {} on node {node}, will try to delete it",
             path(pod)
         );
-        self.plan.told.push((EventKind::Normal, "SucceededDaemonPod", message));
+        self.plan
+            .events
+            .push((EventKind::Normal, "SucceededDaemonPod", message));
         self.plan.delete.push(pod.clone());
     }
 
-    /// During a surge a node may have an old Pod that is ready and a new one that isn't yet available.
+    /// During a surge, keeps at most one ready old Pod next to one new Pod that is not yet available.
     fn keep_two(&mut self, running: &[&Arc<Pod>]) {
         if running.len() <= 1 {
             return;
@@ -225,20 +227,20 @@ impl Planner<'_> {
         }
     }
 
-    /// The new and the old Pod of a node; `Err` if there are several of a kind.
-    fn pair<'r>(&self, row: &'r Row) -> Result<(Option<&'r Arc<Pod>>, Option<&'r Arc<Pod>>), Crowd> {
+    /// Returns a node's new and old Pod, or an error if it has several of either.
+    fn pair<'r>(&self, row: &'r NodePods) -> Result<(Option<&'r Arc<Pod>>, Option<&'r Arc<Pod>>), TooManyPods> {
         let (mut new, mut old) = (None, None);
-        for pod in row.pods.iter().filter(|pod| !pods::is_ending(pod)) {
+        for pod in row.pods.iter().filter(|pod| !pods::is_terminating(pod)) {
             let slot = if self.is_new(pod) { &mut new } else { &mut old };
             if slot.replace(pod).is_some() {
-                return Err(Crowd);
+                return Err(TooManyPods);
             }
         }
         Ok((new, old))
     }
 
-    /// Deletes old Pods, as many as may be missing; the next pass creates new ones.
-    fn replace(&mut self, rows: &Rows, unavailable_max: usize) {
+    /// Deletes old Pods within `maxUnavailable`. The next reconcile creates their replacements.
+    fn replace(&mut self, rows: &NodeMap, unavailable_max: usize) {
         let (mut unavailable, mut useless, mut candidates) = (0, Vec::new(), Vec::new());
         for row in rows
             .values()
@@ -259,8 +261,8 @@ impl Planner<'_> {
         self.plan.delete.extend(candidates);
     }
 
-    /// Creates new Pods beside old ones, and deletes an old one when the new one is available.
-    fn surge(&mut self, rows: &Rows, surge_max: usize, wanted: usize) {
+    /// Creates new Pods next to old ones within `maxSurge`, and deletes an old Pod once its replacement is available.
+    fn surge(&mut self, rows: &NodeMap, surge_max: usize, wanted: usize) {
         let (mut surging, mut available) = (0, 0);
         let (mut candidates, mut misplaced) = (Vec::new(), Vec::new());
         for (node, row) in rows {
@@ -282,7 +284,7 @@ impl Planner<'_> {
                 (Some(_), Some(_)) => surging += 1,
             }
         }
-        // What runs where it no longer should stays until enough others run.
+        // A misscheduled Pod stays until enough other Pods are available.
         misplaced.truncate(available.saturating_sub(wanted));
         candidates.truncate(surge_max.saturating_sub(surging));
         self.plan.delete.extend(misplaced);
@@ -290,8 +292,8 @@ impl Planner<'_> {
     }
 }
 
-/// A node has more Pods than an update can deal with.
-struct Crowd;
+/// Error for a node with more than one old or new Pod.
+struct TooManyPods;
 
 fn path(pod: &Pod) -> String {
     let metadata = &pod.metadata;
@@ -299,13 +301,13 @@ fn path(pod: &Pod) -> String {
     format!("{namespace}/{name}")
 }
 
-/// Whether a Pod was made from the revision with that hash.
+/// Returns whether a Pod belongs to the revision with this hash.
 pub(super) fn is_updated(pod: &Pod, hash: &str) -> bool {
     let had = pod.metadata.labels.as_ref().and_then(|labels| labels.get(HASH));
     had.is_some_and(|had| had == hash)
 }
 
-/// A Pod for a node; the scheduler binds it there.
+/// Builds a Pod pinned to a node. The scheduler binds it.
 pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
     let template = set.spec.as_ref().map(|spec| &spec.template);
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
@@ -327,8 +329,8 @@ pub(super) fn new_pod(set: &DaemonSet, hash: &str, node: &str) -> Pod {
     pod
 }
 
-/// What the status says of these nodes.
-pub(super) fn status(set: &DaemonSet, rows: &Rows, hash: &str, now_unix_ms: u64) -> DaemonSetStatus {
+/// Computes the DaemonSet's status.
+pub(super) fn status(set: &DaemonSet, rows: &NodeMap, hash: &str, now_unix_ms: u64) -> DaemonSetStatus {
     let min_ready_s = set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0);
     let before = set.status.as_ref();
     let (mut desired, mut current, mut misplaced, mut ready, mut available, mut updated) = (0, 0, 0, 0, 0, 0);

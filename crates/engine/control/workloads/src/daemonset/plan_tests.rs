@@ -1,4 +1,4 @@
-//! Nodes and their Pods in, Pods to create and delete out; and updates in which everybody acts in any order.
+//! Table tests of DaemonSet planning, and a property test of rolling updates.
 
 use engenho_controller_runtime::times;
 use proptest::prelude::*;
@@ -34,10 +34,10 @@ fn daemon(name: &str, node: &str, state: &str, revision: &str) -> Pod {
     pod
 }
 
-/// Nodes `n0, n1, …`, each with its Pods as `state revision` (`+` available, `.` not ready, `!` failed, `$` succeeded, `-`
-/// ending). `~` is a node that gets no new Pod, `x` one that has none, `?` one that is gone.
-fn nodes(text: &str) -> Rows {
-    let (mut rows, mut pods) = (Rows::new(), Vec::new());
+/// Parses nodes `n0, n1, …`, each with its Pods as `state revision` (`+` available, `.` not ready, `!` failed, `$`
+/// succeeded, `-` terminating). `~` marks a node that gets no new Pod, `x` an ineligible one, `?` a deleted one.
+fn nodes(text: &str) -> NodeMap {
+    let (mut rows, mut pods) = (NodeMap::new(), Vec::new());
     for (number, node) in text.split(", ").enumerate() {
         let name = format!("n{number}");
         let mut fit = Some(Fit::Run);
@@ -53,14 +53,14 @@ fn nodes(text: &str) -> Rows {
             }
         }
         if fit.is_some() {
-            rows.insert(name, Row { fit, pods: Vec::new() });
+            rows.insert(name, NodePods { fit, pods: Vec::new() });
         }
     }
     place(&mut rows, pods);
     rows
 }
 
-fn told(plan: &Plan) -> String {
+fn describe(plan: &Plan) -> String {
     let delete = plan
         .delete
         .iter()
@@ -70,7 +70,7 @@ fn told(plan: &Plan) -> String {
 }
 
 fn decide(set: &DaemonSet, text: &str) -> String {
-    told(&plan(set, &nodes(text), "b", &mut Backoff::default(), 100_000))
+    describe(&plan(set, &nodes(text), "b", &mut Backoff::default(), 100_000))
 }
 
 #[test]
@@ -91,14 +91,14 @@ fn each_node_has_one_pod() {
     let pod = Arc::make_mut(&mut lost.get_mut("n0").unwrap().pods[0]);
     pod.spec.as_mut().unwrap().node_name = None;
     assert_eq!(
-        told(&plan(&set, &lost, "b", &mut Backoff::default(), 0)),
+        describe(&plan(&set, &lost, "b", &mut Backoff::default(), 0)),
         "-n0-1",
         "it can never be bound"
     );
 }
 
 #[test]
-fn updates_replace_so_many_at_a_time() {
+fn rolling_update_respects_max_unavailable() {
     let one = rolling(json!(0), json!(1));
     let half = rolling(json!(0), json!("50%"));
     let table = [
@@ -173,10 +173,10 @@ proptest! {
         let random = acts.len();
         for (turn, (act, which)) in acts.into_iter().chain(fair).enumerate() {
             match act {
-                // The controller has a pass.
+                // The controller reconciles.
                 0 => {
-                    let mut rows: Rows = (0..count)
-                        .map(|node| (format!("n{node}"), Row { fit: Some(Fit::Run), pods: Vec::new() }))
+                    let mut rows: NodeMap = (0..count)
+                        .map(|node| (format!("n{node}"), NodePods { fit: Some(Fit::Run), pods: Vec::new() }))
                         .collect();
                     place(&mut rows, all.iter().cloned().map(Arc::new));
                     let plan = plan(&set, &rows, "b", &mut Backoff::default(), 100_000);
@@ -198,15 +198,15 @@ proptest! {
                         young[which].status = ready;
                     }
                 }
-                // A Pod that was deleted is gone.
+                // A terminating Pod disappears.
                 _ => {
-                    let ending: Vec<_> = (0..all.len()).filter(|index| pods::is_ending(&all[*index])).collect();
+                    let ending: Vec<_> = (0..all.len()).filter(|index| pods::is_terminating(&all[*index])).collect();
                     if !ending.is_empty() {
                         all.remove(ending[which % ending.len()]);
                     }
                 }
             }
-            let there: Vec<&Pod> = all.iter().filter(|pod| !pods::is_ending(pod)).collect();
+            let there: Vec<&Pod> = all.iter().filter(|pod| !pods::is_terminating(pod)).collect();
             let served = |node: &usize| {
                 let mut there = there.iter();
                 there.any(|pod| pods::node(pod) == format!("n{node}") && pods::is_ready(pod))

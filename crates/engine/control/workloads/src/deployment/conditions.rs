@@ -1,4 +1,4 @@
-//! The conditions of a Deployment: whether it is available, gets on, and can create Pods.
+//! Deployment conditions: `Available`, `Progressing` and `ReplicaFailure`.
 
 use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::{DeploymentCondition, ReplicaSetCondition};
@@ -7,14 +7,14 @@ pub(super) const PROGRESSING: &str = "Progressing";
 pub(super) const AVAILABLE: &str = "Available";
 pub(super) const REPLICA_FAILURE: &str = "ReplicaFailure";
 
-/// The rollout is over: all Pods are new and available.
+/// Reason of a complete rollout: all Pods are updated and available.
 pub(super) const DONE: &str = "NewReplicaSetAvailable";
-/// The rollout got nowhere for too long.
+/// Reason of a rollout that exceeded its progress deadline.
 pub(super) const TIMED_OUT: &str = "ProgressDeadlineExceeded";
-/// Nothing is rolled out for now.
+/// Reason of a paused rollout.
 pub(super) const PAUSED: &str = "DeploymentPaused";
 
-/// Conditions by type, and the time at which they change.
+/// A Deployment's conditions, with the current time for their timestamps.
 #[derive(Debug, Clone)]
 pub(super) struct Conditions {
     list: Vec<DeploymentCondition>,
@@ -34,13 +34,13 @@ impl Conditions {
         self.list.iter().find(|condition| condition.type_ == name)
     }
 
-    /// The reason of a condition, "" if there is none.
+    /// Returns a condition's reason, or "" if there is none.
     pub fn reason(&self, name: &str) -> &str {
         let reason = self.get(name).and_then(|condition| condition.reason.as_deref());
         reason.unwrap_or_default()
     }
 
-    /// Sets a condition. One with the same status and reason stays as it is.
+    /// Sets a condition, unless it already has this status and reason.
     pub fn set(&mut self, name: &str, status: &str, reason: &str, message: String) {
         if self.get(name).is_some_and(|had| had.status == status) && self.reason(name) == reason {
             return;
@@ -48,7 +48,7 @@ impl Conditions {
         self.renew(name, status, reason, message);
     }
 
-    /// Sets a condition and the time of its last update, even if it says the same.
+    /// Sets a condition and its `lastUpdateTime`, even if nothing else changes.
     pub fn renew(&mut self, name: &str, status: &str, reason: &str, message: String) {
         let now = times::typed(self.now_unix_ms);
         let had = self.get(name).filter(|had| had.status == status);
@@ -63,8 +63,8 @@ impl Conditions {
         });
     }
 
-    /// Tells of a ReplicaSet that cannot create or delete Pods, or no longer does.
-    pub fn pass_on(&mut self, failure: Option<&ReplicaSetCondition>) {
+    /// Copies a ReplicaSet's `ReplicaFailure` condition, or removes the condition if `failure` is `None`.
+    pub fn copy_replica_failure(&mut self, failure: Option<&ReplicaSetCondition>) {
         let Some(failure) = failure else {
             return self.remove(REPLICA_FAILURE);
         };
@@ -92,7 +92,7 @@ impl Conditions {
         self.list.push(condition);
     }
 
-    /// When the last sign of progress becomes older than the deadline, milliseconds since the Unix epoch.
+    /// Returns the time at which the progress deadline expires, in Unix milliseconds.
     pub fn overdue_at(&self, deadline_s: i32) -> Option<u64> {
         let last = self.get(PROGRESSING)?.last_update_time.as_ref()?;
         let deadline_ms = u64::try_from(deadline_s).unwrap_or(0).saturating_mul(1000);

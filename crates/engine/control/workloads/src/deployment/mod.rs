@@ -1,7 +1,7 @@
-//! Deployments: ReplicaSets that take over from each other.
+//! Deployment controller: rollouts and scaling through ReplicaSets.
 
+mod annotations;
 mod conditions;
-mod notes;
 mod plan;
 mod sizes;
 mod status;
@@ -10,48 +10,50 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::selects;
-use engenho_controller_runtime::{Cache, Change, ControlError, Frame, Key, Next, Reconciler, Watching, controller_of};
+use engenho_controller_runtime::{
+    Cache, Change, ControlError, ControllerContext, Key, Reconciler, Requeue, Watches, controller_of,
+};
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::hands::{Hands, said};
+use crate::pod_control::{PodControl, event_message};
 use crate::replicas::replicas;
-use crate::{claims, pods};
+use crate::{adoption, pods};
 use plan::{View, Write};
 
-/// Rolls out Deployments.
+/// The Deployment controller.
 pub(crate) struct Deployments {
-    frame: Frame,
-    hands: Hands,
+    context: ControllerContext,
+    control: PodControl,
 }
 
 impl Deployments {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            hands: Hands::new(frame, Self::NAME, Self::NAME),
+            context: context.clone(),
+            control: PodControl::new(context, Self::NAME, Self::NAME),
         }
     }
 
     async fn sets(&self, deployment: &Deployment) -> Result<Vec<Arc<ReplicaSet>>, ControlError> {
-        let cache = &self.frame.cache;
-        claims::of(cache, deployment, |_| true, |set| takes(deployment, set))
-            .settle(&self.hands.objects, deployment)
+        let cache = &self.context.cache;
+        adoption::of(cache, deployment, |_| true, |set| matches_selector(deployment, set))
+            .settle(&self.control.objects, deployment)
             .await
     }
 
     async fn write(&self, deployment: &Deployment, write: Write) -> Result<(), ControlError> {
-        let objects = &self.hands.objects;
+        let objects = &self.control.objects;
         match write {
             Write::Create(set) => self.create(deployment, set).await,
-            Write::Delete(set) => claims::delete(objects, &*set).await,
+            Write::Delete(set) => adoption::delete(objects, &*set).await,
             Write::Replace { set, from } => {
                 objects.replace(&*set).await?;
                 let (name, to) = (set.metadata.name.as_deref().unwrap_or_default(), replicas(&set));
                 if from != to {
                     let way = if from < to { "up" } else { "down" };
                     let message = format!("Scaled {way} replica set {name} from {from} to {to}");
-                    self.hands.recorder.normal(deployment, "ScalingReplicaSet", message);
+                    self.control.recorder.normal(deployment, "ScalingReplicaSet", message);
                 }
                 Ok(())
             }
@@ -59,7 +61,7 @@ impl Deployments {
     }
 
     async fn create(&self, deployment: &Deployment, set: ReplicaSet) -> Result<(), ControlError> {
-        let Hands { objects, recorder } = &self.hands;
+        let PodControl { objects, recorder } = &self.control;
         let (name, size) = (set.metadata.name.as_deref().unwrap_or_default(), replicas(&set));
         match objects.create(&set).await {
             Ok(_) => {
@@ -69,13 +71,14 @@ impl Deployments {
                 }
                 Ok(())
             }
-            Err(error) if error.is_namespace_ending() => Err(error),
+            Err(error) if error.is_namespace_terminating() => Err(error),
             Err(error) if error.is_conflict() => {
                 objects.replace_status(&status::collided(deployment)).await?;
                 Err(error)
             }
             Err(error) => {
-                let (changed, message) = status::refused(deployment, name, &said(&error), self.frame.now_unix_ms());
+                let (changed, message) =
+                    status::refused(deployment, name, &event_message(&error), self.context.now_unix_ms());
                 recorder.warning(deployment, status::REFUSED, message);
                 if changed != *deployment {
                     objects.replace_status(&changed).await?;
@@ -86,12 +89,12 @@ impl Deployments {
     }
 }
 
-fn takes(deployment: &Deployment, set: &ReplicaSet) -> bool {
+fn matches_selector(deployment: &Deployment, set: &ReplicaSet) -> bool {
     let selector = deployment.spec.as_ref().map(|spec| &spec.selector);
     selector.is_some_and(|selector| selects!(selector, set.metadata.labels.as_ref()))
 }
 
-/// A Deployment that is recreated waits for the last old Pod to go.
+/// Returns the Deployment with the Recreate strategy that may be waiting for this Pod to terminate.
 fn waits_for(change: &Change<Pod>, cache: &Cache) -> Option<Key> {
     if change.after.as_ref().is_some_and(|pod| !pods::is_finished(pod)) {
         return None;
@@ -107,16 +110,18 @@ fn waits_for(change: &Change<Pod>, cache: &Cache) -> Option<Key> {
 impl Reconciler for Deployments {
     const NAME: &'static str = "deployment-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<Deployment>().owned_by::<ReplicaSet, Deployment>();
-        on.keys::<ReplicaSet>(|change, cache| claims::takers::<ReplicaSet, Deployment>(change, cache, takes));
-        on.keys::<Pod>(|change, cache| waits_for(change, cache).into_iter().collect());
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<Deployment>().owned_by::<ReplicaSet, Deployment>();
+        on.watches::<ReplicaSet>(|change, cache| {
+            adoption::adopters::<ReplicaSet, Deployment>(change, cache, matches_selector)
+        });
+        on.watches::<Pod>(|change, cache| waits_for(change, cache).into_iter().collect());
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
         let Some(deployment) = cache.get::<Deployment>(key) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let sets = self.sets(&deployment).await?;
         let plan = plan::plan(View {
@@ -126,19 +131,19 @@ impl Reconciler for Deployments {
                 let pods = cache.owned::<Pod>(set.metadata.uid.as_deref().unwrap_or_default());
                 pods.iter().any(|pod| !pods::is_finished(pod))
             },
-            now_unix_ms: self.frame.now_unix_ms(),
+            now_unix_ms: self.context.now_unix_ms(),
         });
         for write in plan.writes {
             match self.write(&deployment, write).await {
-                // Nothing can be created there any more, and soon all is gone.
-                Err(error) if error.is_namespace_ending() => return Ok(Next::OnChange),
+                // The namespace is terminating, and the Deployment with it.
+                Err(error) if error.is_namespace_terminating() => return Ok(Requeue::OnChange),
                 other => other?,
             }
         }
         if let Some(changed) = &plan.deployment {
-            self.hands.objects.replace_status(changed).await?;
+            self.control.objects.replace_status(changed).await?;
         }
-        let wait = plan.look_again_ms.map(Duration::from_millis);
-        Ok(wait.map_or(Next::OnChange, Next::After))
+        let wait = plan.requeue_ms.map(Duration::from_millis);
+        Ok(wait.map_or(Requeue::OnChange, Requeue::After))
     }
 }

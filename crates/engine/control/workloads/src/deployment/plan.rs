@@ -1,8 +1,8 @@
-//! What a Deployment does next: which ReplicaSet is created, grows, shrinks or goes, and what the status says.
+//! Deployment planning: rolling updates, Recreate, proportional scaling and revision cleanup.
 //!
-//! The sums are upstream's, with one more care. A ReplicaSet that was told to shrink may not have done so yet: until its
-//! status says so, its Pods count as there when others are to be created, and as gone when others are to be deleted. So
-//! a rollout keeps both of its limits, no matter who acts first.
+//! The arithmetic is upstream's, with one addition. A ReplicaSet that was scaled down may still have its Pods. Until
+//! its status reflects the change, those Pods count as present when scaling up, and as gone when scaling down. A
+//! rollout therefore respects both `maxSurge` and `maxUnavailable` in any interleaving of the controllers.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -12,50 +12,50 @@ use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, R
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use super::annotations;
 use super::conditions::{Conditions, PAUSED, PROGRESSING, TIMED_OUT};
-use super::notes;
 use super::sizes::{Part, Sizes, is_rolling, share};
 use crate::hash;
 use crate::replicas::replicas;
 
-/// Label that tells the ReplicaSets of a Deployment, and their Pods, apart.
+/// Label that distinguishes the ReplicaSets of a Deployment, and their Pods.
 const HASH: &str = "pod-template-hash";
 
-/// What is looked at.
+/// Inputs of [`plan`].
 pub(super) struct View<'v> {
     pub deployment: &'v Deployment,
-    /// The ReplicaSets that it owns.
+    /// The ReplicaSets that the Deployment owns.
     pub sets: Vec<Arc<ReplicaSet>>,
-    /// Whether a ReplicaSet has Pods that run or are about to end.
+    /// Returns whether a ReplicaSet has running or terminating Pods.
     pub has_pods: &'v dyn Fn(&ReplicaSet) -> bool,
     pub now_unix_ms: u64,
 }
 
-/// A change of a ReplicaSet.
+/// A write to a ReplicaSet.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Write {
     Create(ReplicaSet),
     Replace {
-        /// What it becomes.
+        /// The updated ReplicaSet.
         set: Arc<ReplicaSet>,
-        /// The size that it had.
+        /// Its previous replica count.
         from: i32,
     },
     Delete(Arc<ReplicaSet>),
 }
 
-/// What is to be done.
+/// The writes of one reconcile.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Plan {
-    /// In this order.
+    /// ReplicaSet writes, in order.
     pub writes: Vec<Write>,
-    /// The Deployment with its new status and revision, if they differ.
+    /// The Deployment with its new status and revision, if they changed.
     pub deployment: Option<Deployment>,
-    /// After how many milliseconds the rollout may have taken too long.
-    pub look_again_ms: Option<u64>,
+    /// Milliseconds until the progress deadline must be checked.
+    pub requeue_ms: Option<u64>,
 }
 
-/// Decides.
+/// Computes the next step of a Deployment.
 pub(super) fn plan(view: View<'_>) -> Plan {
     let mut rollout = Rollout::new(&view);
     if view.deployment.metadata.deletion_timestamp.is_some() {
@@ -80,7 +80,7 @@ pub(super) fn plan(view: View<'_>) -> Plan {
     rollout.finish(true)
 }
 
-/// Whether two templates describe the same Pods; the label that tells ReplicaSets apart doesn't count.
+/// Returns whether a ReplicaSet has this template, ignoring the `pod-template-hash` label.
 pub(super) fn is_same(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     let Some(theirs) = set.spec.as_ref().and_then(|spec| spec.template.as_ref()) else {
         return false;
@@ -94,13 +94,13 @@ pub(super) fn is_same(set: &ReplicaSet, template: &PodTemplateSpec) -> bool {
     theirs.spec == template.spec && plain(theirs) == plain(template)
 }
 
-pub(super) struct Row {
+pub(super) struct ReplicaSetState {
     pub before: Option<Arc<ReplicaSet>>,
-    /// Copied when it is first changed.
+    /// The desired ReplicaSet; copied on write.
     pub set: Arc<ReplicaSet>,
 }
 
-impl Row {
+impl ReplicaSetState {
     pub fn size(&self) -> i32 {
         replicas(&self.set)
     }
@@ -109,25 +109,25 @@ impl Row {
         self.set.status.as_ref().map_or(0, count)
     }
 
-    /// The most Pods that it may have now.
+    /// Returns the maximum number of Pods that the ReplicaSet may currently have.
     fn held(&self) -> i32 {
         self.size().max(self.seen(|status| status.replicas))
     }
 
-    /// The fewest Pods that are available once it has the size that it should have.
+    /// Returns the minimum number of available Pods once the ReplicaSet has reached its desired size.
     fn available(&self) -> i32 {
         self.size()
             .min(self.seen(|status| status.available_replicas.unwrap_or(0)))
     }
 }
 
-/// A Deployment while it is decided on.
+/// Working state of one Deployment reconcile.
 pub(super) struct Rollout<'v> {
     pub deployment: &'v Deployment,
     pub spec: DeploymentSpec,
     pub sizes: Sizes,
-    /// The oldest first.
-    pub rows: Vec<Row>,
+    /// The ReplicaSets, oldest first.
+    pub rows: Vec<ReplicaSetState>,
     pub newest: Option<usize>,
     pub gone: Vec<Arc<ReplicaSet>>,
     pub conditions: Conditions,
@@ -142,7 +142,7 @@ impl<'v> Rollout<'v> {
             let age = |set: &ReplicaSet| set.metadata.creation_timestamp.clone();
             (age(a), &a.metadata.name).cmp(&(age(b), &b.metadata.name))
         });
-        let row = |set: Arc<ReplicaSet>| Row {
+        let row = |set: Arc<ReplicaSet>| ReplicaSetState {
             before: Some(set.clone()),
             set,
         };
@@ -161,14 +161,14 @@ impl<'v> Rollout<'v> {
         }
     }
 
-    /// Seconds without progress after which a rollout has failed; `None` if it never does.
+    /// Returns `progressDeadlineSeconds`, or `None` if there is no deadline.
     pub fn deadline_s(&self) -> Option<i32> {
         self.spec
             .progress_deadline_seconds
             .filter(|deadline| *deadline != i32::MAX)
     }
 
-    pub fn sum(&self, of: impl Fn(&Row) -> i32) -> i32 {
+    pub fn sum(&self, of: impl Fn(&ReplicaSetState) -> i32) -> i32 {
         self.rows.iter().map(of).sum()
     }
 
@@ -177,7 +177,7 @@ impl<'v> Rollout<'v> {
         (0..self.rows.len()).filter(move |row| Some(*row) != newest)
     }
 
-    /// A pause is no lack of progress: the clock starts anew after it.
+    /// Updates the `Progressing` condition on pause and resume, so that the progress deadline restarts after a pause.
     fn note_pause(&mut self, is_paused: bool) {
         let reason = self.conditions.reason(PROGRESSING);
         if self.deadline_s().is_none() || reason == TIMED_OUT || (reason == PAUSED) == is_paused {
@@ -190,20 +190,20 @@ impl<'v> Rollout<'v> {
         self.conditions.set(PROGRESSING, "Unknown", reason, message.to_owned());
     }
 
-    /// Whether the Deployment has another size than when it last sized its ReplicaSets.
+    /// Returns whether `spec.replicas` changed since the ReplicaSets were last scaled.
     fn was_scaled(&self) -> bool {
         let mut active = self.rows.iter().filter(|row| row.size() > 0);
-        active.any(|row| notes::desired(&row.set).is_some_and(|desired| desired != self.sizes.wanted))
+        active.any(|row| annotations::desired(&row.set).is_some_and(|desired| desired != self.sizes.wanted))
     }
 
-    /// Finds the ReplicaSet of the present template and brings what is written on it up to date.
+    /// Finds the ReplicaSet of the current template, and updates its annotations and `minReadySeconds`.
     fn find_newest(&mut self) {
         let template = &self.spec.template;
         self.newest = self.rows.iter().position(|row| is_same(&row.set, template));
         let revision = self.next_revision();
         let Some(newest) = self.newest else { return };
         let set = &mut self.rows[newest].set;
-        if let Some(annotations) = notes::newest(self.deployment, set, revision) {
+        if let Some(annotations) = annotations::newest(self.deployment, set, revision) {
             Arc::make_mut(set).metadata.annotations = Some(annotations);
         }
         let min_ready_s = |seconds: Option<i32>| seconds.unwrap_or(0);
@@ -212,7 +212,7 @@ impl<'v> Rollout<'v> {
             let spec = Arc::make_mut(set).spec.get_or_insert_default();
             spec.min_ready_seconds = self.spec.min_ready_seconds;
         }
-        self.revision = Some(notes::revision(set));
+        self.revision = Some(annotations::revision(set));
         let name = set.metadata.name.clone().unwrap_or_default();
         if self.deadline_s().is_some() && self.conditions.get(PROGRESSING).is_none() {
             let message = format!("Found new replica set \"{name}\"");
@@ -221,11 +221,11 @@ impl<'v> Rollout<'v> {
     }
 
     fn next_revision(&self) -> i64 {
-        let revisions = self.old().map(|row| notes::revision(&self.rows[row].set));
+        let revisions = self.old().map(|row| annotations::revision(&self.rows[row].set));
         revisions.max().unwrap_or(0) + 1
     }
 
-    /// Makes a ReplicaSet of the present template, unless there is one.
+    /// Creates the ReplicaSet of the current template if there is none.
     fn make_newest(&mut self) {
         if self.newest.is_some() {
             return;
@@ -236,8 +236,8 @@ impl<'v> Rollout<'v> {
         };
         let revision = self.next_revision();
         let mut set = self.new_set(size);
-        set.metadata.annotations = notes::newest(self.deployment, &set, revision);
-        notes::set_sizes(&mut set, self.sizes.wanted, self.sizes.max());
+        set.metadata.annotations = annotations::newest(self.deployment, &set, revision);
+        annotations::set_sizes(&mut set, self.sizes.wanted, self.sizes.max());
         if self.deadline_s().is_some() {
             let name = set.metadata.name.as_deref().unwrap_or_default();
             let message = format!("Created new replica set \"{name}\"");
@@ -246,7 +246,7 @@ impl<'v> Rollout<'v> {
         }
         self.revision = Some(revision);
         self.newest = Some(self.rows.len());
-        self.rows.push(Row {
+        self.rows.push(ReplicaSetState {
             before: None,
             set: Arc::new(set),
         });
@@ -287,24 +287,24 @@ impl<'v> Rollout<'v> {
         }
     }
 
-    /// How many more Pods there may be.
+    /// Returns the number of Pods that may be added within `maxSurge`.
     fn room(&self) -> i32 {
-        self.sizes.max() - self.sum(Row::held)
+        self.sizes.max() - self.sum(ReplicaSetState::held)
     }
 
-    /// Gives a ReplicaSet a size; says whether that is a new one.
+    /// Sets a ReplicaSet's replicas. Returns whether they changed.
     fn resize(&mut self, row: usize, size: i32) -> bool {
         let set = &mut self.rows[row].set;
         let is_new = replicas(set) != size;
-        if is_new || !notes::has_sizes(set, self.sizes.wanted, self.sizes.max()) {
+        if is_new || !annotations::has_sizes(set, self.sizes.wanted, self.sizes.max()) {
             let set = Arc::make_mut(set);
             set.spec.get_or_insert_default().replicas = Some(size);
-            notes::set_sizes(set, self.sizes.wanted, self.sizes.max());
+            annotations::set_sizes(set, self.sizes.wanted, self.sizes.max());
         }
         is_new
     }
 
-    /// Spreads a new size of the Deployment over its ReplicaSets, without getting on with a rollout.
+    /// Scales the ReplicaSets proportionally, without advancing the rollout.
     fn scale(&mut self) {
         let mut active: Vec<usize> = (0..self.rows.len()).filter(|row| self.rows[*row].size() > 0).collect();
         if active.len() <= 1 {
@@ -321,22 +321,22 @@ impl<'v> Rollout<'v> {
             return;
         }
         if !is_rolling(self.deployment) {
-            // The old ones go anyway; all that matters is that the new size is known.
+            // The old ReplicaSets will be scaled to zero anyway, so only update the annotations.
             for row in active {
                 self.resize(row, self.rows[row].size());
             }
             return;
         }
         let allowed = if self.sizes.wanted == 0 { 0 } else { self.sizes.max() };
-        let change = allowed - self.sum(Row::size);
-        // Of the same size, new ones grow first and old ones shrink first.
+        let change = allowed - self.sum(ReplicaSetState::size);
+        // Among ReplicaSets of equal size, newer ones grow first and older ones shrink first.
         if change > 0 {
             active.reverse();
         }
         active.sort_by_key(|row| Reverse(self.rows[*row].size()));
         let part = |row: &usize| Part {
             size: self.rows[*row].size(),
-            max_before: notes::max(&self.rows[*row].set),
+            max_before: annotations::max(&self.rows[*row].set),
         };
         let parts: Vec<Part> = active.iter().map(part).collect();
         let seen = self
@@ -350,17 +350,17 @@ impl<'v> Rollout<'v> {
         }
     }
 
-    /// Whether the newest ReplicaSet has and runs everything that is wanted.
+    /// Returns whether the new ReplicaSet has all desired replicas available.
     fn is_saturated(&self) -> bool {
         let wanted = self.sizes.wanted;
         let newest = self.newest.map(|row| &self.rows[row]);
         newest.is_some_and(|row| {
             let available = row.seen(|status| status.available_replicas.unwrap_or(0));
-            row.size() == wanted && notes::desired(&row.set) == Some(wanted) && available == wanted
+            row.size() == wanted && annotations::desired(&row.set) == Some(wanted) && available == wanted
         })
     }
 
-    /// One step of a rolling update.
+    /// Performs one step of a rolling update.
     fn roll(&mut self) {
         self.find_newest();
         self.make_newest();
@@ -387,11 +387,11 @@ impl<'v> Rollout<'v> {
             return;
         };
         let missing = newest.size() - newest.available();
-        let mut left = self.sum(Row::size) - self.sizes.min_available() - missing;
+        let mut left = self.sum(ReplicaSetState::size) - self.sizes.min_available() - missing;
         if left <= 0 {
             return;
         }
-        // First what is of no use: it would only stand in the way.
+        // Remove unavailable replicas first, because they would block the rollout.
         for row in self.old() {
             let useless = self.rows[row].size() - self.rows[row].available();
             let fewer = useless.min(left).max(0);
@@ -400,7 +400,7 @@ impl<'v> Rollout<'v> {
                 left -= fewer;
             }
         }
-        let mut left = self.sum(Row::available) - self.sizes.min_available();
+        let mut left = self.sum(ReplicaSetState::available) - self.sizes.min_available();
         for row in self.old() {
             let fewer = self.rows[row].size().min(left).max(0);
             if fewer > 0 {
@@ -410,7 +410,7 @@ impl<'v> Rollout<'v> {
         }
     }
 
-    /// All old Pods go before the first new one comes.
+    /// Performs one step of the Recreate strategy: all old Pods terminate before any new one is created.
     fn recreate(&mut self, has_pods: &dyn Fn(&ReplicaSet) -> bool) {
         self.find_newest();
         let mut is_cleared = true;
@@ -433,7 +433,7 @@ impl<'v> Rollout<'v> {
         }
     }
 
-    /// Old revisions go when there are too many to remember.
+    /// Deletes old ReplicaSets beyond `revisionHistoryLimit`.
     fn clean_up(&mut self) {
         let Some(limit) = self.spec.revision_history_limit.filter(|limit| *limit != i32::MAX) else {
             return;
@@ -444,7 +444,7 @@ impl<'v> Rollout<'v> {
             .map(|row| self.rows[row].set.clone())
             .filter(is_alive)
             .collect();
-        old.sort_by_key(|set| notes::revision(set));
+        old.sort_by_key(|set| annotations::revision(set));
         let surplus = old.len().saturating_sub(usize::try_from(limit).unwrap_or(0));
         let is_unused = |set: &Arc<ReplicaSet>| {
             let status = set.status.as_ref();

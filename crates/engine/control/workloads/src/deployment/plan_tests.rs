@@ -1,4 +1,4 @@
-//! Deployments and ReplicaSets in, sizes and conditions out.
+//! Table tests of Deployment planning.
 
 use engenho_controller_runtime::times;
 use serde_json::{Value, json};
@@ -7,7 +7,7 @@ use super::super::conditions::DONE;
 use super::*;
 use crate::replicas::samples::set;
 
-/// A Deployment of image `image` that may have one Pod more and one less.
+/// Builds a Deployment with `maxSurge` and `maxUnavailable` of 1.
 fn deployment(image: &str, replicas: i32, more: Value) -> Deployment {
     let labels = json!({"app": "web"});
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "a", "image": image}]}});
@@ -33,7 +33,7 @@ fn merge(into: &mut Value, from: Value) {
     }
 }
 
-/// ReplicaSets as `image size/present/available`, the oldest first, sized for a Deployment of `wanted`.
+/// Parses ReplicaSets given as `image size/present/available`, oldest first, annotated for `wanted` replicas.
 fn sets(text: &str, wanted: i32) -> Vec<Arc<ReplicaSet>> {
     let rows = text.split(", ").filter(|row| !row.is_empty()).enumerate();
     let read = |(age, row): (usize, &str)| {
@@ -41,12 +41,12 @@ fn sets(text: &str, wanted: i32) -> Vec<Arc<ReplicaSet>> {
         let counts: Vec<i32> = counts.split('/').map(|count| count.parse().unwrap()).collect();
         let mut set = set(image, counts[0]);
         set.metadata.creation_timestamp = Some(times::typed(age as u64 * 1000));
-        notes::set_sizes(&mut set, wanted, wanted + 1);
+        annotations::set_sizes(&mut set, wanted, wanted + 1);
         set.metadata
             .annotations
             .as_mut()
             .unwrap()
-            .insert(notes::REVISION.to_owned(), (age + 1).to_string());
+            .insert(annotations::REVISION.to_owned(), (age + 1).to_string());
         let status = set.status.as_mut().unwrap();
         (status.replicas, status.available_replicas) = (counts[1], Some(counts[2]));
         (status.ready_replicas, status.observed_generation) = (Some(counts[2]), Some(1));
@@ -64,8 +64,8 @@ fn decide(deployment: &Deployment, sets: Vec<Arc<ReplicaSet>>, now_s: u64) -> Pl
     })
 }
 
-/// What is written, as `+size` for a new ReplicaSet, `image from>to` and `-image`.
-fn told(plan: &Plan) -> String {
+/// Formats the writes: `+size` for a new ReplicaSet, `image from>to` for an update, `-image` for a deletion.
+fn describe(plan: &Plan) -> String {
     let name = |set: &ReplicaSet| set.metadata.name.clone().unwrap();
     let write = |write: &Write| match write {
         Write::Create(set) => format!("+{}", replicas(set)),
@@ -105,7 +105,7 @@ fn rollouts_go_step_by_step() {
     for (what, before, was, wanted, expected) in table {
         let image = if what.starts_with("a new Deployment") { "a" } else { "b" };
         let plan = decide(&deployment(image, wanted, json!({})), sets(before, was), 0);
-        let sized: Vec<String> = told(&plan).split(", ").map(str::to_owned).collect();
+        let sized: Vec<String> = describe(&plan).split(", ").map(str::to_owned).collect();
         let resized = sized.into_iter().filter(|write| {
             write.split_once(' ').is_none_or(|(_, sizes)| {
                 let (from, to) = sizes.split_once('>').unwrap();
@@ -117,7 +117,7 @@ fn rollouts_go_step_by_step() {
 }
 
 #[test]
-fn a_new_replicaset_is_told_apart_by_a_hash() {
+fn new_replica_set_has_a_template_hash() {
     let plan = decide(
         &deployment("a", 2, json!({"metadata": {"annotations": {"note": "x"}}})),
         Vec::new(),
@@ -144,7 +144,10 @@ fn a_new_replicaset_is_told_apart_by_a_hash() {
             .eq(expected)
     );
     let changed = plan.deployment.unwrap();
-    assert_eq!(changed.metadata.annotations.as_ref().unwrap()[notes::REVISION], "1");
+    assert_eq!(
+        changed.metadata.annotations.as_ref().unwrap()[annotations::REVISION],
+        "1"
+    );
     assert!(is_same(set, &changed.spec.unwrap().template));
 }
 
@@ -158,8 +161,8 @@ fn recreation_waits_for_the_last_old_pod() {
     let sized = |text: &str| {
         let mut sets = sets(text, 3);
         sets.iter_mut()
-            .for_each(|set| notes::set_sizes(Arc::make_mut(set), 3, 3));
-        told(&decide(&recreate, sets, 0))
+            .for_each(|set| annotations::set_sizes(Arc::make_mut(set), 3, 3));
+        describe(&decide(&recreate, sets, 0))
     };
     assert_eq!(sized("a 3/3/3"), "a 3>0");
     assert_eq!(sized("a 0/1/1"), "");
@@ -170,7 +173,7 @@ fn recreation_waits_for_the_last_old_pod() {
 fn a_paused_deployment_is_scaled_but_not_rolled_out() {
     let paused = deployment("b", 4, json!({"spec": {"paused": true}}));
     let plan = decide(&paused, sets("a 3/3/3", 3), 0);
-    assert_eq!(told(&plan), "a 3>4");
+    assert_eq!(describe(&plan), "a 3>4");
     let paused = plan.deployment.unwrap();
     let conditions = Conditions::new(paused.status.unwrap().conditions.unwrap(), 0);
     assert_eq!(conditions.reason(PROGRESSING), PAUSED);
@@ -179,19 +182,19 @@ fn a_paused_deployment_is_scaled_but_not_rolled_out() {
 #[test]
 fn a_rollback_raises_the_revision() {
     let plan = decide(&deployment("a", 3, json!({})), sets("a 0/0/0, b 3/3/3", 3), 0);
-    assert_eq!(told(&plan), "a 0>1");
+    assert_eq!(describe(&plan), "a 0>1");
     let Write::Replace { set, .. } = &plan.writes[0] else {
         panic!("{plan:?}")
     };
-    assert_eq!(notes::revision(set), 3);
+    assert_eq!(annotations::revision(set), 3);
     assert_eq!(
-        plan.deployment.unwrap().metadata.annotations.unwrap()[notes::REVISION],
+        plan.deployment.unwrap().metadata.annotations.unwrap()[annotations::REVISION],
         "3"
     );
 }
 
 #[test]
-fn old_revisions_are_forgotten_once_all_is_done() {
+fn old_revisions_are_deleted_after_the_rollout() {
     let status =
         json!({"status": {"replicas": 3, "updatedReplicas": 3, "availableReplicas": 3, "observedGeneration": 1}});
     let plan = decide(
@@ -199,36 +202,33 @@ fn old_revisions_are_forgotten_once_all_is_done() {
         sets("a 0/0/0, b 0/0/0, c 0/0/0, d 0/0/0, e 3/3/3", 3),
         0,
     );
-    assert_eq!(told(&plan), "-a, -b");
+    assert_eq!(describe(&plan), "-a, -b");
 }
 
 #[test]
-fn conditions_tell_how_a_rollout_gets_on() {
+fn progressing_condition_tracks_the_rollout() {
     let reason = |deployment: &Deployment| {
         let conditions = deployment.status.clone().unwrap().conditions.unwrap();
         Conditions::new(conditions, 0).reason(PROGRESSING).to_owned()
     };
     let first = decide(&deployment("a", 2, json!({})), Vec::new(), 0);
-    assert_eq!(first.look_again_ms, Some(601_000));
+    assert_eq!(first.requeue_ms, Some(601_000));
     let created = first.deployment.unwrap();
     assert_eq!(reason(&created), "NewReplicaSetCreated");
 
     let same = decide(&created, sets("a 2/0/0", 2), 1);
-    assert_eq!(same.look_again_ms, Some(600_000));
+    assert_eq!(same.requeue_ms, Some(600_000));
     let running = decide(&created, sets("a 2/2/1", 2), 5).deployment.unwrap();
     assert_eq!(reason(&running), "ReplicaSetUpdated");
 
     let idle = decide(&running, sets("a 2/2/1", 2), 604);
-    assert_eq!((idle.deployment, idle.look_again_ms), (None, Some(2_000)));
+    assert_eq!((idle.deployment, idle.requeue_ms), (None, Some(2_000)));
     let late = decide(&running, sets("a 2/2/1", 2), 606);
-    assert_eq!(late.look_again_ms, None);
+    assert_eq!(late.requeue_ms, None);
     assert_eq!(reason(&late.deployment.unwrap()), TIMED_OUT);
 
     let done = decide(&running, sets("a 2/2/2", 2), 9).deployment.unwrap();
     assert_eq!(reason(&done), DONE);
     let rest = decide(&done, sets("a 2/2/2", 2), 9_999);
-    assert_eq!(
-        (rest.writes.len(), rest.deployment, rest.look_again_ms),
-        (0, None, None)
-    );
+    assert_eq!((rest.writes.len(), rest.deployment, rest.requeue_ms), (0, None, None));
 }

@@ -1,4 +1,5 @@
-//! Rollouts in which everybody acts in any order: the limits hold after each act, and the end is always reached.
+//! Property test of rollouts in random interleavings: `maxSurge` and `maxUnavailable` always hold, and the rollout
+//! completes.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +12,14 @@ use super::*;
 use crate::pods::{self, samples::pod};
 use crate::replicas::{Step, min_ready_s, status, step, victims};
 
-/// What happens next.
+/// One step of a random history.
 #[derive(Debug, Clone, Copy)]
 enum Act {
     Deployment,
     ReplicaSet(usize),
     /// A Pod becomes ready.
     Ready(usize),
-    /// Somebody changes the template once more.
+    /// A user changes the template.
     Change,
     Seconds(u64),
 }
@@ -97,7 +98,7 @@ impl World {
         }
     }
 
-    /// A pass of the controller of Deployments.
+    /// Runs one Deployment reconcile.
     fn roll(&mut self) {
         let plan = plan(View {
             deployment: &self.deployment,
@@ -129,7 +130,7 @@ impl World {
         self.deployment = plan.deployment.unwrap_or_else(|| self.deployment.clone());
     }
 
-    /// A pass of the controller of ReplicaSets.
+    /// Runs one ReplicaSet reconcile.
     fn keep(&mut self, name: &str) {
         let now_ms = self.now_s * 1000;
         let mut neighbours = BTreeMap::new();
@@ -139,7 +140,7 @@ impl World {
         let set = self.sets.get_mut(name).unwrap();
         let pods = self.pods.entry(name.to_owned()).or_default();
         match step(set, pods.len()) {
-            Step::Rest => {}
+            Step::Idle => {}
             Step::Create(count) => {
                 for _ in 0..count {
                     self.made += 1;
@@ -166,7 +167,7 @@ impl World {
         i32::try_from(available.count()).unwrap()
     }
 
-    /// Everybody acts in turn until nothing is left to do.
+    /// Runs all actors in turn, long enough for the rollout to complete.
     fn rest(&mut self) {
         for _ in 0..200 {
             self.act(Act::Deployment);
@@ -177,7 +178,7 @@ impl World {
     }
 }
 
-/// A Pod that has just become ready.
+/// Builds a Pod that has just become ready.
 fn ready(name: &str, node: usize, now_s: u64) -> Pod {
     pod(name, &format!("n{}", node % 3), "Running", Some(now_s))
 }

@@ -1,22 +1,22 @@
-//! How many Pods a Deployment wants, may have and must have, and how a change is shared out.
+//! Replica bounds of a Deployment (`maxSurge`, `maxUnavailable`), and proportional scaling.
 
 use k8s_openapi::api::apps::v1::Deployment;
 
-use crate::amount::{self, Round};
+use crate::int_or_percent::{self, Round};
 
-/// The numbers of a Deployment.
+/// A Deployment's replicas, with its rollout limits resolved to numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Sizes {
     /// `spec.replicas`
     pub wanted: i32,
-    /// How many more there may be during a rollout.
+    /// `maxSurge`
     pub surge: i32,
-    /// How many may be missing during a rollout.
+    /// `maxUnavailable`
     pub unavailable: i32,
 }
 
 impl Sizes {
-    /// Those of a Deployment. One that is recreated has neither more nor fewer Pods than it wants.
+    /// Resolves a Deployment's limits. Both are 0 for the Recreate strategy.
     pub fn new(deployment: &Deployment) -> Self {
         let spec = deployment.spec.as_ref();
         let wanted = spec.and_then(|spec| spec.replicas).unwrap_or(1);
@@ -29,15 +29,15 @@ impl Sizes {
             return none;
         }
         let rolling = spec.and_then(|spec| spec.strategy.as_ref()?.rolling_update.as_ref());
-        let surge = amount::of(
+        let surge = int_or_percent::of(
             rolling.and_then(|rolling| rolling.max_surge.as_ref()),
             wanted,
             Round::Up,
         );
         let missing = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
-        let mut unavailable = amount::of(missing, wanted, Round::Down);
+        let mut unavailable = int_or_percent::of(missing, wanted, Round::Down);
         if surge == 0 && unavailable == 0 {
-            // With neither, nothing could ever be replaced.
+            // If both were 0, the rollout could never proceed.
             unavailable = 1;
         }
         Self {
@@ -47,18 +47,18 @@ impl Sizes {
         }
     }
 
-    /// The most Pods that there may be.
+    /// Returns the maximum number of Pods.
     pub fn max(self) -> i32 {
         self.wanted.saturating_add(self.surge)
     }
 
-    /// The fewest Pods that must be available.
+    /// Returns the minimum number of available Pods.
     pub fn min_available(self) -> i32 {
         self.wanted - self.unavailable
     }
 }
 
-/// Whether Pods are replaced little by little.
+/// Returns whether the strategy is RollingUpdate.
 pub(super) fn is_rolling(deployment: &Deployment) -> bool {
     let strategy = deployment
         .spec
@@ -67,17 +67,17 @@ pub(super) fn is_rolling(deployment: &Deployment) -> bool {
     strategy != Some("Recreate")
 }
 
-/// A ReplicaSet that takes its part of a change.
+/// A ReplicaSet that takes part in proportional scaling.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Part {
-    /// How many Pods it has.
+    /// The ReplicaSet's current replicas.
     pub size: i32,
-    /// The most Pods that the Deployment allowed when this size was given, `None` if nobody knows.
+    /// The Deployment's replicas plus surge when this size was set; `None` if unknown.
     pub max_before: Option<i32>,
 }
 
-/// The new sizes when the sum is to change by `change`: each part changes as much as the Deployment did, the first takes
-/// the remainder. `seen` is how many Pods the Deployment last had.
+/// Distributes `change` proportionally and returns the new sizes. The first ReplicaSet takes the remainder. `seen` is
+/// the Deployment's `status.replicas`.
 pub(super) fn share(parts: &[Part], change: i32, sizes: Sizes, seen: i32) -> Vec<i32> {
     let mut left = change;
     let mut shared = Vec::with_capacity(parts.len());
@@ -107,7 +107,7 @@ fn fraction(part: Part, sizes: Sizes, seen: i32) -> i32 {
     if before == 0 {
         return 0;
     }
-    // Half a Pod goes up.
+    // Round half up.
     let (size, max, before) = (i64::from(part.size), i64::from(sizes.max()), i64::from(before));
     let scaled = (2 * size * max + before).div_euclid(2 * before);
     i32::try_from(scaled).unwrap_or(i32::MAX) - part.size
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn surges_round_up_and_absences_down() {
+    fn max_surge_rounds_up_and_max_unavailable_down() {
         assert_eq!(sizes(10, "25%", "25%"), (13, 8));
         assert_eq!(sizes(1, "25%", "25%"), (2, 1));
         assert_eq!(sizes(3, "0%", "0%"), (3, 2));

@@ -1,12 +1,12 @@
-//! What the status of a Deployment says: counts, how the rollout gets on, and what stands in its way.
+//! Deployment status: replica counts, rollout progress and failures.
 
 use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 
+use super::annotations;
 use super::conditions::{AVAILABLE, Conditions, DONE, PROGRESSING, REPLICA_FAILURE, TIMED_OUT};
-use super::notes;
-use super::plan::{Plan, Rollout, Row, Write};
+use super::plan::{Plan, ReplicaSetState, Rollout, Write};
 use crate::replicas::replicas;
 
 impl Rollout<'_> {
@@ -26,7 +26,7 @@ impl Rollout<'_> {
             updated_replicas: count(newest.map_or(0, |row| row.seen(|status| status.replicas))),
             ready_replicas: count(self.sum(|row| row.seen(|status| status.ready_replicas.unwrap_or(0)))),
             available_replicas: count(available),
-            unavailable_replicas: count((self.sum(Row::size) - available).max(0)),
+            unavailable_replicas: count((self.sum(ReplicaSetState::size) - available).max(0)),
             collision_count: self
                 .deployment
                 .status
@@ -37,7 +37,7 @@ impl Rollout<'_> {
         }
     }
 
-    /// Estimates how a rollout gets on.
+    /// Updates the `Progressing` condition.
     fn note_progress(&mut self, status: &DeploymentStatus) {
         let Some(deadline_s) = self.deadline_s() else {
             return self.conditions.remove(PROGRESSING);
@@ -58,7 +58,7 @@ impl Rollout<'_> {
         if self.is_complete(status) {
             let message = format!("{subject} has successfully progressed.");
             self.conditions.set(PROGRESSING, "True", DONE, message);
-        } else if gets_on(self.deployment.status.as_ref(), status) {
+        } else if is_progressing(self.deployment.status.as_ref(), status) {
             let message = format!("{subject} is progressing.");
             self.conditions.renew(PROGRESSING, "True", "ReplicaSetUpdated", message);
         } else if overdue_at.is_some_and(|at| at < self.now_unix_ms) && self.conditions.reason(PROGRESSING) != DONE {
@@ -90,13 +90,13 @@ impl Rollout<'_> {
                 let mut conditions = status.conditions.iter().flatten();
                 conditions.find(|condition| condition.type_ == REPLICA_FAILURE)
             });
-            self.conditions.pass_on(failure);
+            self.conditions.copy_replica_failure(failure);
         }
         let is_settled = self.is_complete(&status) || matches!(self.conditions.reason(PROGRESSING), DONE | TIMED_OUT);
         let overdue_at = self
             .deadline_s()
             .and_then(|deadline_s| self.conditions.overdue_at(deadline_s));
-        let look_again_ms = overdue_at
+        let requeue_ms = overdue_at
             .filter(|_| is_rollout && !is_settled)
             .map(|at| at.saturating_sub(self.now_unix_ms) + 1000);
         let mut writes = Vec::new();
@@ -116,13 +116,13 @@ impl Rollout<'_> {
         Plan {
             writes,
             deployment: with_status(self.deployment, status, self.revision),
-            look_again_ms,
+            requeue_ms,
         }
     }
 }
 
-/// Whether more Pods are new, ready or available than before, or fewer are old.
-fn gets_on(before: Option<&DeploymentStatus>, now: &DeploymentStatus) -> bool {
+/// Returns whether more Pods are updated, ready or available than before, or fewer are old.
+fn is_progressing(before: Option<&DeploymentStatus>, now: &DeploymentStatus) -> bool {
     let counts = |status: &DeploymentStatus| {
         let [all, updated, ready, available] = [
             status.replicas,
@@ -137,11 +137,11 @@ fn gets_on(before: Option<&DeploymentStatus>, now: &DeploymentStatus) -> bool {
     counts(now).iter().zip(before).any(|(now, before)| *now > before)
 }
 
-/// The Deployment with another status and revision; `None` if it has them.
+/// Returns the Deployment with this status and revision, or `None` if both are unchanged.
 fn with_status(deployment: &Deployment, status: DeploymentStatus, revision: Option<i64>) -> Option<Deployment> {
     let revision = revision.map(|revision| revision.to_string());
     let annotations = deployment.metadata.annotations.as_ref();
-    let had = annotations.and_then(|annotations| annotations.get(notes::REVISION));
+    let had = annotations.and_then(|annotations| annotations.get(annotations::REVISION));
     let is_same_revision = revision.is_none() || had == revision.as_ref();
     if deployment.status.as_ref() == Some(&status) && is_same_revision {
         return None;
@@ -150,12 +150,12 @@ fn with_status(deployment: &Deployment, status: DeploymentStatus, revision: Opti
     changed.status = Some(status);
     if let Some(revision) = revision {
         let annotations = changed.metadata.annotations.get_or_insert_default();
-        annotations.insert(notes::REVISION.to_owned(), revision);
+        annotations.insert(annotations::REVISION.to_owned(), revision);
     }
     Some(changed)
 }
 
-/// The Deployment after its new ReplicaSet was refused.
+/// Returns the updated Deployment and the Event message after its new ReplicaSet could not be created.
 pub(super) fn refused(deployment: &Deployment, set: &str, why: &str, now_unix_ms: u64) -> (Deployment, String) {
     let message = format!("Failed to create new replica set \"{set}\": {why}");
     let mut changed = deployment.clone();
@@ -169,10 +169,10 @@ pub(super) fn refused(deployment: &Deployment, set: &str, why: &str, now_unix_ms
     (changed, message)
 }
 
-/// Reason of what is told when a new ReplicaSet is refused.
+/// Event and condition reason for a failure to create the new ReplicaSet.
 pub(super) const REFUSED: &str = "ReplicaSetCreateError";
 
-/// The Deployment after the name of its new ReplicaSet turned out to be taken: the next one has another name.
+/// Returns the Deployment with `collisionCount` incremented, which gives the next ReplicaSet another name.
 pub(super) fn collided(deployment: &Deployment) -> Deployment {
     let mut changed = deployment.clone();
     let count = &mut changed.status.get_or_insert_default().collision_count;

@@ -1,4 +1,4 @@
-//! ReplicationControllers seen as the ReplicaSets that they are but for their name.
+//! Conversion that lets the ReplicaSet controller also reconcile ReplicationControllers.
 
 use std::borrow::Cow;
 
@@ -9,15 +9,15 @@ use k8s_openapi::api::core::v1::{
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-/// A kind that keeps so many Pods of one template.
+/// A kind that maintains a number of Pods from one template.
 pub(crate) trait Replicated: Kind {
-    /// Upstream's name for the controller of the kind.
+    /// Upstream's name of the kind's controller.
     const CONTROLLER: &'static str;
 
-    /// The object as a ReplicaSet.
+    /// Converts the object to a ReplicaSet.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
 
-    /// The object with another status.
+    /// Returns a copy with this status.
     fn with_status(&self, status: ReplicaSetStatus) -> Self;
 }
 

@@ -1,4 +1,4 @@
-//! How many Pods a ReplicaSet lacks or has too many, and what its status says.
+//! ReplicaSet planning: the number of Pods to create or delete, and the status.
 
 use std::sync::Arc;
 
@@ -9,32 +9,32 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
 use crate::pods;
 
-/// Most Pods that are created or deleted in one pass.
+/// Maximum number of Pods created or deleted per reconcile.
 const BURST: usize = 500;
 const FAILURE: &str = "ReplicaFailure";
 
-/// What a pass has to do.
+/// The action of one reconcile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
     /// Nothing.
-    Rest,
-    /// Create so many Pods.
+    Idle,
+    /// Create this many Pods.
     Create(usize),
-    /// Delete so many Pods.
+    /// Delete this many Pods.
     Delete(usize),
 }
 
-/// What there is to do with so many active Pods.
+/// Returns the action for a ReplicaSet with `active` Pods.
 pub(crate) fn step(set: &ReplicaSet, active: usize) -> Step {
     let wanted = usize::try_from(replicas(set)).unwrap_or(0);
     match wanted.cmp(&active) {
-        std::cmp::Ordering::Equal => Step::Rest,
+        std::cmp::Ordering::Equal => Step::Idle,
         std::cmp::Ordering::Greater => Step::Create((wanted - active).min(BURST)),
         std::cmp::Ordering::Less => Step::Delete((active - wanted).min(BURST)),
     }
 }
 
-/// `spec.replicas`; one if it says nothing.
+/// Returns `spec.replicas`, which defaults to 1.
 pub(crate) fn replicas(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1)
 }
@@ -44,7 +44,7 @@ pub(crate) fn min_ready_s(set: &ReplicaSet) -> i32 {
     set.spec.as_ref().and_then(|spec| spec.min_ready_seconds).unwrap_or(0)
 }
 
-/// A Pod of the template; the API gives it a name.
+/// Builds a Pod from the template, with a `generateName`.
 pub(crate) fn new_pod(set: &ReplicaSet, owner: OwnerReference) -> Pod {
     let template = set.spec.as_ref().and_then(|spec| spec.template.as_ref());
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
@@ -53,10 +53,10 @@ pub(crate) fn new_pod(set: &ReplicaSet, owner: OwnerReference) -> Pod {
     pod
 }
 
-/// The status with these active Pods; `failure` is the reason and message of what went wrong in this pass.
+/// Computes the status from the active Pods. `failure` is the reason and message of an error in this reconcile.
 ///
-/// The Pods that the pass created count, and those that it deleted do not. A Deployment relies on that: it never sees
-/// fewer Pods than there are.
+/// Pods created in this reconcile count, and deleted ones do not. The Deployment controller relies on never seeing
+/// fewer Pods than exist.
 pub(crate) fn status(
     set: &ReplicaSet,
     active: &[Arc<Pod>],
@@ -91,7 +91,7 @@ pub(crate) fn status(
                 last_transition_time: Some(times::typed(now_unix_ms)),
             });
         }
-        // One failure is told until all is well.
+        // Keep the first failure until a reconcile succeeds.
         Some(_) => {}
     }
     ReplicaSetStatus {
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn pods_are_created_and_deleted_up_to_a_limit() {
         let table = [
-            (3, 3, Step::Rest),
+            (3, 3, Step::Idle),
             (3, 1, Step::Create(2)),
             (0, 2, Step::Delete(2)),
             (2000, 0, Step::Create(BURST)),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_status_counts_pods_and_tells_of_a_failure_until_it_is_over() {
+    fn status_counts_pods_and_keeps_a_failure_until_recovery() {
         let mut set = set("a", 3);
         set.spec.as_mut().unwrap().min_ready_seconds = Some(10);
         let pods: Vec<_> = [
@@ -136,16 +136,16 @@ mod tests {
         ]
         .map(Arc::new)
         .into();
-        let told = status(&set, &pods, Some(("FailedCreate", "no quota".to_owned())), 100_000);
+        let computed = status(&set, &pods, Some(("FailedCreate", "no quota".to_owned())), 100_000);
         assert_eq!(
-            (told.replicas, told.ready_replicas, told.available_replicas),
+            (computed.replicas, computed.ready_replicas, computed.available_replicas),
             (3, Some(2), Some(1))
         );
-        assert_eq!(told.fully_labeled_replicas, None);
-        let failure = told.conditions.clone().unwrap();
+        assert_eq!(computed.fully_labeled_replicas, None);
+        let failure = computed.conditions.clone().unwrap();
         assert_eq!((failure.len(), failure[0].reason.as_deref()), (1, Some("FailedCreate")));
 
-        set.status = Some(told);
+        set.status = Some(computed);
         let again = status(&set, &pods, Some(("FailedCreate", "still".to_owned())), 200_000);
         assert_eq!(again.conditions, Some(failure));
         assert_eq!(status(&set, &pods, None, 200_000).conditions, None);

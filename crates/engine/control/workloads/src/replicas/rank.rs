@@ -1,4 +1,4 @@
-//! Which Pods go first when there are too many: those that would be missed least.
+//! Ranking of Pods for deletion on scale-down (upstream's `ActivePodsWithRanks`).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,16 +9,16 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::pods;
 
-/// Annotation with which users say which Pods to keep: a whole number, 0 if missing; the lowest go first.
+/// Annotation with a Pod's deletion cost: an integer, 0 by default. Lower costs are deleted first.
 const COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
-/// What decides, the most important first. The least goes first.
+/// Sort key, most significant field first. The smallest is deleted first.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_bound: bool,
     phase: u8,
     is_ready: bool,
-    /// Upstream leaves this one out, and so may delete a Pod that is available before one that isn't yet.
+    /// Upstream lacks this criterion, and so may delete an available Pod before one that is not yet available.
     is_available: bool,
     cost: i32,
     neighbours: Reverse<usize>,
@@ -28,8 +28,8 @@ struct Rank {
     uid: String,
 }
 
-/// Takes the `count` Pods out of `pods` that are to be deleted. `neighbours` says how many Pods of the same application
-/// each node runs: nodes with several give one up first.
+/// Removes and returns the `count` Pods to delete. `neighbours` is the number of related Pods on each node; Pods on
+/// more crowded nodes are deleted first.
 pub(crate) fn victims(
     pods: &mut Vec<Arc<Pod>>,
     count: usize,
@@ -70,8 +70,8 @@ fn rank(pod: &Pod, neighbours: &BTreeMap<String, usize>, min_ready_s: i32, now_u
     }
 }
 
-/// Ages count by their magnitude only: among Pods of about the same age it should not always hit the youngest, which
-/// tend to be in the same place.
+/// Buckets an age logarithmically. Otherwise the youngest of similarly aged Pods, which tend to be colocated, would
+/// always be deleted.
 fn magnitude(age_ms: u64) -> u32 {
     u64::BITS - age_ms.leading_zeros()
 }
@@ -85,7 +85,7 @@ fn cost(pod: &Pod) -> i32 {
     text.and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// The most restarts of any container, and of any sidecar.
+/// Returns the highest restart count of any container, and that of any sidecar.
 fn restarts(pod: &Pod) -> (i32, i32) {
     let Some(status) = &pod.status else { return (0, 0) };
     let most = |statuses: &Option<Vec<k8s_openapi::api::core::v1::ContainerStatus>>, counts: &dyn Fn(&str) -> bool| {
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_useful_go_first() {
+    fn least_useful_pods_are_deleted_first() {
         let running = |name: &str, since: u64| pod(name, "n", "Running", Some(since));
         let with = |name: &str, cost: &str| {
             let mut pod = running(name, 1);
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn all_may_go() {
+    fn count_above_the_total_selects_all_pods() {
         let mut pods = vec![Arc::new(pod("a", "n", "Running", Some(1)))];
         assert_eq!(victims(&mut pods, 5, &BTreeMap::new(), 0, 0).len(), 1);
         assert!(pods.is_empty());

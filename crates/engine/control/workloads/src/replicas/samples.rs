@@ -4,7 +4,7 @@ use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use serde_json::json;
 
-/// A ReplicaSet that wants so many Pods with the label `app: web`.
+/// Builds a ReplicaSet of Pods with the label `app: web`.
 pub(crate) fn set(name: &str, replicas: i32) -> ReplicaSet {
     let labels = json!({"app": "web"});
     serde_json::from_value(json!({

@@ -1,4 +1,4 @@
-//! ControllerRevisions: the templates that a StatefulSet or DaemonSet has had, for `kubectl rollout history` and `undo`.
+//! ControllerRevision history of StatefulSets and DaemonSets, for `kubectl rollout history` and `undo`.
 
 mod plan;
 
@@ -7,59 +7,59 @@ use std::sync::Arc;
 use engenho_controller_runtime::{ControlError, Kind};
 use k8s_openapi::api::apps::v1::ControllerRevision;
 
-use crate::claims;
-use crate::hands::Hands;
+use crate::adoption;
+use crate::pod_control::PodControl;
 
 pub(crate) use plan::{Choice, Owner, choose, surplus, template};
 
-/// What became of the present template's revision.
-pub(crate) enum Found {
-    /// It is this one.
+/// Result of ensuring the current template's revision.
+pub(crate) enum RevisionLookup {
+    /// The revision, found or created.
     Present(Arc<ControllerRevision>),
-    /// Its name is taken by another one: the workload has to count a collision and try again.
-    Taken(ControlError),
+    /// Another revision has the name. The workload must increment `collisionCount` and retry.
+    NameCollision(ControlError),
 }
 
-/// Finds the revision of the present template, or makes it; adds it to `revisions`.
+/// Finds or creates the revision of the current template, and updates `revisions`.
 pub(crate) async fn present<O: Kind>(
-    hands: &Hands,
+    control: &PodControl,
     owner: &O,
     as_owner: &Owner<'_>,
     revisions: &mut Vec<Arc<ControllerRevision>>,
-) -> Result<Found, ControlError> {
+) -> Result<RevisionLookup, ControlError> {
     match choose(revisions, as_owner.template) {
-        Choice::Keep(index) => Ok(Found::Present(revisions[index].clone())),
+        Choice::Keep(index) => Ok(RevisionLookup::Present(revisions[index].clone())),
         Choice::Renumber(index, number) => {
             let mut revision = ControllerRevision::clone(&revisions[index]);
             revision.revision = number;
-            let renumbered = Arc::new(hands.objects.replace(&revision).await?);
+            let renumbered = Arc::new(control.objects.replace(&revision).await?);
             revisions[index] = renumbered.clone();
-            Ok(Found::Present(renumbered))
+            Ok(RevisionLookup::Present(renumbered))
         }
         Choice::Create(number) => {
             let revision = as_owner.revision(number, engenho_controller_runtime::controller_reference(owner));
-            match hands.objects.create(&revision).await {
+            match control.objects.create(&revision).await {
                 Ok(created) => {
                     let created = Arc::new(created);
                     revisions.push(created.clone());
-                    Ok(Found::Present(created))
+                    Ok(RevisionLookup::Present(created))
                 }
-                Err(error) if error.is_conflict() => Ok(Found::Taken(error)),
+                Err(error) if error.is_conflict() => Ok(RevisionLookup::NameCollision(error)),
                 Err(error) => Err(error),
             }
         }
     }
 }
 
-/// Deletes the oldest revisions beyond the limit that no Pod has.
-pub(crate) async fn forget(
-    hands: &Hands,
+/// Deletes the oldest unused revisions beyond the limit.
+pub(crate) async fn truncate_history(
+    control: &PodControl,
     revisions: &[Arc<ControllerRevision>],
     is_live: impl Fn(&ControllerRevision) -> bool,
     limit: Option<i32>,
 ) -> Result<(), ControlError> {
     for revision in surplus(revisions, is_live, limit) {
-        claims::delete(&hands.objects, &*revision).await?;
+        adoption::delete(&control.objects, &*revision).await?;
     }
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! Which revision the present template is, and which ones are forgotten.
+//! Construction, lookup and pruning of ControllerRevisions.
 
 use std::sync::Arc;
 
@@ -11,23 +11,23 @@ use serde_json::{Value, json};
 
 use crate::hash;
 
-/// Longest beginning of a name that leaves room for the hash, bytes.
+/// Maximum length in bytes of a revision's name before the hash.
 const NAME_BYTES_MAX: usize = 223;
 
-/// What a revision is made from.
+/// The workload fields from which a revision is built.
 pub(crate) struct Owner<'o> {
     /// Metadata of the StatefulSet or DaemonSet.
     pub metadata: &'o ObjectMeta,
-    /// Its present template.
+    /// The current Pod template.
     pub template: &'o PodTemplateSpec,
-    /// How often a name was taken so far.
+    /// `status.collisionCount`
     pub collisions: i32,
-    /// Label of revisions that holds the hash.
+    /// The revision label that holds the hash.
     pub hash_label: &'static str,
 }
 
 impl Owner<'_> {
-    /// A revision of the present template.
+    /// Builds a revision of the current template.
     pub fn revision(&self, number: i64, owner: OwnerReference) -> ControllerRevision {
         let hash = hash::of(self.template, self.collisions);
         let labels = self
@@ -54,32 +54,32 @@ impl Owner<'_> {
     }
 }
 
-/// The strategic merge patch that brings a template back: what kubectl applies to undo a rollout.
+/// Builds the strategic merge patch that restores a template. kubectl applies it to undo a rollout.
 fn patch(template: &PodTemplateSpec) -> Value {
     let mut template = serde_json::to_value(template).unwrap_or_default();
     template["$patch"] = "replace".into();
     json!({"spec": {"template": template}})
 }
 
-/// The template in a revision; `None` if it is none.
+/// Decodes the template of a revision, or returns `None` if it has no valid one.
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.as_ref()?.0.pointer("/spec/template")?.clone();
     template.as_object_mut()?.remove("$patch");
     engenho_typed::from_value(template, "io.k8s.api.core.v1.PodTemplateSpec").ok()
 }
 
-/// What is to be done about the present template's revision.
+/// The action for the current template's revision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Choice {
-    /// It is the newest one already.
+    /// The revision at this index is already the newest.
     Keep(usize),
-    /// It is an earlier one, which becomes the newest with this number.
+    /// The earlier revision at this index becomes the newest, with this number.
     Renumber(usize, i64),
-    /// It is new and gets this number.
+    /// Create a revision with this number.
     Create(i64),
 }
 
-/// Finds the revision of a template.
+/// Looks up the revision of a template.
 pub(crate) fn choose(revisions: &[Arc<ControllerRevision>], present: &PodTemplateSpec) -> Choice {
     let is_present = |revision: &ControllerRevision| template(revision).as_ref() == Some(present);
     let (mut same, mut newest_other) = (None, 0);
@@ -97,7 +97,7 @@ pub(crate) fn choose(revisions: &[Arc<ControllerRevision>], present: &PodTemplat
     }
 }
 
-/// The oldest revisions that nobody uses, so that `limit` unused ones stay (10 if nothing is said).
+/// Returns the oldest unused revisions beyond `limit`, which defaults to 10.
 pub(crate) fn surplus(
     revisions: &[Arc<ControllerRevision>],
     is_live: impl Fn(&ControllerRevision) -> bool,
@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn unused_revisions_are_forgotten_from_the_oldest() {
+    fn oldest_unused_revisions_are_pruned() {
         let all = revisions("a b c d e");
         let is_live = |revision: &ControllerRevision| revision.revision == 1 || revision.revision == 5;
         let gone = |limit| -> Vec<i64> {

@@ -10,14 +10,14 @@ use crate::pods;
 /// Label with the Pod's own name, so that a Service can select a single one.
 const NAME: &str = "statefulset.kubernetes.io/pod-name";
 const INDEX: &str = "apps.kubernetes.io/pod-index";
-/// Label with the name of the ControllerRevision that a Pod was made from.
+/// Label with the name of a Pod's ControllerRevision.
 pub(super) const REVISION: &str = "controller-revision-hash";
 
 pub(super) fn name(set: &StatefulSet) -> &str {
     set.metadata.name.as_deref().unwrap_or_default()
 }
 
-/// The number at the end of the name of a Pod of this set; `None` if it isn't named after the set.
+/// Parses a Pod's ordinal. Returns `None` if the Pod is not named after the StatefulSet.
 pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
     let (parent, ordinal) = pod.metadata.name.as_deref()?.rsplit_once('-')?;
     let is_number = !ordinal.is_empty() && ordinal.bytes().all(|digit| digit.is_ascii_digit());
@@ -26,12 +26,12 @@ pub(super) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i32> {
         .flatten()
 }
 
-/// The first ordinal.
+/// Returns the first ordinal.
 pub(super) fn start(spec: &StatefulSetSpec) -> i32 {
     spec.ordinals.as_ref().and_then(|ordinals| ordinals.start).unwrap_or(0)
 }
 
-/// The revision that a Pod was made from, "" if it has none.
+/// Returns a Pod's revision name, or "".
 pub(super) fn revision(pod: &Pod) -> &str {
     let labels = pod.metadata.labels.as_ref();
     labels
@@ -40,7 +40,7 @@ pub(super) fn revision(pod: &Pod) -> &str {
         .unwrap_or_default()
 }
 
-/// A new Pod.
+/// Builds the Pod with this ordinal.
 pub(super) fn new_pod(set: &StatefulSet, template: &PodTemplateSpec, revision: &str, ordinal: i32) -> Pod {
     let namespace = set.metadata.namespace.as_deref().unwrap_or_default();
     let mut pod = pods::of_template(template, namespace, controller_reference(set));
@@ -66,7 +66,7 @@ fn label(pod: &mut Pod, ordinal: i32) {
     labels.insert(INDEX.to_owned(), ordinal.to_string());
 }
 
-/// Volumes of claims take the place of what the template has under their names.
+/// Adds a volume for each claim template, replacing a template volume of the same name.
 fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     let templates = set
         .spec
@@ -93,7 +93,7 @@ fn mount(set: &StatefulSet, pod: &mut Pod, ordinal: i32) {
     spec.volumes = Some(volumes);
 }
 
-/// The Pod with the labels of its place, if it lacks one.
+/// Returns the Pod with its identity labels restored, or `None` if its name label is correct.
 pub(super) fn relabeled(pod: &Pod, ordinal: i32) -> Option<Pod> {
     let own_name = pod.metadata.labels.as_ref().and_then(|labels| labels.get(NAME));
     if own_name == pod.metadata.name.as_ref() {
@@ -111,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_are_told_by_their_names() {
+    fn ordinal_is_parsed_from_the_pod_name() {
         let set: StatefulSet = serde_json::from_value(json!({"metadata": {"name": "db-1"}})).unwrap();
         for (name, expected) in [
             ("db-1-0", Some(0)),

@@ -1,4 +1,4 @@
-//! StatefulSets: Pods with names, numbers and volumes of their own.
+//! StatefulSet controller: Pods with stable identities and their own PersistentVolumeClaims.
 
 mod identity;
 mod plan;
@@ -8,66 +8,67 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apimachinery::selects;
-use engenho_controller_runtime::{ControlError, Frame, Key, Next, Reconciler, Watching};
+use engenho_controller_runtime::{ControlError, ControllerContext, Key, Reconciler, Requeue, Watches};
 use futures_util::future::join_all;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
-use crate::hands::{Hands, said, slowly};
-use crate::revisions::{self, Choice, Found, Owner};
-use crate::{calm, claims, pods};
+use crate::pod_control::{PodControl, event_message, slow_start};
+use crate::revisions::{self, Choice, Owner, RevisionLookup};
+use crate::{adoption, debounce, pods};
 use plan::{Revision, Step, View};
 
-/// Keeps StatefulSets.
+/// The StatefulSet controller.
 pub(crate) struct StatefulSets {
-    frame: Frame,
-    hands: Hands,
+    context: ControllerContext,
+    control: PodControl,
 }
 
 impl StatefulSets {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            hands: Hands::new(frame, Self::NAME, Self::NAME),
+            context: context.clone(),
+            control: PodControl::new(context, Self::NAME, Self::NAME),
         }
     }
 
     async fn pods(&self, set: &StatefulSet) -> Result<Vec<Arc<Pod>>, ControlError> {
-        let cache = &self.frame.cache;
-        claims::of(cache, set, |_| true, |pod| takes(set, pod))
-            .settle(&self.hands.objects, set)
+        let cache = &self.context.cache;
+        adoption::of(cache, set, |_| true, |pod| matches_selector(set, pod))
+            .settle(&self.control.objects, set)
             .await
     }
 
     async fn revisions(&self, set: &StatefulSet) -> Result<Vec<Arc<ControllerRevision>>, ControlError> {
-        let cache = &self.frame.cache;
-        let takes = |revision: &ControllerRevision| selects!(selector(set), revision.metadata.labels.as_ref());
-        claims::of(cache, set, |_| true, takes)
-            .settle(&self.hands.objects, set)
+        let cache = &self.context.cache;
+        let matches_selector =
+            |revision: &ControllerRevision| selects!(selector(set), revision.metadata.labels.as_ref());
+        adoption::of(cache, set, |_| true, matches_selector)
+            .settle(&self.control.objects, set)
             .await
     }
 
     async fn act(&self, set: &StatefulSet, step: Step) -> Result<(), ControlError> {
-        let objects = &self.hands.objects;
+        let objects = &self.control.objects;
         match step {
             Step::Create { claims, name, pod } => {
                 for claim in claims {
                     let outcome = objects.create(&claim).await.map(drop);
                     let claim = claim.metadata.name.as_deref().unwrap_or_default();
-                    self.tell("Create", set, outcome, |verb, is_done| {
+                    self.record_event("Create", set, outcome, |verb, is_done| {
                         let link = if is_done { "" } else { "for " };
                         (format!("{verb} Claim {claim} {link}Pod {name}"), "success")
                     })?;
                 }
                 match pod {
-                    Some(pod) => self.tell_of("Create", set, &name, objects.create(&pod).await.map(drop)),
+                    Some(pod) => self.record_pod_event("Create", set, &name, objects.create(&pod).await.map(drop)),
                     None => Ok(()),
                 }
             }
             Step::Relabel(pod) => {
                 let name = pod.metadata.name.clone().unwrap_or_default();
-                self.tell_of("Update", set, &name, objects.replace(&pod).await.map(drop))
+                self.record_pod_event("Update", set, &name, objects.replace(&pod).await.map(drop))
             }
             Step::Own(owned) => {
                 if owned.is_foreign {
@@ -75,31 +76,31 @@ impl StatefulSets {
                     let message = format!(
                         "PersistentVolumeClaim {claim} is controlled by another owner; its retention policy is ignored"
                     );
-                    self.hands.recorder.warning(set, "ConflictingController", message);
+                    self.control.recorder.warning(set, "ConflictingController", message);
                 }
                 objects.replace(&owned.claim).await.map(drop)
             }
             Step::Delete(pod) => {
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
-                self.tell_of("Delete", set, name, claims::delete(objects, &*pod).await)
+                self.record_pod_event("Delete", set, name, adoption::delete(objects, &*pod).await)
             }
         }
     }
 
-    fn tell_of(
+    fn record_pod_event(
         &self,
         verb: &'static str,
         set: &StatefulSet,
         pod: &str,
         outcome: Result<(), ControlError>,
     ) -> Result<(), ControlError> {
-        self.tell(verb, set, outcome, |verb, _| {
+        self.record_event(verb, set, outcome, |verb, _| {
             (format!("{verb} Pod {pod}"), "successful")
         })
     }
 
-    /// Tells users how something went, in upstream's words: `what` gives what was done to what, and the word for success.
-    fn tell(
+    /// Records an operation's Event in upstream's wording. `what` returns the description and the word for success.
+    fn record_event(
         &self,
         verb: &'static str,
         set: &StatefulSet,
@@ -116,19 +117,19 @@ impl StatefulSets {
         match &outcome {
             Ok(()) => {
                 let message = format!("{what} in StatefulSet {name} {success}");
-                self.hands.recorder.normal(set, good, message);
+                self.control.recorder.normal(set, good, message);
             }
-            // Somebody was faster, or the namespace is about to go: nothing that a user has to know.
-            Err(error) if error.is_conflict() || error.is_namespace_ending() => {}
+            // No Event for a conflict or a terminating namespace.
+            Err(error) if error.is_conflict() || error.is_namespace_terminating() => {}
             Err(error) => {
-                let message = format!("{what} in StatefulSet {name} failed error: {}", said(error));
-                self.hands.recorder.warning(set, bad, message);
+                let message = format!("{what} in StatefulSet {name} failed error: {}", event_message(error));
+                self.control.recorder.warning(set, bad, message);
             }
         }
         outcome
     }
 
-    /// Takes all steps: one by one if their order counts, else many at a time, but deletions last.
+    /// Performs all steps: serially if ordered, otherwise concurrently with deletions last.
     async fn act_all(&self, set: &StatefulSet, is_ordered: bool, steps: Vec<Step>) -> Result<(), ControlError> {
         if is_ordered {
             for step in steps {
@@ -137,7 +138,7 @@ impl StatefulSets {
             return Ok(());
         }
         let (last, first): (Vec<_>, Vec<_>) = steps.into_iter().partition(|step| matches!(step, Step::Delete(_)));
-        let outcomes = slowly(first, |step| self.act(set, step)).await;
+        let outcomes = slow_start(first, |step| self.act(set, step)).await;
         outcomes.into_iter().collect::<Result<(), _>>()?;
         let outcomes = join_all(last.into_iter().map(|step| self.act(set, step))).await;
         outcomes.into_iter().collect()
@@ -153,37 +154,37 @@ fn selector(set: &StatefulSet) -> &LabelSelector {
     set.spec.as_ref().map_or(&EVERYTHING, |spec| &spec.selector)
 }
 
-fn takes(set: &StatefulSet, pod: &Pod) -> bool {
+fn matches_selector(set: &StatefulSet, pod: &Pod) -> bool {
     identity::ordinal(set, pod).is_some() && selects!(selector(set), pod.metadata.labels.as_ref())
 }
 
 impl Reconciler for StatefulSets {
     const NAME: &'static str = "statefulset-controller";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<StatefulSet>();
-        calm::pods_of::<StatefulSet>(on, |set| set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1));
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<StatefulSet>();
+        debounce::pods_of::<StatefulSet>(on, |set| set.spec.as_ref().and_then(|spec| spec.replicas).unwrap_or(1));
         on.reads::<PersistentVolumeClaim>().reads::<ControllerRevision>();
-        on.keys::<Pod>(|change, cache| claims::takers::<Pod, StatefulSet>(change, cache, takes));
-        // A claim that is gone may have been what a Pod waited for.
-        on.keys::<PersistentVolumeClaim>(|change, cache| {
+        on.watches::<Pod>(|change, cache| adoption::adopters::<Pod, StatefulSet>(change, cache, matches_selector));
+        // A Pod may be waiting for a leftover claim to be deleted.
+        on.watches::<PersistentVolumeClaim>(|change, cache| {
             let (Some(claim), None) = (&change.before, &change.after) else {
                 return Vec::new();
             };
-            let sets = cache.within::<StatefulSet>(&change.key.namespace);
+            let sets = cache.in_namespace::<StatefulSet>(&change.key.namespace);
             let labels = claim.metadata.labels.as_ref();
             let mine = sets.iter().filter(|set| selects!(selector(set), labels));
             mine.map(|set| Key::of(&**set)).collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
         let Some(set) = cache.get::<StatefulSet>(key) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let Some(spec) = set.spec.as_ref() else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let mut all = self.revisions(&set).await?;
         let pods = self.pods(&set).await?;
@@ -194,20 +195,20 @@ impl Reconciler for StatefulSets {
             collisions: status.and_then(|status| status.collision_count).unwrap_or(0),
             hash_label: "controller.kubernetes.io/hash",
         };
-        let is_ending = set.metadata.deletion_timestamp.is_some();
-        if is_ending && !matches!(revisions::choose(&all, &spec.template), Choice::Keep(_)) {
-            // A set that goes gets no new revisions.
-            return Ok(Next::OnChange);
+        let is_terminating = set.metadata.deletion_timestamp.is_some();
+        if is_terminating && !matches!(revisions::choose(&all, &spec.template), Choice::Keep(_)) {
+            // A terminating StatefulSet gets no new revisions.
+            return Ok(Requeue::OnChange);
         }
-        let update = match revisions::present(&self.hands, &*set, &owner, &mut all).await {
-            Ok(Found::Present(revision)) => revision,
-            Ok(Found::Taken(error)) => {
+        let update = match revisions::present(&self.control, &*set, &owner, &mut all).await {
+            Ok(RevisionLookup::Present(revision)) => revision,
+            Ok(RevisionLookup::NameCollision(error)) => {
                 let mut changed = StatefulSet::clone(&set);
                 changed.status.get_or_insert_default().collision_count = Some(owner.collisions.saturating_add(1));
-                self.hands.objects.replace_status(&changed).await?;
+                self.control.objects.replace_status(&changed).await?;
                 return Err(error);
             }
-            Err(error) if error.is_namespace_ending() => return Ok(Next::OnChange),
+            Err(error) if error.is_namespace_terminating() => return Ok(Requeue::OnChange),
             Err(error) => return Err(error),
         };
         let name = |revision: &ControllerRevision| revision.metadata.name.clone().unwrap_or_default();
@@ -219,7 +220,7 @@ impl Reconciler for StatefulSets {
             (Some(revision), Some(template)) => (name(revision), template),
             _ => (update_name.clone(), &spec.template),
         };
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         let plan = plan::plan(View {
             set: &set,
             current: Revision {
@@ -236,7 +237,7 @@ impl Reconciler for StatefulSets {
         });
         let outcome = self.act_all(&set, plan.is_ordered, plan.steps).await;
         let outcome = outcome.or_else(|error| {
-            if error.is_namespace_ending() {
+            if error.is_namespace_terminating() {
                 Ok(())
             } else {
                 Err(error)
@@ -245,19 +246,19 @@ impl Reconciler for StatefulSets {
         if status != Some(&plan.status) {
             let mut changed = StatefulSet::clone(&set);
             changed.status = Some(plan.status);
-            self.hands.objects.replace_status(&changed).await?;
+            self.control.objects.replace_status(&changed).await?;
         }
         outcome?;
-        if !is_ending {
+        if !is_terminating {
             let is_live = |revision: &ControllerRevision| {
                 let name = revision.metadata.name.as_deref().unwrap_or_default();
                 [&current_name, &update_name].into_iter().any(|live| live == name)
                     || pods.iter().any(|pod| identity::revision(pod) == name)
             };
-            revisions::forget(&self.hands, &all, is_live, spec.revision_history_limit).await?;
+            revisions::truncate_history(&self.control, &all, is_live, spec.revision_history_limit).await?;
         }
         let min_ready_s = spec.min_ready_seconds.unwrap_or(0);
         let wait = pods::next_available_ms(pods.iter().map(|pod| &**pod), min_ready_s, now);
-        Ok(wait.map_or(Next::OnChange, |wait| Next::After(Duration::from_millis(wait))))
+        Ok(wait.map_or(Requeue::OnChange, |wait| Requeue::After(Duration::from_millis(wait))))
     }
 }

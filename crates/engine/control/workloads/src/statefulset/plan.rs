@@ -1,5 +1,5 @@
-//! What a StatefulSet does next. Its Pods come and go in the order of their ordinals, each only when those before it are
-//! available; with the policy `Parallel`, all at once. Updates go from the last to the first, one by one.
+//! StatefulSet planning. With `OrderedReady`, Pods are created and deleted in ordinal order, each once its predecessors
+//! are available; with `Parallel`, all at once. Rolling updates go one Pod at a time, from the highest ordinal down.
 
 use std::sync::Arc;
 
@@ -10,47 +10,47 @@ use super::identity::{new_pod, ordinal, relabeled, revision, start};
 use super::storage::{Owned, claims, is_left_over, owned};
 use crate::pods;
 
-/// A ControllerRevision: its name, and the template in it.
+/// Name and template of a ControllerRevision.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Revision<'r> {
     pub name: &'r str,
     pub template: &'r PodTemplateSpec,
 }
 
-/// What is looked at.
+/// Inputs of [`plan`].
 pub(super) struct View<'v> {
     pub set: &'v StatefulSet,
-    /// What Pods below the partition are made from.
+    /// The current revision, used for Pods below the partition.
     pub current: Revision<'v>,
-    /// The present template.
+    /// The update revision: the StatefulSet's template.
     pub update: Revision<'v>,
-    /// The Pods that the set owns, also those that have ended or are about to.
+    /// The StatefulSet's Pods, including finished and terminating ones.
     pub pods: &'v [Arc<Pod>],
-    /// Finds a claim in the set's namespace.
+    /// Looks up a claim in the StatefulSet's namespace.
     pub claim: &'v dyn Fn(&str) -> Option<Arc<PersistentVolumeClaim>>,
     pub now_unix_ms: u64,
 }
 
-/// One thing to do.
+/// One operation on a Pod or its claims.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
-    /// Create the claims and then the Pod. Without a Pod, it is there already and waits for its claims.
+    /// Create the claims, then the Pod. `pod` is `None` if the Pod exists and only lacks claims.
     Create {
         claims: Vec<PersistentVolumeClaim>,
         name: String,
         pod: Option<Pod>,
     },
-    /// Replace a Pod: it lacks a label.
+    /// Update a Pod's identity labels.
     Relabel(Pod),
-    /// Replace a claim: it should have other owners.
+    /// Update a claim's owner references.
     Own(Owned),
     Delete(Arc<Pod>),
 }
 
-/// What is to be done, and what the status says then.
+/// The steps and the resulting status.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Plan {
-    /// Whether the order counts.
+    /// Set if the steps must run serially.
     pub is_ordered: bool,
     pub steps: Vec<Step>,
     pub status: StatefulSetStatus,
@@ -63,10 +63,10 @@ struct Planner<'v> {
     steps: Vec<Step>,
 }
 
-/// A set that has come to a point from which it can't go on before something changes.
+/// Signals that planning must stop until a Pod changes.
 struct Wait;
 
-/// Decides.
+/// Computes the next steps and the status of a StatefulSet.
 pub(super) fn plan(view: View<'_>) -> Plan {
     let mut status = status(&view);
     let Some(spec) = view.set.spec.as_ref() else {
@@ -76,15 +76,15 @@ pub(super) fn plan(view: View<'_>) -> Plan {
             status,
         };
     };
-    let is_ending = view.set.metadata.deletion_timestamp.is_some();
+    let is_terminating = view.set.metadata.deletion_timestamp.is_some();
     let mut planner = Planner {
         view,
         spec,
         is_ordered: spec.pod_management_policy.as_deref() != Some("Parallel"),
         steps: Vec::new(),
     };
-    if !is_ending {
-        // What stops it, it has already noted: there is nothing else to do for now.
+    if !is_terminating {
+        // `Wait` only ends planning early. The steps so far are already recorded.
         let _: Result<(), Wait> = planner.steps(&mut status);
     }
     complete(planner.spec, &mut status);
@@ -126,7 +126,7 @@ impl Planner<'_> {
 
     fn is_available(&self, pod: &Pod) -> bool {
         let min_ready_s = self.spec.min_ready_seconds.unwrap_or(0);
-        is_running(pod) && !pods::is_ending(pod) && pods::is_available(pod, min_ready_s, self.view.now_unix_ms)
+        is_running(pod) && !pods::is_terminating(pod) && pods::is_available(pod, min_ready_s, self.view.now_unix_ms)
     }
 
     fn replica(&mut self, ordinal: i32, replica: Option<&Arc<Pod>>) -> Result<(), Wait> {
@@ -135,8 +135,8 @@ impl Planner<'_> {
             return Err(Wait);
         };
         if pods::is_finished(pod) {
-            // Its successor has the same name and comes when it is gone.
-            if !pods::is_ending(pod) {
+            // The replacement has the same name, so it is created once this Pod is gone.
+            if !pods::is_terminating(pod) {
                 self.steps.push(Step::Delete(pod.clone()));
             }
             return Err(Wait);
@@ -181,7 +181,7 @@ impl Planner<'_> {
         }
     }
 
-    /// How many Pods, from the first, are made from the current revision and not from the update.
+    /// Returns the partition: the number of leading Pods that keep the current revision.
     fn kept(&self) -> i32 {
         let strategy = self.spec.update_strategy.as_ref();
         let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
@@ -202,18 +202,18 @@ impl Planner<'_> {
         }
     }
 
-    /// Pods that are no longer wanted go from the last to the first.
+    /// Deletes excess Pods, from the highest ordinal down.
     fn scale_down(&mut self, surplus: &[(i32, Arc<Pod>)]) -> Result<(), Wait> {
         let first_missing = surplus.iter().rev().position(|(_, pod)| !self.is_available(pod));
         let first_missing = first_missing.map(|place| surplus.len() - 1 - place);
         for (place, (_, pod)) in surplus.iter().enumerate() {
-            let is_ending = pods::is_ending(pod);
-            // One that isn't available may go if none before it lacks as well.
+            let is_terminating = pods::is_terminating(pod);
+            // An unavailable Pod may be deleted only if it is the lowest unavailable one.
             let may_go = self.is_available(pod) || first_missing == Some(place);
-            if self.is_ordered && (is_ending || !may_go) {
+            if self.is_ordered && (is_terminating || !may_go) {
                 return Err(Wait);
             }
-            if !is_ending {
+            if !is_terminating {
                 self.steps.push(Step::Delete(pod.clone()));
                 if self.is_ordered {
                     return Err(Wait);
@@ -223,7 +223,7 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// The last Pod that isn't up to date goes, if all after it are available.
+    /// Deletes the outdated Pod with the highest ordinal, once all Pods above it are available.
     fn update(&mut self, replicas: &[Option<Arc<Pod>>], status: &mut StatefulSetStatus) -> Result<(), Wait> {
         if !is_rolling(self.spec) {
             return Ok(());
@@ -231,7 +231,7 @@ impl Planner<'_> {
         let kept = usize::try_from(self.kept()).unwrap_or(0);
         for pod in replicas.iter().skip(kept).rev() {
             let pod = pod.as_ref().ok_or(Wait)?;
-            if revision(pod) != self.view.update.name && !pods::is_ending(pod) {
+            if revision(pod) != self.view.update.name && !pods::is_terminating(pod) {
                 if !self.steps.contains(&Step::Delete(pod.clone())) {
                     self.steps.push(Step::Delete(pod.clone()));
                 }
@@ -272,7 +272,7 @@ fn status(view: &View<'_>) -> StatefulSetStatus {
         i32::try_from(count).ok().filter(|count| *count != 0)
     };
     let is_available = |pod: &Pod| is_running(pod) && pods::is_available(pod, min_ready_s, view.now_unix_ms);
-    let is_of = |pod: &Pod, name: &str| !pods::is_ending(pod) && revision(pod) == name;
+    let is_of = |pod: &Pod, name: &str| !pods::is_terminating(pod) && revision(pod) == name;
     StatefulSetStatus {
         observed_generation: view.set.metadata.generation,
         replicas: count(&|_| true).unwrap_or(0),
@@ -287,7 +287,7 @@ fn status(view: &View<'_>) -> StatefulSetStatus {
     }
 }
 
-/// Once all Pods are up to date and ready, the update is the current revision.
+/// Promotes the update revision to current once all Pods are updated and ready.
 fn complete(spec: &StatefulSetSpec, status: &mut StatefulSetStatus) {
     let wanted = spec.replicas.unwrap_or(1);
     let counts = [

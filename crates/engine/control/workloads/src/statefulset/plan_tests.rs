@@ -1,4 +1,4 @@
-//! StatefulSets and their Pods in, steps and status out.
+//! Table tests of StatefulSet planning.
 
 use engenho_controller_runtime::times;
 use serde_json::{Value, json};
@@ -21,7 +21,8 @@ fn set(replicas: i32, policy: &str, more: &Value) -> StatefulSet {
     serde_json::from_value(set).unwrap()
 }
 
-/// Pods as `ordinal state revision`: `+` available, `.` not ready, `?` pending, `!` failed, `-` available but ending.
+/// Parses Pods given as `ordinal state revision`: `+` available, `.` not ready, `?` pending, `!` failed, `-` available
+/// but terminating.
 fn pods(text: &str) -> Vec<Arc<Pod>> {
     let read = |word: &str| {
         let at = word.find(|letter: char| !letter.is_ascii_digit()).unwrap();
@@ -68,8 +69,8 @@ fn decide(set: &StatefulSet, pods: &[Arc<Pod>], claims: &[PersistentVolumeClaim]
     })
 }
 
-/// Steps as `+name revision`, `-name`, `claims of name` and `own claim`.
-fn told(plan: &Plan) -> String {
+/// Formats steps as `+name revision`, `-name`, `claims of name` and `own claim`.
+fn describe(plan: &Plan) -> String {
     let name = |pod: &Pod| pod.metadata.name.clone().unwrap();
     let step = |step: &Step| match step {
         Step::Create { pod: Some(pod), .. } => format!("+{} {}", name(pod), revision(pod)),
@@ -82,7 +83,7 @@ fn told(plan: &Plan) -> String {
 }
 
 #[test]
-fn pods_come_and_go_in_order() {
+fn pods_are_created_and_deleted_in_order() {
     let none = json!({});
     let partition = json!({"updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}});
     let on_delete = json!({"updateStrategy": {"type": "OnDelete"}});
@@ -110,7 +111,7 @@ fn pods_come_and_go_in_order() {
     ];
     for (what, replicas, more, before, expected) in table {
         let plan = decide(&set(replicas, "OrderedReady", more), &pods(before), &[]);
-        assert_eq!(told(&plan), expected, "{what}");
+        assert_eq!(describe(&plan), expected, "{what}");
     }
 }
 
@@ -125,12 +126,12 @@ fn parallel_sets_do_not_wait() {
     ];
     for (replicas, before, expected) in table {
         let plan = decide(&set(replicas, "Parallel", &json!({})), &pods(before), &[]);
-        assert_eq!(told(&plan), expected, "{before}");
+        assert_eq!(describe(&plan), expected, "{before}");
     }
 }
 
 #[test]
-fn claims_come_first_and_may_go_with_a_pod() {
+fn claims_are_created_first_and_follow_the_retention_policy() {
     let more = json!({
         "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
         "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain", "whenScaled": "Delete"},
@@ -145,20 +146,20 @@ fn claims_come_first_and_may_go_with_a_pod() {
     assert!(matches!(&known.steps[..], [Step::Create { claims, .. }] if claims.is_empty()));
     let earlier = json!([{"apiVersion": "v1", "kind": "Pod", "name": "db-0", "uid": "earlier"}]);
     assert_eq!(
-        told(&decide(&set, &[], &[claim(earlier)])),
+        describe(&decide(&set, &[], &[claim(earlier)])),
         "",
         "it waits until the old claim is gone"
     );
-    assert_eq!(told(&decide(&set, &pods("0?b"), &[])), "1 claims of db-0");
+    assert_eq!(describe(&decide(&set, &pods("0?b"), &[])), "1 claims of db-0");
 
     let mut second = claim(json!([]));
     second.metadata.name = Some("data-db-1".to_owned());
     let plan = decide(&set, &pods("0+b 1+b"), &[claim(json!([])), second]);
-    assert_eq!(told(&plan), "own data-db-1, -db-1");
+    assert_eq!(describe(&plan), "own data-db-1, -db-1");
 }
 
 #[test]
-fn the_status_tells_revisions_apart_until_all_is_updated() {
+fn status_counts_both_revisions_until_the_update_completes() {
     let set = set(3, "OrderedReady", &json!({}));
     let status = decide(&set, &pods("0+a 1+a 2+b"), &[]).status;
     assert_eq!(
@@ -182,7 +183,7 @@ fn the_status_tells_revisions_apart_until_all_is_updated() {
 }
 
 #[test]
-fn a_set_that_is_deleted_only_counts() {
+fn terminating_set_only_updates_its_status() {
     let mut set = set(3, "OrderedReady", &json!({}));
     set.metadata.deletion_timestamp = Some(times::typed(0));
     let plan = decide(&set, &pods("0+b"), &[]);

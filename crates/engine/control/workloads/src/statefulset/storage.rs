@@ -1,4 +1,5 @@
-//! The PersistentVolumeClaims of the Pods of a StatefulSet, and who owns them: what is owned goes with its owner.
+//! A StatefulSet's PersistentVolumeClaims, and the owner references that implement
+//! `persistentVolumeClaimRetentionPolicy`.
 
 use engenho_controller_runtime::{Kind, controller_reference};
 use k8s_openapi::api::apps::v1::{StatefulSet, StatefulSetSpec};
@@ -7,13 +8,13 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference}
 
 use super::identity::{name, start};
 
-/// The name of a Pod's claim.
+/// Returns the name of a Pod's claim.
 pub(super) fn claim_name(set: &StatefulSet, template: &PersistentVolumeClaim, ordinal: i32) -> String {
     let claim = template.metadata.name.as_deref().unwrap_or_default();
     format!("{claim}-{}-{ordinal}", name(set))
 }
 
-/// The claims that a Pod should have.
+/// Builds the claims of the Pod with this ordinal.
 pub(super) fn claims(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32) -> Vec<PersistentVolumeClaim> {
     let owners = has_set_as_owner(spec, ordinal).then(|| vec![controller_reference(set)]);
     let claim = |template: &PersistentVolumeClaim| {
@@ -36,12 +37,12 @@ pub(super) fn claims(set: &StatefulSet, spec: &StatefulSetSpec, ordinal: i32) ->
     spec.volume_claim_templates.iter().flatten().map(claim).collect()
 }
 
-/// When claims are deleted.
+/// The PVC retention policy.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Retention {
-    /// With the StatefulSet.
+    /// `whenDeleted: Delete`
     with_set: bool,
-    /// With a Pod that is no longer wanted.
+    /// `whenScaled: Delete`
     with_pod: bool,
 }
 
@@ -60,7 +61,8 @@ fn is_wanted(spec: &StatefulSetSpec, ordinal: i32) -> bool {
     place.is_some_and(|place| (0..spec.replicas.unwrap_or(1)).contains(&place))
 }
 
-/// The claims of a Pod that is scaled away go with the Pod; all others may go with the set.
+/// Returns whether the StatefulSet should own a claim. With `whenScaled: Delete`, a scaled-down Pod owns its claims
+/// instead.
 fn has_set_as_owner(spec: &StatefulSetSpec, ordinal: i32) -> bool {
     let retention = Retention::new(spec);
     retention.with_set && (is_wanted(spec, ordinal) || !retention.with_pod)
@@ -76,16 +78,17 @@ fn is_stale<T: Kind>(reference: &OwnerReference, owner: &T) -> bool {
     names(reference, owner) && Some(&reference.uid) != owner.metadata().uid.as_ref()
 }
 
-/// Whether a claim belongs to an earlier Pod of that name and is about to go: a new Pod has to wait until it is gone.
+/// Returns whether a claim is owned by an earlier Pod of the same name. A new Pod must wait until that claim is
+/// deleted.
 pub(super) fn is_left_over(spec: &StatefulSetSpec, claim: &PersistentVolumeClaim, pod: &Pod) -> bool {
     let mut owners = claim.metadata.owner_references.iter().flatten();
     Retention::new(spec).with_pod && owners.any(|reference| is_stale(reference, pod))
 }
 
-/// The claim with the owners that the retention policy wants, if it has others.
+/// Returns the claim with the owner references that the retention policy requires, or `None` if it has them.
 ///
-/// Nothing is changed about claims whose owners are gone: whoever deletes garbage deals with them. Where somebody else
-/// controls a claim, that is `foreign`: the set and its Pods own nothing there.
+/// A claim with a stale owner is left to the garbage collector. If another controller owns the claim, the result is
+/// marked `is_foreign`, and the references to the StatefulSet and the Pod are removed.
 pub(super) fn owned(
     set: &StatefulSet,
     spec: &StatefulSetSpec,
@@ -125,11 +128,11 @@ pub(super) fn owned(
     Some(Owned { claim, is_foreign })
 }
 
-/// A claim with other owners.
+/// A claim with updated owner references.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Owned {
     pub claim: PersistentVolumeClaim,
-    /// Somebody else controls it, and the retention policy is not kept for it.
+    /// Set if another controller owns the claim, so that the retention policy is ignored.
     pub is_foreign: bool,
 }
 
@@ -164,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_have_the_owners_that_they_go_with() {
+    fn claim_owners_follow_the_retention_policy() {
         let table: [(&str, &str, i32, &[&str]); 7] = [
             ("Retain", "Retain", 0, &[]),
             ("Delete", "Retain", 0, &["set"]),
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_of_others_and_of_the_dead_are_left_alone() {
+    fn foreign_and_stale_claims_are_not_taken_over() {
         let set = set("Delete", "Delete");
         let spec = set.spec.as_ref().unwrap();
         let stale = claim(json!([owner("v1", "Pod", "db-0", "earlier")]));

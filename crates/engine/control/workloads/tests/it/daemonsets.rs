@@ -1,8 +1,8 @@
-//! DaemonSets follow nodes and their taints.
+//! DaemonSet Pods on changing nodes and taints.
 
 use serde_json::{Value, json};
 
-use crate::{PODS, list, patch, pods, ready_node, rest, served, template, world};
+use crate::{PODS, list, patch, pods, ready_node, template, wait_until_idle, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/daemonsets/log";
 
@@ -36,10 +36,10 @@ async fn each_node_that_fits_has_a_pod() {
         let status = &set["status"];
         status["numberAvailable"] == 2 && status["updatedNumberScheduled"] == 2
     };
-    served(&world, PATH, "two available Pods", is_done).await;
+    wait_with_kubelet(&world, PATH, "two available Pods", is_done).await;
 
     patch(&world, PATH, json!({"spec": {"template": template("log:2")}})).await;
-    served(&world, PATH, "an update", |set| {
+    wait_with_kubelet(&world, PATH, "an update", |set| {
         set["status"]["observedGeneration"] == 2 && is_done(set)
     })
     .await;
@@ -51,7 +51,11 @@ async fn each_node_that_fits_has_a_pod() {
     pods(&world, "one node to be left", |all| nodes(all) == ["n2"]).await;
     ready_node(&world, "n3").await;
     pods(&world, "a new node to be served", |all| nodes(all) == ["n2", "n3"]).await;
-    let at = rest(&world).await;
-    assert_eq!(rest(&world).await, at, "a DaemonSet that is done writes nothing");
+    let at = wait_until_idle(&world).await;
+    assert_eq!(
+        wait_until_idle(&world).await,
+        at,
+        "a DaemonSet that is done writes nothing"
+    );
     term.stop().await;
 }

@@ -1,9 +1,9 @@
-//! Deployments roll out, scale, roll back and come to rest.
+//! Deployment rollouts, scaling and rollbacks.
 
 use engenho_controller_runtime::testing::{condition, until};
 use serde_json::json;
 
-use crate::{events, kubelet, list, name, patch, rest, served, template, world};
+use crate::{events, kubelet, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
 
 const PATH: &str = "/apis/apps/v1/namespaces/ns/deployments/web";
 const SETS: &str = "/apis/apps/v1/namespaces/ns/replicasets";
@@ -28,7 +28,7 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
     world
         .create("/apis/apps/v1/namespaces/ns/deployments", deployment(3))
         .await;
-    let first = served(&world, PATH, "the first rollout", |web| is_done(web, 3)).await;
+    let first = wait_with_kubelet(&world, PATH, "the first rollout", |web| is_done(web, 3)).await;
     assert_eq!(
         first["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
         "1"
@@ -36,7 +36,7 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
     assert_eq!(condition(&first, "Available")["reason"], "MinimumReplicasAvailable");
 
     patch(&world, PATH, json!({"spec": {"template": template("web:2")}})).await;
-    let second = served(&world, PATH, "the second rollout", |web| is_done(web, 3)).await;
+    let second = wait_with_kubelet(&world, PATH, "the second rollout", |web| is_done(web, 3)).await;
     assert_eq!(
         second["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
         "2"
@@ -50,10 +50,10 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
     assert_eq!(sizes, [0, 3]);
 
     patch(&world, PATH, json!({"spec": {"replicas": 5}})).await;
-    served(&world, PATH, "five Pods", |web| is_done(web, 5)).await;
+    wait_with_kubelet(&world, PATH, "five Pods", |web| is_done(web, 5)).await;
 
     patch(&world, PATH, json!({"spec": {"template": template("web:1")}})).await;
-    let third = served(&world, PATH, "the way back", |web| is_done(web, 5)).await;
+    let third = wait_with_kubelet(&world, PATH, "the way back", |web| is_done(web, 5)).await;
     assert_eq!(
         third["metadata"]["annotations"]["deployment.kubernetes.io/revision"],
         "3"
@@ -65,8 +65,12 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
         (list(&world, crate::PODS).await.len() == 5).then_some(())
     })
     .await;
-    let at = rest(&world).await;
-    assert_eq!(rest(&world).await, at, "a Deployment that is done writes nothing");
+    let at = wait_until_idle(&world).await;
+    assert_eq!(
+        wait_until_idle(&world).await,
+        at,
+        "a Deployment that is done writes nothing"
+    );
     let scaled = events(&world, "ScalingReplicaSet").await;
     assert!(
         scaled.iter().any(|message| message.ends_with("from 0 to 3")),
@@ -76,12 +80,12 @@ async fn a_deployment_rolls_out_scales_and_rolls_back() {
 }
 
 #[tokio::test]
-async fn pods_that_cannot_be_created_are_told_of() {
+async fn pod_creation_failure_sets_replica_failure() {
     let (world, term) = world().await;
     let mut web = deployment(1);
     web["spec"]["template"]["spec"]["serviceAccountName"] = json!("nobody");
     world.create("/apis/apps/v1/namespaces/ns/deployments", web).await;
-    let web = served(&world, PATH, "a failure", |web| {
+    let web = wait_with_kubelet(&world, PATH, "a failure", |web| {
         condition(web, "ReplicaFailure")["status"] == "True"
     })
     .await;
@@ -95,7 +99,7 @@ async fn pods_that_cannot_be_created_are_told_of() {
             json!({"metadata": {"name": "nobody"}}),
         )
         .await;
-    let web = served(&world, PATH, "a recovery", |web| is_done(web, 1)).await;
+    let web = wait_with_kubelet(&world, PATH, "a recovery", |web| is_done(web, 1)).await;
     assert!(condition(&web, "ReplicaFailure").is_null());
     term.stop().await;
 }
@@ -106,13 +110,13 @@ async fn a_paused_deployment_waits() {
     let mut web = deployment(1);
     web["spec"]["paused"] = json!(true);
     world.create("/apis/apps/v1/namespaces/ns/deployments", web).await;
-    served(&world, PATH, "the pause", |web| {
+    wait_with_kubelet(&world, PATH, "the pause", |web| {
         condition(web, "Progressing")["reason"] == "DeploymentPaused"
     })
     .await;
     assert!(list(&world, SETS).await.is_empty());
     patch(&world, PATH, json!({"spec": {"paused": false}})).await;
-    served(&world, PATH, "the rollout", |web| is_done(web, 1)).await;
+    wait_with_kubelet(&world, PATH, "the rollout", |web| is_done(web, 1)).await;
     let sets = list(&world, SETS).await;
     assert!(name(&sets[0]).starts_with("web-"));
     term.stop().await;
@@ -122,7 +126,7 @@ async fn a_paused_deployment_waits() {
 async fn a_large_deployment_costs_few_writes() {
     const PODS: i32 = 200;
     let (world, term) = world().await;
-    rest(&world).await;
+    wait_until_idle(&world).await;
     let before = world.store.store.revision();
     world
         .create("/apis/apps/v1/namespaces/ns/deployments", deployment(PODS))
@@ -131,9 +135,9 @@ async fn a_large_deployment_costs_few_writes() {
         (list(&world, crate::PODS).await.len() == PODS as usize).then_some(())
     })
     .await;
-    served(&world, PATH, "all Pods to be available", |web| is_done(web, PODS)).await;
-    // Each Pod is created and becomes ready. What else is written are statuses and the few events that are let through.
-    let writes = rest(&world).await - before;
+    wait_with_kubelet(&world, PATH, "all Pods to be available", |web| is_done(web, PODS)).await;
+    // Two writes per Pod: creation and readiness. The rest are status updates and rate-limited Events.
+    let writes = wait_until_idle(&world).await - before;
     let others = writes - 2 * u64::from(PODS.unsigned_abs());
     assert!(others < 150, "{others} writes besides those for Pods");
     term.stop().await;

@@ -1,4 +1,4 @@
-//! The controllers of this crate over a real API server and store, in one process. The tests are the kubelet.
+//! Integration tests against an in-process API server and store. The tests play the kubelet's part.
 
 mod daemonsets;
 mod deployments;
@@ -11,17 +11,17 @@ use engenho_controller_runtime::testing::{Term, World, until};
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
-/// A store without a new revision for so long is at rest.
+/// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(200);
-/// What the clock of the tests says.
+/// The time of the test clock.
 const NOW: &str = "2023-11-14T22:13:20Z";
 
-/// A world with its first objects and the namespace `ns`, and the controllers.
+/// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
     let world = World::new(Vec::new());
     engenho_apiserver::bootstrap(&world.api, None)
         .await
-        .expect("the first objects are made");
+        .expect("bootstrap succeeds");
     world
         .create("/api/v1/namespaces", json!({"metadata": {"name": "ns"}}))
         .await;
@@ -35,7 +35,7 @@ async fn world() -> (World, Term) {
     (world, term)
 }
 
-/// The objects in the collection at `path`.
+/// Lists the collection at `path`.
 async fn list(world: &World, path: &str) -> Vec<Value> {
     let list = world.get(path).await.unwrap();
     list["items"].as_array().cloned().unwrap_or_default()
@@ -45,7 +45,7 @@ fn name(object: &Value) -> &str {
     object["metadata"]["name"].as_str().unwrap()
 }
 
-/// One round of a kubelet: Pods that wait run and are ready, Pods that are being deleted are gone.
+/// Runs one round of a fake kubelet: pending Pods become ready, and terminating Pods are removed.
 async fn kubelet(world: &World) {
     for pod in list(world, PODS).await {
         let path = format!("{PODS}/{}", name(&pod));
@@ -60,8 +60,8 @@ async fn kubelet(world: &World) {
     }
 }
 
-/// Waits until the object at `path` is as `check` wants it, while a kubelet works.
-async fn served(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
+/// Runs the fake kubelet until the object at `path` satisfies `check`.
+async fn wait_with_kubelet(world: &World, path: &str, what: &str, check: impl Fn(&Value) -> bool) -> Value {
     until(what, || async {
         kubelet(world).await;
         world.get(path).await.filter(|object| check(object))
@@ -69,7 +69,7 @@ async fn served(world: &World, path: &str, what: &str, check: impl Fn(&Value) ->
     .await
 }
 
-/// Waits until the Pods are as `check` wants them, while a kubelet works.
+/// Runs the fake kubelet until the Pods satisfy `check`.
 async fn pods(world: &World, what: &str, check: impl Fn(&[Value]) -> bool) -> Vec<Value> {
     until(what, || async {
         kubelet(world).await;
@@ -78,9 +78,9 @@ async fn pods(world: &World, what: &str, check: impl Fn(&[Value]) -> bool) -> Ve
     .await
 }
 
-/// Waits until nobody has anything to write, and gives the revision of the store.
-async fn rest(world: &World) -> u64 {
-    until("the store to rest", || async {
+/// Waits until writes have stopped. Returns the store's revision.
+async fn wait_until_idle(world: &World) -> u64 {
+    until("writes to stop", || async {
         let before = world.store.store.revision();
         tokio::time::sleep(REST).await;
         (world.store.store.revision() == before).then_some(before)
@@ -88,7 +88,7 @@ async fn rest(world: &World) -> u64 {
     .await
 }
 
-/// Creates a Node that is ready: its taint is gone.
+/// Creates a Node and removes its not-ready taint.
 async fn ready_node(world: &World, name: &str) {
     world.create("/api/v1/nodes", json!({"metadata": {"name": name}})).await;
     patch(
@@ -105,12 +105,12 @@ async fn patch(world: &World, path: &str, patch: Value) -> Value {
     answer
 }
 
-/// A template of Pods with the label `app: web`.
+/// Builds a Pod template with the label `app: web`.
 fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "web"}}, "spec": {"containers": [{"name": "a", "image": image}]}})
 }
 
-/// The messages of events with this reason.
+/// Returns the messages of the Events with this reason.
 async fn events(world: &World, reason: &str) -> Vec<String> {
     let events = list(world, "/api/v1/namespaces/ns/events").await;
     let events = events.iter().filter(|event| event["reason"] == reason);

@@ -1,8 +1,8 @@
-//! ReplicaSets and ReplicationControllers adopt, release and replace Pods.
+//! Adoption, release and replacement of Pods by ReplicaSets and ReplicationControllers.
 
 use serde_json::{Value, json};
 
-use crate::{PODS, events, list, name, patch, pods, served, template, world};
+use crate::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world};
 
 fn owner(pod: &Value) -> &Value {
     &pod["metadata"]["ownerReferences"][0]["name"]
@@ -36,13 +36,13 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     pods(&world, "a Pod to be released and replaced", three).await;
 
     let path = format!("{sets}/web");
-    let set = served(&world, &path, "two available Pods", |set| {
+    let set = wait_with_kubelet(&world, &path, "two available Pods", |set| {
         set["status"]["availableReplicas"] == 2
     })
     .await;
     assert_eq!(set["status"]["fullyLabeledReplicas"], 2);
     patch(&world, &path, json!({"spec": {"replicas": 0}})).await;
-    served(&world, &path, "no Pods", |set| set["status"]["replicas"] == 0).await;
+    wait_with_kubelet(&world, &path, "no Pods", |set| set["status"]["replicas"] == 0).await;
     assert!(!events(&world, "SuccessfulDelete").await.is_empty());
     term.stop().await;
 }
@@ -56,7 +56,7 @@ async fn a_replicationcontroller_keeps_its_pods() {
         .create(controllers, json!({"metadata": {"name": "web"}, "spec": spec}))
         .await;
     let path = format!("{controllers}/web");
-    served(&world, &path, "two ready Pods", |web| {
+    wait_with_kubelet(&world, &path, "two ready Pods", |web| {
         web["status"]["readyReplicas"] == 2
     })
     .await;
@@ -64,7 +64,7 @@ async fn a_replicationcontroller_keeps_its_pods() {
     world
         .send("DELETE", &format!("{PODS}/{}", name(&first)), json!({}))
         .await;
-    served(&world, &path, "another Pod", |web| web["status"]["readyReplicas"] == 2).await;
+    wait_with_kubelet(&world, &path, "another Pod", |web| web["status"]["readyReplicas"] == 2).await;
     let again = |all: &[Value]| all.len() == 2 && all.iter().all(|pod| name(pod) != name(&first));
     pods(&world, "the first Pod to be replaced", again).await;
     term.stop().await;

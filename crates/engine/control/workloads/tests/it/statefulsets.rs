@@ -1,8 +1,8 @@
-//! StatefulSets: names, order, claims and updates.
+//! StatefulSet identities, ordering, claims and updates.
 
 use serde_json::{Value, json};
 
-use crate::{PODS, list, name, patch, rest, served, template, world};
+use crate::{PODS, list, name, patch, template, wait_until_idle, wait_with_kubelet, world};
 
 const SETS: &str = "/apis/apps/v1/namespaces/ns/statefulsets";
 const PATH: &str = "/apis/apps/v1/namespaces/ns/statefulsets/db";
@@ -21,7 +21,7 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
     world
         .create(SETS, json!({"metadata": {"name": "db"}, "spec": spec}))
         .await;
-    let set = served(&world, PATH, "two Pods", |set| set["status"]["availableReplicas"] == 2).await;
+    let set = wait_with_kubelet(&world, PATH, "two Pods", |set| set["status"]["availableReplicas"] == 2).await;
     let first = set["status"]["currentRevision"].clone();
     assert_eq!(first, set["status"]["updateRevision"]);
     let pods = list(&world, PODS).await;
@@ -40,12 +40,12 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
         let status = &set["status"];
         status["currentRevision"] != first && status["currentRevision"] == status["updateRevision"]
     };
-    served(&world, PATH, "an update", is_updated).await;
+    wait_with_kubelet(&world, PATH, "an update", is_updated).await;
     let pods = list(&world, PODS).await;
     assert!(pods.iter().all(|pod| pod["spec"]["containers"][0]["image"] == "db:2"));
 
     patch(&world, PATH, json!({"spec": {"replicas": 1}})).await;
-    served(&world, PATH, "one Pod", |set| set["status"]["replicas"] == 1).await;
+    wait_with_kubelet(&world, PATH, "one Pod", |set| set["status"]["replicas"] == 1).await;
     let claims = list(&world, CLAIMS).await;
     assert!(claims[0]["metadata"]["ownerReferences"].is_null());
     assert_eq!(
@@ -55,7 +55,11 @@ async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
 
     let revisions = list(&world, "/apis/apps/v1/namespaces/ns/controllerrevisions").await;
     assert_eq!(revisions.len(), 2);
-    let at = rest(&world).await;
-    assert_eq!(rest(&world).await, at, "a StatefulSet that is done writes nothing");
+    let at = wait_until_idle(&world).await;
+    assert_eq!(
+        wait_until_idle(&world).await,
+        at,
+        "a StatefulSet that is done writes nothing"
+    );
     term.stop().await;
 }

@@ -1,15 +1,15 @@
-//! Numbers of Pods that are given as such or as a percentage.
+//! Resolution of integer-or-percentage values such as `maxSurge` and `maxUnavailable`.
 
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
-/// Which way a fraction of a Pod goes.
+/// Rounding direction of a percentage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Round {
     Up,
     Down,
 }
 
-/// The number of Pods that is meant, out of `total`. What is missing or cannot be read is 0.
+/// Resolves a value against `total`. A missing or invalid value is 0.
 pub(crate) fn of(amount: Option<&IntOrString>, total: i32, round: Round) -> i32 {
     match amount {
         Some(IntOrString::Int(count)) => (*count).max(0),

@@ -1,47 +1,46 @@
-//! Which objects a workload owns: it adopts what it selects and nobody owns, and releases what it selects no longer.
+//! Adoption and release (upstream's ControllerRefManager): a workload adopts matching orphans and releases objects that
+//! no longer match its selector.
 
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, Delete, Key, Kind, Objects, controller_of, controller_reference,
+    Cache, Change, ControlError, Delete, Key, Kind, TypedClient, controller_of, controller_reference,
 };
 use serde_json::json;
 
-/// What `owner` has and should have, of the objects that `counts`: it adopts what it `takes` and nobody owns, and releases
-/// what it takes no longer.
+/// Plans adoption and release for `owner`, considering only the objects for which `counts` is true.
 pub(crate) fn of<T: Kind, O: Kind>(
     cache: &Cache,
     owner: &O,
     counts: impl Fn(&T) -> bool,
-    takes: impl Fn(&T) -> bool,
+    matches_selector: impl Fn(&T) -> bool,
 ) -> Claims<T> {
     let metadata = owner.metadata();
     let mut owned = cache.owned::<T>(metadata.uid.as_deref().unwrap_or_default());
-    let mut strays = cache.strays::<T>(metadata.namespace.as_deref().unwrap_or_default());
+    let mut orphans = cache.orphans::<T>(metadata.namespace.as_deref().unwrap_or_default());
     owned.retain(|object| counts(object));
-    strays.retain(|object| counts(object));
-    sort(metadata.deletion_timestamp.is_some(), owned, strays, takes)
+    orphans.retain(|object| counts(object));
+    sort(metadata.deletion_timestamp.is_some(), owned, orphans, matches_selector)
 }
 
-/// What a workload has, and what should change about that.
+/// The objects that a workload keeps, adopts and releases.
 pub(crate) struct Claims<T> {
-    /// What it owns and keeps.
+    /// Owned objects that still match.
     mine: Vec<Arc<T>>,
-    /// What it should own.
+    /// Matching orphans.
     adopt: Vec<Arc<T>>,
-    /// What it should own no longer.
+    /// Owned objects that no longer match.
     release: Vec<Arc<T>>,
 }
 
-/// Sorts what a workload owns and what nobody owns by whether it `takes` it. A workload that is being deleted neither
-/// adopts nor releases.
+/// Partitions owned objects and orphans by the selector. A terminating workload neither adopts nor releases.
 fn sort<T: Kind>(
     owner_is_ending: bool,
     owned: Vec<Arc<T>>,
-    strays: Vec<Arc<T>>,
-    takes: impl Fn(&T) -> bool,
+    orphans: Vec<Arc<T>>,
+    matches_selector: impl Fn(&T) -> bool,
 ) -> Claims<T> {
-    let (mine, release): (Vec<_>, Vec<_>) = owned.into_iter().partition(|object| takes(object));
+    let (mine, release): (Vec<_>, Vec<_>) = owned.into_iter().partition(|object| matches_selector(object));
     if owner_is_ending {
         return Claims {
             mine,
@@ -49,17 +48,17 @@ fn sort<T: Kind>(
             release: Vec::new(),
         };
     }
-    let is_free = |object: &Arc<T>| object.metadata().deletion_timestamp.is_none() && takes(object);
+    let is_free = |object: &Arc<T>| object.metadata().deletion_timestamp.is_none() && matches_selector(object);
     Claims {
         mine,
-        adopt: strays.into_iter().filter(is_free).collect(),
+        adopt: orphans.into_iter().filter(is_free).collect(),
         release,
     }
 }
 
 impl<T: Kind> Claims<T> {
-    /// Writes the changes, and gives what the workload owns then.
-    pub async fn settle<O: Kind>(self, objects: &Objects, owner: &O) -> Result<Vec<Arc<T>>, ControlError> {
+    /// Performs the adoptions and releases, and returns the objects that the workload then owns.
+    pub async fn settle<O: Kind>(self, objects: &TypedClient, owner: &O) -> Result<Vec<Arc<T>>, ControlError> {
         let Self {
             mut mine,
             adopt,
@@ -71,7 +70,7 @@ impl<T: Kind> Claims<T> {
         if adopt.is_empty() {
             return Ok(mine);
         }
-        // What a deleted owner adopts is garbage at once: the API knows best whether it is still there.
+        // Recheck the owner with an uncached read. Objects adopted by a deleted owner would be garbage collected.
         let now = objects.get::<O>(&Key::of(owner)).await?;
         let is_there = |now: &O| {
             let metadata = now.metadata();
@@ -91,7 +90,7 @@ impl<T: Kind> Claims<T> {
     }
 }
 
-async fn disown<T: Kind, O: Kind>(objects: &Objects, owner: &O, object: &T) -> Result<(), ControlError> {
+async fn disown<T: Kind, O: Kind>(objects: &TypedClient, owner: &O, object: &T) -> Result<(), ControlError> {
     let uid = owner.metadata().uid.as_deref();
     let mut owners = object.metadata().owner_references.clone().unwrap_or_default();
     owners.retain(|reference| Some(reference.uid.as_str()) != uid);
@@ -99,9 +98,9 @@ async fn disown<T: Kind, O: Kind>(objects: &Objects, owner: &O, object: &T) -> R
     set_owners(objects, object, owners).await.map(drop)
 }
 
-/// Gives `None` if the object is gone.
+/// Replaces an object's owner references. Returns `None` if the object no longer exists.
 async fn set_owners<T: Kind>(
-    objects: &Objects,
+    objects: &TypedClient,
     object: &T,
     owners: serde_json::Value,
 ) -> Result<Option<T>, ControlError> {
@@ -114,8 +113,8 @@ async fn set_owners<T: Kind>(
     }
 }
 
-/// Deletes the object that was seen, not another one that has its name since.
-pub(crate) async fn delete<T: Kind>(objects: &Objects, object: &T) -> Result<(), ControlError> {
+/// Deletes an object with a UID precondition.
+pub(crate) async fn delete<T: Kind>(objects: &TypedClient, object: &T) -> Result<(), ControlError> {
     let how = Delete {
         uid: object.metadata().uid.as_deref(),
         ..Delete::default()
@@ -123,10 +122,14 @@ pub(crate) async fn delete<T: Kind>(objects: &Objects, object: &T) -> Result<(),
     objects.delete::<T>(&Key::of(object), &how).await
 }
 
-/// The keys of the objects of kind `O` that may adopt a stray, or that lost it: for [`Watching::keys`].
+/// Returns the keys of the `O` objects that may adopt a new or relabeled orphan. For use with [`Watches::watches`].
 ///
-/// [`Watching::keys`]: engenho_controller_runtime::Watching::keys
-pub(crate) fn takers<T: Kind, O: Kind>(change: &Change<T>, cache: &Cache, takes: impl Fn(&O, &T) -> bool) -> Vec<Key> {
+/// [`Watches::watches`]: engenho_controller_runtime::Watches::watches
+pub(crate) fn adopters<T: Kind, O: Kind>(
+    change: &Change<T>,
+    cache: &Cache,
+    matches_selector: impl Fn(&O, &T) -> bool,
+) -> Vec<Key> {
     let Some(stray) = change
         .after
         .as_ref()
@@ -140,7 +143,7 @@ pub(crate) fn takers<T: Kind, O: Kind>(change: &Change<T>, cache: &Cache, takes:
     if was_the_same {
         return Vec::new();
     }
-    let owners = cache.within::<O>(&change.key.namespace);
-    let takers = owners.iter().filter(|owner| takes(owner, stray));
-    takers.map(|owner| Key::of(&**owner)).collect()
+    let owners = cache.in_namespace::<O>(&change.key.namespace);
+    let adopters = owners.iter().filter(|owner| matches_selector(owner, stray));
+    adopters.map(|owner| Key::of(&**owner)).collect()
 }

@@ -1,16 +1,16 @@
-//! What a Deployment writes on its ReplicaSets: the number of the revision, and the size that it had itself. kubectl reads
-//! them for `rollout history` and `rollout undo`.
+//! Annotations that a Deployment sets on its ReplicaSets: revision, desired replicas and maximum replicas. `kubectl
+//! rollout history` and `rollout undo` read them.
 
 use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 
-/// Number of the revision, on ReplicaSets and on the Deployment.
+/// Revision number, on ReplicaSets and on the Deployment.
 pub(super) const REVISION: &str = "deployment.kubernetes.io/revision";
-/// Numbers that a ReplicaSet had before it was rolled back to.
+/// Earlier revision numbers of a ReplicaSet that was rolled back to.
 const HISTORY: &str = "deployment.kubernetes.io/revision-history";
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
 const MAX: &str = "deployment.kubernetes.io/max-replicas";
-/// What says something about the Deployment only.
+/// Annotations that are not copied from the Deployment to its ReplicaSet.
 const OWN: [&str; 7] = [
     "kubectl.kubernetes.io/last-applied-configuration",
     REVISION,
@@ -20,7 +20,7 @@ const OWN: [&str; 7] = [
     "deployment.kubernetes.io/replicas-before-scale",
     "deprecated.deployment.rollback.to",
 ];
-/// Longest list of earlier numbers, bytes.
+/// Maximum length of the revision history annotation in bytes.
 const HISTORY_BYTES_MAX: usize = 2000;
 
 fn note<'s>(set: &'s ReplicaSet, key: &str) -> Option<&'s str> {
@@ -28,7 +28,7 @@ fn note<'s>(set: &'s ReplicaSet, key: &str) -> Option<&'s str> {
     annotations.get(key).map(String::as_str)
 }
 
-/// The revision of a ReplicaSet, 0 if it has none.
+/// Returns a ReplicaSet's revision, or 0 if it has none.
 pub(super) fn revision(set: &ReplicaSet) -> i64 {
     note(set, REVISION).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
@@ -37,37 +37,37 @@ fn size(set: &ReplicaSet, key: &str) -> Option<i32> {
     note(set, key)?.parse().ok().filter(|size| *size >= 0)
 }
 
-/// The size that the Deployment had when it last scaled this ReplicaSet.
+/// Returns the Deployment's desired replicas when it last scaled this ReplicaSet.
 pub(super) fn desired(set: &ReplicaSet) -> Option<i32> {
     size(set, DESIRED)
 }
 
-/// The most Pods that the Deployment allowed when it last scaled this ReplicaSet.
+/// Returns the Deployment's replicas plus surge when it last scaled this ReplicaSet.
 pub(super) fn max(set: &ReplicaSet) -> Option<i32> {
     size(set, MAX)
 }
 
-/// Whether these sizes are already there.
+/// Returns whether both replica annotations have these values.
 pub(super) fn has_sizes(set: &ReplicaSet, desired_now: i32, max_now: i32) -> bool {
     desired(set) == Some(desired_now) && max(set) == Some(max_now)
 }
 
-/// Writes the sizes down.
+/// Sets both replica annotations.
 pub(super) fn set_sizes(set: &mut ReplicaSet, desired: i32, max: i32) {
     let annotations = set.metadata.annotations.get_or_insert_default();
     annotations.insert(DESIRED.to_owned(), desired.to_string());
     annotations.insert(MAX.to_owned(), max.to_string());
 }
 
-/// The annotations of the newest ReplicaSet: those of the Deployment, and a revision of at least `revision`. `None` if it
-/// has them all.
+/// Returns the annotations of the new ReplicaSet: the Deployment's, and a revision of at least `revision`. Returns
+/// `None` if they are up to date.
 pub(super) fn newest(deployment: &Deployment, set: &ReplicaSet, revision: i64) -> Option<Labels> {
     let before = set.metadata.annotations.clone().unwrap_or_default();
     let mut now = before.clone();
     let given = deployment.metadata.annotations.iter().flatten();
     let shared = given.filter(|(key, _)| !OWN.contains(&key.as_str()));
     now.extend(shared.map(|(key, value)| (key.clone(), value.clone())));
-    // A number that nobody can read is left to whoever wrote it.
+    // An unparseable revision is left unchanged.
     let had = before.get(REVISION).map(|text| text.parse::<i64>());
     match had {
         Some(Ok(had)) if had < revision => {

@@ -1,38 +1,38 @@
-//! Creates and deletes the Pods of a workload, many at a time, and tells users of it.
+//! `PodControl`: creates and deletes a workload's Pods in batches and records the Events.
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{ControlError, Frame, Kind, Objects, Recorder};
+use engenho_controller_runtime::{ControlError, ControllerContext, EventRecorder, Kind, TypedClient};
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 
-use crate::claims;
+use crate::adoption;
 
-/// Most requests that are under way at the same time for one workload.
-const TOGETHER_MAX: usize = 32;
+/// Maximum number of concurrent requests for one workload.
+const CONCURRENCY_MAX: usize = 32;
 
-/// Writes for one controller.
+/// The API client and event recorder of one controller.
 #[derive(Clone)]
-pub(crate) struct Hands {
+pub(crate) struct PodControl {
     /// The controller's client.
-    pub objects: Objects,
-    /// The controller's events.
-    pub recorder: Recorder,
+    pub objects: TypedClient,
+    /// The controller's event recorder.
+    pub recorder: EventRecorder,
 }
 
-impl Hands {
-    /// The hands of the controller with that service account, which tells of itself as `source`.
-    pub fn new(frame: &Frame, account: &'static str, source: &'static str) -> Self {
+impl PodControl {
+    /// Creates a `PodControl` that acts as the ServiceAccount `account` and records Events as `source`.
+    pub fn new(context: &ControllerContext, account: &'static str, source: &'static str) -> Self {
         Self {
-            objects: frame.objects(account),
-            recorder: frame.recorder_as(source, account),
+            objects: context.client(account),
+            recorder: context.recorder_as(source, account),
         }
     }
 
-    /// Creates Pods, and gives those that were, with the first failure. What one Pod is refused for, the others mostly
-    /// are too: after a failure no further ones are tried.
+    /// Creates Pods with slow start. Returns the created Pods and the first error. No further batch is tried after a
+    /// failure, because its cause usually affects all Pods.
     pub async fn create<O: Kind>(&self, owner: &O, pods: Vec<Pod>) -> (Vec<Arc<Pod>>, Option<ControlError>) {
-        let outcomes = slowly(pods, |pod| async move { self.objects.create(&pod).await }).await;
+        let outcomes = slow_start(pods, |pod| async move { self.objects.create(&pod).await }).await;
         let (mut created, mut failure) = (Vec::with_capacity(outcomes.len()), None);
         for outcome in outcomes {
             match outcome {
@@ -42,10 +42,10 @@ impl Hands {
                         .normal(owner, "SuccessfulCreate", format!("Created pod: {name}"));
                     created.push(Arc::new(pod));
                 }
-                // Whatever is created there is refused until the namespace is gone, and its workloads with it.
-                Err(error) if error.is_namespace_ending() => {}
+                // Ignore the error: the namespace is terminating, and the workload with it.
+                Err(error) if error.is_namespace_terminating() => {}
                 Err(error) => {
-                    let message = format!("Error creating: {}", said(&error));
+                    let message = format!("Error creating: {}", event_message(&error));
                     self.recorder.warning(owner, "FailedCreate", message);
                     failure.get_or_insert(error);
                 }
@@ -54,11 +54,11 @@ impl Hands {
         (created, failure)
     }
 
-    /// Deletes Pods, and gives the first failure.
+    /// Deletes Pods and returns the first error.
     pub async fn delete<O: Kind>(&self, owner: &O, pods: &[Arc<Pod>]) -> Option<ControlError> {
         let mut failure = None;
-        for pods in pods.chunks(TOGETHER_MAX) {
-            let outcomes = join_all(pods.iter().map(|pod| claims::delete(&self.objects, &**pod))).await;
+        for pods in pods.chunks(CONCURRENCY_MAX) {
+            let outcomes = join_all(pods.iter().map(|pod| adoption::delete(&self.objects, &**pod))).await;
             for (pod, outcome) in pods.iter().zip(outcomes) {
                 let name = pod.metadata.name.as_deref().unwrap_or_default();
                 match outcome {
@@ -66,7 +66,7 @@ impl Hands {
                         .recorder
                         .normal(owner, "SuccessfulDelete", format!("Deleted pod: {name}")),
                     Err(error) => {
-                        let message = format!("Error deleting: {}", said(&error));
+                        let message = format!("Error deleting: {}", event_message(&error));
                         self.recorder.warning(owner, "FailedDelete", message);
                         failure.get_or_insert(error);
                     }
@@ -77,8 +77,8 @@ impl Hands {
     }
 }
 
-/// Does one thing, then two, then four: until all are done or one of them failed.
-pub(crate) async fn slowly<T, R, F>(items: Vec<T>, act: impl Fn(T) -> F) -> Vec<Result<R, ControlError>>
+/// Runs `act` in batches of 1, 2, 4 and so on, like upstream's `slowStartBatch`, stopping after a batch with a failure.
+pub(crate) async fn slow_start<T, R, F>(items: Vec<T>, act: impl Fn(T) -> F) -> Vec<Result<R, ControlError>>
 where
     F: Future<Output = Result<R, ControlError>>,
 {
@@ -94,14 +94,14 @@ where
         if is_failure {
             return outcomes;
         }
-        together = (together * 2).min(TOGETHER_MAX);
+        together = (together * 2).min(CONCURRENCY_MAX);
     }
 }
 
-/// What users are told of an error: the words of the API, if it was the API.
-pub(crate) fn said(error: &ControlError) -> String {
+/// Returns an error's text for an Event: the Status message for an API error.
+pub(crate) fn event_message(error: &ControlError) -> String {
     match error {
-        ControlError::Refused { message, .. } => message.clone(),
+        ControlError::Api { message, .. } => message.clone(),
         other => other.to_string(),
     }
 }
