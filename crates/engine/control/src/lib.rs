@@ -1,18 +1,21 @@
-//! Controllers that run on the leader: what keeps the objects of the API in line with the cluster.
+//! The equivalent of kube-controller-manager and kube-scheduler: all controllers that run on the leader.
 //!
-//! [`Controllers::start`] runs all of them for one term of leadership. Every write carries that term as its fence, so
-//! that whatever is still under way when leadership ends is refused by the state machine. What a controller is made of
-//! is in `frame/`; most live in crates beside this one, by what they are about.
+//! [`Controllers::start`] runs them for one leader term. Every write carries that term as a fencing token, so the state
+//! machine rejects writes that are still in flight when leadership ends. The informer cache, work queues and clients
+//! are in `controller-runtime/`. Most controllers are in sibling crates, grouped by subject.
 
+mod compat;
 mod controllers;
 mod scheduler;
 
+#[allow(deprecated)]
+pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
 pub use controllers::{Controllers, FakeNodes, Settings};
-pub use engenho_controller_runtime as frame;
+pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{
-    AgentHealth, Capacity, ControlDeps, ControllerHealth, LastError, Machine, Members, NodeFacts, NodeReport,
+    Capacity, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members, NodeReport,
     NodeTaint, NodeVersions, StuckKey,
 };
 pub use engenho_lifecycle::{Authority, AuthorityError};
 pub use engenho_scheduler::{Config as SchedulerConfig, ConfigError as SchedulerConfigError, NodeVerdict, Verdict};
-pub use scheduler::{ExplainError, Scheduler, SchedulerFigures};
+pub use scheduler::{ExplainError, Scheduler, SchedulerStats};

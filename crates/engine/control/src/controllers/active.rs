@@ -1,12 +1,12 @@
-//! The Namespaces that things are to be created in.
+//! Listing of active (not terminating) Namespaces.
 
 use engenho_controller_runtime::{Client, ControlError};
 use serde_json::Value;
 
-/// Where Namespaces are stored.
+/// Storage key prefix of Namespaces.
 pub(super) const PREFIX: &str = "/registry/core/namespaces/";
 
-/// Names of the Namespaces that aren't on their way out, as of this replica.
+/// Returns the names of the Namespaces that are not terminating, read from the local replica.
 pub(super) fn active(client: &Client) -> Result<Vec<String>, ControlError> {
     let namespaces = client.stored(PREFIX)?;
     let names = namespaces.iter().filter(|namespace| is_active(namespace));
@@ -25,7 +25,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_deleted_is_not_active() {
+    fn terminating_namespace_is_not_active() {
         assert!(is_active(
             &json!({"metadata": {"name": "a"}, "status": {"phase": "Active"}})
         ));

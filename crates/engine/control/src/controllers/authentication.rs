@@ -1,6 +1,7 @@
-//! What aggregated API servers need to know whom to believe: the ConfigMap `extension-apiserver-authentication`.
+//! Cluster authentication trust controller: publishes the ConfigMap `extension-apiserver-authentication`, with which
+//! aggregated API servers authenticate requests.
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue};
 use std::sync::Arc;
 
 use engenho_store::KeyRange;
@@ -11,14 +12,14 @@ const NAMESPACE_KEY: &str = "/registry/core/namespaces/kube-system";
 const PATH: &str = "/api/v1/namespaces/kube-system/configmaps";
 const NAME: &str = "extension-apiserver-authentication";
 
-/// Publishes the authorities of clients and of the proxy.
-pub(crate) struct Authentication {
+/// Publishes the client CA and the front-proxy CA.
+pub(crate) struct ClusterAuthenticationTrust {
     client: Client,
     root_ca_pem: Arc<str>,
     front_proxy_ca_pem: Option<Arc<str>>,
 }
 
-impl Authentication {
+impl ClusterAuthenticationTrust {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::control(deps.api.clone(), deps.term, "kube-apiserver"),
@@ -28,7 +29,7 @@ impl Authentication {
     }
 }
 
-/// The entries that are published; others of the ConfigMap are left alone.
+/// Returns the entries to publish. Other entries of the ConfigMap are left alone.
 fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> Map<String, Value> {
     let mut entries = Map::new();
     let mut put = |key: &str, text: &str| {
@@ -46,7 +47,7 @@ fn entries(root_ca_pem: &str, front_proxy_ca_pem: Option<&str>) -> Map<String, V
     entries
 }
 
-/// The ConfigMap with the entries; `None` if it has them.
+/// Returns the ConfigMap with `entries` merged in, or `None` if it is up to date.
 fn completed(existing: &Value, entries: &Map<String, Value>) -> Option<Value> {
     if entries.iter().all(|(key, text)| existing["data"][key] == *text) {
         return None;
@@ -59,30 +60,30 @@ fn completed(existing: &Value, entries: &Map<String, Value>) -> Option<Value> {
     Some(completed)
 }
 
-impl Controller for Authentication {
+impl Controller for ClusterAuthenticationTrust {
     const NAME: &'static str = "cluster-authentication-trust-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
         vec![KeyRange::key(KEY), KeyRange::key(NAMESPACE_KEY)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let entries = entries(&self.root_ca_pem, self.front_proxy_ca_pem.as_deref());
         let written = match self.client.stored_at(KEY.as_bytes())? {
-            // A cluster begins without namespaces.
-            None if self.client.stored_at(NAMESPACE_KEY.as_bytes())?.is_none() => return Ok(Next::OnChange),
+            // A new cluster has no kube-system namespace yet.
+            None if self.client.stored_at(NAMESPACE_KEY.as_bytes())?.is_none() => return Ok(Requeue::OnChange),
             None => {
                 let map = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": NAME}, "data": entries});
                 self.client.create(PATH, &map).await
             }
             Some((_, existing)) => match completed(&existing, &entries) {
-                None => return Ok(Next::OnChange),
+                None => return Ok(Requeue::OnChange),
                 Some(map) => self.client.replace(&format!("{PATH}/{NAME}"), &map).await,
             },
         };
         match written {
             Err(error) if !error.is_conflict() => Err(error),
-            _ => Ok(Next::OnChange),
+            _ => Ok(Requeue::OnChange),
         }
     }
 }
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn entries_of_others_stay() {
+    fn foreign_entries_are_preserved() {
         let wanted = entries("A", Some("B"));
         assert_eq!(wanted.len(), 7);
         assert_eq!(entries("A", None).len(), 1);

@@ -1,9 +1,9 @@
-//! The objects that every cluster begins with, once a term.
+//! Bootstrap controller: creates the cluster's default objects, once per leader term.
 
 use engenho_apiserver::{ApiServer, bootstrap};
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
 
-/// Creates what is missing of namespaces, roles, priority classes and so on.
+/// Creates missing system namespaces, RBAC roles, PriorityClasses and other default objects.
 pub(crate) struct Bootstrap {
     api: ApiServer,
     term: u64,
@@ -21,15 +21,15 @@ impl Bootstrap {
 impl Controller for Bootstrap {
     const NAME: &'static str = "bootstrap";
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let created = Box::pin(bootstrap(&self.api, Some(self.term))).await;
         let created = created.map_err(|source| ControlError::Storage {
-            what: "creating the objects that a cluster begins with",
+            what: "create the bootstrap objects",
             source,
         })?;
         if created > 0 {
-            tracing::info!(created, "created what a cluster begins with");
+            tracing::info!(created, "created bootstrap objects");
         }
-        Ok(Next::Done)
+        Ok(Requeue::Done)
     }
 }

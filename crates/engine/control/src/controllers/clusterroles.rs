@@ -1,15 +1,15 @@
-//! Rules of aggregated cluster roles, as upstream's clusterrole-aggregation-controller keeps them.
+//! ClusterRole aggregation controller.
 //!
-//! What the rules should be is decided by [`engenho_authz::aggregate`].
+//! [`engenho_authz::aggregate`] computes the rules.
 
 use engenho_authz::aggregate;
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 
 const PREFIX: &str = "/registry/rbac.authorization.k8s.io/clusterroles/";
 const PATH: &str = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
 
-/// Fills aggregated cluster roles.
+/// Keeps the rules of aggregated ClusterRoles up to date.
 pub(crate) struct ClusterRoles {
     client: Client,
 }
@@ -29,7 +29,7 @@ impl Controller for ClusterRoles {
         vec![KeyRange::prefix(PREFIX)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let roles = self.client.stored(PREFIX)?;
         let changes = aggregate(&roles)?;
         let (of, mut errors) = (changes.len(), Vec::new());
@@ -44,14 +44,14 @@ impl Controller for ClusterRoles {
             role["rules"] = change.rules_value();
             let path = format!("{PATH}/{}", segment(&change.name));
             match self.client.replace(&path, &role).await {
-                Ok(_) => tracing::debug!(role = change.name, "aggregated"),
+                Ok(_) => tracing::debug!(role = change.name, "updated aggregated ClusterRole"),
                 Err(error) if error.is_not_found() => {}
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::of_several("aggregated cluster roles", of, errors) {
+        match ControlError::partial("aggregated ClusterRoles", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! Forgetting old revisions: the store keeps five minutes of history or what it is told, and an idle store is left alone.
+//! Periodic store compaction. Keeps five minutes of history unless configured otherwise, and writes nothing to an idle
+//! store.
 
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
 use std::time::Duration;
 
 use engenho_store::{COMPACTION_WINDOW, RevisionSamples, StoreClient, StoreError, WriteError};
@@ -37,18 +38,18 @@ impl Compaction {
 impl Controller for Compaction {
     const NAME: &'static str = "compaction";
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let (revision, compacted) = (self.store.store.revision(), self.store.store.compacted());
         let now = self.begun.elapsed();
         if let Some(at) = self.samples.observe_within(now, self.window, revision, compacted) {
             match self.store.compact(at, Some(self.term), DEADLINE).await {
-                Ok(_) => tracing::debug!(revision = at, "compacted"),
-                // Another client, through the etcd service, was there before.
+                Ok(_) => tracing::debug!(revision = at, "compacted the store"),
+                // A client of the etcd API compacted first.
                 Err(WriteError::Store(StoreError::Compacted { .. })) => {}
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Next::After(self.window / 20))
+        Ok(Requeue::After(self.window / 20))
     }
 }
 
@@ -73,14 +74,14 @@ mod tests {
             };
             store.txn(txn, None, DEADLINE).await.unwrap();
             writes += 1;
-            let Next::After(wait) = compaction.reconcile().await.unwrap() else {
+            let Requeue::After(wait) = compaction.reconcile().await.unwrap() else {
                 panic!()
             };
             tokio::time::sleep(wait).await;
         }
         assert!(store.store.compacted() < store.store.revision());
 
-        // A read index tells the log's length: idle passes add nothing to it.
+        // The read index equals the log's length, so this checks that idle reconciles append nothing.
         let mut compaction = Compaction::within(store.clone(), 1, Duration::from_millis(20));
         store.compact(store.store.revision(), None, DEADLINE).await.unwrap();
         let before = store.linearizable(DEADLINE).await.unwrap();

@@ -1,6 +1,6 @@
-//! Store leases that nobody keeps alive end, and their keys with them.
+//! Expiry of store (etcd) leases: a lease that is not kept alive is revoked and its keys are deleted.
 
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
 use std::time::Duration;
 
 use engenho_store::{LeaseClock, StoreClient, StoreError, WriteError};
@@ -9,12 +9,13 @@ use tokio::time::Instant;
 
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// How often leases are looked at, and how often it is looked whether there are any: once in the shortest time to live.
+/// Polling intervals while leases exist and while none do. The idle interval equals the shortest TTL.
 const TICK: Duration = Duration::from_millis(500);
 const IDLE_TICK: Duration = Duration::from_secs(1);
-/// Leases that are ended at once.
-const AT_ONCE: usize = 64;
-/// How often the ages of leases older than this are written down, as in etcd, and of how many in one entry.
+/// Maximum number of leases revoked concurrently.
+const EXPIRY_CONCURRENCY: usize = 64;
+/// Interval at which the ages of leases older than that interval are checkpointed, as in etcd, and the maximum number
+/// of leases per log entry.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(300);
 const CHECKPOINT_LEASES: usize = 1000;
 
@@ -23,7 +24,7 @@ pub(crate) struct Leases {
     store: StoreClient,
     term: u64,
     begun: Instant,
-    /// Since it began.
+    /// Measured from `begun`.
     next_checkpoint: Duration,
     clock: LeaseClock,
 }
@@ -43,15 +44,19 @@ impl Leases {
 impl Controller for Leases {
     const NAME: &'static str = "leases";
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let leases = self.store.store.leases();
-        for some in self.clock.expired(self.begun.elapsed(), &leases).chunks(AT_ONCE) {
+        for some in self
+            .clock
+            .expired(self.begun.elapsed(), &leases)
+            .chunks(EXPIRY_CONCURRENCY)
+        {
             let ending = some
                 .iter()
                 .map(|lease| self.store.lease_expire(lease, Some(self.term), DEADLINE));
             for (lease, ended) in some.iter().zip(join_all(ending).await) {
                 match ended {
-                    Ok(keys) => tracing::debug!(lease = lease.id, keys, "a lease ended"),
+                    Ok(keys) => tracing::debug!(lease = lease.id, keys, "revoked expired lease"),
                     Err(WriteError::Store(StoreError::LeaseNotFound { .. } | StoreError::LeaseRenewed { .. })) => {}
                     Err(error) => return Err(error.into()),
                 }
@@ -68,7 +73,7 @@ impl Controller for Leases {
                 self.next_checkpoint = self.begun.elapsed() + CHECKPOINT_INTERVAL;
             }
         }
-        Ok(Next::After(if leases.is_empty() { IDLE_TICK } else { TICK }))
+        Ok(Requeue::After(if leases.is_empty() { IDLE_TICK } else { TICK }))
     }
 }
 
@@ -90,7 +95,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_replica_that_starts_later_knows_how_old_a_lease_is() {
+    async fn checkpoint_restores_lease_age_on_a_new_replica() {
         use revoada_core::consensus::Application;
         let store = testing::client();
         let mut leases = of(&store);
@@ -108,14 +113,14 @@ mod tests {
         let before = store.store.leases();
         store.lease_keep_alive(id, DEADLINE).await.unwrap();
         store.lease_checkpoint(&before, None, DEADLINE).await.unwrap();
-        assert_eq!(left_s(), 3600, "a late checkpoint takes nothing from a renewal");
+        assert_eq!(left_s(), 3600, "a late checkpoint must not undo a renewal");
     }
 
     #[tokio::test]
-    async fn an_expired_lease_takes_its_keys_along() {
+    async fn expired_lease_deletes_its_keys() {
         let store = testing::client();
         let mut leases = of(&store);
-        assert_eq!(leases.reconcile().await.unwrap(), Next::After(IDLE_TICK));
+        assert_eq!(leases.reconcile().await.unwrap(), Requeue::After(IDLE_TICK));
         let id = store.lease_grant(0, 60, DEADLINE).await.unwrap();
         let put = Op::Put {
             key: Bytes::from_static(b"k"),
@@ -129,7 +134,7 @@ mod tests {
             ..Txn::default()
         };
         store.txn(txn, None, DEADLINE).await.unwrap();
-        assert_eq!(leases.reconcile().await.unwrap(), Next::After(TICK));
+        assert_eq!(leases.reconcile().await.unwrap(), Requeue::After(TICK));
         leases.begun = leases.begun.checked_sub(Duration::from_secs(50)).unwrap();
         leases.reconcile().await.unwrap();
         assert!(store.store.get(b"k").is_some());

@@ -1,67 +1,67 @@
-//! The controllers, one folder each, and the list of all that run.
+//! The core controllers, and the list of all controllers to start.
 
 mod active;
+mod admission_policies;
 mod apiservices;
 mod authentication;
 mod bootstrap;
 mod clusterroles;
 mod compaction;
-mod definitions;
-mod events;
+mod crds;
+mod event_ttl;
 mod fake;
 mod flowcontrol;
 mod leases;
 mod namespaces;
 mod nodes;
-mod policies;
-mod protection;
 mod quota;
 mod resourceclaims;
 mod rootca;
 mod serviceaccounts;
+mod storage_protection;
 mod tokens;
 
+use admission_policies::Policies;
 use apiservices::ApiServices;
-use authentication::Authentication;
+use authentication::ClusterAuthenticationTrust;
 use bootstrap::Bootstrap;
 use clusterroles::ClusterRoles;
 use compaction::Compaction;
-use definitions::Definitions;
-use events::Events;
+use crds::Crds;
+use event_ttl::EventTtl;
 pub use fake::FakeNodes;
 use flowcontrol::FlowControl;
 use leases::Leases;
 use namespaces::Namespaces;
 use nodes::Nodes;
-use policies::Policies;
-use protection::Protection;
 use quota::Quotas;
 use rootca::RootCa;
 use serviceaccounts::ServiceAccounts;
+use storage_protection::Protection;
 use tokens::Tokens;
 
 use std::sync::Arc;
 
-use engenho_controller_runtime::{ControlDeps, ControllerHealth, Running, Starter};
+use engenho_controller_runtime::{ControlDeps, ControllerHealth, Manager, ManagerHandle};
 use engenho_lifecycle::Authority;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::scheduler::Scheduler;
 
-/// What is set for the controllers.
+/// Configuration of the controllers and the scheduler.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// Of the scheduler.
+    /// Scheduler configuration.
     pub scheduler: Arc<engenho_scheduler::Config>,
     /// Simulated nodes.
     pub fake_nodes: FakeNodes,
-    /// Leave what upstream's kube-controller-manager does to somebody else. What the cluster needs for itself runs all the
-    /// same: nodes, namespaces, accounts, quotas.
+    /// Disables most kube-controller-manager controllers, so that an external one can run them. The core controllers
+    /// (nodes, namespaces, ServiceAccounts, quotas) keep running.
     pub without_controllers: bool,
-    /// Also stop those, so that only the controllers run that upstream has inside kube-apiserver. For tests of the API.
+    /// Disables the core controllers too, leaving only those that upstream runs inside kube-apiserver. For API tests.
     pub without_core_controllers: bool,
-    /// Leave Pods without a node to somebody else.
+    /// Disables the scheduler.
     pub without_scheduler: bool,
     /// Leaves the addresses of LoadBalancer Services to another controller.
     pub without_load_balancer: bool,
@@ -69,25 +69,25 @@ pub struct Settings {
     pub without_dns: bool,
     /// Provisions no local-path volumes.
     pub without_local_path: bool,
-    /// How long old revisions stay readable; `None` for five minutes.
+    /// Retention of old revisions before compaction; `None` means five minutes.
     pub retention: Option<std::time::Duration>,
-    /// How long a member may be silent before its Node is NotReady.
+    /// Time that a member may be unreachable before its Node is marked NotReady.
     pub node_monitor_grace_period: std::time::Duration,
 }
 
-/// The controllers and the scheduler of one term. Dropping it stops nothing: that is what the token is for.
+/// Handle to the controllers and the scheduler of one term. Dropping it does not stop them; cancel the token.
 #[derive(Clone)]
 pub struct Controllers {
-    running: Running,
+    running: ManagerHandle,
     scheduler: Option<Arc<Scheduler>>,
-    events: engenho_controller_runtime::Recorder,
+    events: engenho_controller_runtime::EventRecorder,
 }
 
 impl Controllers {
-    /// Starts all controllers. They end when `stop` is cancelled, at once, or when a newer term shows; what they wrote
-    /// in vain until then is refused by the fence. To be called once a term, on the leader.
+    /// Starts all controllers. Call once per term, on the leader. They exit immediately when `stop` is cancelled, or
+    /// when they observe a newer term; until then the fence rejects their stale writes.
     ///
-    /// `authority` signs the certificates that approved requests ask for.
+    /// `authority` signs the certificates of approved CertificateSigningRequests.
     pub fn start(
         deps: ControlDeps,
         settings: &Settings,
@@ -95,14 +95,14 @@ impl Controllers {
         stop: CancellationToken,
         tasks: &TaskTracker,
     ) -> Self {
-        let mut starter = Starter::new(deps, stop, tasks);
+        let mut manager = Manager::new(deps, stop, tasks);
         if !settings.without_controllers {
-            engenho_lifecycle::add_signer(&mut starter, authority);
+            engenho_lifecycle::add_signer(&mut manager, authority);
         }
-        let scheduler = Self::add(&mut starter, settings);
+        let scheduler = Self::add(&mut manager, settings);
         Self {
-            events: starter.frame().recorder_as("engenho", "node-controller"),
-            running: starter.run(),
+            events: manager.context().recorder_as("engenho", "node-controller"),
+            running: manager.run(),
             scheduler,
         }
     }
@@ -113,62 +113,62 @@ impl Controllers {
             api_version: Some("v1".to_owned()),
             kind: Some("Node".to_owned()),
             name: Some(name.to_owned()),
-            // As the kubelet does: `kubectl describe node` looks for it.
+            // The kubelet uses the name as the UID, and `kubectl describe node` searches for that.
             uid: Some(name.to_owned()),
             ..Default::default()
         };
         self.events
-            .about(node, engenho_controller_runtime::EventKind::Warning, reason, message);
+            .record(node, engenho_controller_runtime::EventKind::Warning, reason, message);
     }
 
-    /// How each of them fares, by name.
+    /// Returns the health of each controller, sorted by name.
     pub fn health(&self) -> Vec<ControllerHealth> {
         self.running.health()
     }
 
-    /// The scheduler, if there is one.
+    /// Returns the scheduler, unless it is disabled.
     pub fn scheduler(&self) -> Option<&Scheduler> {
         self.scheduler.as_deref()
     }
 
-    /// Adds all controllers to what is to be started.
-    pub fn add(starter: &mut Starter, settings: &Settings) -> Option<Arc<Scheduler>> {
-        let deps = &starter.frame().deps.clone();
-        starter.whole(Bootstrap::new(deps));
+    /// Adds all enabled controllers to the manager.
+    pub fn add(manager: &mut Manager, settings: &Settings) -> Option<Arc<Scheduler>> {
+        let deps = &manager.context().deps.clone();
+        manager.add_controller(Bootstrap::new(deps));
         if !settings.without_core_controllers {
-            starter.whole(Nodes::new(deps));
-            starter.whole(Namespaces::new(deps));
-            starter.whole(ServiceAccounts::new(deps));
-            starter.whole(Tokens::new(deps));
-            starter.whole(RootCa::new(deps));
-            starter.whole(Quotas::new(deps));
-            starter.whole(Protection::new(deps));
-            starter.whole(ClusterRoles::new(deps));
-            starter.whole(Policies::new(deps));
+            manager.add_controller(Nodes::new(deps));
+            manager.add_controller(Namespaces::new(deps));
+            manager.add_controller(ServiceAccounts::new(deps));
+            manager.add_controller(Tokens::new(deps));
+            manager.add_controller(RootCa::new(deps));
+            manager.add_controller(Quotas::new(deps));
+            manager.add_controller(Protection::new(deps));
+            manager.add_controller(ClusterRoles::new(deps));
+            manager.add_controller(Policies::new(deps));
         }
-        starter.whole(Compaction::new(deps, settings.retention));
-        starter.whole(Definitions::new(deps));
-        starter.whole(ApiServices::new(deps));
-        starter.whole(Authentication::new(deps));
-        starter.whole(FlowControl::new(deps));
-        starter.whole(Leases::new(deps));
-        starter.whole(Events::new(deps));
+        manager.add_controller(Compaction::new(deps, settings.retention));
+        manager.add_controller(Crds::new(deps));
+        manager.add_controller(ApiServices::new(deps));
+        manager.add_controller(ClusterAuthenticationTrust::new(deps));
+        manager.add_controller(FlowControl::new(deps));
+        manager.add_controller(Leases::new(deps));
+        manager.add_controller(EventTtl::new(deps));
         if !settings.without_controllers {
-            engenho_workloads::add(starter);
-            engenho_jobs::add(starter);
-            engenho_endpoints::add_endpoints(starter);
-            engenho_endpoints::add_dns_service(starter, !settings.without_dns);
+            engenho_workloads::add(manager);
+            engenho_jobs::add(manager);
+            engenho_endpoints::add_endpoints(manager);
+            engenho_endpoints::add_dns_service(manager, !settings.without_dns);
             if !settings.without_load_balancer {
-                engenho_endpoints::add_load_balancer(starter);
+                engenho_endpoints::add_load_balancer(manager);
             }
-            engenho_lifecycle::add(starter);
-            engenho_volumes::add_binding(starter);
+            engenho_lifecycle::add(manager);
+            engenho_volumes::add_binding(manager);
             if !settings.without_local_path {
-                engenho_volumes::add_local_path(starter);
+                engenho_volumes::add_local_path(manager);
             }
-            resourceclaims::add(starter);
+            resourceclaims::add(manager);
         }
-        fake::add(starter, settings.fake_nodes);
-        (!settings.without_scheduler).then(|| Scheduler::add(starter, Arc::clone(&settings.scheduler)))
+        fake::add(manager, settings.fake_nodes);
+        (!settings.without_scheduler).then(|| Scheduler::add(manager, Arc::clone(&settings.scheduler)))
     }
 }

@@ -1,13 +1,13 @@
-//! Every Namespace has the ServiceAccount `default`, as upstream's serviceaccount-controller has it.
+//! ServiceAccount controller: creates the ServiceAccount `default` in every Namespace.
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 use serde_json::json;
 
 use super::active;
 
 const PREFIX: &str = "/registry/core/serviceaccounts/";
-/// The account of Pods that name no other.
+/// The ServiceAccount of Pods that specify none.
 const DEFAULT: &str = "default";
 
 /// Creates the ServiceAccounts that are missing.
@@ -30,7 +30,7 @@ impl Controller for ServiceAccounts {
         vec![KeyRange::prefix(active::PREFIX), KeyRange::prefix(PREFIX)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let mut lacking = active::active(&self.client)?;
         lacking.retain(|namespace| {
             let key = format!("{PREFIX}{namespace}/{DEFAULT}");
@@ -41,15 +41,15 @@ impl Controller for ServiceAccounts {
         for namespace in lacking {
             let path = format!("/api/v1/namespaces/{}/serviceaccounts", segment(&namespace));
             match self.client.create(&path, &account).await {
-                Ok(_) => tracing::debug!(namespace, "has its default ServiceAccount"),
-                // Somebody was faster, or it is too late: this replica will hear of it.
-                Err(error) if error.is_conflict() || error.is_namespace_ending() => {}
+                Ok(_) => tracing::debug!(namespace, "created default ServiceAccount"),
+                // It already exists, or the Namespace is terminating. The watch triggers another reconcile.
+                Err(error) if error.is_conflict() || error.is_namespace_terminating() => {}
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::of_several("default ServiceAccounts", of, errors) {
+        match ControlError::partial("default ServiceAccounts", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

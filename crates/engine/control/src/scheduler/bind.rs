@@ -1,27 +1,27 @@
-//! Binds a Pod to its node, after its volumes and ResourceClaims.
+//! The binding cycle: binds a Pod's volumes, reserves its ResourceClaims, then binds the Pod to its node.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Key};
-use engenho_scheduler::{ClaimRow, Event, Placement, SELECTED_NODE, Volumes};
+use engenho_scheduler::{Event, Placement, PvcInfo, SELECTED_NODE, Volumes};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
 
 use super::Scheduler;
 use super::claims::Written;
 
-/// How long volumes may take until they are bound (upstream's `bindTimeoutSeconds`).
-const VOLUMES_WAIT: Duration = Duration::from_secs(600);
+/// Timeout for volume binding (upstream's `bindTimeoutSeconds`).
+const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl Scheduler {
-    /// Binds a Pod as decided, or takes the decision back.
+    /// Binds an assumed Pod. On failure, forgets the assumption and requeues the Pod.
     pub(super) async fn bind(&self, pod: &Arc<Pod>, placement: &Placement) {
         let key = Key::of(&**pod);
         let mut written = Written::new();
         let result = self.try_bind(pod, &key, placement, &mut written).await;
         self.settle_claims(&placement.claims, &written).await;
-        // The ResourceClaim controller looks after the reservations of a Pod that is gone or was bound by somebody else.
+        // If the Pod was deleted or bound by another client, the ResourceClaim controller cleans up its reservations.
         if result
             .as_ref()
             .is_err_and(|error| !error.is_not_found() && !error.is_conflict())
@@ -34,21 +34,21 @@ impl Scheduler {
                 self.recorder.normal(&**pod, "Scheduled", message);
             }
             Err(error) => {
-                tracing::debug!(pod = %key, node = placement.node, %error, "not bound");
-                let now = self.frame.now_unix_ms();
+                tracing::debug!(pod = %key, node = placement.node, %error, "failed to bind pod");
+                let now = self.context.now_unix_ms();
                 let mut state = self.state.lock();
                 state.cluster.forget(pod, &placement.volumes);
                 state.queue.failed(&key.to_string(), now);
                 state.queue.changed(Event::PodLeft(pod), now);
                 drop(state);
-                // A Pod that is gone, or that somebody else bound, needs no word.
+                // No Event for a Pod that was deleted or bound by another client.
                 if !error.is_not_found() && !error.is_conflict() {
                     self.recorder.warning(&**pod, "FailedScheduling", error.to_string());
                 }
                 self.wake.notify_one();
             }
         }
-        self.note(&key, &result);
+        self.record_health(&key, &result);
     }
 
     async fn try_bind(
@@ -60,7 +60,7 @@ impl Scheduler {
     ) -> Result<(), ControlError> {
         let volumes = &placement.volumes;
         if !volumes.bind.is_empty() || !volumes.provision.is_empty() {
-            self.settle(key, placement).await?;
+            self.bind_volumes(key, placement).await?;
         }
         self.reserve_claims(pod, &placement.claims, written).await?;
         let binding = json!({
@@ -72,11 +72,12 @@ impl Scheduler {
         self.objects.post_to::<Pod>(key, "binding", &binding).await.map(drop)
     }
 
-    /// Says which volumes and nodes the claims get, and waits until they have them.
-    async fn settle(&self, pod: &Key, placement: &Placement) -> Result<(), ControlError> {
+    /// VolumeBinding's PreBind: pre-binds PVs, sets the selected node on PVCs to provision, and waits until all PVCs
+    /// are bound.
+    async fn bind_volumes(&self, pod: &Key, placement: &Placement) -> Result<(), ControlError> {
         let Volumes { bind, provision } = &placement.volumes;
         for (volume, claim) in bind {
-            self.give(volume, &Key::new(&pod.namespace, claim)).await?;
+            self.set_claim_ref(volume, &Key::new(&pod.namespace, claim)).await?;
         }
         for claim in provision {
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE: placement.node}}});
@@ -85,41 +86,47 @@ impl Scheduler {
         }
         let mut changes = self.claims.subscribe();
         let bound = async {
-            // What was just written has to be seen first: a claim that lost its node has lost it since.
-            self.frame.cache.current().await?;
+            // Sync first. Otherwise a stale PVC would look as if the provisioner had removed its selected node.
+            self.context.cache.wait_for_sync().await?;
             loop {
                 changes.borrow_and_update();
                 if self.are_bound(pod, placement)? {
                     return Ok(());
                 }
                 if changes.changed().await.is_err() {
-                    return Err(unfit(pod, "the scheduler ends".to_owned()));
+                    return Err(bind_error(pod, "the scheduler is shutting down".to_owned()));
                 }
             }
         };
-        match tokio::time::timeout(VOLUMES_WAIT, bound).await {
+        match tokio::time::timeout(BIND_TIMEOUT, bound).await {
             Ok(result) => result,
             Err(_) => {
-                let waited_s = VOLUMES_WAIT.as_secs();
-                Err(unfit(pod, format!("its volumes were not bound within {waited_s} s")))
+                let waited_s = BIND_TIMEOUT.as_secs();
+                Err(bind_error(
+                    pod,
+                    format!("timed out after {waited_s} s waiting for volumes to be bound"),
+                ))
             }
         }
     }
 
-    /// Writes on a volume whose claim it is for.
-    async fn give(&self, volume: &str, claim: &Key) -> Result<(), ControlError> {
-        let cache = &self.frame.cache;
+    /// Sets a PersistentVolume's `claimRef`.
+    async fn set_claim_ref(&self, volume: &str, claim: &Key) -> Result<(), ControlError> {
+        let cache = &self.context.cache;
         let found = (
             cache.get::<PersistentVolume>(&Key::new("", volume)),
             cache.get::<PersistentVolumeClaim>(claim),
         );
         let (Some(volume), Some(claim)) = found else {
-            return Err(unfit(claim, format!("the claim or the volume {volume} is gone")));
+            return Err(bind_error(
+                claim,
+                format!("the PersistentVolumeClaim or PersistentVolume {volume} was deleted"),
+            ));
         };
         let mut volume = PersistentVolume::clone(&volume);
         let spec = volume.spec.get_or_insert_default();
         let uid = claim.metadata.uid.clone();
-        if spec.claim_ref.as_ref().is_some_and(|told| told.uid == uid) {
+        if spec.claim_ref.as_ref().is_some_and(|claim_ref| claim_ref.uid == uid) {
             return Ok(());
         }
         spec.claim_ref = Some(ObjectReference {
@@ -141,14 +148,14 @@ impl Scheduler {
         let mut all = true;
         for name in bind.iter().map(|(_, claim)| claim).chain(provision) {
             let key = Key::new(&pod.namespace, name);
-            let claim = self.frame.cache.get::<PersistentVolumeClaim>(&key);
-            let claim = claim.ok_or_else(|| unfit(pod, format!("its claim {name} is gone")))?;
-            let row = ClaimRow::new(&claim);
+            let claim = self.context.cache.get::<PersistentVolumeClaim>(&key);
+            let claim = claim.ok_or_else(|| bind_error(pod, format!("PersistentVolumeClaim {name} was deleted")))?;
+            let row = PvcInfo::new(&claim);
             if !row.bound && provision.contains(name) && row.selected_node != placement.node {
-                // Whoever makes volumes takes the node away when it can make none there.
-                return Err(unfit(
+                // A provisioner removes the selected-node annotation if it cannot provision on that node.
+                return Err(bind_error(
                     pod,
-                    format!("no volume can be made for its claim {name} on this node"),
+                    format!("provisioning failed for PersistentVolumeClaim {name} on the selected node"),
                 ));
             }
             all &= row.bound;
@@ -157,8 +164,8 @@ impl Scheduler {
     }
 }
 
-fn unfit(of: &Key, what: String) -> ControlError {
-    ControlError::Unfit {
+fn bind_error(of: &Key, what: String) -> ControlError {
+    ControlError::Other {
         what: format!("{of}: {what}"),
     }
 }

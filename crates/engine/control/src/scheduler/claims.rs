@@ -11,14 +11,14 @@ use serde_json::json;
 
 use super::{Scheduler, State, hash, split};
 
-/// Attempts to update a claim that others keep changing.
+/// Maximum number of attempts to update a claim on conflict.
 const ATTEMPTS_MAX: usize = 8;
 
-/// By claim UID: the resourceVersion on which an allocation was sent and not refused.
+/// By claim UID, the resourceVersion at which an allocation was sent and not definitely rejected.
 pub(super) type Written = BTreeMap<String, u64>;
 
 fn failure(what: String) -> ControlError {
-    ControlError::Unfit { what }
+    ControlError::Other { what }
 }
 
 impl Scheduler {
@@ -52,8 +52,8 @@ impl Scheduler {
         written: &mut Written,
     ) -> Result<(), ControlError> {
         let key = split(&binding.key);
-        self.frame.cache.current().await?;
-        let found = self.frame.cache.get::<ResourceClaim>(&key);
+        self.context.cache.wait_for_sync().await?;
+        let found = self.context.cache.get::<ResourceClaim>(&key);
         let is_usable = |claim: &&ResourceClaim| {
             claim.metadata.uid.as_ref() == Some(&binding.uid) && claim.metadata.deletion_timestamp.is_none()
         };
@@ -82,7 +82,7 @@ impl Scheduler {
         claim.status.get_or_insert_default().allocation = Some(binding.allocation.clone());
         resource_claims::reserve(&mut claim, pod);
         let result = self.objects.set_status(&claim).await;
-        if !matches!(result, Err(ControlError::Refused { code: 400..500, .. })) {
+        if !matches!(result, Err(ControlError::Api { code: 400..500, .. })) {
             let version = claim
                 .metadata
                 .resource_version
@@ -98,11 +98,11 @@ impl Scheduler {
         if !claims.iter().any(|binding| binding.is_new) {
             return;
         }
-        // With a stale cache the devices stay held all the same, until the claim's next version arrives.
-        if let Err(error) = self.frame.cache.current().await {
+        // With a stale cache the devices stay reserved anyway, until the claim's next version arrives.
+        if let Err(error) = self.context.cache.wait_for_sync().await {
             tracing::debug!(%error, "failed to wait for allocations to reach the cache");
         }
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         let mut state = self.state.lock();
         let State { cluster, queue, .. } = &mut *state;
         for binding in claims.iter().filter(|binding| binding.is_new) {
@@ -118,7 +118,8 @@ impl Scheduler {
         self.wake.notify_one();
     }
 
-    /// Unreserve: takes a pod that was not bound out of its claims' `reservedFor`, so that PostFilter can deallocate them.
+    /// Unreserve: takes a pod that was not bound out of its claims' `reservedFor`, so that PostFilter can deallocate
+    /// them.
     pub(super) async fn unreserve_claims(&self, pod: &Pod, claims: &[ClaimBinding]) {
         for binding in claims {
             let patch = json!({

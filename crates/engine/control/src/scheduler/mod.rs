@@ -1,47 +1,48 @@
-//! The scheduler of the leader: reads the shared objects, decides with `engenho-scheduler`, and does what was decided.
+//! The scheduler's main loop: takes pods from the scheduling queue, runs `engenho-scheduler`, and applies the result.
 //!
-//! Decisions are made one after the other and take effect in the snapshot at once; binding, and telling why a Pod has
-//! no node, go on beside them. A binding that fails is taken back.
+//! Scheduling cycles run serially and assume the pod in the snapshot immediately. Binding cycles and failure handling
+//! run concurrently. If a binding fails, the assumed pod is forgotten.
 
 mod bind;
 mod claims;
-mod feed;
-mod refuse;
+mod event_handlers;
+mod failure;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Frame, Key, Objects, Recorder, Starter};
+use engenho_controller_runtime::{ControlError, ControllerContext, EventRecorder, Key, Manager, TypedClient};
 use engenho_scheduler::{
-    Cluster, Config, Decision, Figures as Waiting, NodeVerdict, Queue, awaits_claims, explain, schedule,
+    Cluster, Config, Decision, NodeVerdict, QueueStats, SchedulingQueue, awaits_claims, explain, schedule,
 };
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
+use tracing::Instrument as _;
 
-/// Name in events and as field manager.
+/// Event source and field manager.
 const NAME: &str = "default-scheduler";
-/// The user whose rights it has.
+/// The user that the scheduler acts as.
 const USER: &str = "system:kube-scheduler";
-/// Bindings and refusals under way at most; more would only wait for the log.
-const UNDER_WAY_MAX: usize = 256;
-/// After so many decisions other tasks have their turn.
-const TURN_DECISIONS: usize = 32;
-/// How long nothing is waited for at most.
+/// Maximum number of concurrent bindings and failure handlers. More would only queue behind the Raft log.
+const IN_FLIGHT_MAX: usize = 256;
+/// Number of scheduling cycles after which the loop yields to other tasks.
+const YIELD_AFTER_CYCLES: usize = 32;
+/// Longest sleep while the queue is empty.
 const IDLE: Duration = Duration::from_secs(3600);
 
-/// The scheduler of one term.
+/// The scheduler of one leader term.
 pub struct Scheduler {
     config: Arc<Config>,
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     state: Mutex<State>,
-    /// Told when a Pod may have its turn.
+    /// Notified when a Pod may have entered the active queue.
     wake: Notify,
-    /// Moves when a claim changes.
+    /// Incremented whenever a PersistentVolumeClaim changes.
     claims: watch::Sender<u64>,
     /// Striped by UID. Pods that share a ResourceClaim reserve it one after the other, without conflicts.
     claim_locks: [tokio::sync::Mutex<()>; 32],
@@ -49,7 +50,7 @@ pub struct Scheduler {
 
 struct State {
     cluster: Cluster,
-    queue: Queue,
+    queue: SchedulingQueue,
     placed: u64,
     refused: u64,
 }
@@ -71,43 +72,43 @@ impl State {
     }
 }
 
-/// How much the scheduler has to do, and has done in this term.
+/// Scheduler metrics for the current leader term.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct SchedulerFigures {
-    /// Pods that wait, and where.
-    pub waiting: Waiting,
-    /// Decisions that found a node.
+pub struct SchedulerStats {
+    /// Number of pending Pods in each queue.
+    pub waiting: QueueStats,
+    /// Number of scheduling attempts that found a node.
     pub placed: u64,
-    /// Decisions that found none.
+    /// Number of scheduling attempts that found no node.
     pub refused: u64,
 }
 
-/// Why a Pod's place cannot be explained.
+/// Error of [`Scheduler::explain`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ExplainError {
-    /// There is no such Pod.
-    #[error("there is no pod {0}")]
+    /// The Pod does not exist.
+    #[error("pod {0} not found")]
     NoPod(String),
-    /// Another scheduler cares for it.
-    #[error("pod {pod} is for the scheduler {scheduler:?}, which is not this one")]
+    /// The Pod belongs to another scheduler.
+    #[error("pod {pod} has schedulerName {scheduler:?}, which matches no profile of this scheduler")]
     Elsewhere {
         /// `namespace/name`
         pod: String,
-        /// Its `schedulerName`.
+        /// The Pod's `schedulerName`.
         scheduler: String,
     },
 }
 
 impl Scheduler {
-    /// Adds the scheduler to what is to be started.
-    pub(crate) fn add(starter: &mut Starter, config: Arc<Config>) -> Arc<Self> {
-        let frame = starter.frame().clone();
+    /// Adds the scheduler to the manager.
+    pub(crate) fn add(manager: &mut Manager, config: Arc<Config>) -> Arc<Self> {
+        let context = manager.context().clone();
         let scheduler = Arc::new(Self {
-            objects: frame.objects_as(NAME, USER),
-            recorder: frame.recorder_as(NAME, USER),
+            objects: context.client_as(NAME, USER),
+            recorder: context.recorder_as(NAME, USER),
             state: Mutex::new(State {
                 cluster: Cluster::default(),
-                queue: Queue::new(&config),
+                queue: SchedulingQueue::new(&config),
                 placed: 0,
                 refused: 0,
             }),
@@ -115,19 +116,19 @@ impl Scheduler {
             wake: Notify::new(),
             claims: watch::Sender::new(0),
             claim_locks: Default::default(),
-            frame: frame.clone(),
+            context: context.clone(),
         });
-        feed::subscribe(&scheduler, &frame.cache);
-        frame.board().register(NAME);
-        starter.task(|stop| Arc::clone(&scheduler).run(stop));
+        event_handlers::subscribe(&scheduler, &context.cache);
+        context.health_registry().register(NAME);
+        manager.add_task(|stop| Arc::clone(&scheduler).run(stop));
         scheduler
     }
 
-    /// What a decision would make of every node for a Pod, the best first. A Pod that has a node is looked at as if it
-    /// had none yet.
+    /// Returns each node's filter and score results for a Pod, best first. A bound Pod is evaluated as if it were
+    /// pending.
     pub fn explain(&self, key: &Key) -> Result<Vec<NodeVerdict>, ExplainError> {
         let pod = self
-            .frame
+            .context
             .cache
             .get::<Pod>(key)
             .ok_or_else(|| ExplainError::NoPod(key.to_string()))?;
@@ -145,38 +146,41 @@ impl Scheduler {
         Ok(explain(&mut cluster, profile, &pod))
     }
 
-    /// How much it has to do.
-    pub fn figures(&self) -> SchedulerFigures {
+    /// Returns the queue depths and attempt counters.
+    pub fn stats(&self) -> SchedulerStats {
         let state = self.state.lock();
-        SchedulerFigures {
-            waiting: state.queue.figures(),
+        SchedulerStats {
+            waiting: state.queue.stats(),
             placed: state.placed,
             refused: state.refused,
         }
     }
 
     async fn run(self: Arc<Self>, stop: CancellationToken) {
-        // Dropping the work ends what is under way: what was proposed already is fenced.
-        let work = futures_util::future::select(Box::pin(feed::images(&self)), Box::pin(Arc::clone(&self).work()));
+        // Dropping the future aborts in-flight bindings. Writes that were already proposed are fenced.
+        let work = futures_util::future::select(
+            Box::pin(event_handlers::images(&self)),
+            Box::pin(Arc::clone(&self).work()),
+        );
         stop.run_until_cancelled(work).await;
     }
 
     async fn work(self: Arc<Self>) {
-        let cache = Arc::clone(&self.frame.cache);
-        // Nothing is decided before everything was read.
-        while cache.revision() == 0 || cache.current().await.is_err() {
+        let cache = Arc::clone(&self.context.cache);
+        // Wait for the cache to sync before scheduling.
+        while cache.revision() == 0 || cache.wait_for_sync().await.is_err() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        self.frame.board().succeeded(NAME);
-        let mut under_way = JoinSet::new();
+        self.context.health_registry().succeeded(NAME);
+        let mut in_flight = JoinSet::new();
         let mut decisions = 0_usize;
         loop {
-            while under_way.try_join_next().is_some() {}
-            if under_way.len() >= UNDER_WAY_MAX {
-                under_way.join_next().await;
+            while in_flight.try_join_next().is_some() {}
+            if in_flight.len() >= IN_FLIGHT_MAX {
+                in_flight.join_next().await;
                 continue;
             }
-            let now = self.frame.now_unix_ms();
+            let now = self.context.now_unix_ms();
             let (pod, next_ms) = {
                 let mut state = self.state.lock();
                 (state.pop(&self.config, now), state.queue.next_ms())
@@ -186,19 +190,19 @@ impl Scheduler {
                 let _ = tokio::time::timeout(wait.min(IDLE), self.wake.notified()).await;
                 continue;
             };
-            if self.frame.deps.store.consensus.status().term > self.frame.deps.term {
-                return tracing::debug!(term = self.frame.deps.term, "the term is over for the scheduler");
+            if self.context.deps.store.consensus.status().term > self.context.deps.term {
+                return tracing::debug!(term = self.context.deps.term, "leader term ended; stopping scheduler");
             }
-            self.decide(&pod, now, &mut under_way);
+            self.schedule_one(&pod, now, &mut in_flight);
             decisions += 1;
-            if decisions.is_multiple_of(TURN_DECISIONS) {
+            if decisions.is_multiple_of(YIELD_AFTER_CYCLES) {
                 tokio::task::yield_now().await;
             }
         }
     }
 
-    /// Decides about one Pod, and begins to do it.
-    fn decide(self: &Arc<Self>, pod: &Arc<Pod>, now_unix_ms: u64, under_way: &mut JoinSet<()>) {
+    /// Runs one scheduling cycle, then spawns the binding cycle or the failure handler.
+    fn schedule_one(self: &Arc<Self>, pod: &Arc<Pod>, now_unix_ms: u64, in_flight: &mut JoinSet<()>) {
         let wanted = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
         let Some(profile) = self.config.profile(wanted) else {
             return;
@@ -215,15 +219,18 @@ impl Scheduler {
             return;
         }
         let (this, pod) = (Arc::clone(self), Arc::clone(pod));
-        match schedule(cluster, profile, &pod, seed(&pod)) {
+        let span = engenho_controller_runtime::reconcile_span(NAME, Some(&Key::of(&*pod)));
+        match span.in_scope(|| schedule(cluster, profile, &pod, seed(&pod))) {
             Decision::Placed(placement) => {
+                span.record("outcome", "scheduled");
                 *placed += 1;
                 cluster.assume(&pod, &placement.node, &placement.volumes);
                 cluster.devices.assume(&placement.claims);
                 drop(state);
-                under_way.spawn(async move { this.bind(&pod, &placement).await });
+                in_flight.spawn(async move { this.bind(&pod, &placement).await }.instrument(span));
             }
             Decision::Unschedulable(refusal) => {
+                span.record("outcome", "unschedulable");
                 *refused += 1;
                 queue.refused(&key, refusal.plugins.clone(), now_unix_ms);
                 match &refusal.nominated {
@@ -232,21 +239,21 @@ impl Scheduler {
                     engenho_scheduler::Nominated::Unchanged => {}
                 }
                 drop(state);
-                under_way.spawn(async move { this.refuse(&pod, refusal).await });
+                in_flight.spawn(async move { this.handle_failure(&pod, refusal).await }.instrument(span));
             }
         }
     }
 
-    /// Notes how something ended that was done for a Pod.
-    fn note(&self, key: &Key, result: &Result<(), ControlError>) {
+    /// Records the result of a binding in the health registry.
+    fn record_health(&self, key: &Key, result: &Result<(), ControlError>) {
         match result {
-            Ok(()) => self.frame.board().succeeded_with(NAME, key),
-            Err(error) => self.frame.board().failed_with(NAME, key, error, None),
+            Ok(()) => self.context.health_registry().succeeded_with(NAME, key),
+            Err(error) => self.context.health_registry().failed_with(NAME, key, error, None),
         }
     }
 }
 
-/// A number that follows from the Pod, so that a decision can be made again.
+/// Derives the tie-breaking seed from the Pod's UID, so that scheduling is reproducible.
 fn seed(pod: &Pod) -> u64 {
     hash(pod.metadata.uid.as_deref().unwrap_or_default())
 }

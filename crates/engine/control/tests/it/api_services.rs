@@ -1,4 +1,4 @@
-//! APIs are registered, and it is known which of them are available.
+//! APIService registration and availability.
 
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -14,12 +14,12 @@ fn available(object: &Value) -> (Value, Value) {
 }
 
 #[tokio::test]
-async fn apis_of_custom_resources_come_and_go_and_others_are_judged() {
+async fn api_services_follow_crds_and_report_availability() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;
     let map = "/api/v1/namespaces/kube-system/configmaps/extension-apiserver-authentication";
-    let map = world.get(map).await.expect("what aggregated servers need");
+    let map = world.get(map).await.expect("the authentication ConfigMap exists");
     assert_eq!(map["data"]["client-ca-file"], ROOT_CA);
     assert_eq!(map["data"]["requestheader-client-ca-file"], "PROXY");
     let definition = json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition",

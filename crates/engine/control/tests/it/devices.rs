@@ -14,7 +14,7 @@ const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";
 const PODS: &str = "/api/v1/namespaces/dra/pods";
 
 fn start(world: &World, term: u64) -> Running {
-    world.run(term, |starter| drop(Controllers::add(starter, &Settings::default())))
+    world.run(term, |manager| drop(Controllers::add(manager, &Settings::default())))
 }
 
 /// Nodes `n1` and `n2`, the namespace `dra` and the class `gpu`.
@@ -108,7 +108,7 @@ fn generated_claim(pod: &Value) -> String {
 }
 
 #[tokio::test]
-async fn generated_claims_take_turns_on_a_device_across_a_leader_change() {
+async fn generated_claims_reuse_a_device_across_a_leader_change() {
     let (world, running) = cluster().await;
     let hard = json!({"count/resourceclaims.resource.k8s.io": "9", "gpu.deviceclass.resource.k8s.io/devices": "9"});
     let quota = json!({"kind": "ResourceQuota", "apiVersion": "v1", "metadata": {"name": "q"}, "spec": {"hard": hard}});
@@ -125,7 +125,7 @@ async fn generated_claims_take_turns_on_a_device_across_a_leader_change() {
     };
     used("0").await;
 
-    // The pod comes first, then its template, then the device.
+    // Create the pod first, then its template, then the device.
     world.create(PODS, pod("first", "resourceClaimTemplateName", "t")).await;
     let template = object("ResourceClaimTemplate", "t", json!({"spec": one_gpu()}));
     world
@@ -221,7 +221,7 @@ async fn shared_claim_is_allocated_once_and_released_with_its_last_pod() {
     .await;
     assert_eq!(free["status"], json!({}));
 
-    // An unused allocation on the wrong node is given up.
+    // An unused allocation on the wrong node is deallocated.
     let stale = json!({"status": {"allocation": claim["status"]["allocation"]}});
     assert_eq!(world.send("PATCH", &format!("{path}/status"), stale).await.0, 200);
     let other = if pods[0]["spec"]["nodeName"] == "n1" {

@@ -1,4 +1,4 @@
-//! Flow schemas tell whether their level is there, and what every cluster has comes back.
+//! The `Dangling` condition of FlowSchemas, and restoration of the default APF objects.
 
 use std::sync::atomic::Ordering;
 
@@ -9,7 +9,7 @@ use crate::world::{Start, World, condition, until};
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 
 #[tokio::test]
-async fn schemas_tell_whether_they_dangle() {
+async fn dangling_condition_follows_the_priority_level() {
     let world = World::new(Vec::new());
     let running = world.start(1);
     world.settled(&running).await;
@@ -21,12 +21,12 @@ async fn schemas_tell_whether_they_dangle() {
     let dangling = |wanted: &'static str| {
         let world = &world;
         async move {
-            let told = condition(&world.get(&format!("{FLOW}/flowschemas/mine")).await?, "Dangling");
-            (told["status"] == wanted).then_some(told)
+            let found = condition(&world.get(&format!("{FLOW}/flowschemas/mine")).await?, "Dangling");
+            (found["status"] == wanted).then_some(found)
         }
     };
-    let told = until("the missing level to be told", || dangling("True")).await;
-    assert_eq!(told["reason"], "NotFound");
+    let found = until("the Dangling condition", || dangling("True")).await;
+    assert_eq!(found["reason"], "NotFound");
     let level = json!({
         "apiVersion": "flowcontrol.apiserver.k8s.io/v1", "kind": "PriorityLevelConfiguration",
         "metadata": {"name": "mine"},
@@ -36,7 +36,7 @@ async fn schemas_tell_whether_they_dangle() {
         .create(&format!("{FLOW}/prioritylevelconfigurations"), level)
         .await;
     until("the level to be found", || dangling("False")).await;
-    // Nothing is written once all is told.
+    // Nothing is written once the conditions are up to date.
     let revision = world.settled(&running).await;
     tokio::time::sleep(std::time::Duration::from_millis(200)).await;
     assert_eq!(world.store.store.revision(), revision);
@@ -44,7 +44,7 @@ async fn schemas_tell_whether_they_dangle() {
 }
 
 #[tokio::test]
-async fn what_every_cluster_has_comes_back() {
+async fn deleted_mandatory_flow_schema_is_recreated() {
     let world = World::new(Vec::new());
     let running = world.start(1);
     world.settled(&running).await;

@@ -1,4 +1,4 @@
-//! The controllers against a real API server and a consensus of one.
+//! Integration tests of the controllers against a real API server with single-node consensus.
 
 mod api_services;
 mod devices;

@@ -1,4 +1,4 @@
-//! Namespaces are emptied; aggregated cluster roles are filled.
+//! Namespace deletion and ClusterRole aggregation.
 
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -24,7 +24,7 @@ async fn namespace(world: &World, name: &str) {
 }
 
 #[tokio::test]
-async fn a_namespace_is_emptied_and_goes() {
+async fn namespace_is_deleted_with_its_content() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     namespace(&world, "full").await;
@@ -68,7 +68,7 @@ async fn a_namespace_is_emptied_and_goes() {
 }
 
 #[tokio::test]
-async fn finalizers_are_waited_for_and_told() {
+async fn remaining_finalizers_block_deletion_and_are_reported() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     namespace(&world, "held").await;
@@ -79,15 +79,18 @@ async fn finalizers_are_waited_for_and_told() {
         world.send("DELETE", "/api/v1/namespaces/held", Value::Null).await.0,
         200
     );
-    let told = until("the conditions", || async {
+    let updated = until("the conditions", || async {
         let namespace = world.get("/api/v1/namespaces/held").await?;
         (condition(&namespace, "NamespaceFinalizersRemaining")["status"] == "True").then_some(namespace)
     })
     .await;
-    assert_eq!(told["status"]["phase"], "Terminating");
+    assert_eq!(updated["status"]["phase"], "Terminating");
     let text = "Some resources are remaining: configmaps. has 1 resource instances";
-    assert_eq!(condition(&told, "NamespaceContentRemaining")["message"], text);
-    assert_eq!(condition(&told, "NamespaceDeletionContentFailure")["status"], "False");
+    assert_eq!(condition(&updated, "NamespaceContentRemaining")["message"], text);
+    assert_eq!(
+        condition(&updated, "NamespaceDeletionContentFailure")["status"],
+        "False"
+    );
     assert_eq!(world.get(&format!("{maps}/free")).await, None);
     let revision = world.settled(&running).await;
     assert_eq!(world.settled(&running).await, revision, "waiting writes nothing");
@@ -102,7 +105,7 @@ async fn finalizers_are_waited_for_and_told() {
 }
 
 #[tokio::test]
-async fn nothing_goes_before_the_pods() {
+async fn pods_are_deleted_before_other_content() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     namespace(&world, "ordered").await;
@@ -141,7 +144,7 @@ async fn nothing_goes_before_the_pods() {
 }
 
 #[tokio::test]
-async fn aggregated_roles_are_filled_and_emptied() {
+async fn aggregated_roles_gain_and_lose_rules() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;

@@ -1,4 +1,4 @@
-//! Nodes follow the members.
+//! Synchronization of Nodes with cluster membership.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,7 @@ async fn ready(world: &World, name: &str, status: &str, tainted: usize) -> Value
 }
 
 #[tokio::test]
-async fn a_node_lives_dies_returns_and_leaves() {
+async fn node_follows_member_failure_recovery_and_removal() {
     let world = World::new(vec![
         member(1, Role::Voter),
         member(2, Role::Worker),
@@ -65,7 +65,7 @@ async fn a_node_lives_dies_returns_and_leaves() {
 }
 
 #[tokio::test]
-async fn labels_follow_the_role_and_users_keep_theirs() {
+async fn role_labels_are_managed_and_user_labels_are_kept() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     ready(&world, "n1", "True", 0).await;
@@ -137,7 +137,7 @@ async fn nothing_is_written_while_nothing_changes() {
     assert_eq!(world.settled(&running).await, revision);
     running.stop().await;
 
-    // Nor does the next leader, who finds all as it should be.
+    // The next leader finds everything up to date and writes nothing either.
     world.consensus.set_term(2);
     let index = world
         .store
@@ -158,7 +158,7 @@ async fn nothing_is_written_while_nothing_changes() {
 }
 
 #[tokio::test]
-async fn members_that_are_not_known_yet_cost_no_node() {
+async fn empty_membership_deletes_no_node() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     let revision = world.settled(&running).await;

@@ -1,4 +1,4 @@
-//! Admission policies tell which of their expressions do not fit.
+//! Type checking of ValidatingAdmissionPolicies.
 
 use serde_json::json;
 
@@ -7,7 +7,7 @@ use crate::world::{Start, World, until};
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 
 #[tokio::test]
-async fn expressions_that_do_not_fit_are_told() {
+async fn type_errors_are_reported_in_policy_status() {
     let world = World::new(Vec::new());
     let running = world.start(1);
     world.settled(&running).await;
@@ -21,19 +21,19 @@ async fn expressions_that_do_not_fit_are_told() {
     });
     world.create(POLICIES, policy).await;
     let path = format!("{POLICIES}/p");
-    let told = until("the status", || async {
+    let updated = until("the status", || async {
         let policy = world.get(&path).await?;
         (policy["status"]["observedGeneration"] == 1).then_some(policy)
     })
     .await;
-    let warnings = &told["status"]["typeChecking"]["expressionWarnings"];
+    let warnings = &updated["status"]["typeChecking"]["expressionWarnings"];
     assert_eq!(warnings.as_array().map(Vec::len), Some(1), "{warnings}");
     assert_eq!(warnings[0]["fieldRef"], "spec.validations[1].expression");
     let text = "/v1, Kind=Pod: ERROR: <input>:1:12: undefined field 'hostnetwork'\n | object.spec.hostnetwork == true\n | \
                 ...........^\n";
     assert_eq!(warnings[0]["warning"], text);
-    // What is applied stands before what is updated.
-    let manager = &told["metadata"]["managedFields"][0];
+    // In `managedFields`, Apply entries sort before Update entries.
+    let manager = &updated["metadata"]["managedFields"][0];
     assert_eq!(
         (&manager["manager"], &manager["operation"], &manager["subresource"]),
         (

@@ -1,4 +1,4 @@
-//! Storage goes when nothing uses it any more.
+//! Storage object in use protection.
 
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::world::{Start, World, member, until};
 
 #[tokio::test]
-async fn a_claim_goes_with_the_last_pod_that_uses_it() {
+async fn pvc_is_deleted_after_its_last_pod() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;
@@ -34,7 +34,7 @@ async fn a_claim_goes_with_the_last_pod_that_uses_it() {
 }
 
 #[tokio::test]
-async fn a_volume_without_a_claim_goes_at_once() {
+async fn unbound_pv_is_deleted_immediately() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;

@@ -1,4 +1,4 @@
-//! Each Namespace has the certificates of the API.
+//! The root CA certificate publisher.
 
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::world::{ROOT_CA, Start, World, member, until};
 
 #[tokio::test]
-async fn the_certificates_are_there_and_are_put_right() {
+async fn root_ca_config_map_is_published_and_restored() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;
@@ -40,7 +40,7 @@ async fn the_certificates_are_there_and_are_put_right() {
     assert_eq!(
         world.settled(&running).await,
         revision + 1,
-        "the maps of others are theirs"
+        "other ConfigMaps must not be modified"
     );
     running.stop().await;
 }

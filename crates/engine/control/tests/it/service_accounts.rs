@@ -1,4 +1,4 @@
-//! Each Namespace has its default ServiceAccount.
+//! Creation of the default ServiceAccount.
 
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::world::{Start, World, member, until};
 
 #[tokio::test]
-async fn each_namespace_has_a_default_account_again_and_again() {
+async fn default_service_account_is_created_and_recreated() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;
@@ -22,6 +22,10 @@ async fn each_namespace_has_a_default_account_again_and_again() {
     let second = until("the account again", || world.get(path)).await;
     assert_ne!(first["metadata"]["uid"], second["metadata"]["uid"]);
     let revision = world.settled(&running).await;
-    assert_eq!(world.settled(&running).await, revision, "nothing to do writes nothing");
+    assert_eq!(
+        world.settled(&running).await,
+        revision,
+        "an idle controller must not write"
+    );
     running.stop().await;
 }

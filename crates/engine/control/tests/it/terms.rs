@@ -1,4 +1,4 @@
-//! What a leader writes counts in its term only.
+//! Fencing of controller writes by the leader term.
 
 use engenho_store::testing::SingleNode;
 use revoada_core::Role;
@@ -36,7 +36,7 @@ async fn a_fenced_request_is_refused_in_another_term() {
 #[tokio::test]
 async fn a_leader_of_another_term_writes_nothing() {
     let world = World::new(vec![member(1, Role::Voter)]);
-    // It believes in a term that the log isn't at: each of its writes is fenced.
+    // The controllers run with a term that the log is not at, so every write is fenced.
     let running = world.start(7);
     until("refusals", || async {
         let refused = ["bootstrap", "nodes"].map(|name| running.health(name).failures_in_row >= 2);
@@ -50,14 +50,14 @@ async fn a_leader_of_another_term_writes_nothing() {
 }
 
 #[tokio::test]
-async fn controllers_end_with_their_term_and_begin_with_the_next() {
+async fn controllers_stop_with_their_term_and_restart_in_the_next() {
     let world = World::new(vec![member(1, Role::Voter), member(2, Role::Voter)]);
     let old = world.start(1);
     let revision = world.settled(&old).await;
     let running = old.tasks.len();
     world.consensus.set_term(2);
     world.members.change(|nodes| nodes[1].is_alive = false);
-    // Nobody told it to stop: it sees that the term is over.
+    // The token is not cancelled. The controller observes the new term by itself.
     until("the controller of nodes to end", || async {
         (old.tasks.len() < running).then_some(())
     })
@@ -66,7 +66,7 @@ async fn controllers_end_with_their_term_and_begin_with_the_next() {
     assert_eq!(world.store.store.revision(), revision);
 
     let new = world.start(2);
-    until("the next leader's word", || async {
+    until("the next leader to update the Node", || async {
         let node = world.node("n2").await?;
         (condition(&node, "Ready")["status"] == "Unknown").then_some(())
     })
@@ -75,7 +75,7 @@ async fn controllers_end_with_their_term_and_begin_with_the_next() {
 }
 
 #[tokio::test]
-async fn without_a_quorum_they_fail_and_then_go_on() {
+async fn controllers_fail_without_quorum_and_recover() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;

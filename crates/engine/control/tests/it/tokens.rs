@@ -1,4 +1,4 @@
-//! Secrets with tokens are filled, work, and go with their account.
+//! Legacy ServiceAccount token Secrets.
 
 use engenho_apiserver::{BearerToken, body};
 use http::Request;
@@ -25,7 +25,7 @@ async fn status_with(world: &World, token: &str) -> u16 {
 }
 
 #[tokio::test]
-async fn a_secret_gets_a_token_that_works_until_its_account_goes() {
+async fn token_is_valid_until_its_service_account_is_deleted() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;
@@ -69,7 +69,7 @@ async fn a_secret_gets_a_token_that_works_until_its_account_goes() {
     })
     .await;
     assert_eq!(status_with(&world, &token).await, 401);
-    // One of an account that is not there goes as well.
+    // A Secret whose ServiceAccount does not exist is deleted too.
     world.create(SECRETS, secret).await;
     until("the Secret to go", || async {
         world.get(path).await.is_none().then_some(())

@@ -1,11 +1,11 @@
-//! The cluster in one process, with the controllers of this crate: those of workloads have tests of their own.
+//! In-process test cluster that runs only this crate's controllers. The sibling crates have their own tests.
 
-pub use engenho_control::frame::testing::{ROOT_CA, Term as Running, World, condition, member, until};
+pub use engenho_control::runtime::testing::{ROOT_CA, Term as Running, World, condition, member, until};
 use engenho_control::{Controllers, Settings};
 
 /// Starts the controllers.
 pub trait Start {
-    /// For one term.
+    /// Starts the controllers for one term.
     fn start(&self, term: u64) -> Running;
 }
 
@@ -16,6 +16,6 @@ impl Start for World {
             without_scheduler: true,
             ..Settings::default()
         };
-        self.run(term, |starter| drop(Controllers::add(starter, &settings)))
+        self.run(term, |manager| drop(Controllers::add(manager, &settings)))
     }
 }

@@ -1,8 +1,8 @@
-//! APIServices: one for each served version of custom resources, and for all of them whether they are available.
+//! APIService controllers: auto-registration for each served CRD version, and the `Available` condition.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
 
-use self::plan::{Verdict, Write};
+use self::plan::{Availability, Write};
 
 const PREFIX: &str = "/registry/apiregistration.k8s.io/apiservices/";
 const PATH: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const DEFINITIONS: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 const SERVICE_NAME: &str = "kubernetes.io/service-name";
-/// How often servers elsewhere are asked whether they live.
+/// Interval between discovery checks of aggregated API servers.
 const PROBE_INTERVAL: Duration = Duration::from_secs(30);
-/// How soon one that does not answer is asked again.
+/// Retry interval after a failed discovery check.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Registers APIs and keeps their condition `Available`.
+/// Registers APIServices and maintains their `Available` condition.
 pub(crate) struct ApiServices {
     client: Client,
     clock: Arc<dyn Clock>,
-    /// What the condition of those served elsewhere hangs on.
+    /// Key ranges of the Services and EndpointSlices behind aggregated APIs.
     followed: Vec<KeyRange>,
 }
 
@@ -50,7 +50,7 @@ impl ApiServices {
                 Write::Delete { name, uid } => self.client.delete(&format!("{PATH}/{}", segment(&name)), &uid).await,
             };
             match written {
-                // Somebody was faster: this replica will hear of it.
+                // A concurrent write won. The watch triggers another reconcile.
                 Err(error) if !error.is_conflict() && !error.is_not_found() => return Err(error),
                 _ => {}
             }
@@ -58,10 +58,10 @@ impl ApiServices {
         Ok(())
     }
 
-    async fn judge(&mut self, api_service: &Value) -> Result<Verdict, ControlError> {
+    async fn check_availability(&mut self, api_service: &Value) -> Result<Availability, ControlError> {
         let reference = &api_service["spec"]["service"];
         if !reference.is_object() {
-            return Ok(Verdict::local());
+            return Ok(Availability::local());
         }
         let field = |key: &str| reference[key].as_str().unwrap_or_default();
         let (namespace, service) = (field("namespace"), field("name"));
@@ -75,10 +75,10 @@ impl ApiServices {
             .iter()
             .filter(|slice| slice["metadata"]["labels"][SERVICE_NAME] == service);
         let slices: Vec<&Value> = slices.collect();
-        if let Some(verdict) = plan::unreachable(api_service, found.as_ref(), &slices) {
-            return Ok(verdict);
+        if let Some(availability) = plan::unreachable(api_service, found.as_ref(), &slices) {
+            return Ok(availability);
         }
-        Ok(Verdict::asked(self.client.api().probe(api_service).await))
+        Ok(Availability::probed(self.client.api().probe(api_service).await))
     }
 }
 
@@ -94,29 +94,29 @@ impl Controller for ApiServices {
         own.into_iter().chain(self.followed.iter().cloned()).collect()
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.followed.clear();
         let services = self.client.stored(PREFIX)?;
         self.register(&services).await?;
         let (of, mut errors, mut retry) = (services.len(), Vec::new(), false);
         for service in &services {
-            let verdict = self.judge(service).await?;
-            retry |= verdict.reason == "FailedDiscoveryCheck";
+            let availability = self.check_availability(service).await?;
+            retry |= availability.reason == "FailedDiscoveryCheck";
             let now = times::text(self.clock.unix_ms());
-            let Some(told) = plan::conclude(service, &verdict, &now) else {
+            let Some(updated) = plan::with_condition(service, &availability, &now) else {
                 continue;
             };
             let path = format!("{PATH}/{}/status", segment(name(service)));
-            match self.client.replace(&path, &told).await {
+            match self.client.replace(&path, &updated).await {
                 Err(error) if !error.is_conflict() && !error.is_not_found() => errors.push(error),
                 _ => {}
             }
         }
-        match ControlError::of_several("APIServices", of, errors) {
+        match ControlError::partial("APIServices", of, errors) {
             Some(error) => Err(error),
-            None if retry => Ok(Next::After(RETRY_INTERVAL)),
-            None if !self.followed.is_empty() => Ok(Next::After(PROBE_INTERVAL)),
-            None => Ok(Next::OnChange),
+            None if retry => Ok(Requeue::After(RETRY_INTERVAL)),
+            None if !self.followed.is_empty() => Ok(Requeue::After(PROBE_INTERVAL)),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Which APIServices there should be for custom resources, and what their condition `Available` should say.
+//! Desired APIServices for CRDs, and the `Available` condition of an APIService.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use engenho_apimachinery::json::{items, text};
 use engenho_catalog::Catalog;
 use serde_json::{Value, json};
 
-/// Marks an APIService that is made here; `onstart` are those that a cluster begins with.
+/// Label of auto-registered APIServices: `true` for CRDs, `onstart` for built-in groups.
 const LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// Priorities of groups and versions of custom resources.
 const GROUP_PRIORITY: u64 = 1_000;
 const VERSION_PRIORITY: u64 = 100;
 
-/// What is to be done with one APIService.
+/// A write to one APIService.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Write {
     Create(Value),
@@ -20,7 +20,7 @@ pub(super) enum Write {
     Delete { name: String, uid: String },
 }
 
-/// Brings the APIServices of custom resources in line with their definitions.
+/// Returns the writes that make the auto-registered APIServices match the CRDs.
 pub(super) fn registrations(definitions: &[Value], services: &[Value]) -> Vec<Write> {
     let mut wanted = BTreeMap::new();
     for definition in definitions {
@@ -67,15 +67,15 @@ pub(super) fn registrations(definitions: &[Value], services: &[Value]) -> Vec<Wr
     writes
 }
 
-/// What is known of an APIService's availability.
+/// Status, reason and message of an APIService's `Available` condition.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct Availability {
     pub status: &'static str,
     pub reason: &'static str,
     pub message: String,
 }
 
-impl Verdict {
+impl Availability {
     fn unavailable(reason: &'static str, message: String) -> Self {
         Self {
             status: "False",
@@ -84,7 +84,7 @@ impl Verdict {
         }
     }
 
-    /// One that this server serves.
+    /// Returns the condition of an API that this server serves itself.
     pub fn local() -> Self {
         Self {
             status: "True",
@@ -93,8 +93,8 @@ impl Verdict {
         }
     }
 
-    /// What asking its server gave.
-    pub fn asked(answer: Result<(), String>) -> Self {
+    /// Converts the result of a discovery check.
+    pub fn probed(answer: Result<(), String>) -> Self {
         match answer {
             Ok(()) => Self {
                 status: "True",
@@ -106,13 +106,13 @@ impl Verdict {
     }
 }
 
-/// Judges by stored objects whether the Service behind an APIService can be asked at all; `None` if it can.
-pub(super) fn unreachable(api_service: &Value, service: Option<&Value>, slices: &[&Value]) -> Option<Verdict> {
+/// Checks an APIService's Service and EndpointSlices. Returns `None` if a discovery check can be attempted.
+pub(super) fn unreachable(api_service: &Value, service: Option<&Value>, slices: &[&Value]) -> Option<Availability> {
     let reference = &api_service["spec"]["service"];
     let (namespace, name) = (text(&reference["namespace"]), text(&reference["name"]));
     let about = format!("service/{name} in {namespace:?}");
     let Some(service) = service else {
-        return Some(Verdict::unavailable(
+        return Some(Availability::unavailable(
             "ServiceNotFound",
             format!("{about} is not present"),
         ));
@@ -123,11 +123,11 @@ pub(super) fn unreachable(api_service: &Value, service: Option<&Value>, slices: 
     let port = reference["port"].as_u64().unwrap_or(443);
     let Some(found) = items(&service["spec"]["ports"]).iter().find(|one| one["port"] == port) else {
         let message = format!("{about} is not listening on port {port}");
-        return Some(Verdict::unavailable("ServicePortError", message));
+        return Some(Availability::unavailable("ServicePortError", message));
     };
     if slices.is_empty() {
         let message = format!("cannot find endpointslices for {about}");
-        return Some(Verdict::unavailable("EndpointsNotFound", message));
+        return Some(Availability::unavailable("EndpointsNotFound", message));
     }
     let port_name = text(&found["name"]);
     let active = slices.iter().any(|slice| {
@@ -140,24 +140,24 @@ pub(super) fn unreachable(api_service: &Value, service: Option<&Value>, slices: 
         return None;
     }
     let message = format!("endpointslices for {about} have no addresses with port name {port_name:?}");
-    Some(Verdict::unavailable("MissingEndpoints", message))
+    Some(Availability::unavailable("MissingEndpoints", message))
 }
 
-/// The APIService with its condition; `None` if it says so already.
-pub(super) fn conclude(api_service: &Value, verdict: &Verdict, now: &str) -> Option<Value> {
-    let mut told = api_service.clone();
-    let mut condition = json!({"type": "Available", "status": verdict.status, "lastTransitionTime": now,
-        "reason": verdict.reason, "message": verdict.message});
-    if !told["status"]["conditions"].is_array() {
-        told["status"]["conditions"] = json!([]);
+/// Returns the APIService with its `Available` condition updated, or `None` if it is unchanged.
+pub(super) fn with_condition(api_service: &Value, availability: &Availability, now: &str) -> Option<Value> {
+    let mut updated = api_service.clone();
+    let mut condition = json!({"type": "Available", "status": availability.status, "lastTransitionTime": now,
+        "reason": availability.reason, "message": availability.message});
+    if !updated["status"]["conditions"].is_array() {
+        updated["status"]["conditions"] = json!([]);
     }
-    let conditions = told["status"]["conditions"].as_array_mut()?;
+    let conditions = updated["status"]["conditions"].as_array_mut()?;
     match conditions.iter_mut().find(|one| one["type"] == "Available") {
         Some(before) => {
-            if before["status"] == verdict.status {
+            if before["status"] == availability.status {
                 condition["lastTransitionTime"] = before["lastTransitionTime"].clone();
-                if before["reason"] == verdict.reason && before["message"].is_string() {
-                    // Which endpoint was asked in vain changes from look to look.
+                if before["reason"] == availability.reason && before["message"].is_string() {
+                    // The message names the endpoint that failed, which varies between checks.
                     condition["message"] = before["message"].clone();
                 }
             }
@@ -165,7 +165,7 @@ pub(super) fn conclude(api_service: &Value, verdict: &Verdict, now: &str) -> Opt
         }
         None => conditions.push(condition),
     }
-    (told != *api_service).then_some(told)
+    (updated != *api_service).then_some(updated)
 }
 
 #[cfg(test)]
@@ -206,42 +206,48 @@ mod tests {
     }
 
     #[test]
-    fn services_that_cannot_answer_are_told_apart() {
+    fn unreachable_services_get_distinct_reasons() {
         let api = json!({"spec": {"service": {"namespace": "n", "name": "s", "port": 443}}});
-        let judge = |service: Option<&Value>, slices: &[&Value]| {
-            unreachable(&api, service, slices).map(|verdict| (verdict.reason, verdict.message))
+        let check_availability = |service: Option<&Value>, slices: &[&Value]| {
+            unreachable(&api, service, slices).map(|availability| (availability.reason, availability.message))
         };
-        let told = |reason, message: &str| Some((reason, message.to_owned()));
+        let updated = |reason, message: &str| Some((reason, message.to_owned()));
         assert_eq!(
-            judge(None, &[]),
-            told("ServiceNotFound", "service/s in \"n\" is not present")
+            check_availability(None, &[]),
+            updated("ServiceNotFound", "service/s in \"n\" is not present")
         );
         let service = |port: u16| json!({"spec": {"type": "ClusterIP", "ports": [{"name": "web", "port": port}]}});
-        let odd = judge(Some(&service(80)), &[]);
+        let odd = check_availability(Some(&service(80)), &[]);
         assert_eq!(
             odd,
-            told("ServicePortError", "service/s in \"n\" is not listening on port 443")
+            updated("ServicePortError", "service/s in \"n\" is not listening on port 443")
         );
         let right = service(443);
-        let none = judge(Some(&right), &[]);
+        let none = check_availability(Some(&right), &[]);
         assert_eq!(
             none,
-            told("EndpointsNotFound", "cannot find endpointslices for service/s in \"n\"")
+            updated("EndpointsNotFound", "cannot find endpointslices for service/s in \"n\"")
         );
         let slice = |ready: bool| json!({"ports": [{"name": "web", "port": 1}], "endpoints": [{"conditions": {"ready": ready}}]});
-        assert_eq!(judge(Some(&right), &[&slice(true)]), None);
+        assert_eq!(check_availability(Some(&right), &[&slice(true)]), None);
         let message = "endpointslices for service/s in \"n\" have no addresses with port name \"web\"";
-        assert_eq!(judge(Some(&right), &[&slice(false)]), told("MissingEndpoints", message));
-        assert_eq!(judge(Some(&json!({"spec": {"type": "ExternalName"}})), &[]), None);
+        assert_eq!(
+            check_availability(Some(&right), &[&slice(false)]),
+            updated("MissingEndpoints", message)
+        );
+        assert_eq!(
+            check_availability(Some(&json!({"spec": {"type": "ExternalName"}})), &[]),
+            None
+        );
     }
 
     #[test]
-    fn a_condition_keeps_its_time_while_its_status_stays() {
-        let told = conclude(&json!({"status": {}}), &Verdict::local(), "t1").expect("a change");
-        assert_eq!(conclude(&told, &Verdict::local(), "t2"), None);
-        let passed = conclude(&told, &Verdict::asked(Ok(())), "t2").expect("a change");
+    fn transition_time_changes_only_with_status() {
+        let updated = with_condition(&json!({"status": {}}), &Availability::local(), "t1").expect("a change");
+        assert_eq!(with_condition(&updated, &Availability::local(), "t2"), None);
+        let passed = with_condition(&updated, &Availability::probed(Ok(())), "t2").expect("a change");
         assert_eq!(passed["status"]["conditions"][0]["lastTransitionTime"], "t1");
-        let failed = conclude(&passed, &Verdict::asked(Err("x".into())), "t3").expect("a change");
+        let failed = with_condition(&passed, &Availability::probed(Err("x".into())), "t3").expect("a change");
         assert_eq!(failed["status"]["conditions"][0]["lastTransitionTime"], "t3");
         assert_eq!(failed["status"]["conditions"][0]["reason"], "FailedDiscoveryCheck");
     }

@@ -1,56 +1,58 @@
-//! Simulated nodes, for tests of scale: they exist in the API alone, and their Pods become Ready after a set time.
+//! Fake nodes for scale tests, like KWOK. They exist only in the API, and their Pods become Ready after a fixed delay.
 //!
-//! Pods that are to end do so, with the exit code that they ask for: see the annotations in `plan.rs`.
+//! Pods that run to completion take their duration and exit code from the annotations in `plan.rs`.
 
 mod plan;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_controller_runtime::{ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Starter, Watching};
+use engenho_controller_runtime::{
+    ControlError, ControllerContext, Delete, Key, Manager, Reconciler, Requeue, TypedClient, Watches,
+};
 use k8s_openapi::api::core::v1::{Node, Pod};
 
 use self::plan::Step;
 
-/// How many simulated nodes there are, and how they behave.
+/// Configuration of fake nodes.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FakeNodes {
     /// Number of nodes; 0 for none.
     pub count: u32,
-    /// From the binding of a Pod until it is Ready.
+    /// Delay between a Pod's binding and its readiness.
     pub ready_after: Duration,
 }
 
-/// Adds them, if there are any.
-pub(super) fn add(starter: &mut Starter, settings: FakeNodes) {
+/// Adds the fake node and fake kubelet controllers, unless the count is 0.
+pub(super) fn add(manager: &mut Manager, settings: FakeNodes) {
     if settings.count == 0 {
         return;
     }
-    let frame = starter.frame().clone();
-    starter.keyed(Nodes {
-        objects: frame.all_rights(Nodes::NAME),
-        frame: frame.clone(),
+    let context = manager.context().clone();
+    manager.add_reconciler(Nodes {
+        objects: context.privileged_client(Nodes::NAME),
+        context: context.clone(),
         count: settings.count,
     });
-    starter.keyed(Pods {
-        objects: frame.all_rights(Pods::NAME),
-        frame,
+    manager.add_reconciler(Pods {
+        objects: context.privileged_client(Pods::NAME),
+        context,
         ready_after: settings.ready_after,
     });
 }
 
-/// Keeps the Node objects.
+/// Creates the fake Node objects.
 struct Nodes {
-    objects: Objects,
-    frame: Frame,
+    objects: TypedClient,
+    context: ControllerContext,
     count: u32,
 }
 
 impl Reconciler for Nodes {
     const NAME: &'static str = "fake-nodes";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Node>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Node>(|change, _| {
             let is_fine = change.after.as_ref().is_some_and(|node| plan::ready(node).is_none());
             let is_due = plan::number(&change.key.name).is_some() && !is_fine;
             is_due.then(|| change.key.clone()).into_iter().collect()
@@ -60,29 +62,33 @@ impl Reconciler for Nodes {
         }
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let Some(number) = plan::number(&key.name).filter(|number| *number < self.count) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
-        let written = match self.frame.cache.get::<Node>(key) {
-            None => self.objects.create(&plan::node(number, self.frame.now_unix_ms())).await,
+        let written = match self.context.cache.get::<Node>(key) {
+            None => {
+                self.objects
+                    .create(&plan::node(number, self.context.now_unix_ms()))
+                    .await
+            }
             Some(node) => match plan::ready(&node) {
                 Some(ready) => self.objects.replace(&ready).await,
-                None => return Ok(Next::OnChange),
+                None => return Ok(Requeue::OnChange),
             },
         };
         match written {
             Err(error) if !error.is_conflict() => return Err(error),
             _ => {}
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }
 
-/// Plays the kubelet for the Pods on them.
+/// Simulates the kubelet for Pods on fake nodes.
 struct Pods {
-    objects: Objects,
-    frame: Frame,
+    objects: TypedClient,
+    context: ControllerContext,
     ready_after: Duration,
 }
 
@@ -90,27 +96,27 @@ impl Reconciler for Pods {
     const NAME: &'static str = "fake-kubelet";
     const WORKERS: usize = 16;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.keys::<Pod>(|change, _| {
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.watches::<Pod>(|change, _| {
             let pod = change.after.as_ref().filter(|pod| plan::is_ours(pod));
             pod.map(|_| change.key.clone()).into_iter().collect()
         });
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(pod) = self.frame.cache.get::<Pod>(key) else {
-            return Ok(Next::OnChange);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(pod) = self.context.cache.get::<Pod>(key) else {
+            return Ok(Requeue::OnChange);
         };
-        let now = self.frame.now_unix_ms();
+        let now = self.context.now_unix_ms();
         match plan::step(
             &pod,
             now,
             u64::try_from(self.ready_after.as_millis()).unwrap_or(u64::MAX),
         ) {
             Step::Nothing => {}
-            Step::Wait { ms } => return Ok(Next::After(Duration::from_millis(ms))),
+            Step::Wait { ms } => return Ok(Requeue::After(Duration::from_millis(ms))),
             Step::Status(pod) => match self.objects.set_status(&*pod).await {
-                // Whoever was faster wakes this controller again.
+                // The conflicting write requeues the Pod.
                 Err(error) if error.is_conflict() || error.is_not_found() => {}
                 other => other?,
             },
@@ -126,6 +132,6 @@ impl Reconciler for Pods {
                 }
             }
         }
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

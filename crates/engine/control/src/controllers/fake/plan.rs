@@ -1,4 +1,4 @@
-//! What a simulated node is, and what becomes of a Pod on one.
+//! Fake Node objects and the simulated lifecycle of their Pods.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -12,13 +12,13 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 const PREFIX: &str = "fake-";
-/// On a Pod: how long its containers run before they end, milliseconds. Without it, Pods that are not restarted for
-/// ever end as soon as they are ready.
+/// Pod annotation: run time of the containers in milliseconds. Without it, a Pod whose restart policy is not `Always`
+/// completes as soon as it is ready.
 const RUN_FOR: &str = "fake.engenho.io/run-for-ms";
-/// On a Pod: the exit code of its containers.
+/// Pod annotation: exit code of the containers.
 const EXIT_CODE: &str = "fake.engenho.io/exit-code";
 
-/// What is to be done about a Pod.
+/// The next action for a Pod.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Step {
     Nothing,
@@ -26,27 +26,27 @@ pub(super) enum Step {
         ms: u64,
     },
     Status(Box<Pod>),
-    /// Its containers have ended, and so it goes.
+    /// Delete the terminating Pod: its containers have stopped.
     Gone,
 }
 
-/// Name of a node by its number.
+/// Returns the name of the fake node with this number.
 pub(super) fn name(number: u32) -> String {
     format!("{PREFIX}{number:05}")
 }
 
-/// Number of a node by its name.
+/// Parses the number from a fake node's name.
 pub(super) fn number(name: &str) -> Option<u32> {
     name.strip_prefix(PREFIX)?.parse().ok()
 }
 
-/// Whether a Pod is on a simulated node.
+/// Returns whether a Pod is bound to a fake node.
 pub(super) fn is_ours(pod: &Pod) -> bool {
     let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref());
     node.and_then(number).is_some()
 }
 
-/// A node of 32 processors and 256 GiB.
+/// Builds a Node with 32 CPUs and 256 GiB of memory.
 pub(super) fn node(number: u32, now_unix_ms: u64) -> Node {
     let name = name(number);
     let now = times::typed(now_unix_ms);
@@ -113,7 +113,7 @@ pub(super) fn node(number: u32, now_unix_ms: u64) -> Node {
     }
 }
 
-/// The node without the taint that every new one gets until somebody says that it is ready; `None` if it has none.
+/// Returns the Node without the not-ready taint that admission adds to new Nodes, or `None` if it has no such taint.
 pub(super) fn ready(node: &Node) -> Option<Node> {
     let is_new = |taint: &Taint| taint.key == "node.kubernetes.io/not-ready";
     let taints = node.spec.as_ref()?.taints.as_deref()?;
@@ -126,7 +126,7 @@ pub(super) fn ready(node: &Node) -> Option<Node> {
     })
 }
 
-/// The next step of a Pod on a simulated node.
+/// Returns the next action for a Pod on a fake node.
 pub(super) fn step(pod: &Pod, now_unix_ms: u64, ready_after_ms: u64) -> Step {
     let phase = pod
         .status
@@ -159,10 +159,10 @@ pub(super) fn step(pod: &Pod, now_unix_ms: u64, ready_after_ms: u64) -> Step {
 }
 
 fn run_for_ms(pod: &Pod) -> Option<u64> {
-    let told = annotation(pod, RUN_FOR).and_then(|text| text.parse().ok());
+    let run_for = annotation(pod, RUN_FOR).and_then(|text| text.parse().ok());
     let restarts = pod.spec.as_ref().and_then(|spec| spec.restart_policy.as_deref());
     match restarts {
-        Some("Never" | "OnFailure") => Some(told.unwrap_or(0)),
+        Some("Never" | "OnFailure") => Some(run_for.unwrap_or(0)),
         _ => None,
     }
 }
@@ -171,7 +171,7 @@ fn annotation<'p>(pod: &'p Pod, name: &str) -> Option<&'p str> {
     pod.metadata.annotations.as_ref()?.get(name).map(String::as_str)
 }
 
-/// When a condition became what it is; the creation of the Pod if nobody says.
+/// Returns a condition's last transition time, or the Pod's creation time if there is none.
 fn condition_since(pod: &Pod, kind: &str) -> u64 {
     let conditions = pod
         .status
@@ -185,7 +185,7 @@ fn condition_since(pod: &Pod, kind: &str) -> u64 {
         .map_or(0, times::unix_ms)
 }
 
-/// An address out of 100.64.0.0/10 that follows from the Pod's uid: seldom the same for two.
+/// Derives a pod IP in 100.64.0.0/10 from the Pod's UID. Collisions are possible but rare.
 fn address(pod: &Pod) -> String {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let hash = uid.bytes().fold(0x811c_9dc5_u32, |hash, byte| {
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_becomes_ready_and_one_that_ends_says_how() {
+    fn pod_becomes_ready_and_completes_with_annotated_exit_code() {
         let waiting = pod("Always", json!({}));
         assert!(is_ours(&waiting));
         assert_eq!(step(&waiting, 10_200, 1_000), Step::Wait { ms: 800 });
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn names_have_numbers() {
+    fn node_number_round_trips_through_name() {
         assert_eq!(number(&name(7)), Some(7));
         assert_eq!(number("n7"), None);
     }

@@ -1,11 +1,12 @@
-//! Flow schemas and priority levels: the condition `Dangling`, and the objects that every cluster has.
+//! API Priority and Fairness (APF) configuration controller: the `Dangling` condition of FlowSchemas, and the mandatory
+//! and suggested FlowSchemas and PriorityLevelConfigurations.
 //!
-//! Upstream's config consumer writes the condition, and its config producer looks after the objects once a minute. What
-//! they should be is decided by [`plan`].
+//! Upstream's config consumer writes the condition, and its config producer restores the objects once a minute.
+//! [`plan`] computes the changes.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,16 +17,16 @@ use serde_json::{Value, json};
 
 const PREFIX: &str = "/registry/flowcontrol.apiserver.k8s.io/";
 const PATH: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
-/// At least so much time lies between two looks at the objects that every cluster has: whoever changes one sees its
-/// change for a while, as upstream.
+/// Minimum interval between two restorations of the default objects. As upstream, a user's edit stays visible for a
+/// while.
 const ENSURE_EVERY_MS: u64 = 60_000;
 
-/// Keeps flow schemas and priority levels.
+/// Maintains FlowSchemas and PriorityLevelConfigurations.
 pub(crate) struct FlowControl {
     consumer: Client,
     producer: Client,
     clock: Arc<dyn Clock>,
-    /// When they were looked after last. What is missing at first is made by the bootstrap.
+    /// Time of the last restoration. The bootstrap controller creates the objects initially.
     ensured_ms: u64,
 }
 
@@ -40,12 +41,12 @@ impl FlowControl {
         }
     }
 
-    async fn tell(&self, schema: &Value, condition: Value) -> Result<(), ControlError> {
+    async fn update_status(&self, schema: &Value, condition: Value) -> Result<(), ControlError> {
         let name = schema["metadata"]["name"].as_str().unwrap_or_default();
-        let mut told = schema.clone();
-        plan::put_condition(&mut told, condition);
+        let mut updated = schema.clone();
+        plan::put_condition(&mut updated, condition);
         let path = format!("{PATH}/flowschemas/{}/status", segment(name));
-        match self.consumer.replace(&path, &told).await {
+        match self.consumer.replace(&path, &updated).await {
             Err(error) if !error.is_not_found() => Err(error),
             _ => Ok(()),
         }
@@ -61,7 +62,7 @@ impl FlowControl {
         };
         match done {
             Ok(_) => Ok(()),
-            // Somebody else was faster: the next look sees what came of it.
+            // A concurrent write won. The next reconcile sees its result.
             Err(error) if error.is_conflict() || error.is_not_found() => Ok(()),
             Err(error) => Err(error),
         }
@@ -75,7 +76,7 @@ impl Controller for FlowControl {
         vec![KeyRange::prefix(PREFIX)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let schemas = self.consumer.stored(&format!("{PREFIX}flowschemas/"))?;
         let levels = self.consumer.stored(&format!("{PREFIX}prioritylevelconfigurations/"))?;
         let now_ms = self.clock.unix_ms();
@@ -86,11 +87,11 @@ impl Controller for FlowControl {
             let exists = levels.iter().any(|level| level["metadata"]["name"] == *wanted);
             if let Some(condition) = dangling(schema, exists, &now) {
                 of += 1;
-                errors.extend(self.tell(schema, condition).await.err());
+                errors.extend(self.update_status(schema, condition).await.err());
             }
         }
         let changes = plan::ensure(&json!({ plan::SCHEMAS: schemas, plan::LEVELS: levels }));
-        let mut next = Next::OnChange;
+        let mut next = Requeue::OnChange;
         if !changes.is_empty() {
             let due_ms = self.ensured_ms.saturating_add(ENSURE_EVERY_MS);
             if now_ms >= due_ms {
@@ -100,10 +101,10 @@ impl Controller for FlowControl {
                     errors.extend(self.ensure(change).await.err());
                 }
             } else {
-                next = Next::After(Duration::from_millis(due_ms - now_ms));
+                next = Requeue::After(Duration::from_millis(due_ms - now_ms));
             }
         }
-        match ControlError::of_several("objects of priority and fairness", of, errors) {
+        match ControlError::partial("API Priority and Fairness objects", of, errors) {
             Some(error) => Err(error),
             None => Ok(next),
         }

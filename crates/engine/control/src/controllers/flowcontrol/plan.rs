@@ -1,4 +1,4 @@
-//! Which objects of priority and fairness every cluster has, and what they say.
+//! Desired state of the mandatory and suggested APF configuration objects.
 
 use engenho_catalog::boot;
 use engenho_flowcontrol::{CATCH_ALL, EXEMPT};
@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 
 pub(super) const SCHEMAS: &str = "flowschemas";
 pub(super) const LEVELS: &str = "prioritylevelconfigurations";
-/// Says whether the spec of an object is kept as the server ships it.
+/// Annotation that selects whether an object's spec is reset to the default.
 const AUTOUPDATE: &str = "apf.kubernetes.io/autoupdate-spec";
 
-/// What is to be done to an object.
+/// A write to one APF object.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) enum Change {
     Create {
@@ -23,8 +23,8 @@ pub(super) enum Change {
     },
 }
 
-/// What is missing of the objects that every cluster has, or differs from what the server ships. `stored` has the
-/// stored objects by plural.
+/// Returns the writes for default objects that are missing or modified. `stored` maps each resource's plural name to
+/// its stored objects.
 pub(super) fn ensure(stored: &Value) -> Vec<Change> {
     let shipped = boot::objects().filter_map(|object| {
         let plural = match object["kind"].as_str() {
@@ -35,7 +35,7 @@ pub(super) fn ensure(stored: &Value) -> Vec<Change> {
         Some((plural, object))
     });
     let mut all: Vec<(&'static str, Value)> = shipped.collect();
-    // Schemas that name a level come after it.
+    // Create priority levels before the FlowSchemas that refer to them.
     all.sort_by_key(|(plural, _)| *plural == SCHEMAS);
     all.into_iter()
         .filter_map(|(plural, shipped)| {
@@ -53,7 +53,7 @@ pub(super) fn ensure(stored: &Value) -> Vec<Change> {
         .collect()
 }
 
-/// An object as it is created: without what only a server sets.
+/// Strips the status from an object before it is created.
 fn fresh(mut shipped: Value) -> Value {
     if let Some(map) = shipped.as_object_mut() {
         map.remove("status");
@@ -61,7 +61,7 @@ fn fresh(mut shipped: Value) -> Value {
     shipped
 }
 
-/// The live object as it should be, if it is not so.
+/// Returns the corrected object, or `None` if `live` needs no change.
 fn amended(plural: &str, name: &str, live: &Value, shipped: &Value) -> Option<Value> {
     let mandatory = matches!(name, EXEMPT | CATCH_ALL);
     let annotation = live["metadata"]["annotations"][AUTOUPDATE].as_str();
@@ -69,11 +69,11 @@ fn amended(plural: &str, name: &str, live: &Value, shipped: &Value) -> Option<Va
         _ if mandatory => true,
         Some("true") => true,
         Some("false") => false,
-        // Nobody said: one that was never changed is the server's still.
+        // Without the annotation, an object that was never modified is still updated automatically.
         _ => live["metadata"]["generation"].as_u64().unwrap_or(1) <= 1,
     };
     let mut spec = shipped["spec"].clone();
-    // The shares of the exempt level are its administrator's.
+    // Administrators may configure the shares of the exempt level.
     if plural == LEVELS && name == EXEMPT {
         for field in ["nominalConcurrencyShares", "lendablePercent"] {
             if let Some(value) = live["spec"]["exempt"].get(field) {
@@ -93,7 +93,7 @@ fn amended(plural: &str, name: &str, live: &Value, shipped: &Value) -> Option<Va
     (object != *live).then_some(object)
 }
 
-/// Puts a condition in the place of the one of its type.
+/// Sets a condition, replacing an existing one of the same type.
 pub(super) fn put_condition(schema: &mut Value, condition: Value) {
     if !schema["status"].is_object() {
         schema["status"] = json!({});
@@ -114,13 +114,13 @@ pub(super) fn put_condition(schema: &mut Value, condition: Value) {
 mod tests {
     use super::*;
 
-    /// All objects as the server ships them.
+    /// Returns all default objects.
     fn shipped() -> Value {
         let none = json!({SCHEMAS: [], LEVELS: []});
         let mut stored = none.clone();
         for change in ensure(&none) {
             let Change::Create { plural, object } = change else {
-                panic!("nothing is there to be replaced")
+                panic!("expected only creates")
             };
             stored[plural].as_array_mut().expect("a list").push(object);
         }
@@ -137,14 +137,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_as_it_is_shipped_stays() {
+    fn default_objects_need_no_writes() {
         let stored = shipped();
         assert!(stored[LEVELS].as_array().expect("a list").len() >= 8);
         assert_eq!(ensure(&stored), []);
     }
 
     #[test]
-    fn changed_objects_become_as_they_were_unless_they_are_somebodys() {
+    fn modified_objects_are_restored_unless_autoupdate_is_off() {
         let mut stored = shipped();
         change(&mut stored, LEVELS, "system", |level| {
             level["spec"]["limited"]["nominalConcurrencyShares"] = 7.into();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_put_in_place() {
+    fn put_condition_replaces_the_same_type() {
         let mut schema = json!({});
         put_condition(&mut schema, json!({"type": "Dangling", "status": "True"}));
         put_condition(&mut schema, json!({"type": "Dangling", "status": "False"}));

@@ -1,17 +1,18 @@
-//! What aggregated API servers keep in a Namespace: it is found by discovery, and deleted through the API.
+//! Deletion of a Namespace's content in aggregated API servers, found through discovery.
 
 use engenho_apimachinery::json::{items, text};
 use engenho_controller_runtime::{Client, ControlError, segment};
 use serde_json::Value;
 
-use super::content::{Content, delete_each, is_to_delete};
+use super::content::{DeletionResult, delete_each, needs_deletion};
 
 const API_SERVICES: &str = "/registry/apiregistration.k8s.io/apiservices/";
-/// Objects of one resource in one pass.
+/// Maximum number of objects of one resource per reconcile.
 const PAGE: usize = 500;
 
-/// Deletes what can be deleted and notes what remains. A server that cannot be asked may have something, and is noted too.
-pub(super) async fn delete(client: &Client, namespace: &str, content: &mut Content) -> Result<(), ControlError> {
+/// Deletes the content and records remaining objects. An unreachable server may still hold objects, so it is recorded
+/// as a discovery failure.
+pub(super) async fn delete(client: &Client, namespace: &str, content: &mut DeletionResult) -> Result<(), ControlError> {
     for service in client.stored(API_SERVICES)? {
         let spec = &service["spec"];
         if !spec["service"].is_object() {
@@ -25,7 +26,12 @@ pub(super) async fn delete(client: &Client, namespace: &str, content: &mut Conte
     Ok(())
 }
 
-async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mut Content) -> Result<(), ControlError> {
+async fn delete_of(
+    client: &Client,
+    version: &str,
+    namespace: &str,
+    content: &mut DeletionResult,
+) -> Result<(), ControlError> {
     let discovery = client.get(&format!("/apis/{version}")).await?;
     let group = version.split('/').next().unwrap_or_default();
     for plural in deletable(&discovery) {
@@ -34,7 +40,7 @@ async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mu
         let mut list = client.get(&page).await?;
         let requests: Vec<_> = items(&list["items"])
             .iter()
-            .filter(|object| is_to_delete(object))
+            .filter(|object| needs_deletion(object))
             .map(|object| &object["metadata"])
             .map(|meta| {
                 (
@@ -55,7 +61,7 @@ async fn delete_of(client: &Client, version: &str, namespace: &str, content: &mu
     Ok(())
 }
 
-/// Of an APIResourceList, the resources that fill Namespaces.
+/// Returns the namespaced resources of an APIResourceList that support list and delete.
 fn deletable(discovery: &Value) -> Vec<&str> {
     let can = |resource: &Value, verb: &str| items(&resource["verbs"]).iter().any(|has| has == verb);
     items(&discovery["resources"])

@@ -1,4 +1,4 @@
-//! Deleting everything in a Namespace, whatever its kind.
+//! Deletion of all objects in a Namespace.
 
 use engenho_controller_runtime::{Client, ControlError, segment};
 use std::collections::BTreeSet;
@@ -12,33 +12,33 @@ use futures_util::stream::iter;
 use serde_json::Value;
 
 use super::aggregated;
-use super::plan::Remains;
+use super::plan::Remaining;
 
-/// Deletions at once.
+/// Maximum number of concurrent deletions.
 const CONCURRENCY: usize = 16;
-/// Objects that are read at once.
+/// Page size of store reads.
 const PAGE: usize = 500;
-/// Most errors that are kept of one pass.
+/// Maximum number of errors kept per reconcile.
 const ERRORS_MAX: usize = 8;
-/// Deadline of bringing this replica up to date.
+/// Timeout of the linearizable read after the deletions.
 const CATCH_UP: Duration = Duration::from_secs(5);
-/// Finalizers of the propagation policy, which a deletion in the background takes away.
+/// Finalizers of the propagation policies. A background deletion removes them.
 const PROPAGATION: [&str; 2] = ["orphan", "foregroundDeletion"];
 
-/// What a pass over a Namespace did.
+/// Result of one attempt to delete a Namespace's content.
 #[derive(Default)]
-pub(super) struct Content {
-    /// What is still there, and no longer than to be finalised if there are no errors.
-    pub remains: Remains,
-    /// Where it is.
+pub(super) struct DeletionResult {
+    /// Remaining objects. If there are no errors, they are only waiting for finalization.
+    pub remains: Remaining,
+    /// Key ranges of the remaining objects.
     pub ranges: Vec<KeyRange>,
     /// Number of deletions.
     pub deletions: usize,
-    /// What could not be deleted.
+    /// Errors of failed deletions.
     pub errors: Vec<ControlError>,
 }
 
-/// The resources whose objects fill Namespaces: one for each set of stored objects.
+/// Returns the deletable namespaced resources, one per storage prefix.
 pub(super) fn resources(catalog: &Catalog) -> Vec<Arc<Resource>> {
     let mut prefixes = BTreeSet::new();
     let of = |r: &&Arc<Resource>| r.namespaced && r.is_stored() && r.verbs.contains(Verb::Delete);
@@ -46,11 +46,12 @@ pub(super) fn resources(catalog: &Catalog) -> Vec<Arc<Resource>> {
     all.filter(|r| prefixes.insert(r.storage_prefix())).cloned().collect()
 }
 
-/// Deletes what can be deleted in the Namespace, and says what remains.
+/// Deletes the Namespace's content and reports the remaining objects.
 ///
-/// Nothing else goes while there are Pods (KEP-5080): they would run on without their network policies.
-pub(super) async fn delete(client: &Client, namespace: &str) -> Result<Content, ControlError> {
-    let mut content = Content::default();
+/// Pods are deleted first, and nothing else until they are gone (KEP-5080). Otherwise they would keep running without
+/// their NetworkPolicies.
+pub(super) async fn delete(client: &Client, namespace: &str) -> Result<DeletionResult, ControlError> {
+    let mut content = DeletionResult::default();
     let (pods, others): (Vec<_>, Vec<_>) = resources(&client.api().catalog())
         .into_iter()
         .partition(|resource| resource.group.is_empty() && resource.plural == "pods");
@@ -66,7 +67,7 @@ async fn delete_stored(
     client: &Client,
     namespace: &str,
     resources: &[Arc<Resource>],
-    content: &mut Content,
+    content: &mut DeletionResult,
 ) -> Result<(), ControlError> {
     for resource in resources {
         let mut after = None;
@@ -93,7 +94,7 @@ async fn delete_stored(
     Ok(())
 }
 
-/// The next objects with their keys, `None` if there are no more.
+/// Returns the next page of objects with their keys, or `None` at the end.
 fn page(
     client: &Client,
     resource: &Resource,
@@ -111,7 +112,7 @@ fn page(
         .range_page(&RangeRequest::new(range).limit(PAGE))?;
     let mut objects = Vec::with_capacity(read.kvs.len());
     for kv in &read.kvs {
-        // One that cannot be read can still be deleted by its name.
+        // An undecodable object can still be deleted by name.
         let opened = storage.open(kv).ok();
         let object = opened
             .and_then(|stored| serde_json::from_slice(&stored.bytes).ok())
@@ -126,12 +127,12 @@ async fn delete_page(
     resource: &Resource,
     namespace: &str,
     page: &[(Vec<u8>, Value)],
-    content: &mut Content,
+    content: &mut DeletionResult,
 ) {
     let (api, plural) = (resource.api_path(), &resource.plural);
     let requests: Vec<(String, String)> = page
         .iter()
-        .filter(|(_, object)| is_to_delete(object))
+        .filter(|(_, object)| needs_deletion(object))
         .map(|(key, object)| {
             let name = String::from_utf8_lossy(key.rsplit(|b| *b == b'/').next().unwrap_or_default()).into_owned();
             let path = format!("{api}/namespaces/{}/{plural}/{}", segment(namespace), segment(&name));
@@ -141,8 +142,8 @@ async fn delete_page(
     delete_each(client, requests, content).await;
 }
 
-/// Deletes the objects with these paths and uids.
-pub(super) async fn delete_each(client: &Client, requests: Vec<(String, String)>, content: &mut Content) {
+/// Deletes objects, given as pairs of API path and UID.
+pub(super) async fn delete_each(client: &Client, requests: Vec<(String, String)>, content: &mut DeletionResult) {
     content.deletions += requests.len();
     let mut results = iter(requests)
         .map(|(path, uid)| {
@@ -159,8 +160,8 @@ pub(super) async fn delete_each(client: &Client, requests: Vec<(String, String)>
     }
 }
 
-/// Whether a deletion would change anything.
-pub(super) fn is_to_delete(object: &Value) -> bool {
+/// Returns whether a delete request would change the object.
+pub(super) fn needs_deletion(object: &Value) -> bool {
     let mut finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     !object["metadata"]["deletionTimestamp"].is_string()
         || finalizers.any(|f| f.as_str().is_some_and(|f| PROPAGATION.contains(&f)))
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_set_of_objects_is_met_once() {
+    fn each_storage_prefix_is_listed_once() {
         let resources = resources(Catalog::builtin());
         let count = |plural: &str| resources.iter().filter(|r| r.plural == plural).count();
         assert_eq!(

@@ -1,10 +1,10 @@
-//! A Namespace that is being deleted is emptied, then released.
+//! Namespace controller: deletes the content of a terminating Namespace, then finalizes it.
 
 mod aggregated;
 mod content;
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use serde_json::Value;
 
 const PREFIX: &str = "/registry/core/namespaces/";
 const PATH: &str = "/api/v1/namespaces";
-/// What remains is watched; beside that it is looked at this often.
+/// Resync interval while content remains. The content is also watched.
 const REMAINING: Duration = Duration::from_secs(15);
-/// Most ranges that are watched for what remains.
+/// Maximum number of key ranges watched for remaining content.
 const RANGES_MAX: usize = 64;
 
-/// Empties and releases Namespaces.
+/// Finalizes terminating Namespaces.
 pub(crate) struct Namespaces {
     client: Client,
     clock: Arc<dyn Clock>,
-    /// Where content remained at the last pass.
+    /// Key ranges in which content remained after the last reconcile.
     remaining: Vec<KeyRange>,
 }
 
@@ -36,31 +36,31 @@ impl Namespaces {
         }
     }
 
-    /// Deletes what is in a Namespace; releases it if nothing is left. Says whether something is.
+    /// Deletes a Namespace's content and finalizes the Namespace if it is empty. Returns whether content remains.
     async fn finish(&mut self, namespace: &Value) -> Result<bool, ControlError> {
         let name = namespace["metadata"]["name"].as_str().unwrap_or_default();
         let content = content::delete(&self.client, name).await?;
         if content.remains.is_empty() && content.errors.is_empty() {
             let path = format!("{PATH}/{}/finalize", segment(name));
-            return match self.client.replace(&path, &plan::released(namespace)).await {
+            return match self.client.replace(&path, &plan::finalized(namespace)).await {
                 Err(error) if !error.is_not_found() => Err(error),
                 _ => {
-                    tracing::debug!(namespace = name, "emptied and released");
+                    tracing::debug!(namespace = name, "deleted all content and finalized the Namespace");
                     Ok(false)
                 }
             };
         }
         let failures: Vec<String> = content.errors.iter().map(ToString::to_string).collect();
-        if let Some(told) = plan::with_conditions(namespace, &content.remains, &failures, self.clock.unix_ms()) {
+        if let Some(updated) = plan::with_conditions(namespace, &content.remains, &failures, self.clock.unix_ms()) {
             let path = format!("{PATH}/{}/status", segment(name));
-            match self.client.replace(&path, &told).await {
+            match self.client.replace(&path, &updated).await {
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
             }
         }
         let room = RANGES_MAX.saturating_sub(self.remaining.len());
         self.remaining.extend(content.ranges.into_iter().take(room));
-        match ControlError::of_several("deletions in a namespace", content.deletions, content.errors) {
+        match ControlError::partial("deletions in a namespace", content.deletions, content.errors) {
             Some(error) => Err(error),
             None => Ok(true),
         }
@@ -76,10 +76,10 @@ impl Controller for Namespaces {
         ranges
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.remaining.clear();
         let mut namespaces = self.client.stored(PREFIX)?;
-        namespaces.retain(plan::is_to_empty);
+        namespaces.retain(plan::needs_finalization);
         let (of, mut waiting, mut errors) = (namespaces.len(), false, Vec::new());
         for namespace in &namespaces {
             match self.finish(namespace).await {
@@ -87,10 +87,10 @@ impl Controller for Namespaces {
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::of_several("terminating namespaces", of, errors) {
+        match ControlError::partial("terminating namespaces", of, errors) {
             Some(error) => Err(error),
-            None if waiting => Ok(Next::After(REMAINING)),
-            None => Ok(Next::OnChange),
+            None if waiting => Ok(Requeue::After(REMAINING)),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

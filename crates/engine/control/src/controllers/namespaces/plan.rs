@@ -1,26 +1,26 @@
-//! What a terminating Namespace says, and when it is let go.
+//! Status conditions and finalization of a terminating Namespace.
 
 use engenho_controller_runtime::times;
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// The finalizer in `spec` that stands for the content of a Namespace.
+/// The finalizer in `spec.finalizers` that blocks deletion until the Namespace is empty.
 const FINALIZER: &str = "kubernetes";
 
-/// What is still in a Namespace.
+/// Summary of the objects that remain in a Namespace.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(super) struct Remains {
-    /// Number of objects of each resource, `deployments.apps`; those of the core group end in the dot, as upstream's do.
+pub(super) struct Remaining {
+    /// Object count by resource, such as `deployments.apps`. Core resources end in a dot, as upstream.
     pub resources: BTreeMap<String, usize>,
-    /// Number of objects that each finalizer keeps.
+    /// Object count by finalizer.
     pub finalizers: BTreeMap<String, usize>,
-    /// Aggregated APIs that do not say what they have, each with the reason.
+    /// Aggregated APIs whose discovery or listing failed, each with the error.
     pub unknown: Vec<String>,
 }
 
-impl Remains {
-    /// Notes an object that is still there.
+impl Remaining {
+    /// Counts a remaining object.
     pub fn note(&mut self, resource: &str, object: &Value) {
         *self.resources.entry(resource.to_owned()).or_default() += 1;
         let finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
@@ -29,32 +29,32 @@ impl Remains {
         }
     }
 
-    /// Whether nothing is.
+    /// Returns `true` if no objects remain and all APIs responded.
     pub fn is_empty(&self) -> bool {
         self.resources.is_empty() && self.unknown.is_empty()
     }
 }
 
-/// Whether a Namespace is being deleted and still has to be emptied.
-pub(super) fn is_to_empty(namespace: &Value) -> bool {
+/// Returns whether a Namespace is terminating and still has the `kubernetes` finalizer.
+pub(super) fn needs_finalization(namespace: &Value) -> bool {
     let finalizers = namespace["spec"]["finalizers"].as_array();
     namespace["metadata"]["deletionTimestamp"].is_string()
         && finalizers.is_some_and(|finalizers| finalizers.iter().any(|f| f == FINALIZER))
 }
 
-/// The Namespace without the finalizer of its content.
-pub(super) fn released(namespace: &Value) -> Value {
-    let mut released = namespace.clone();
-    if let Some(finalizers) = released["spec"]["finalizers"].as_array_mut() {
+/// Returns the Namespace without the `kubernetes` finalizer.
+pub(super) fn finalized(namespace: &Value) -> Value {
+    let mut finalized = namespace.clone();
+    if let Some(finalizers) = finalized["spec"]["finalizers"].as_array_mut() {
         finalizers.retain(|f| f != FINALIZER);
     }
-    released
+    finalized
 }
 
-/// The Namespace with conditions that say what keeps it, in upstream's words; `None` if it says so already.
+/// Returns the Namespace with upstream's deletion conditions, or `None` if they are unchanged.
 pub(super) fn with_conditions(
     namespace: &Value,
-    remains: &Remains,
+    remains: &Remaining,
     failures: &[String],
     now_unix_ms: u64,
 ) -> Option<Value> {
@@ -66,7 +66,7 @@ pub(super) fn with_conditions(
     };
     let mut failures = failures.to_vec();
     failures.sort();
-    let told = [
+    let updated = [
         (
             "NamespaceDeletionDiscoveryFailure",
             (!remains.unknown.is_empty()).then(|| {
@@ -122,7 +122,7 @@ pub(super) fn with_conditions(
     ];
     let mut new = namespace.clone();
     let mut conditions = new["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    for (name, bad, good_reason, good_message) in told {
+    for (name, bad, good_reason, good_message) in updated {
         let status = if bad.is_some() { "True" } else { "False" };
         let (reason, message) = bad.unwrap_or_else(|| (good_reason, good_message.to_owned()));
         let at = conditions.iter().position(|c| c["type"] == name);
@@ -160,25 +160,25 @@ mod tests {
     }
 
     #[test]
-    fn only_the_own_finalizer_goes() {
+    fn only_the_kubernetes_finalizer_is_removed() {
         let namespace = namespace();
-        assert!(is_to_empty(&namespace));
-        let released = released(&namespace);
-        assert_eq!(released["spec"]["finalizers"], json!(["example.com/mine"]));
-        assert!(!is_to_empty(&released));
-        assert!(!is_to_empty(
+        assert!(needs_finalization(&namespace));
+        let finalized = finalized(&namespace);
+        assert_eq!(finalized["spec"]["finalizers"], json!(["example.com/mine"]));
+        assert!(!needs_finalization(&finalized));
+        assert!(!needs_finalization(
             &json!({"metadata": {}, "spec": {"finalizers": ["kubernetes"]}})
         ));
     }
 
     #[test]
-    fn conditions_say_what_remains_and_settle() {
-        let mut remains = Remains::default();
+    fn conditions_report_remaining_content_and_are_stable() {
+        let mut remains = Remaining::default();
         let kept = json!({"metadata": {"finalizers": ["example.com/f"]}});
         remains.note("configmaps.", &kept);
         remains.note("configmaps.", &kept);
         remains.note("deployments.apps", &json!({"metadata": {}}));
-        let told = with_conditions(&namespace(), &remains, &[], 1_700_000_000_000).unwrap();
+        let updated = with_conditions(&namespace(), &remains, &[], 1_700_000_000_000).unwrap();
         let message = |namespace: &Value, name: &str| {
             let conditions = namespace["status"]["conditions"].as_array().unwrap();
             let found = conditions.iter().find(|c| c["type"] == name).unwrap().clone();
@@ -188,7 +188,7 @@ mod tests {
             )
         };
         assert_eq!(
-            message(&told, "NamespaceContentRemaining"),
+            message(&updated, "NamespaceContentRemaining"),
             (
                 "True".into(),
                 "Some resources are remaining: configmaps. has 2 resource instances, deployments.apps has 1 resource instances".into()
@@ -197,13 +197,13 @@ mod tests {
         let finalizers =
             "Some content in the namespace has finalizers remaining: example.com/f in 2 resource instances";
         assert_eq!(
-            message(&told, "NamespaceFinalizersRemaining"),
+            message(&updated, "NamespaceFinalizersRemaining"),
             ("True".into(), finalizers.into())
         );
-        assert_eq!(message(&told, "NamespaceDeletionContentFailure").0, "False");
-        assert_eq!(with_conditions(&told, &remains, &[], 1_800_000_000_000), None);
+        assert_eq!(message(&updated, "NamespaceDeletionContentFailure").0, "False");
+        assert_eq!(with_conditions(&updated, &remains, &[], 1_800_000_000_000), None);
 
-        let failed = with_conditions(&told, &remains, &["b".into(), "a".into()], 1_800_000_000_000).unwrap();
+        let failed = with_conditions(&updated, &remains, &["b".into(), "a".into()], 1_800_000_000_000).unwrap();
         let text = "Failed to delete all resource types, 2 remaining: a, b";
         assert_eq!(
             message(&failed, "NamespaceDeletionContentFailure"),

@@ -1,22 +1,22 @@
 //! Labels and annotations of a Node.
 
-use engenho_controller_runtime::NodeFacts;
+use engenho_controller_runtime::MemberInfo;
 use std::collections::BTreeMap;
 
 use revoada_core::Role;
 use serde_json::{Map, Value};
 
-/// Says which member a Node is: the first digits of its id. Without it a Node is somebody else's.
+/// Label with the short member ID. A Node without this label is not managed by this controller.
 pub(super) const MEMBER: &str = "engenho.io/member";
 const ROLE: &str = "engenho.io/role";
 const CONTROL_PLANE: &str = "node-role.kubernetes.io/control-plane";
 const HOSTNAME: &str = "kubernetes.io/hostname";
 const ZONE: &str = "topology.kubernetes.io/zone";
-/// Annotations that remember which labels and taints came from the member's configuration.
+/// Annotations that record which labels and taints came from the member's configuration.
 const OWNED_LABELS: &str = "engenho.io/owned-labels";
 pub(super) const OWNED_TAINTS: &str = "engenho.io/owned-taints";
 
-/// Labels that follow the member and nothing else.
+/// Labels that the member's configuration cannot override.
 const FIXED: [&str; 8] = [
     MEMBER,
     ROLE,
@@ -28,20 +28,20 @@ const FIXED: [&str; 8] = [
     "beta.kubernetes.io/arch",
 ];
 
-/// Whether a Node was made for a member.
-pub(super) fn is_members(node: &Value) -> bool {
+/// Returns whether a Node was created for a member.
+pub(super) fn is_member_node(node: &Value) -> bool {
     node["metadata"]["labels"][MEMBER].is_string()
 }
 
-/// Brings the labels in line.
-pub(super) fn merge(node: &mut Value, facts: &NodeFacts) {
-    set(node, "labels", MEMBER, Some(&facts.member_id.short()));
-    set(node, "labels", ROLE, Some(facts.role.as_str()));
-    let has_replica = matches!(facts.role, Role::Voter | Role::Standby);
+/// Updates the labels that the controller manages.
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo) {
+    set(node, "labels", MEMBER, Some(&member_info.member_id.short()));
+    set(node, "labels", ROLE, Some(member_info.role.as_str()));
+    let has_replica = matches!(member_info.role, Role::Voter | Role::Standby);
     set(node, "labels", CONTROL_PLANE, has_replica.then_some(""));
-    // Not the machine's: several members may share one, and scheduling must tell them apart.
-    set(node, "labels", HOSTNAME, Some(&facts.name));
-    let Some(report) = &facts.report else { return };
+    // The node name, not the hostname: several members may share a host, and the scheduler must distinguish them.
+    set(node, "labels", HOSTNAME, Some(&member_info.name));
+    let Some(report) = &member_info.report else { return };
     for (key, value) in [("os", &report.machine.os), ("arch", &report.machine.arch)] {
         if !value.is_empty() {
             set(node, "labels", &format!("kubernetes.io/{key}"), Some(value));
@@ -65,7 +65,7 @@ pub(super) fn merge(node: &mut Value, facts: &NodeFacts) {
     remember(node, OWNED_LABELS, own.keys().map(|key| (*key).to_owned()).collect());
 }
 
-/// What an annotation remembers.
+/// Parses the comma-separated list in an annotation.
 pub(super) fn owned(node: &Value, annotation: &str) -> Vec<String> {
     let text = node["metadata"]["annotations"][annotation].as_str().unwrap_or_default();
     text.split(',')
@@ -74,7 +74,7 @@ pub(super) fn owned(node: &Value, annotation: &str) -> Vec<String> {
         .collect()
 }
 
-/// Has an annotation remember a list; an empty one needs none.
+/// Stores a list in an annotation, or removes the annotation if the list is empty.
 pub(super) fn remember(node: &mut Value, annotation: &str, list: Vec<String>) {
     let text = list.join(",");
     annotate(node, annotation, (!text.is_empty()).then_some(&text));

@@ -1,11 +1,14 @@
-//! Every member but a witness is a Node.
+//! Node controller: maintains a Node for every member except witnesses. Also sets the conditions and taints of
+//! upstream's node lifecycle controller.
 
 mod metadata;
 mod plan;
 mod status;
 mod taints;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Members, Next, NodeFacts, segment};
+use engenho_controller_runtime::{
+    Client, ControlDeps, ControlError, Controller, MemberInfo, Members, Requeue, segment,
+};
 use std::sync::Arc;
 
 use engenho_apiserver::{bootstrap_node_controller, roles};
@@ -18,18 +21,18 @@ use self::plan::Write;
 
 const PREFIX: &str = "/registry/core/nodes/";
 const PATH: &str = "/api/v1/nodes";
-/// Field manager of what is written to Nodes.
+/// Field manager of writes to Nodes.
 const MANAGER: &str = "engenho";
-/// Status and the rest are written apart: two writes bring a Node in line, a third would be one too many.
+/// Limit on iterations per Node. Status and spec are written separately, so two writes should suffice.
 const WRITES_MAX: usize = 3;
 
-/// Keeps Node objects in line with the members.
+/// Synchronizes Node objects with cluster membership.
 pub(crate) struct Nodes {
     client: Client,
     members: Arc<dyn Members>,
     clock: Arc<dyn Clock>,
     term: u64,
-    /// Whether its role has been created or restored in this term.
+    /// Set once the controller's RBAC role has been created or restored in this term.
     has_role: bool,
 }
 
@@ -44,28 +47,35 @@ impl Nodes {
         }
     }
 
-    /// Brings one Node in line with its member.
-    async fn settle(&self, facts: &NodeFacts, existing: Option<&Value>) -> Result<(), ControlError> {
+    /// Reconciles the Node of one member.
+    async fn sync_node(&self, member_info: &MemberInfo, existing: Option<&Value>) -> Result<(), ControlError> {
         let mut current = existing.cloned();
         for _ in 0..WRITES_MAX {
-            let write = plan::next_write(current.as_ref(), facts, self.clock.unix_ms());
-            let path = format!("{PATH}/{}", segment(&facts.name));
+            let write = plan::next_write(current.as_ref(), member_info, self.clock.unix_ms());
+            let path = format!("{PATH}/{}", segment(&member_info.name));
             current = Some(match write {
                 None => return Ok(()),
                 Some(Write::Create(node)) => {
-                    tracing::info!(node = facts.name, role = %facts.role, "a node appears");
+                    tracing::info!(node = member_info.name, role = %member_info.role, "registering Node");
                     self.client.create(PATH, &node).await?
                 }
                 Some(Write::Replace(node)) => self.client.replace(&path, &node).await?,
                 Some(Write::Status(node)) => {
                     if plan::is_ready(&node) != current.as_ref().is_some_and(plan::is_ready) {
-                        tracing::info!(node = facts.name, ready = facts.is_alive, "a node changes");
+                        tracing::info!(
+                            node = member_info.name,
+                            ready = member_info.is_alive,
+                            "Node readiness changed"
+                        );
                     }
                     self.client.replace(&format!("{path}/status"), &node).await?
                 }
             });
         }
-        tracing::debug!(node = facts.name, "a node is not as it was written");
+        tracing::debug!(
+            node = member_info.name,
+            "Node still differs from its desired state after repeated writes"
+        );
         Ok(())
     }
 }
@@ -81,45 +91,46 @@ impl Controller for Nodes {
         Some(self.members.watch())
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         if !self.has_role {
             let created = bootstrap_node_controller(self.client.api(), Some(self.term)).await;
             created.map_err(|source| ControlError::Storage {
-                what: "creating the role of the node controller",
+                what: "create the node controller's RBAC role",
                 source,
             })?;
             self.has_role = true;
         }
         let members = self.members.nodes();
-        // There may be thousands that are no members, and each change of one begins a pass.
+        // There may be thousands of Nodes that are not members, and every change to one triggers a reconcile. Skip
+        // decoding them.
         let existing = self.client.stored_where(PREFIX, |kv| {
             members.iter().any(|member| kv.key.ends_with(member.name.as_bytes()))
                 || std::str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER))
         })?;
-        let (wanted, doubles) = plan::wanted(&members);
-        for double in doubles {
-            tracing::warn!(node = double.name, member = %double.member_id, "another member has this name already");
+        let (wanted, duplicates) = plan::wanted(&members);
+        for duplicate in duplicates {
+            tracing::warn!(node = duplicate.name, member = %duplicate.member_id, "node name is already used by another member; not registering a Node");
         }
         let (of, mut errors) = (wanted.len(), Vec::new());
-        // Deaths first: they are what others wait for.
+        // Unreachable members first, because failover of their pods waits for this.
         for is_alive in [false, true] {
-            for facts in wanted.iter().filter(|facts| facts.is_alive == is_alive) {
-                let node = existing.iter().find(|node| plan::name(node) == facts.name);
-                if let Err(error) = self.settle(facts, node).await {
+            for member_info in wanted.iter().filter(|member_info| member_info.is_alive == is_alive) {
+                let node = existing.iter().find(|node| plan::name(node) == member_info.name);
+                if let Err(error) = self.sync_node(member_info, node).await {
                     errors.push(error);
                 }
             }
         }
         for node in plan::departed(&existing, &members) {
             let (name, uid) = (plan::name(node), node["metadata"]["uid"].as_str().unwrap_or_default());
-            tracing::info!(node = name, "a node's member is gone");
+            tracing::info!(node = name, "deleting Node of a removed member");
             if let Err(error) = self.client.delete(&format!("{PATH}/{}", segment(name)), uid).await {
                 errors.push(error);
             }
         }
-        match ControlError::of_several("nodes", of, errors) {
+        match ControlError::partial("nodes", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

@@ -1,6 +1,6 @@
-//! Tests of what a Node should be.
+//! Tests of the desired state of a Node.
 
-use engenho_controller_runtime::{AgentHealth, Capacity, Machine, NodeReport, NodeTaint, NodeVersions};
+use engenho_controller_runtime::{Capacity, KubeletHealth, Machine, NodeReport, NodeTaint, NodeVersions};
 use proptest::prelude::*;
 use revoada_core::MemberId;
 
@@ -8,8 +8,8 @@ use super::*;
 
 const NOW: u64 = 1_700_000_000_000;
 
-fn facts() -> NodeFacts {
-    NodeFacts {
+fn member_info() -> MemberInfo {
+    MemberInfo {
         name: "n1".into(),
         member_id: MemberId([7; 32]),
         role: Role::Voter,
@@ -50,11 +50,11 @@ fn facts() -> NodeFacts {
     }
 }
 
-/// Writes until nothing is left to write.
-fn settled(existing: Option<Value>, facts: &NodeFacts, now: u64) -> Value {
+/// Applies writes until the Node is up to date.
+fn settled(existing: Option<Value>, member_info: &MemberInfo, now: u64) -> Value {
     let mut node = existing;
     for _ in 0..3 {
-        node = match next_write(node.as_ref(), facts, now) {
+        node = match next_write(node.as_ref(), member_info, now) {
             None => return node.unwrap(),
             Some(Write::Create(new) | Write::Replace(new) | Write::Status(new)) => Some(new),
         };
@@ -82,8 +82,8 @@ fn condition<'v>(node: &'v Value, name: &str) -> &'v Value {
 const NO_RUNTIME: &str = "engenho.io/no-runtime=member-runs-no-pods:NoSchedule";
 
 #[test]
-fn a_new_node_is_written_at_once() {
-    let Some(Write::Create(node)) = next_write(None, &facts(), NOW) else {
+fn new_node_is_created_in_one_write() {
+    let Some(Write::Create(node)) = next_write(None, &member_info(), NOW) else {
         panic!()
     };
     let expected = json!({
@@ -113,27 +113,27 @@ fn a_new_node_is_written_at_once() {
     );
     assert_eq!(condition(&node, "Ready")["status"], "True");
     assert_eq!(condition(&node, "Ready")["lastTransitionTime"], "2023-11-14T22:13:15Z");
-    assert_eq!(next_write(Some(&node), &facts(), NOW + 1_000_000), None);
+    assert_eq!(next_write(Some(&node), &member_info(), NOW + 1_000_000), None);
 }
 
 #[test]
-fn death_shows_in_status_first_and_then_in_taints() {
-    let alive = settled(None, &facts(), NOW);
-    let dead = NodeFacts {
+fn unreachable_member_updates_status_before_taints() {
+    let alive = settled(None, &member_info(), NOW);
+    let dead = MemberInfo {
         is_alive: false,
         liveness_since_unix_ms: NOW + 9_000,
-        ..facts()
+        ..member_info()
     };
-    let Some(Write::Status(told)) = next_write(Some(&alive), &dead, NOW + 10_000) else {
+    let Some(Write::Status(unknown)) = next_write(Some(&alive), &dead, NOW + 10_000) else {
         panic!()
     };
     for name in ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"] {
-        assert_eq!(condition(&told, name)["status"], "Unknown");
-        assert_eq!(condition(&told, name)["reason"], "NodeStatusUnknown");
-        assert_eq!(condition(&told, name)["lastTransitionTime"], "2023-11-14T22:13:29Z");
+        assert_eq!(condition(&unknown, name)["status"], "Unknown");
+        assert_eq!(condition(&unknown, name)["reason"], "NodeStatusUnknown");
+        assert_eq!(condition(&unknown, name)["lastTransitionTime"], "2023-11-14T22:13:29Z");
     }
-    assert_eq!(told["spec"], alive["spec"]);
-    let Some(Write::Replace(tainted)) = next_write(Some(&told), &dead, NOW + 10_000) else {
+    assert_eq!(unknown["spec"], alive["spec"]);
+    let Some(Write::Replace(tainted)) = next_write(Some(&unknown), &dead, NOW + 10_000) else {
         panic!()
     };
     let unreachable = [
@@ -147,22 +147,22 @@ fn death_shows_in_status_first_and_then_in_taints() {
     assert_eq!(tainted["spec"]["taints"][3]["timeAdded"], "2023-11-14T22:13:30Z");
     assert_eq!(next_write(Some(&tainted), &dead, NOW + 99_000), None);
 
-    let back = settled(Some(tainted), &facts(), NOW + 99_000);
+    let back = settled(Some(tainted), &member_info(), NOW + 99_000);
     assert_eq!(back["spec"], alive["spec"]);
     assert!(is_ready(&back));
 }
 
 #[test]
-fn the_agent_says_whether_pods_can_run() {
-    let mut facts = facts();
-    let report = facts.report.as_mut().unwrap();
+fn kubelet_health_sets_conditions_and_taints() {
+    let mut member_info = member_info();
+    let report = member_info.report.as_mut().unwrap();
     report.versions.runtime = Some("engenho://0.1.0".into());
-    report.agent = Some(AgentHealth {
+    report.agent = Some(KubeletHealth {
         not_ready: Some("container runtime is down".into()),
         port: 10250,
-        ..AgentHealth::default()
+        ..KubeletHealth::default()
     });
-    let down = settled(None, &facts, NOW);
+    let down = settled(None, &member_info, NOW);
     let ready = condition(&down, "Ready");
     assert_eq!(
         (&ready["status"], &ready["reason"]),
@@ -176,19 +176,19 @@ fn the_agent_says_whether_pods_can_run() {
     ];
     assert_eq!(taints(&down), [not_ready[0], not_ready[1], "gpu=yes:NoSchedule"]);
 
-    // Nothing newer was heard: it stays as it is.
-    let unheard = NodeFacts {
+    // Without a new report the Node is unchanged.
+    let unheard = MemberInfo {
         report: None,
-        ..facts.clone()
+        ..member_info.clone()
     };
     assert_eq!(next_write(Some(&down), &unheard, NOW + 1_000), None);
 
-    facts.report.as_mut().unwrap().agent = Some(AgentHealth {
+    member_info.report.as_mut().unwrap().agent = Some(KubeletHealth {
         memory_pressure: true,
         port: 10250,
-        ..AgentHealth::default()
+        ..KubeletHealth::default()
     });
-    let short = settled(Some(down), &facts, NOW + 60_000);
+    let short = settled(Some(down), &member_info, NOW + 60_000);
     assert_eq!(condition(&short, "Ready")["reason"], "KubeletReady");
     assert_eq!(condition(&short, "Ready")["lastTransitionTime"], "2023-11-14T22:14:20Z");
     assert_eq!(condition(&short, "MemoryPressure")["status"], "True");
@@ -197,8 +197,8 @@ fn the_agent_says_whether_pods_can_run() {
 }
 
 #[test]
-fn what_users_write_stays_and_what_configuration_drops_goes() {
-    let mut node = settled(None, &facts(), NOW);
+fn user_fields_are_kept_and_dropped_configuration_is_removed() {
+    let mut node = settled(None, &member_info(), NOW);
     node["metadata"]["labels"]["mine"] = json!("1");
     node["metadata"]["annotations"]["mine"] = json!("2");
     node["spec"]["taints"] = json!([{"key": "mine", "effect": "NoExecute"}]);
@@ -208,7 +208,7 @@ fn what_users_write_stays_and_what_configuration_drops_goes() {
         .as_array_mut()
         .unwrap()
         .push(json!({"type": "Mine", "status": "True"}));
-    let mut less = facts();
+    let mut less = member_info();
     less.role = Role::Worker;
     let report = less.report.as_mut().unwrap();
     (report.labels, report.taints, report.zone) = (vec![], vec![], None);
@@ -236,65 +236,65 @@ fn what_users_write_stays_and_what_configuration_drops_goes() {
 }
 
 #[test]
-fn a_member_that_was_never_heard_loses_nothing() {
-    let node = settled(None, &facts(), NOW);
-    let silent = NodeFacts {
+fn member_without_report_keeps_node_fields() {
+    let node = settled(None, &member_info(), NOW);
+    let silent = MemberInfo {
         is_alive: false,
         report: None,
-        ..facts()
+        ..member_info()
     };
     let dead = settled(Some(node.clone()), &silent, NOW);
     assert_eq!(dead["metadata"], node["metadata"]);
     assert_eq!(dead["status"]["nodeInfo"], node["status"]["nodeInfo"]);
     assert!(taints(&dead).contains(&NO_RUNTIME.to_owned()));
-    assert_eq!(settled(Some(dead), &facts(), NOW)["spec"], node["spec"]);
+    assert_eq!(settled(Some(dead), &member_info(), NOW)["spec"], node["spec"]);
     settled(None, &silent, NOW);
 }
 
 #[test]
-fn nodes_of_others_and_of_nobody_are_told_apart() {
-    let member = settled(None, &facts(), NOW);
+fn only_nodes_of_removed_members_are_deleted() {
+    let member = settled(None, &member_info(), NOW);
     let foreign = json!({"metadata": {"name": "foreign"}});
     let existing = [member.clone(), foreign];
-    assert!(departed(&existing, &[facts()]).is_empty());
+    assert!(departed(&existing, &[member_info()]).is_empty());
     assert!(departed(&existing, &[]).is_empty());
-    let other = NodeFacts {
+    let other = MemberInfo {
         name: "n2".into(),
-        ..facts()
+        ..member_info()
     };
     assert_eq!(departed(&existing, std::slice::from_ref(&other)), [&member]);
-    let witness = NodeFacts {
+    let witness = MemberInfo {
         role: Role::Witness,
-        ..facts()
+        ..member_info()
     };
     assert_eq!(departed(&existing, &[witness.clone(), other.clone()]), [&member]);
 
-    let double = NodeFacts {
+    let duplicate = MemberInfo {
         member_id: MemberId([1; 32]),
         is_alive: false,
-        ..facts()
+        ..member_info()
     };
-    let members = [double.clone(), witness, facts(), other.clone()];
-    assert_eq!(wanted(&members), (vec![&facts(), &other], vec![&double]));
+    let members = [duplicate.clone(), witness, member_info(), other.clone()];
+    assert_eq!(wanted(&members), (vec![&member_info(), &other], vec![&duplicate]));
 }
 
 proptest! {
-    /// Whatever a Node was, it settles, users' things stay, and it comes to the same as it would have at once.
+    /// From any history the Node converges to the same state as a fresh one, and keeps the fields that users set.
     #[test]
-    fn any_history_settles(
+    fn node_converges_after_any_history(
         steps in proptest::collection::vec((any::<bool>(), 0..3_usize, any::<bool>(), any::<bool>(), any::<bool>()), 1..8),
         keys in proptest::collection::btree_set("[a-c]", 0..3),
     ) {
         let mut node = None;
         for (step, (is_alive, role, runs, heard, cordoned)) in steps.into_iter().enumerate() {
-            let mut facts = facts();
-            facts.is_alive = is_alive;
-            facts.role = [Role::Voter, Role::Standby, Role::Worker][role];
-            let report = facts.report.as_mut().unwrap();
+            let mut member_info = member_info();
+            member_info.is_alive = is_alive;
+            member_info.role = [Role::Voter, Role::Standby, Role::Worker][role];
+            let report = member_info.report.as_mut().unwrap();
             report.versions.runtime = runs.then(|| "r://1".to_owned());
             report.labels = keys.iter().skip(step).map(|k| (k.clone(), "x".to_owned())).collect();
             if !heard {
-                facts.report = None;
+                member_info.report = None;
             }
             if let Some(node) = &mut node {
                 let node: &mut Value = node;
@@ -302,7 +302,7 @@ proptest! {
                 node["metadata"]["labels"]["mine"] = "1".into();
             }
             let had = node.is_some();
-            let after = settled(node, &facts, NOW + step as u64 * 1000);
+            let after = settled(node, &member_info, NOW + step as u64 * 1000);
             prop_assert_eq!(is_ready(&after), is_alive);
             prop_assert_eq!(!after["metadata"]["labels"]["node-role.kubernetes.io/control-plane"].is_null(), role < 2);
             prop_assert!(!had || after["metadata"]["labels"]["mine"] == "1");

@@ -1,23 +1,23 @@
-//! Status of a Node: what its member reports, and whether it is alive.
+//! Node status: addresses, capacity, `nodeInfo` and conditions, from the member's report and liveness.
 //!
-//! Heartbeats are not written: they are in the Node's Lease, which comes from membership. A condition's heartbeat time
-//! is that of its last change.
+//! Heartbeats are not written here. They are in the Node's Lease, which is derived from membership. A condition's
+//! `lastHeartbeatTime` is the time of its last change.
 
 use engenho_apimachinery::quantity::canonical;
-use engenho_controller_runtime::{NodeFacts, NodeReport, times};
+use engenho_controller_runtime::{MemberInfo, NodeReport, times};
 use serde_json::{Map, Value, json};
 
-/// What `nodeInfo` says in place of a runtime's version.
+/// `containerRuntimeVersion` of a member without a container runtime.
 const NO_RUNTIME: &str = "none://";
 
-/// Brings the status in line.
-pub(super) fn merge(node: &mut Value, facts: &NodeFacts, now_unix_ms: u64) {
+/// Updates the status fields that the controller manages.
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
     if !node["status"].is_object() {
         node["status"] = Value::Object(Map::new());
     }
     let status = &mut node["status"];
-    if let Some(report) = &facts.report {
-        addresses(status, report, &facts.name);
+    if let Some(report) = &member_info.report {
+        addresses(status, report, &member_info.name);
         resources(status, report);
         node_info(status, report);
         if let Some(agent) = report.agent.as_ref().filter(|agent| agent.port > 0) {
@@ -25,14 +25,14 @@ pub(super) fn merge(node: &mut Value, facts: &NodeFacts, now_unix_ms: u64) {
         }
     }
     let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-    // What was last reported holds until there is a newer report.
-    let is_told = facts.report.is_some() || !facts.is_alive;
-    for wanted in wanted_conditions(facts) {
+    // The last reported conditions stay until there is a newer report.
+    let is_reported = member_info.report.is_some() || !member_info.is_alive;
+    for wanted in wanted_conditions(member_info) {
         let is_known = conditions
             .iter()
             .any(|c| c["type"] == wanted.name && c["status"] != "Unknown");
-        if is_told || !is_known {
-            condition(&mut conditions, &wanted, facts, now_unix_ms);
+        if is_reported || !is_known {
+            condition(&mut conditions, &wanted, member_info, now_unix_ms);
         }
     }
     status["conditions"] = conditions.into();
@@ -58,7 +58,7 @@ fn addresses(status: &mut Value, report: &NodeReport, name: &str) {
     status["addresses"] = list.into();
 }
 
-/// Extended resources, which others write there, stay.
+/// Updates capacity and allocatable. Extended resources, which others write, are preserved.
 fn resources(status: &mut Value, report: &NodeReport) {
     let capacity = &report.capacity;
     let known = [
@@ -71,7 +71,7 @@ fn resources(status: &mut Value, report: &NodeReport) {
             bytes(capacity.ephemeral_bytes),
         ),
     ];
-    // An agent knows itself what it keeps from pods.
+    // A kubelet computes allocatable itself.
     let fields: &[&str] = match report.agent {
         None => &["capacity", "allocatable"],
         Some(_) => &["capacity"],
@@ -79,7 +79,8 @@ fn resources(status: &mut Value, report: &NodeReport) {
     for field in fields {
         for (resource, amount, quantity) in &known {
             if *amount > 0 {
-                // As the server keeps it: what differs only in its form would be written again and again.
+                // Use the canonical form that the server stores. Another spelling would be rewritten on every
+                // reconcile.
                 let kept = canonical(quantity).unwrap_or_else(|| quantity.clone());
                 status[*field][*resource] = kept.into();
             }
@@ -103,7 +104,7 @@ fn bytes(bytes: u64) -> String {
     }
 }
 
-/// All fields are required, so that what isn't known is empty.
+/// Updates `nodeInfo`. All its fields are required, so unknown values are empty strings.
 fn node_info(status: &mut Value, report: &NodeReport) {
     let (machine, versions) = (&report.machine, &report.versions);
     let fields = [
@@ -129,19 +130,19 @@ fn node_info(status: &mut Value, report: &NodeReport) {
     }
 }
 
-/// A condition as it should be.
-struct Wanted {
+/// Desired state of a Node condition.
+struct DesiredCondition {
     name: &'static str,
     status: &'static str,
     reason: &'static str,
     message: String,
 }
 
-/// Condition, reason and message while resources are short, and while they are not.
-type Shortage = (&'static str, [&'static str; 2], [&'static str; 2]);
+/// Condition type, then reason and message under pressure, then reason and message without pressure.
+type PressureCondition = (&'static str, [&'static str; 2], [&'static str; 2]);
 
-/// What the agents of nodes report, in the words of upstream's.
-const SHORTAGES: [Shortage; 3] = [
+/// The kubelet's pressure conditions, with upstream's reasons and messages.
+const PRESSURE_CONDITIONS: [PressureCondition; 3] = [
     (
         "MemoryPressure",
         [
@@ -162,20 +163,20 @@ const SHORTAGES: [Shortage; 3] = [
     ),
 ];
 
-/// The conditions that a live member's agent reports, those of a live member without one, or those that upstream's node
-/// lifecycle gives a silent one.
-fn wanted_conditions(facts: &NodeFacts) -> [Wanted; 4] {
-    let wanted = |name, status, [reason, message]: [&'static str; 2]| Wanted {
+/// Returns the conditions of a member: from its kubelet, defaults if it has no kubelet, or `Unknown` if it is
+/// unreachable, as upstream's node lifecycle controller sets them.
+fn wanted_conditions(member_info: &MemberInfo) -> [DesiredCondition; 4] {
+    let wanted = |name, status, [reason, message]: [&'static str; 2]| DesiredCondition {
         name,
         status,
         reason,
         message: message.to_owned(),
     };
-    if !facts.is_alive {
-        let silent = ["NodeStatusUnknown", "The member is no longer heard of in the cluster."];
+    if !member_info.is_alive {
+        let silent = ["NodeStatusUnknown", "Member stopped sending heartbeats."];
         return ["MemoryPressure", "DiskPressure", "PIDPressure", "Ready"].map(|name| wanted(name, "Unknown", silent));
     }
-    let Some(agent) = facts.report.as_ref().and_then(|report| report.agent.as_ref()) else {
+    let Some(agent) = member_info.report.as_ref().and_then(|report| report.agent.as_ref()) else {
         return [
             wanted(
                 "MemoryPressure",
@@ -190,19 +191,19 @@ fn wanted_conditions(facts: &NodeFacts) -> [Wanted; 4] {
             wanted(
                 "PIDPressure",
                 "False",
-                ["NoPIDPressure", "the member reports no shortage of process ids"],
+                ["NoPIDPressure", "the member reports no PID pressure"],
             ),
             wanted("Ready", "True", ["MemberAlive", "the member is alive"]),
         ];
     };
-    let [memory, disk, pids] = SHORTAGES;
-    let shortage = |(name, short, enough): Shortage, is_short: bool| match is_short {
+    let [memory, disk, pids] = PRESSURE_CONDITIONS;
+    let shortage = |(name, short, enough): PressureCondition, is_short: bool| match is_short {
         true => wanted(name, "True", short),
         false => wanted(name, "False", enough),
     };
     let ready = match &agent.not_ready {
         None => wanted("Ready", "True", ["KubeletReady", "kubelet is posting ready status"]),
-        Some(reason) => Wanted {
+        Some(reason) => DesiredCondition {
             name: "Ready",
             status: "False",
             reason: "KubeletNotReady",
@@ -217,19 +218,19 @@ fn wanted_conditions(facts: &NodeFacts) -> [Wanted; 4] {
     ]
 }
 
-fn condition(conditions: &mut Vec<Value>, wanted: &Wanted, facts: &NodeFacts, now_unix_ms: u64) {
+fn condition(conditions: &mut Vec<Value>, wanted: &DesiredCondition, member_info: &MemberInfo, now_unix_ms: u64) {
     let at = conditions.iter().position(|c| c["type"] == wanted.name);
     let old = at.map(|at| &conditions[at]);
     let same = |field: &str, value: &str| old.is_some_and(|old| old[field] == value);
     if same("status", wanted.status) && same("reason", wanted.reason) && same("message", &wanted.message) {
         return;
     }
-    // From and to `Unknown` it follows the member's life, otherwise what its agent says.
-    let is_of_life = wanted.status == "Unknown" || old.is_none_or(|old| old["status"] == "Unknown");
+    // A transition from or to `Unknown` is dated by the liveness change; any other by the current time.
+    let follows_liveness = wanted.status == "Unknown" || old.is_none_or(|old| old["status"] == "Unknown");
     let since = match old.filter(|_| same("status", wanted.status)) {
         Some(old) => old["lastTransitionTime"].as_str().unwrap_or_default().to_owned(),
-        None => times::text(match facts.liveness_since_unix_ms {
-            since if since > 0 && is_of_life => since.min(now_unix_ms),
+        None => times::text(match member_info.liveness_since_unix_ms {
+            since if since > 0 && follows_liveness => since.min(now_unix_ms),
             _ => now_unix_ms,
         }),
     };

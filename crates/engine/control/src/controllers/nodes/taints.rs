@@ -1,12 +1,12 @@
-//! Taints of a Node: those of its condition as upstream's node lifecycle sets them, the one of a member without a
-//! pod runtime, and those of the member's configuration.
+//! Node taints: condition taints as in upstream's node lifecycle controller, the taint of a member without a container
+//! runtime, and taints from the member's configuration.
 
-use engenho_controller_runtime::{NodeFacts, times};
+use engenho_controller_runtime::{MemberInfo, times};
 use serde_json::{Map, Value, json};
 
 use super::metadata::{OWNED_TAINTS, annotate, owned, remember};
 
-/// Taint, and annotation that explains it, of a Node that can run no pod.
+/// Key of the taint on a Node that cannot run pods, and of the annotation that explains the taint.
 const NO_RUNTIME: &str = "engenho.io/no-runtime";
 const NO_RUNTIME_VALUE: &str = "member-runs-no-pods";
 const NO_RUNTIME_TEXT: &str =
@@ -20,24 +20,24 @@ const PID_PRESSURE: &str = "node.kubernetes.io/pid-pressure";
 const NO_SCHEDULE: &str = "NoSchedule";
 const NO_EXECUTE: &str = "NoExecute";
 
-/// Key, value, effect, and whether it says since when.
+/// Key, value, effect, and whether `timeAdded` is set.
 struct Taint<'a>(&'a str, &'a str, &'a str, bool);
 
-/// Brings the taints in line.
-pub(super) fn merge(node: &mut Value, facts: &NodeFacts, now_unix_ms: u64) {
+/// Updates the taints that the controller manages.
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
     let mut wanted = Vec::new();
-    if !facts.is_alive {
+    if !member_info.is_alive {
         wanted.push(Taint(UNREACHABLE, "", NO_SCHEDULE, true));
         wanted.push(Taint(UNREACHABLE, "", NO_EXECUTE, true));
     }
-    // As the conditions say, which are written first.
+    // These taints follow the conditions, which are written first.
     let is = |name: &str, status: &str| {
         let conditions = node["status"]["conditions"].as_array().into_iter().flatten();
         conditions
             .into_iter()
             .any(|c| c["type"] == name && c["status"] == status)
     };
-    if facts.is_alive && is("Ready", "False") {
+    if member_info.is_alive && is("Ready", "False") {
         wanted.push(Taint(NOT_READY, "", NO_SCHEDULE, true));
         wanted.push(Taint(NOT_READY, "", NO_EXECUTE, true));
     }
@@ -65,7 +65,7 @@ pub(super) fn merge(node: &mut Value, facts: &NodeFacts, now_unix_ms: u64) {
     ]
     .map(|(key, effect)| (key.to_owned(), effect.to_owned()))
     .into();
-    if let Some(report) = &facts.report {
+    if let Some(report) = &member_info.report {
         let runs_nothing = report.versions.runtime.is_none();
         if runs_nothing {
             wanted.push(Taint(NO_RUNTIME, NO_RUNTIME_VALUE, NO_SCHEDULE, false));
@@ -101,7 +101,8 @@ pub(super) fn merge(node: &mut Value, facts: &NodeFacts, now_unix_ms: u64) {
     }
 }
 
-/// Users' taints keep their places; ours keep theirs while they are wanted, and their time while they don't change.
+/// Merges the desired taints into the list. Existing taints keep their position, and unchanged ones keep their
+/// `timeAdded`.
 fn merged(before: &[Value], wanted: &[Taint<'_>], remove: &[(String, String)], now_unix_ms: u64) -> Vec<Value> {
     let is = |taint: &Value, key: &str, effect: &str| taint["key"] == key && taint["effect"] == effect;
     let mut after = Vec::with_capacity(before.len() + wanted.len());

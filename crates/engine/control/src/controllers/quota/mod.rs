@@ -1,11 +1,11 @@
-//! The status of ResourceQuotas: what they limit, and what is used of it, as upstream's resourcequota-controller counts.
+//! ResourceQuota controller: maintains `status.hard` and `status.used`.
 //!
-//! Admission adds to the usage in the transaction that creates an object. What is counted here corrects it, foremost
-//! downwards: when objects go, Pods end, or the quota itself changes.
+//! Admission increases the usage in the transaction that creates an object. This controller corrects it, mostly
+//! downwards: when objects are deleted, Pods terminate, or the quota changes.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,40 +15,40 @@ use engenho_store::{KeyRange, RangeRequest};
 use revoada_core::env::Clock;
 use serde_json::Value;
 
-use self::plan::{Amounts, Counted};
+use self::plan::{Amounts, CountedResource};
 
 const PREFIX: &str = "/registry/core/resourcequotas/";
-/// So often everything is counted, whatever changes.
-const RECOUNT: Duration = Duration::from_secs(300);
-/// Most ranges that are watched; where they would be more, the objects of all Namespaces are.
+/// Interval of the periodic recalculation.
+const RESYNC: Duration = Duration::from_secs(300);
+/// Maximum number of watched key ranges. Beyond that, each resource is watched across all Namespaces.
 const RANGES_MAX: usize = 64;
 
-/// Counts what is used of quotas.
+/// Calculates the usage of ResourceQuotas.
 pub(crate) struct Quotas {
     client: Client,
     clock: Arc<dyn Clock>,
-    /// By the quota's namespace and name.
-    tallies: BTreeMap<(String, String), Tally>,
-    /// Where what is counted lives.
+    /// Keyed by the quota's namespace and name.
+    tallies: BTreeMap<(String, String), QuotaUsage>,
+    /// Key ranges of the counted objects.
     ranges: Vec<KeyRange>,
 }
 
-/// What each object uses of one quota: only those that change are read again.
+/// Usage of one quota by object, cached so that only changed objects are decoded again.
 #[derive(Default)]
-struct Tally {
-    /// The specification that this is about.
+struct QuotaUsage {
+    /// The quota spec for which the usage was calculated.
     spec: Value,
-    objects: BTreeMap<Bytes, Share>,
+    objects: BTreeMap<Bytes, ObjectUsage>,
 }
 
-struct Share {
+struct ObjectUsage {
     revision: u64,
     used: Amounts,
     overdue_unix_ms: Option<u64>,
     is_overdue: bool,
 }
 
-impl Share {
+impl ObjectUsage {
     fn is_current(&self, revision: u64, now_unix_ms: u64) -> bool {
         self.revision == revision && self.is_overdue == is_past(self.overdue_unix_ms, now_unix_ms)
     }
@@ -64,14 +64,14 @@ impl Quotas {
         }
     }
 
-    /// Brings `tally` in line with the objects in the Namespace of a quota, and sums it up.
+    /// Updates `tally` from the objects in the quota's Namespace and returns the total.
     fn count(
         &self,
         quota: &Value,
         namespace: &str,
-        counted: &[&Counted],
+        counted: &[&CountedResource],
         now_unix_ms: u64,
-        tally: &mut Tally,
+        tally: &mut QuotaUsage,
     ) -> Result<Amounts, ControlError> {
         let mut before = std::mem::take(&mut tally.objects);
         if tally.spec != quota["spec"] {
@@ -80,7 +80,7 @@ impl Quotas {
         }
         let mut total = Amounts::new();
         for of in counted {
-            plan::add(&mut total, &plan::nothing(quota, of));
+            plan::add(&mut total, &plan::zero_usage(quota, of));
             let mut request = RangeRequest::new(KeyRange::prefix(of.prefix_in(namespace)));
             request.keys_only = true;
             for kv in self.client.api().storage().range(&request)?.kvs {
@@ -99,17 +99,27 @@ impl Quotas {
         Ok(total)
     }
 
-    /// Writes what was counted, unless it is known or the quota is another one by now.
-    async fn tell(&self, namespace: &str, name: &str, quota: &Value, used: &Amounts) -> Result<(), ControlError> {
-        let Some(told) = plan::with_status(quota, used) else {
+    /// Writes the quota's status, unless it is unchanged or the quota was modified meanwhile.
+    async fn update_status(
+        &self,
+        namespace: &str,
+        name: &str,
+        quota: &Value,
+        used: &Amounts,
+    ) -> Result<(), ControlError> {
+        let Some(updated) = plan::with_status(quota, used) else {
             return Ok(());
         };
         let (namespace, name) = (segment(namespace), segment(name));
         let path = format!("/api/v1/namespaces/{namespace}/resourcequotas/{name}/status");
-        match self.client.replace(&path, &told).await {
-            // The change that was in the way wakes this controller again.
+        match self.client.replace(&path, &updated).await {
+            // The conflicting write triggers another reconcile.
             Err(error) if error.is_conflict() || error.is_not_found() => {
-                tracing::debug!(namespace, quota = name, "changed while it was counted");
+                tracing::debug!(
+                    namespace,
+                    quota = name,
+                    "ResourceQuota changed during recalculation; skipping the status update"
+                );
                 Ok(())
             }
             Err(error) => Err(error),
@@ -117,8 +127,8 @@ impl Quotas {
         }
     }
 
-    /// Everything, or when the next Pod is overdue if that is sooner.
-    fn next(&self, now_unix_ms: u64) -> Next {
+    /// Requeues at the next resync, or earlier if a terminating Pod's grace period expires first.
+    fn next(&self, now_unix_ms: u64) -> Requeue {
         let shares = self.tallies.values().flat_map(|tally| tally.objects.values());
         let due = shares
             .filter(|share| !share.is_overdue)
@@ -126,7 +136,7 @@ impl Quotas {
         let wait = due
             .min()
             .map(|at| Duration::from_millis(at.saturating_sub(now_unix_ms).saturating_add(1)));
-        Next::After(wait.map_or(RECOUNT, |wait| wait.min(RECOUNT)))
+        Requeue::After(wait.map_or(RESYNC, |wait| wait.min(RESYNC)))
     }
 }
 
@@ -139,14 +149,14 @@ impl Controller for Quotas {
         ranges
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
-        // Quotas are read before what they count: an object that comes in between changes its quota, and what is
-        // counted without it is then not taken.
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        // Read quotas before the objects. An object created in between updates its quota, so a status calculated
+        // without the object fails with a conflict.
         let quotas = self.client.stored(PREFIX)?;
         let mut before = std::mem::take(&mut self.tallies);
         self.ranges.clear();
         if quotas.is_empty() {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         let countable = plan::countable(&self.client.api().catalog());
         let now = self.clock.unix_ms();
@@ -158,7 +168,7 @@ impl Controller for Quotas {
             homes.extend(counted.iter().map(|of| (*of, namespace.clone())));
             let mut tally = before.remove(&(namespace.clone(), name.clone())).unwrap_or_default();
             let result = match self.count(quota, &namespace, &counted, now, &mut tally) {
-                Ok(used) => self.tell(&namespace, &name, quota, &used).await,
+                Ok(used) => self.update_status(&namespace, &name, quota, &used).await,
                 Err(error) => Err(error),
             };
             errors.extend(result.err());
@@ -168,7 +178,7 @@ impl Controller for Quotas {
             .into_iter()
             .map(KeyRange::prefix)
             .collect();
-        match ControlError::of_several("ResourceQuotas", quotas.len(), errors) {
+        match ControlError::partial("ResourceQuotas", quotas.len(), errors) {
             Some(error) => Err(error),
             None => Ok(self.next(now)),
         }
@@ -179,10 +189,10 @@ fn is_past(at_unix_ms: Option<u64>, now_unix_ms: u64) -> bool {
     at_unix_ms.is_some_and(|at| now_unix_ms > at)
 }
 
-fn share(quota: &Value, of: &Counted, revision: u64, object: &Value, now_unix_ms: u64) -> Share {
+fn share(quota: &Value, of: &CountedResource, revision: u64, object: &Value, now_unix_ms: u64) -> ObjectUsage {
     let overdue_unix_ms = plan::overdue_unix_ms(of, object);
     let is_overdue = is_past(overdue_unix_ms, now_unix_ms);
-    Share {
+    ObjectUsage {
         revision,
         used: plan::usage(quota, of, object, is_overdue),
         overdue_unix_ms,

@@ -1,4 +1,4 @@
-//! What the status of a ResourceQuota should say.
+//! Calculation of a ResourceQuota's status.
 
 use engenho_controller_runtime::times;
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,27 +8,28 @@ use engenho_apimachinery::quantity::Quantity;
 use engenho_catalog::{Catalog, Resource, Verb};
 use serde_json::{Map, Value, json};
 
-/// Amounts by the names of quotas.
+/// Quantities by quota resource name.
 pub(super) type Amounts = BTreeMap<String, Quantity>;
 
-/// A resource whose objects are counted.
+/// An API resource that quotas can count.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Counted {
+pub(super) struct CountedResource {
     pub group: String,
     pub plural: String,
-    /// Of the keys of all objects.
+    /// Storage key prefix of the resource.
     pub prefix: String,
 }
 
-impl Counted {
-    /// Of the keys of the objects in a Namespace.
+impl CountedResource {
+    /// Returns the storage key prefix within a Namespace.
     pub fn prefix_in(&self, namespace: &str) -> String {
         format!("{}{namespace}/", self.prefix)
     }
 }
 
-/// The resources that can be counted: what lives in Namespaces and comes and goes, but for events.
-pub(super) fn countable(catalog: &Catalog) -> Vec<Counted> {
+/// Returns the resources that quotas can count: namespaced resources with create, list, watch and delete, except
+/// Events.
+pub(super) fn countable(catalog: &Catalog) -> Vec<CountedResource> {
     let lives = |r: &Resource| {
         let verbs = [Verb::Create, Verb::List, Verb::Watch, Verb::Delete];
         r.namespaced && r.is_stored() && verbs.iter().all(|verb| r.verbs.contains(*verb))
@@ -38,7 +39,7 @@ pub(super) fn countable(catalog: &Catalog) -> Vec<Counted> {
     catalog
         .resources()
         .filter(|r| lives(r) && !is_event(r) && seen.insert((r.group.clone(), r.plural.clone())))
-        .map(|r| Counted {
+        .map(|r| CountedResource {
             group: r.group.to_string(),
             plural: r.plural.to_string(),
             prefix: r.storage_prefix(),
@@ -46,15 +47,14 @@ pub(super) fn countable(catalog: &Catalog) -> Vec<Counted> {
         .collect()
 }
 
-/// Those of them that a quota names.
-pub(super) fn counted_by<'a>(quota: &Value, countable: &'a [Counted]) -> Vec<&'a Counted> {
-    let names = |of: &&Counted| !used(quota, &of.group, &of.plural, [].iter()).is_empty();
+/// Returns the resources that a quota limits.
+pub(super) fn counted_by<'a>(quota: &Value, countable: &'a [CountedResource]) -> Vec<&'a CountedResource> {
+    let names = |of: &&CountedResource| !used(quota, &of.group, &of.plural, [].iter()).is_empty();
     countable.iter().filter(names).collect()
 }
 
-/// Prefixes of the keys to watch, for resources and the Namespaces in which they are counted: at most `max` of them, or
-/// one for each resource.
-pub(super) fn prefixes(homes: &[(&Counted, String)], max: usize) -> BTreeSet<String> {
+/// Returns the key prefixes to watch: one per resource and Namespace, or one per resource if that would exceed `max`.
+pub(super) fn prefixes(homes: &[(&CountedResource, String)], max: usize) -> BTreeSet<String> {
     let near: BTreeSet<String> = homes.iter().map(|(of, namespace)| of.prefix_in(namespace)).collect();
     if near.len() <= max {
         return near;
@@ -62,8 +62,9 @@ pub(super) fn prefixes(homes: &[(&Counted, String)], max: usize) -> BTreeSet<Str
     homes.iter().map(|(of, _)| of.prefix.clone()).collect()
 }
 
-/// When a Pod is no longer held against anybody because it should be gone; milliseconds since the Unix epoch.
-pub(super) fn overdue_unix_ms(of: &Counted, object: &Value) -> Option<u64> {
+/// Returns the time, in Unix milliseconds, after which a terminating Pod is no longer charged because its grace period
+/// has expired.
+pub(super) fn overdue_unix_ms(of: &CountedResource, object: &Value) -> Option<u64> {
     if !of.group.is_empty() || of.plural != "pods" {
         return None;
     }
@@ -73,11 +74,11 @@ pub(super) fn overdue_unix_ms(of: &Counted, object: &Value) -> Option<u64> {
     deleted.checked_add(grace.checked_mul(1000)?)
 }
 
-/// What one object uses of what a quota limits.
-pub(super) fn usage(quota: &Value, of: &Counted, object: &Value, is_overdue: bool) -> Amounts {
+/// Returns one object's usage of a quota.
+pub(super) fn usage(quota: &Value, of: &CountedResource, object: &Value, is_overdue: bool) -> Amounts {
     let ended;
     let object = if is_overdue {
-        // It counts as one that has come to its end, which is still there.
+        // Treat the Pod as terminated: it counts only toward the object count.
         let mut pod = object.clone();
         match pod["status"].as_object_mut() {
             Some(status) => {
@@ -93,12 +94,12 @@ pub(super) fn usage(quota: &Value, of: &Counted, object: &Value, is_overdue: boo
     amounts(&used(quota, &of.group, &of.plural, std::iter::once(object)))
 }
 
-/// What is used of a resource without objects: nothing of each of the names it is counted under.
-pub(super) fn nothing(quota: &Value, of: &Counted) -> Amounts {
+/// Returns zero for each quota resource name that applies to the resource.
+pub(super) fn zero_usage(quota: &Value, of: &CountedResource) -> Amounts {
     amounts(&used(quota, &of.group, &of.plural, [].iter()))
 }
 
-/// Adds what one object uses.
+/// Adds one object's usage to a total.
 pub(super) fn add(total: &mut Amounts, more: &Amounts) {
     for (name, amount) in more {
         let sum = total.get(name).map_or(*amount, |before| before.plus(*amount));
@@ -106,8 +107,8 @@ pub(super) fn add(total: &mut Amounts, more: &Amounts) {
     }
 }
 
-/// The quota with the status that its specification and a count make; `None` if it has it. What cannot be counted
-/// stays as it was known.
+/// Returns the quota with its status updated, or `None` if it is unchanged. Usage of resources that cannot be counted
+/// is preserved.
 pub(super) fn with_status(quota: &Value, counted: &Amounts) -> Option<Value> {
     let (hard, status) = (fields(&quota["spec"]["hard"]), &quota["status"]);
     let before = amounts(&fields(&status["used"]));

@@ -1,12 +1,12 @@
-//! Statuses of quotas, and what they are counted from.
+//! Tests of ResourceQuota usage and status.
 
 use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::*;
 
-fn of(group: &str, plural: &str) -> Counted {
-    Counted {
+fn of(group: &str, plural: &str) -> CountedResource {
+    CountedResource {
         group: group.to_owned(),
         plural: plural.to_owned(),
         prefix: format!("/registry/{group}/{plural}/"),
@@ -30,7 +30,7 @@ fn text(amounts: &Amounts) -> Value {
 }
 
 #[test]
-fn a_quota_is_counted_by_what_it_names() {
+fn quota_counts_only_the_resources_it_limits() {
     let countable = countable(Catalog::builtin());
     let named = |hard: &[&str]| {
         let hard: Map<String, Value> = hard.iter().map(|name| ((*name).to_owned(), json!("1"))).collect();
@@ -60,12 +60,12 @@ fn a_quota_is_counted_by_what_it_names() {
         named(&["count/events", "count/events.events.k8s.io", "count/bindings"]),
         [""; 0]
     );
-    // One for all versions.
+    // All versions of a resource count as one.
     assert_eq!(named(&["count/horizontalpodautoscalers.autoscaling"]).len(), 1);
 }
 
 #[test]
-fn few_namespaces_are_watched_each_and_many_at_once() {
+fn watches_widen_to_all_namespaces_above_the_limit() {
     let (pods, maps) = (of("core", "pods"), of("core", "configmaps"));
     let homes = [
         (&pods, "a".to_owned()),
@@ -86,7 +86,7 @@ fn few_namespaces_are_watched_each_and_many_at_once() {
 }
 
 #[test]
-fn pods_count_until_they_end_or_should_have() {
+fn pods_count_until_terminated_or_past_grace_period() {
     let quota = json!({"spec": {"hard": {"pods": "9", "count/pods": "9", "requests.cpu": "9"}}});
     let of = of("", "pods");
     let mut pod = pod("500m", "1Gi");
@@ -107,48 +107,48 @@ fn pods_count_until_they_end_or_should_have() {
 }
 
 #[test]
-fn a_status_follows_and_settles() {
+fn status_tracks_usage_and_is_stable() {
     let quota = json!({
         "metadata": {"name": "q", "resourceVersion": "7"},
         "spec": {"hard": {"pods": "2", "requests.cpu": "1", "example.com/unknown": "3"}},
     });
     let of = of("", "pods");
-    let first = with_status(&quota, &nothing(&quota, &of)).unwrap();
+    let first = with_status(&quota, &zero_usage(&quota, &of)).unwrap();
     let hard = quota["spec"]["hard"].clone();
     assert_eq!(
         first["status"],
         json!({"hard": hard, "used": {"pods": "0", "requests.cpu": "0"}})
     );
     assert_eq!(first["metadata"], quota["metadata"]);
-    assert_eq!(with_status(&first, &nothing(&quota, &of)), None);
+    assert_eq!(with_status(&first, &zero_usage(&quota, &of)), None);
 
-    // What nobody counts is left; the same amount in other words is the same.
+    // Usage that is not counted here is preserved, and equal quantities in another notation are not a change.
     let mut known = first.clone();
     known["status"]["used"] = json!({"pods": "0", "requests.cpu": "0m", "example.com/unknown": "1"});
     known["status"]["hard"]["requests.cpu"] = json!("1000m");
-    assert_eq!(with_status(&known, &nothing(&quota, &of)), None);
+    assert_eq!(with_status(&known, &zero_usage(&quota, &of)), None);
     let one = with_status(&known, &usage(&quota, &of, &pod("100m", "1"), false)).unwrap();
     assert_eq!(
         one["status"]["used"],
         json!({"pods": "1", "requests.cpu": "100m", "example.com/unknown": "1"})
     );
 
-    // A limit that is gone takes its usage along.
+    // Removing a limit removes its usage.
     let mut fewer = one.clone();
     fewer["spec"]["hard"] = json!({"pods": "1"});
-    let told = with_status(&fewer, &usage(&fewer, &of, &pod("100m", "1"), false)).unwrap();
-    assert_eq!(told["status"], json!({"hard": {"pods": "1"}, "used": {"pods": "1"}}));
+    let updated = with_status(&fewer, &usage(&fewer, &of, &pod("100m", "1"), false)).unwrap();
+    assert_eq!(updated["status"], json!({"hard": {"pods": "1"}, "used": {"pods": "1"}}));
     fewer["spec"] = json!({});
-    let told = with_status(&fewer, &Amounts::new()).unwrap();
-    assert_eq!(told["status"], json!({"hard": {}, "used": {}}));
-    assert_eq!(with_status(&told, &Amounts::new()), None);
+    let updated = with_status(&fewer, &Amounts::new()).unwrap();
+    assert_eq!(updated["status"], json!({"hard": {}, "used": {}}));
+    assert_eq!(with_status(&updated, &Amounts::new()), None);
     assert_eq!(with_status(&json!({"spec": {}}), &Amounts::new()), None);
 }
 
 proptest! {
-    /// Counting one by one comes to the same, to the letter, as counting all at once.
+    /// Summing per-object usage gives exactly the same strings as counting all objects at once.
     #[test]
-    fn shares_make_the_sum(
+    fn per_object_usage_sums_to_the_total(
         pods in vec((prop_oneof!["[1-9][0-9]?m", "[0-9]"], prop_oneof!["[1-9][0-9]?[KM]i", "[1-9]G", "0"], any::<bool>()), 0..6)
     ) {
         let quota = json!({"spec": {
@@ -162,16 +162,16 @@ proptest! {
             }
             pod
         }).collect();
-        let mut total = nothing(&quota, &of);
+        let mut total = zero_usage(&quota, &of);
         for pod in &pods {
             add(&mut total, &usage(&quota, &of, pod, false));
         }
         prop_assert_eq!(text(&total), Value::Object(used(&quota, "", "pods", pods.iter())));
     }
 
-    /// Whatever a quota says: once written, there is nothing more to write.
+    /// For any quota, a second calculation changes nothing.
     #[test]
-    fn a_status_is_written_once(
+    fn status_update_is_idempotent(
         hard in vec(("pods|cpu|count/pods|x.y/z", "[0-9]{1,2}|1e3|x|-1"), 0..4),
         before in vec(("pods|cpu|count/pods|x.y/z", "[0-9]{1,2}|500m|x"), 0..4),
         status in any::<bool>(),
@@ -184,8 +184,8 @@ proptest! {
             quota["status"] = json!({"used": list(before)});
         }
         let used = usage(&quota, &of("", "pods"), &pod("1", "1"), false);
-        if let Some(told) = with_status(&quota, &used) {
-            prop_assert_eq!(with_status(&told, &used), None);
+        if let Some(updated) = with_status(&quota, &used) {
+            prop_assert_eq!(with_status(&updated, &used), None);
         }
     }
 }

@@ -1,6 +1,6 @@
-//! The ResourceClaim controller, as two reconcilers that share upstream's service account and role.
+//! ResourceClaim controller for DRA, as two reconcilers that share upstream's ServiceAccount and role.
 //!
-//! `pods` gives a pod its claims. `release` takes them back when the pod is done. Allocation is the scheduler's job.
+//! `pods` creates a pod's claims. `release` releases them when the pod is done. The scheduler allocates them.
 
 mod plan;
 #[cfg(test)]
@@ -8,14 +8,14 @@ mod plan_tests;
 mod pods;
 mod release;
 
-use engenho_controller_runtime::Starter;
+use engenho_controller_runtime::Manager;
 
 /// The service account in kube-system.
 const ACCOUNT: &str = "resource-claim-controller";
 
 /// Registers both reconcilers.
-pub(crate) fn add(starter: &mut Starter) {
-    let frame = starter.frame().clone();
-    starter.keyed(pods::PodClaims::new(&frame));
-    starter.keyed(release::ClaimRelease::new(&frame));
+pub(crate) fn add(manager: &mut Manager) {
+    let context = manager.context().clone();
+    manager.add_reconciler(pods::PodClaims::new(&context));
+    manager.add_reconciler(release::ClaimRelease::new(&context));
 }

@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
-/// On a generated claim: the entry of `spec.resourceClaims` that it was generated for.
+/// Annotation of a generated claim that names its entry in the pod's `spec.resourceClaims`.
 const ENTRY_ANNOTATION: &str = "resource.kubernetes.io/pod-claim-name";
 /// Longest `generateName`. With the random suffix, the name stays within 63 characters.
 const PREFIX_MAX: usize = 57;
@@ -19,7 +19,7 @@ pub(super) enum Need<'a> {
     Nothing,
     /// The claim of this name was generated, but the pod's status does not name it.
     Record(&'a str),
-    /// A claim from the template of this name.
+    /// Generate a claim from the template of this name.
     Generate(&'a str),
 }
 
@@ -117,7 +117,7 @@ pub(super) fn needs_reservation(pod: &Pod, name: ClaimName<'_>, claim: &Resource
 /// Decides about one claim. `pod_named` looks up a pod in the claim's namespace.
 pub(super) fn release(claim: &ResourceClaim, pod_named: impl Fn(&str) -> Option<Arc<Pod>>) -> Release {
     let may_run = |pod: Arc<Pod>, uid: &str| pod.metadata.uid.as_deref() == Some(uid) && !is_done(&pod);
-    // Consumers other than pods are left to whoever added them.
+    // Consumers other than pods are managed by the component that added them.
     let stays = |consumer: &&ResourceClaimConsumerReference| {
         let is_pod = consumer.api_group.as_deref().unwrap_or_default().is_empty() && consumer.resource == "pods";
         !is_pod || pod_named(&consumer.name).is_some_and(|pod| may_run(pod, &consumer.uid))

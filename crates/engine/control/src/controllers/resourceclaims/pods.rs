@@ -3,7 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use engenho_controller_runtime::{Change, ControlError, Frame, Key, Next, Objects, Reconciler, Recorder, Watching};
+use engenho_controller_runtime::{
+    Change, ControlError, ControllerContext, EventRecorder, Key, Reconciler, Requeue, TypedClient, Watches,
+};
 use engenho_scheduler::resource_claims::{self, ClaimName};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
@@ -15,9 +17,9 @@ use super::plan::{self, Need};
 
 /// Reconciles the pods that have `spec.resourceClaims`.
 pub(super) struct PodClaims {
-    frame: Frame,
-    objects: Objects,
-    recorder: Recorder,
+    context: ControllerContext,
+    objects: TypedClient,
+    recorder: EventRecorder,
     /// Pod keys by the claims and templates that they name. A claim and a template of one name share an entry.
     users: Mutex<BTreeMap<Key, BTreeSet<Key>>>,
 }
@@ -34,16 +36,16 @@ fn references(pod: &Pod) -> impl Iterator<Item = Key> {
 }
 
 impl PodClaims {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects(ACCOUNT),
-            recorder: frame.recorder_as("resource_claim", ACCOUNT),
+            context: context.clone(),
+            objects: context.client(ACCOUNT),
+            recorder: context.recorder_as("resource_claim", ACCOUNT),
             users: Mutex::default(),
         }
     }
 
-    /// Updates the index, and returns the pod's key if it needs a look.
+    /// Updates the index, and returns the pod's key if it needs a reconcile.
     fn pod_changed(&self, change: &Change<Pod>) -> Vec<Key> {
         for reference in change.before.iter().flat_map(|pod| references(pod)) {
             let mut users = self.users.lock();
@@ -73,7 +75,7 @@ impl PodClaims {
 
     /// Creates the missing claims of a pod. Returns the entries to merge into `status.resourceClaimStatuses`.
     async fn generate(&self, key: &Key, pod: &Pod) -> Result<Vec<Value>, ControlError> {
-        let cache = &self.frame.cache;
+        let cache = &self.context.cache;
         let mut owned = cache.owned::<ResourceClaim>(pod.metadata.uid.as_deref().unwrap_or_default());
         owned.retain(|claim| claim.metadata.namespace == pod.metadata.namespace);
         let warn = |entry: &PodResourceClaim, what: String| {
@@ -94,7 +96,7 @@ impl PodClaims {
                     };
                     match self.objects.create(&plan::generate(pod, &entry.name, &template)).await {
                         Ok(claim) => claim.metadata.name,
-                        Err(error) if error.is_namespace_ending() => break,
+                        Err(error) if error.is_namespace_terminating() => break,
                         Err(error) => {
                             warn(entry, format!("create ResourceClaim: {error}"));
                             return Err(error);
@@ -112,7 +114,7 @@ impl PodClaims {
         for entry in resource_claims::entries(pod) {
             let name = ClaimName::of(pod, entry);
             let found = name.name().filter(|name| seen.insert(*name));
-            let found = found.and_then(|name| self.frame.cache.get::<ResourceClaim>(&Key::new(&key.namespace, name)));
+            let found = found.and_then(|name| self.context.cache.get::<ResourceClaim>(&Key::new(&key.namespace, name)));
             if let Some(claim) = found.filter(|claim| plan::needs_reservation(pod, name, claim)) {
                 let mut claim = ResourceClaim::clone(&claim);
                 resource_claims::reserve(&mut claim, pod);
@@ -126,17 +128,17 @@ impl PodClaims {
 impl Reconciler for PodClaims {
     const NAME: &'static str = ACCOUNT;
 
-    fn watch(self: Arc<Self>, on: &Watching) {
+    fn watch(self: Arc<Self>, on: &Watches) {
         let (for_pods, for_claims) = (Arc::clone(&self), Arc::clone(&self));
-        on.about::<Pod>()
-            .keys::<Pod>(move |change, _| for_pods.pod_changed(change));
-        on.keys::<ResourceClaim>(move |change, _| for_claims.users_of(&change.key));
-        on.keys::<ResourceClaimTemplate>(move |change, _| self.users_of(&change.key));
+        on.subject::<Pod>()
+            .watches::<Pod>(move |change, _| for_pods.pod_changed(change));
+        on.watches::<ResourceClaim>(move |change, _| for_claims.users_of(&change.key));
+        on.watches::<ResourceClaimTemplate>(move |change, _| self.users_of(&change.key));
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let Some(pod) = self.frame.cache.get::<Pod>(key).filter(|pod| plan::wants_claims(pod)) else {
-            return Ok(Next::OnChange);
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let Some(pod) = self.context.cache.get::<Pod>(key).filter(|pod| plan::wants_claims(pod)) else {
+            return Ok(Requeue::OnChange);
         };
         let statuses = self.generate(key, &pod).await?;
         if !statuses.is_empty() {
@@ -144,6 +146,6 @@ impl Reconciler for PodClaims {
             self.objects.strategic::<Pod>(key, "status", &patch).await?;
         }
         self.reserve(key, &pod).await?;
-        Ok(Next::OnChange)
+        Ok(Requeue::OnChange)
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use engenho_controller_runtime::{
-    Cache, Change, ControlError, Delete, Frame, Key, Next, Objects, Reconciler, Watching,
+    Cache, Change, ControlError, ControllerContext, Delete, Key, Reconciler, Requeue, TypedClient, Watches,
 };
 use engenho_scheduler::resource_claims::{self, FINALIZER};
 use k8s_openapi::api::core::v1::Pod;
@@ -14,15 +14,15 @@ use super::{ACCOUNT, plan};
 
 /// Reconciles ResourceClaims.
 pub(super) struct ClaimRelease {
-    frame: Frame,
-    objects: Objects,
+    context: ControllerContext,
+    objects: TypedClient,
 }
 
 impl ClaimRelease {
-    pub fn new(frame: &Frame) -> Self {
+    pub fn new(context: &ControllerContext) -> Self {
         Self {
-            frame: frame.clone(),
-            objects: frame.objects_as(Self::NAME, ACCOUNT),
+            context: context.clone(),
+            objects: context.client_as(Self::NAME, ACCOUNT),
         }
     }
 
@@ -85,23 +85,23 @@ fn claims_of_ended(change: &Change<Pod>, cache: &Cache) -> Vec<Key> {
 impl Reconciler for ClaimRelease {
     const NAME: &'static str = "resource-claim-release";
 
-    fn watch(self: Arc<Self>, on: &Watching) {
-        on.own::<ResourceClaim>().keys::<Pod>(claims_of_ended);
+    fn watch(self: Arc<Self>, on: &Watches) {
+        on.for_kind::<ResourceClaim>().watches::<Pod>(claims_of_ended);
     }
 
-    async fn reconcile(&self, key: &Key) -> Result<Next, ControlError> {
-        let cache = &self.frame.cache;
+    async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
+        let cache = &self.context.cache;
         // The claim is read before the pods, so every pod that it is reserved for has reached the cache.
         let Some(claim) = cache.get::<ResourceClaim>(key) else {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         };
         let plan = plan::release(&claim, |name| cache.get::<Pod>(&Key::new(&key.namespace, name)));
         if plan == plan::Release::default() {
-            return Ok(Next::OnChange);
+            return Ok(Requeue::OnChange);
         }
         match self.apply(key, ResourceClaim::clone(&claim), plan).await {
             Err(error) if !error.is_not_found() => Err(error),
-            _ => Ok(Next::OnChange),
+            _ => Ok(Requeue::OnChange),
         }
     }
 }

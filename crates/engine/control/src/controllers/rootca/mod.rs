@@ -1,8 +1,8 @@
-//! Every Namespace has the certificates that its Pods verify the API with, as upstream's rootcacertpublisher has it.
+//! Root CA certificate publisher: publishes the API server's CA bundle to every Namespace.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -13,12 +13,13 @@ use super::active;
 
 const PREFIX: &str = "/registry/core/configmaps/";
 
-/// Keeps the ConfigMap `kube-root-ca.crt` of each Namespace.
+/// Maintains the ConfigMap `kube-root-ca.crt` in each Namespace.
 pub(crate) struct RootCa {
     client: Client,
     root_ca_pem: Arc<str>,
-    /// Revision at which the ConfigMap of a Namespace was found right: ConfigMaps change often, and these hardly ever.
-    right: BTreeMap<String, u64>,
+    /// Revision at which each Namespace's ConfigMap was last verified. Saves decoding it whenever another ConfigMap
+    /// changes.
+    verified: BTreeMap<String, u64>,
 }
 
 impl RootCa {
@@ -26,12 +27,12 @@ impl RootCa {
         Self {
             client: Client::service_account(deps.api.clone(), deps.term, Self::NAME),
             root_ca_pem: deps.root_ca_pem.clone(),
-            right: BTreeMap::new(),
+            verified: BTreeMap::new(),
         }
     }
 
-    /// Brings the ConfigMap of one Namespace in line, and gives the revision at which it is right if it was so already.
-    async fn settle(&self, namespace: &str, before: Option<u64>) -> Result<Option<u64>, ControlError> {
+    /// Reconciles the ConfigMap of one Namespace. Returns its revision if it was already up to date.
+    async fn sync_namespace(&self, namespace: &str, before: Option<u64>) -> Result<Option<u64>, ControlError> {
         let key = format!("{PREFIX}{namespace}/{}", plan::NAME);
         if before.is_some() && self.client.revision_of(&key) == before {
             return Ok(before);
@@ -44,9 +45,9 @@ impl RootCa {
             Some(Write::Replace(map)) => self.client.replace(&format!("{path}/{}", plan::NAME), &map).await,
         };
         match written {
-            Ok(_) => tracing::debug!(namespace, "has the certificates of the API"),
-            // Somebody was faster, or it is too late: this replica will hear of it.
-            Err(error) if error.is_conflict() || error.is_namespace_ending() => {}
+            Ok(_) => tracing::debug!(namespace, "published root CA ConfigMap"),
+            // A concurrent write won, or the Namespace is terminating. The watch triggers another reconcile.
+            Err(error) if error.is_conflict() || error.is_namespace_terminating() => {}
             Err(error) => return Err(error),
         }
         Ok(None)
@@ -60,22 +61,22 @@ impl Controller for RootCa {
         vec![KeyRange::prefix(active::PREFIX), KeyRange::prefix(PREFIX)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let namespaces = active::active(&self.client)?;
-        let before = std::mem::take(&mut self.right);
+        let before = std::mem::take(&mut self.verified);
         let (of, mut errors) = (namespaces.len(), Vec::new());
         for namespace in namespaces {
-            match self.settle(&namespace, before.get(&namespace).copied()).await {
+            match self.sync_namespace(&namespace, before.get(&namespace).copied()).await {
                 Ok(Some(revision)) => {
-                    self.right.insert(namespace, revision);
+                    self.verified.insert(namespace, revision);
                 }
                 Ok(None) => {}
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::of_several("ConfigMaps with the certificates of the API", of, errors) {
+        match ControlError::partial("root CA ConfigMaps", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

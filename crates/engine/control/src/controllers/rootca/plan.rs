@@ -1,25 +1,25 @@
-//! What the ConfigMap of a Namespace should say.
+//! Desired state of the ConfigMap `kube-root-ca.crt`.
 
 use serde_json::{Value, json};
 
 /// Name of the ConfigMap.
 pub(super) const NAME: &str = "kube-root-ca.crt";
-/// The one entry of its data.
+/// The only key in its data.
 const FILE: &str = "ca.crt";
-/// Annotation that says what it is good for, and upstream's words in it.
+/// The description annotation and upstream's text for it.
 const ANNOTATION: &str = "kubernetes.io/description";
 const DESCRIPTION: &str = "Contains a CA bundle that can be used to verify the kube-apiserver when using internal \
                            endpoints such as the internal service IP or kubernetes.default.svc. No other usage is \
                            guaranteed across distributions of Kubernetes clusters.";
 
-/// What is to be written of one ConfigMap.
+/// A write to the ConfigMap.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Write {
     Create(Value),
     Replace(Value),
 }
 
-/// Brings the ConfigMap of a Namespace in line with the certificates; `None` if it is. Any description will do.
+/// Returns the write that the ConfigMap needs, or `None` if it is up to date. Any non-empty description is accepted.
 pub(super) fn next_write(existing: Option<&Value>, root_ca_pem: &str) -> Option<Write> {
     let data = json!({FILE: root_ca_pem});
     let Some(existing) = existing else {
@@ -58,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_stays() {
+    fn up_to_date_config_map_is_not_rewritten() {
         let mut map = created();
         assert_eq!(map["data"], json!({"ca.crt": "PEM"}));
         assert_eq!(next_write(Some(&map), "PEM"), None);
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_changed_is_put_right_and_the_rest_is_left() {
+    fn modified_data_is_restored_and_other_fields_are_kept() {
         let right = created();
         let mut other = right.clone();
         other["metadata"]["labels"] = json!({"a": "b"});

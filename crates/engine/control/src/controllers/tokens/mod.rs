@@ -1,9 +1,8 @@
-//! Secrets of type `kubernetes.io/service-account-token` hold a token of their account, and go with it, as upstream's
-//! tokens-controller has it.
+//! Legacy ServiceAccount token controller, for Secrets of type `kubernetes.io/service-account-token`.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -15,33 +14,34 @@ use self::plan::Step;
 const SECRETS: &str = "/registry/core/secrets/";
 const ACCOUNTS: &str = "/registry/core/serviceaccounts/";
 
-/// Fills such Secrets and deletes them with their account.
+/// Populates token Secrets, and deletes them when their ServiceAccount is deleted.
 pub(crate) struct Tokens {
     client: Client,
     issuer: Option<Arc<Issuer>>,
     root_ca_pem: Arc<str>,
-    /// What was last found, by key: Secrets are sealed, and of most it is enough to know that they hold no token.
-    seen: BTreeMap<Vec<u8>, Seen>,
+    /// Cache by storage key. Secrets are encrypted at rest and most hold no token, so unchanged ones are not decrypted
+    /// again.
+    seen: BTreeMap<Vec<u8>, CachedSecret>,
 }
 
-/// A Secret as it was found.
+/// Last observed state of a Secret.
 #[derive(Clone)]
-struct Seen {
+struct CachedSecret {
     revision: u64,
-    token: Option<Holder>,
+    token: Option<TokenSecret>,
 }
 
-/// What is known of a Secret that holds a token.
+/// Identity of a token Secret and its ServiceAccount.
 #[derive(Clone)]
-struct Holder {
+struct TokenSecret {
     namespace: String,
     name: String,
     account: String,
-    /// The last write of the account when the Secret was found right.
+    /// Revision of the ServiceAccount when the Secret was last verified.
     account_revision: Option<u64>,
 }
 
-impl Holder {
+impl TokenSecret {
     fn account_key(&self) -> String {
         format!("{ACCOUNTS}{}/{}", self.namespace, self.account)
     }
@@ -62,8 +62,13 @@ impl Tokens {
         }
     }
 
-    /// Looks at one Secret, and says what there is to remember of it.
-    async fn settle(&self, key: &[u8], before: Option<&Seen>, revision: u64) -> Result<Option<Seen>, ControlError> {
+    /// Reconciles one Secret and returns its new cache entry.
+    async fn sync_secret(
+        &self,
+        key: &[u8],
+        before: Option<&CachedSecret>,
+        revision: u64,
+    ) -> Result<Option<CachedSecret>, ControlError> {
         if let Some(before) = before.filter(|before| before.revision == revision) {
             let is_right = before.token.as_ref().is_none_or(|holder| {
                 holder.account_revision.is_some()
@@ -77,10 +82,10 @@ impl Tokens {
             return Ok(None);
         };
         let Some(account) = plan::account(&secret) else {
-            return Ok(Some(Seen { revision, token: None }));
+            return Ok(Some(CachedSecret { revision, token: None }));
         };
         let meta = |field: &str| secret["metadata"][field].as_str().unwrap_or_default().to_owned();
-        let mut holder = Holder {
+        let mut holder = TokenSecret {
             namespace: meta("namespace"),
             name: meta("name"),
             account: account.to_owned(),
@@ -111,7 +116,7 @@ impl Tokens {
                 tracing::debug!(
                     namespace = holder.namespace,
                     name = holder.name,
-                    "a token goes with its account"
+                    "deleting token Secret of a missing ServiceAccount"
                 );
                 match self.client.delete(&path, &meta("uid")).await {
                     Err(error) if error.is_conflict() => {}
@@ -129,20 +134,20 @@ impl Tokens {
                 };
                 let filled = plan::fill(&secret, account.as_ref(), &self.root_ca_pem, token.as_deref());
                 match self.client.replace(&path, &filled).await {
-                    // Somebody was faster, or it is too late: this replica will hear of it.
+                    // The Secret changed or was deleted. The watch triggers another reconcile.
                     Err(error) if error.is_conflict() || error.is_not_found() => {}
                     done => drop(done?),
                 }
             }
         }
-        Ok(Some(Seen {
+        Ok(Some(CachedSecret {
             revision,
             token: Some(holder),
         }))
     }
 
-    /// An account names no Secret that is gone.
-    async fn forget(&self, gone: &Holder) -> Result<(), ControlError> {
+    /// Removes a deleted Secret from its ServiceAccount's `secrets` list.
+    async fn forget(&self, gone: &TokenSecret) -> Result<(), ControlError> {
         let Some((_, account)) = self.client.stored_at(gone.account_key().as_bytes())? else {
             return Ok(());
         };
@@ -163,7 +168,7 @@ impl Tokens {
     fn listed(&self) -> Result<Vec<(Vec<u8>, u64)>, ControlError> {
         let read = self.client.api().storage().list(SECRETS);
         let read = read.map_err(|source| ControlError::Storage {
-            what: "listing Secrets",
+            what: "list Secrets",
             source,
         })?;
         Ok(read.kvs.iter().map(|kv| (kv.key.to_vec(), kv.mod_revision)).collect())
@@ -177,22 +182,22 @@ impl Controller for Tokens {
         vec![KeyRange::prefix(SECRETS), KeyRange::prefix(ACCOUNTS)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         if self.issuer.is_none() {
-            return Ok(Next::Done);
+            return Ok(Requeue::Done);
         }
         let mut before = std::mem::take(&mut self.seen);
         let (mut of, mut errors) = (0, Vec::new());
         for (key, revision) in self.listed()? {
             of += 1;
             let last = before.remove(&key);
-            match self.settle(&key, last.as_ref(), revision).await {
+            match self.sync_secret(&key, last.as_ref(), revision).await {
                 Ok(Some(seen)) => drop(self.seen.insert(key, seen)),
                 Ok(None) => drop(last.map(|last| before.insert(key, last))),
                 Err(error) => {
                     errors.push(error);
                     if let Some(last) = last {
-                        self.seen.insert(key, Seen { revision: 0, ..last });
+                        self.seen.insert(key, CachedSecret { revision: 0, ..last });
                     }
                 }
             }
@@ -205,9 +210,9 @@ impl Controller for Tokens {
                 self.seen.insert(key, seen);
             }
         }
-        match ControlError::of_several("Secrets with tokens", of, errors) {
+        match ControlError::partial("ServiceAccount token Secrets", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }
@@ -230,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_are_filled_once() {
+    fn token_secret_is_populated_once() {
         let (secret, account) = (secret(), account());
         assert_eq!(plan::account(&secret), Some("bot"));
         assert_eq!(
@@ -253,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn secrets_go_with_their_account() {
+    fn token_secret_is_deleted_with_its_service_account() {
         let (secret, account) = (secret(), account());
         assert_eq!(plan::next(&secret, None, "PEM"), Step::Delete);
         let filled = plan::fill(&secret, Some(&account), "PEM", Some("TOKEN"));

@@ -1,9 +1,9 @@
-//! What a Secret with a service account's token should say.
+//! Desired state of a ServiceAccount token Secret.
 
 use engenho_authn::{data, legacy};
 use serde_json::{Value, json};
 
-/// What is to be done with a Secret.
+/// The next action for a Secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Keep,
@@ -14,15 +14,15 @@ pub(super) enum Step {
 const CA: &str = "ca.crt";
 const NAMESPACE: &str = "namespace";
 
-/// The account whose token a Secret is to hold; `None` if it holds none.
+/// Returns the ServiceAccount name of a token Secret, or `None` for any other Secret.
 pub(super) fn account(secret: &Value) -> Option<&str> {
     let name = secret["metadata"]["annotations"][legacy::ACCOUNT_NAME].as_str()?;
-    // A name with a slash would be another object's key, and is no account's.
+    // A name with a slash is invalid, and would form the storage key of another object.
     let is_name = !name.is_empty() && !name.contains('/');
     (secret["type"] == legacy::SECRET_TYPE && is_name).then_some(name)
 }
 
-/// What is to be done with a Secret of `account`, if that is there.
+/// Returns the next action for a token Secret. `account` is its ServiceAccount, if that exists.
 pub(super) fn next(secret: &Value, account: Option<&Value>, root_ca_pem: &str) -> Step {
     let wanted = secret["metadata"]["annotations"][legacy::ACCOUNT_UID]
         .as_str()
@@ -41,7 +41,7 @@ pub(super) fn next(secret: &Value, account: Option<&Value>, root_ca_pem: &str) -
     }
 }
 
-/// The Secret with what it lacks.
+/// Returns the Secret with its CA bundle, namespace and token populated.
 pub(super) fn fill(secret: &Value, account: Option<&Value>, root_ca_pem: &str, token: Option<&str>) -> Value {
     let mut filled = secret.clone();
     let mut put = |key: &str, value: &str| {
@@ -66,7 +66,7 @@ pub(super) fn fill(secret: &Value, account: Option<&Value>, root_ca_pem: &str, t
     filled
 }
 
-/// The account without its reference to a Secret; `None` if it has none.
+/// Returns the ServiceAccount without its reference to `secret`, or `None` if it has no such reference.
 pub(super) fn without_reference(account: &Value, secret: &str) -> Option<Value> {
     let references = account["secrets"].as_array()?;
     let mut changed = account.clone();

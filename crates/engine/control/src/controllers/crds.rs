@@ -1,8 +1,8 @@
-//! CustomResourceDefinitions: their names are accepted, they are established, and they go when their instances are gone.
+//! CRD controllers: naming, establishing, and the finalizer that deletes a CRD's custom resources.
 //!
-//! What their status should be is decided by [`engenho_crd::conditions`].
+//! [`engenho_crd::conditions`] computes the status.
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment, times};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment, times};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,18 +14,18 @@ use serde_json::Value;
 
 const PREFIX: &str = "/registry/apiextensions.k8s.io/customresourcedefinitions/";
 const PATH: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-/// How often instances that remain are looked at, beside being watched.
+/// Resync interval while custom resources of a terminating CRD remain. They are also watched.
 const REMAINING: Duration = Duration::from_secs(5);
 
-/// Settles definitions, and empties those that are deleted.
-pub(crate) struct Definitions {
+/// Updates the status of CustomResourceDefinitions and finalizes terminating ones.
+pub(crate) struct Crds {
     client: Client,
     clock: Arc<dyn Clock>,
-    /// Where instances remained at the last pass.
+    /// Key ranges in which custom resources remained after the last reconcile.
     remaining: Vec<KeyRange>,
 }
 
-impl Definitions {
+impl Crds {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
             client: Client::control(deps.api.clone(), deps.term, Self::NAME),
@@ -43,7 +43,7 @@ impl Definitions {
         }
     }
 
-    /// Deletes the instances of a definition; lets it go when none is left. Says whether some are.
+    /// Deletes a CRD's custom resources and removes its finalizer once none are left. Returns whether any remain.
     async fn finish(&mut self, crd: &Value) -> Result<bool, ControlError> {
         let now = times::text(self.clock.unix_ms());
         let mut deletion = Deletion::NeverEstablished;
@@ -65,10 +65,10 @@ impl Definitions {
                 deletion = Deletion::InProgress;
             }
         }
-        let told = conditions::finalize(crd, &deletion, &now);
+        let updated = conditions::finalize(crd, &deletion, &now);
         let mut current = Some(crd.clone());
-        if told["status"] != crd["status"] {
-            current = self.put_status(&told).await?;
+        if updated["status"] != crd["status"] {
+            current = self.put_status(&updated).await?;
         }
         if !deletion.is_over() {
             return Ok(true);
@@ -80,7 +80,10 @@ impl Definitions {
             let path = format!("{PATH}/{}", segment(name(crd)));
             match self.client.replace(&path, &current).await {
                 Err(error) if !error.is_not_found() => return Err(error),
-                _ => tracing::debug!(definition = name(crd), "emptied and released"),
+                _ => tracing::debug!(
+                    definition = name(crd),
+                    "deleted all custom resources and removed the CRD finalizer"
+                ),
             }
         }
         Ok(false)
@@ -95,7 +98,7 @@ fn name(object: &Value) -> &str {
     text(object, "name")
 }
 
-/// Path of an instance, in a version in which it can be deleted.
+/// Returns the API path of a custom resource, in a version through which it can be deleted.
 fn path_of(definition: &Definition, instance: &Value) -> String {
     let version = definition.deleted_in().map_or("", |version| version.name.as_str());
     let (group, plural) = (&definition.group, &definition.accepted.plural);
@@ -106,7 +109,7 @@ fn path_of(definition: &Definition, instance: &Value) -> String {
     format!("/apis/{group}/{version}/{within}{plural}/{}", segment(name(instance)))
 }
 
-impl Controller for Definitions {
+impl Controller for Crds {
     const NAME: &'static str = "customresourcedefinition-controller";
 
     fn ranges(&self) -> Vec<KeyRange> {
@@ -114,7 +117,7 @@ impl Controller for Definitions {
         own.chain(self.remaining.iter().cloned()).collect()
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         self.remaining.clear();
         let mut crds = self.client.stored(PREFIX)?;
         let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
@@ -141,10 +144,10 @@ impl Controller for Definitions {
                 Err(error) => errors.push(error),
             }
         }
-        match ControlError::of_several("definitions of custom resources", of, errors) {
+        match ControlError::partial("CustomResourceDefinitions", of, errors) {
             Some(error) => Err(error),
-            None if remain => Ok(Next::After(REMAINING)),
-            None => Ok(Next::OnChange),
+            None if remain => Ok(Requeue::After(REMAINING)),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

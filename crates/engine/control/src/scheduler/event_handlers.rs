@@ -1,10 +1,10 @@
-//! Keeps the scheduler's snapshot and queue in line with the shared objects.
+//! The scheduler's informer event handlers, which update its snapshot and requeue pods.
 
 use std::sync::Arc;
 
 use engenho_apimachinery::label_selector;
 use engenho_controller_runtime::{Cache, Change, Key, Kind};
-use engenho_scheduler::{ClaimRow, Cluster, Event, OwnerKind, StorageClassRow, VolumeRow};
+use engenho_scheduler::{Cluster, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
@@ -16,7 +16,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use super::{Scheduler, State};
 
-/// Subscribes to everything that decisions depend on.
+/// Adds event handlers for every kind that scheduling depends on.
 pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
     on(scheduler, cache, pod);
     on(scheduler, cache, node);
@@ -65,9 +65,9 @@ pub(super) fn subscribe(scheduler: &Arc<Scheduler>, cache: &Cache) {
     devices(scheduler, cache);
 }
 
-/// Follows what members say of their images, for ever.
+/// Feeds the images that members report into the snapshot, for ImageLocality. Never returns.
 pub(super) async fn images(scheduler: &Scheduler) {
-    let members = &scheduler.frame.deps.members;
+    let members = &scheduler.context.deps.members;
     let mut changes = members.watch();
     changes.mark_changed();
     while changes.changed().await.is_ok() {
@@ -86,7 +86,8 @@ pub(super) async fn images(scheduler: &Scheduler) {
     std::future::pending().await
 }
 
-/// Calls `take` for each change, with the state locked; it says whether a Pod may have its turn now.
+/// Adds an event handler that calls `take` with the state locked. `take` returns whether a Pod may have become
+/// schedulable.
 fn on<T: Kind>(
     scheduler: &Arc<Scheduler>,
     cache: &Cache,
@@ -95,7 +96,7 @@ fn on<T: Kind>(
     let weak = Arc::downgrade(scheduler);
     cache.subscribe::<T>(move |change, _| {
         let Some(scheduler) = weak.upgrade() else { return };
-        let now = scheduler.frame.now_unix_ms();
+        let now = scheduler.context.now_unix_ms();
         if take(&mut scheduler.state.lock(), change, now) {
             scheduler.wake.notify_one();
         }
@@ -123,7 +124,7 @@ fn node_of(pod: &Pod) -> Option<&str> {
     node.filter(|node| !node.is_empty())
 }
 
-fn is_over(pod: &Pod) -> bool {
+fn is_terminal(pod: &Pod) -> bool {
     let phase = pod.status.as_ref().and_then(|status| status.phase.as_deref());
     matches!(phase, Some("Succeeded" | "Failed"))
 }
@@ -132,29 +133,29 @@ fn pod(state: &mut State, change: &Change<Pod>, now_unix_ms: u64) -> bool {
     let State { cluster, queue, .. } = state;
     let key = change.key.to_string();
     let before = change.before.as_deref();
-    let had_node = before.filter(|pod| node_of(pod).is_some() && !is_over(pod));
+    let had_node = before.filter(|pod| node_of(pod).is_some() && !is_terminal(pod));
     let Some(pod) = &change.after else {
         queue.remove(&key);
         cluster.remove_pod(&key);
         if let Some(uid) = before.and_then(|pod| pod.metadata.uid.as_deref()) {
-            cluster.denominate(uid);
+            cluster.clear_nomination(uid);
         }
         return had_node.is_some_and(|before| queue.changed(Event::PodLeft(before), now_unix_ms) > 0);
     };
-    if node_of(pod).is_some() || is_over(pod) {
+    if node_of(pod).is_some() || is_terminal(pod) {
         queue.remove(&key);
         cluster.upsert_pod(pod);
         let event = match had_node {
-            Some(before) if is_over(pod) => Event::PodLeft(before),
+            Some(before) if is_terminal(pod) => Event::PodLeft(before),
             Some(before) => Event::PodChanged { before, now: pod },
-            None if is_over(pod) => return false,
+            None if is_terminal(pod) => return false,
             None => Event::PodPlaced(pod),
         };
         return queue.changed(event, now_unix_ms) > 0;
     }
     if pod.metadata.deletion_timestamp.is_some() {
         queue.remove(&key);
-        cluster.denominate(pod.metadata.uid.as_deref().unwrap_or_default());
+        cluster.clear_nomination(pod.metadata.uid.as_deref().unwrap_or_default());
         return false;
     }
     let nominated = pod
@@ -187,7 +188,7 @@ fn storage(scheduler: &Arc<Scheduler>, cache: &Cache) {
         let (claims, key) = (&mut state.cluster.storage.claims, change.key.to_string());
         match &change.after {
             Some(claim) => {
-                claims.insert(key, ClaimRow::new(claim));
+                claims.insert(key, PvcInfo::new(claim));
                 state.queue.changed(Event::Claim(claim), now) > 0
             }
             None => {
@@ -204,12 +205,12 @@ fn storage(scheduler: &Arc<Scheduler>, cache: &Cache) {
     });
     on::<PersistentVolume>(scheduler, cache, |state, change, now| {
         let rows = &mut state.cluster.storage.volumes;
-        keep(rows, &change.key, change.after.as_deref().map(VolumeRow::new));
+        keep(rows, &change.key, change.after.as_deref().map(PvInfo::new));
         change.after.is_some() && state.queue.changed(Event::Volume, now) > 0
     });
     on::<StorageClass>(scheduler, cache, |state, change, now| {
         let rows = &mut state.cluster.storage.classes;
-        keep(rows, &change.key, change.after.as_deref().map(StorageClassRow::new));
+        keep(rows, &change.key, change.after.as_deref().map(StorageClassInfo::new));
         change.after.is_some() && state.queue.changed(Event::StorageClass, now) > 0
     });
     on::<CSINode>(scheduler, cache, |state, change, now| {

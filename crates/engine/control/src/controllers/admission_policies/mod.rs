@@ -1,15 +1,15 @@
-//! What is told about admission policies: which of their expressions do not fit the types of what they match, as
-//! upstream's validatingadmissionpolicy-status-controller finds.
+//! ValidatingAdmissionPolicy status controller: type-checks a policy's CEL expressions against the kinds that it
+//! matches.
 
 mod plan;
 mod types;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 
 const PREFIX: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicies/";
 const PATH: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
-/// The field manager of the status, which is another name than that of the controller.
+/// Field manager of the status. It differs from the controller's name.
 const MANAGER: &str = "validatingadmissionpolicy-status";
 
 /// Checks each generation of a policy once.
@@ -32,22 +32,22 @@ impl Controller for Policies {
         vec![KeyRange::prefix(PREFIX)]
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let policies = self.client.stored(PREFIX)?;
         let waiting: Vec<_> = policies.iter().filter(|policy| plan::is_unobserved(policy)).collect();
         let (of, mut errors) = (waiting.len(), Vec::new());
         for policy in waiting {
-            let told = plan::status(policy, &self.client.api().catalog());
+            let updated = plan::status(policy, &self.client.api().catalog());
             let name = policy["metadata"]["name"].as_str().unwrap_or_default();
             let path = format!("{PATH}/{}/status", segment(name));
-            match self.client.apply(&path, MANAGER, &told).await {
+            match self.client.apply(&path, MANAGER, &updated).await {
                 Err(error) if !error.is_not_found() => errors.push(error),
                 _ => {}
             }
         }
-        match ControlError::of_several("admission policies", of, errors) {
+        match ControlError::partial("admission policies", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

@@ -1,38 +1,40 @@
-//! Says why a Pod has no node, and evicts others where that makes room.
+//! Handling of scheduling failures: the `PodScheduled` condition, the nominated node, and preemption of victims.
 
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlError, Delete, Key, times};
-use engenho_scheduler::{Nominated, Nomination, Refusal};
+use engenho_scheduler::{FitError, Nominated, Nomination};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 
 use super::{Scheduler, split};
 
 impl Scheduler {
-    /// Tells a Pod's users, and makes the room that was found.
-    pub(super) async fn refuse(&self, pod: &Arc<Pod>, refusal: Refusal) {
+    /// Records the FailedScheduling Event and condition, and carries out any preemption.
+    pub(super) async fn handle_failure(&self, pod: &Arc<Pod>, refusal: FitError) {
         let key = Key::of(&**pod);
         self.recorder
             .warning(&**pod, "FailedScheduling", refusal.message.clone());
-        let result = self.tell(pod, &key, &refusal).await;
+        let result = self.apply_failure(pod, &key, &refusal).await;
         if let Err(error) = &result {
-            tracing::debug!(pod = %key, %error, "the refusal is not written down, or no room was made");
+            tracing::debug!(pod = %key, %error, "failed to update pod status or preempt victims");
         }
         if let Err(error) = &result {
-            self.frame.board().failed_with(super::NAME, &key, error, None);
+            self.context
+                .health_registry()
+                .failed_with(super::NAME, &key, error, None);
         }
     }
 
-    async fn tell(&self, pod: &Pod, key: &Key, refusal: &Refusal) -> Result<(), ControlError> {
+    async fn apply_failure(&self, pod: &Pod, key: &Key, refusal: &FitError) -> Result<(), ControlError> {
         if let Some(claim) = &refusal.deallocate {
             ignore_gone(self.deallocate(claim).await)?;
         }
-        if let Nominated::On(room) = &refusal.nominated {
-            self.evict(pod, key, room).await?;
+        if let Nominated::On(nomination) = &refusal.nominated {
+            self.preempt(pod, key, nomination).await?;
         }
         let nominated = match &refusal.nominated {
-            Nominated::On(room) => Some(json!(room.node)),
+            Nominated::On(nomination) => Some(json!(nomination.node)),
             Nominated::Cleared if is_nominated(pod) => Some(Value::Null),
             _ => None,
         };
@@ -41,7 +43,7 @@ impl Scheduler {
         } else {
             "Unschedulable"
         };
-        if nominated.is_none() && says_so(pod, reason, &refusal.message) {
+        if nominated.is_none() && has_condition(pod, reason, &refusal.message) {
             return Ok(());
         }
         let mut condition = json!({
@@ -51,8 +53,8 @@ impl Scheduler {
             "observedGeneration": pod.metadata.generation,
             "message": refusal.message,
         });
-        if refusal_of(pod).is_none() {
-            condition["lastTransitionTime"] = times::text(self.frame.now_unix_ms()).into();
+        if unscheduled_condition(pod).is_none() {
+            condition["lastTransitionTime"] = times::text(self.context.now_unix_ms()).into();
         }
         let mut patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"conditions": [condition]}});
         if let Some(nominated) = nominated {
@@ -61,22 +63,26 @@ impl Scheduler {
         ignore_gone(self.objects.strategic::<Pod>(key, "status", &patch).await)
     }
 
-    /// Evicts the Pods that are in the way, and sends those that waited for the same room elsewhere.
-    async fn evict(&self, pod: &Pod, key: &Key, room: &Nomination) -> Result<(), ControlError> {
-        for waiting in &room.displaced {
+    /// Clears the nominated node of displaced lower-priority Pods, then deletes the preemption victims.
+    async fn preempt(&self, pod: &Pod, key: &Key, nomination: &Nomination) -> Result<(), ControlError> {
+        for waiting in &nomination.displaced {
             let patch = json!({"status": {"nominatedNodeName": null}});
             ignore_gone(self.objects.merge::<Pod>(&split(waiting), "status", &patch).await)?;
         }
-        for victim in &room.victims {
+        for victim in &nomination.victims {
             let at = split(&victim.key);
-            let generation = self.frame.cache.get::<Pod>(&at).and_then(|pod| pod.metadata.generation);
+            let generation = self
+                .context
+                .cache
+                .get::<Pod>(&at)
+                .and_then(|pod| pod.metadata.generation);
             let condition = json!({
                 "type": "DisruptionTarget",
                 "observedGeneration": generation,
                 "status": "True",
                 "reason": "PreemptionByScheduler",
                 "message": format!("{}: preempting to accommodate a higher priority pod", super::NAME),
-                "lastTransitionTime": times::text(self.frame.now_unix_ms()),
+                "lastTransitionTime": times::text(self.context.now_unix_ms()),
             });
             let patch = json!({"metadata": {"uid": victim.uid}, "status": {"conditions": [condition]}});
             ignore_gone(self.objects.strategic::<Pod>(&at, "status", &patch).await)?;
@@ -85,10 +91,10 @@ impl Scheduler {
                 ..Delete::default()
             };
             ignore_gone(self.objects.delete::<Pod>(&at, &how).await)?;
-            tracing::debug!(pod = %key, victim = %at, node = room.node, "preempted");
-            if let Some(gone) = self.frame.cache.get::<Pod>(&at) {
+            tracing::debug!(pod = %key, victim = %at, node = nomination.node, "preempted pod");
+            if let Some(gone) = self.context.cache.get::<Pod>(&at) {
                 let by = pod.metadata.uid.as_deref().unwrap_or_default();
-                let message = format!("Preempted by pod {by} on node {}", room.node);
+                let message = format!("Preempted by pod {by} on node {}", nomination.node);
                 self.recorder.normal(&*gone, "Preempted", message);
             }
         }
@@ -96,7 +102,7 @@ impl Scheduler {
     }
 }
 
-/// A Pod that is gone, or is another one by now, needs nothing any more.
+/// Ignores NotFound and Conflict: the Pod was deleted or replaced.
 fn ignore_gone<T>(result: Result<T, ControlError>) -> Result<(), ControlError> {
     match result {
         Err(error) if !error.is_not_found() && !error.is_conflict() => Err(error),
@@ -112,14 +118,14 @@ fn is_nominated(pod: &Pod) -> bool {
     nominated.is_some_and(|node| !node.is_empty())
 }
 
-fn refusal_of(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCondition> {
+fn unscheduled_condition(pod: &Pod) -> Option<&k8s_openapi::api::core::v1::PodCondition> {
     let conditions = pod.status.as_ref()?.conditions.as_deref()?;
     let scheduled = conditions.iter().find(|condition| condition.type_ == "PodScheduled")?;
     (scheduled.status == "False").then_some(scheduled)
 }
 
-fn says_so(pod: &Pod, reason: &str, message: &str) -> bool {
-    refusal_of(pod).is_some_and(|refusal| {
+fn has_condition(pod: &Pod, reason: &str, message: &str) -> bool {
+    unscheduled_condition(pod).is_some_and(|refusal| {
         refusal.reason.as_deref() == Some(reason)
             && refusal.message.as_deref() == Some(message)
             && refusal.observed_generation == pod.metadata.generation

@@ -1,4 +1,4 @@
-//! Which expressions of an admission policy do not fit the types of the objects that it matches.
+//! Type checking of a ValidatingAdmissionPolicy, for `status.typeChecking`.
 
 use std::collections::BTreeSet;
 
@@ -9,19 +9,19 @@ use serde_json::{Value, json};
 
 use super::types;
 
-/// Kinds that one policy is checked against.
+/// Maximum number of kinds that a policy is checked against.
 const KINDS_MAX: usize = 10;
 
 /// Group, version and kind.
 type Kind = (String, String, String);
 
-/// Whether this generation of a policy was not looked at yet.
+/// Returns whether the policy's generation is newer than `status.observedGeneration`.
 pub(super) fn is_unobserved(policy: &Value) -> bool {
     let generation = policy["metadata"]["generation"].as_i64().unwrap_or_default();
     generation > policy["status"]["observedGeneration"].as_i64().unwrap_or_default()
 }
 
-/// What is to be applied to a policy's status.
+/// Returns the server-side apply patch for a policy's status.
 pub(super) fn status(policy: &Value, catalog: &Catalog) -> Value {
     let warnings = warnings(policy, catalog);
     let checked = if warnings.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn status(policy: &Value, catalog: &Catalog) -> Value {
     })
 }
 
-/// One warning for each expression that does not fit some kind. Validations and their messages are looked at.
+/// Returns one warning for each `expression` or `messageExpression` that fails to type-check against some kind.
 fn warnings(policy: &Value, catalog: &Catalog) -> Vec<Value> {
     let spec = &policy["spec"];
     let kinds = kinds(&spec["matchConstraints"], catalog);
@@ -71,7 +71,7 @@ fn warnings(policy: &Value, catalog: &Catalog) -> Vec<Value> {
     found
 }
 
-/// What expressions may refer to when the object is of a known type.
+/// Builds the CEL environment in which `object` has the given type.
 fn environment(spec: &Value, catalog: &Catalog, object: &Type) -> Environment {
     let kind = &spec["paramKind"];
     let api_version = text(&kind["apiVersion"]);
@@ -91,7 +91,7 @@ fn environment(spec: &Value, catalog: &Catalog, object: &Type) -> Environment {
     environment
 }
 
-/// The kinds that the rules name, in their order. Wildcards name none.
+/// Returns the kinds that the resource rules name, sorted. Wildcards are skipped.
 fn kinds(constraints: &Value, catalog: &Catalog) -> BTreeSet<Kind> {
     let mut found = BTreeSet::new();
     for rule in items(&constraints["resourceRules"]) {
@@ -139,27 +139,27 @@ mod tests {
     }
 
     fn found(policy: &Value) -> Vec<(String, String)> {
-        let told = status(policy, Catalog::builtin());
-        let warnings = items(&told["status"]["typeChecking"]["expressionWarnings"]);
+        let updated = status(policy, Catalog::builtin());
+        let warnings = items(&updated["status"]["typeChecking"]["expressionWarnings"]);
         let pair = |one: &Value| (text(&one["fieldRef"]).to_owned(), text(&one["warning"]).to_owned());
         warnings.iter().map(pair).collect()
     }
 
     #[test]
-    fn each_generation_is_looked_at_once() {
+    fn each_generation_is_checked_once() {
         let mut policy = policy(
             rule(&["deployments"]),
             json!([{"expression": "object.spec.replicas > 1"}]),
         );
         assert!(is_unobserved(&policy));
-        let told = status(&policy, Catalog::builtin());
-        assert_eq!(told["status"], json!({"observedGeneration": 2, "typeChecking": {}}));
-        policy["status"] = told["status"].clone();
+        let updated = status(&policy, Catalog::builtin());
+        assert_eq!(updated["status"], json!({"observedGeneration": 2, "typeChecking": {}}));
+        policy["status"] = updated["status"].clone();
         assert!(!is_unobserved(&policy));
     }
 
     #[test]
-    fn what_does_not_fit_is_told_for_each_kind() {
+    fn type_errors_are_reported_for_each_kind() {
         let validations = json!([{"expression": "object.replicas > 1", "messageExpression": "string(object.nothing)"},
             {"expression": "variables.count < 5"}, {"expression": "variables.count == 'a'"}]);
         let found = found(&policy(
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn parameters_have_types_too() {
+    fn params_are_type_checked() {
         let mut policy = policy(
             rule(&["deployments"]),
             json!([{"expression": "params.data.a == params.nothing"}]),

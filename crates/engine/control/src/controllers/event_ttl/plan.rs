@@ -1,9 +1,9 @@
-//! When an Event ends.
+//! Expiry time of an Event.
 
 use engenho_controller_runtime::times;
 use serde::Deserialize;
 
-/// How long an Event lives after its last change.
+/// TTL of an Event, from its last change.
 const TTL_MS: u64 = 3_600_000;
 
 #[derive(Deserialize, Default)]
@@ -25,9 +25,9 @@ struct ManagedFields {
     time: String,
 }
 
-/// When a stored Event ends, milliseconds since the Unix epoch. Only times that the server writes count: reporters
-/// may have any clock. What cannot be read has ended long ago.
-pub(super) fn ends_unix_ms(stored: &[u8]) -> u64 {
+/// Returns the expiry of a stored Event in Unix milliseconds. Only timestamps set by the server count, because a
+/// reporter's clock may be wrong. An undecodable Event counts as expired.
+pub(super) fn expires_unix_ms(stored: &[u8]) -> u64 {
     let Ok(Event { metadata }) = serde_json::from_slice(stored) else {
         return 0;
     };
@@ -44,12 +44,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_change_counts() {
+    fn ttl_starts_at_the_last_server_side_change() {
         let event = br#"{"metadata": {"creationTimestamp": "2023-11-14T22:13:20Z",
             "managedFields": [{"time": "2023-11-14T22:20:00Z"}, {"manager": "m"}]}, "lastTimestamp": "2099-01-01T00:00:00Z"}"#;
-        assert_eq!(times::text(ends_unix_ms(event)), "2023-11-14T23:20:00Z");
+        assert_eq!(times::text(expires_unix_ms(event)), "2023-11-14T23:20:00Z");
         let event = br#"{"metadata": {"creationTimestamp": "2023-11-14T22:13:20Z"}}"#;
-        assert_eq!(times::text(ends_unix_ms(event)), "2023-11-14T23:13:20Z");
-        assert_eq!(ends_unix_ms(b"garbage"), 0);
+        assert_eq!(times::text(expires_unix_ms(event)), "2023-11-14T23:13:20Z");
+        assert_eq!(expires_unix_ms(b"garbage"), 0);
     }
 }

@@ -1,11 +1,11 @@
-//! Events live for an hour after their last change, as upstream's `--event-ttl` has it.
+//! Event TTL controller: deletes Events an hour after their last change, like upstream's `--event-ttl`.
 //!
-//! Upstream hangs each Event on a store lease, which costs a log entry; here old ones are swept in batches, and
-//! where there are none nothing is read but that.
+//! Upstream attaches each Event to an etcd lease, which costs a log entry. Here expired Events are swept in batches,
+//! and a sweep without any Events costs one range read.
 
 mod plan;
 
-use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Next};
+use engenho_controller_runtime::{ControlDeps, ControlError, Controller, Requeue};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,30 +15,30 @@ use engenho_catalog::Catalog;
 use engenho_store::{Compare, KeyRange, Op, RangeRequest, StoreClient, Txn};
 use revoada_core::env::Clock;
 
-/// How often is looked.
-const SWEEP: Duration = Duration::from_secs(60);
+/// Interval between sweeps.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
 /// Deadline of one proposal.
 const DEADLINE: Duration = Duration::from_secs(5);
-/// Deletions in one transaction, below the store's bound.
+/// Deletions per transaction; below the store's limit on operations.
 const BATCH: usize = 100;
 
-/// Deletes old Events.
-pub(crate) struct Events {
+/// Deletes expired Events.
+pub(crate) struct EventTtl {
     store: StoreClient,
     clock: Arc<dyn Clock>,
     term: u64,
     prefix: String,
-    /// Of each Event, the revision that was read and when that one ends.
-    known: BTreeMap<Bytes, Known>,
+    /// Expiry of each Event, cached with the revision that it was computed from.
+    known: BTreeMap<Bytes, Expiry>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Known {
+struct Expiry {
     revision: u64,
-    ends_unix_ms: u64,
+    expires_unix_ms: u64,
 }
 
-impl Events {
+impl EventTtl {
     pub fn new(deps: &ControlDeps) -> Self {
         let events = Catalog::builtin().resource("", "v1", "events");
         Self {
@@ -50,8 +50,8 @@ impl Events {
         }
     }
 
-    /// Brings `known` in line with the store; says whether there is any Event.
-    fn look(&mut self) -> Result<bool, ControlError> {
+    /// Refreshes `known` from the store. Returns whether any Event exists.
+    fn refresh(&mut self) -> Result<bool, ControlError> {
         let store = &self.store.store;
         let mut request = RangeRequest::new(KeyRange::prefix(self.prefix.clone()));
         request.keys_only = true;
@@ -65,9 +65,9 @@ impl Events {
                 Some(known) if known.revision == kv.mod_revision => known,
                 _ => {
                     let Some(event) = store.get(&kv.key) else { continue };
-                    Known {
+                    Expiry {
                         revision: event.mod_revision,
-                        ends_unix_ms: plan::ends_unix_ms(&event.value),
+                        expires_unix_ms: plan::expires_unix_ms(&event.value),
                     }
                 }
             };
@@ -77,18 +77,18 @@ impl Events {
     }
 }
 
-impl Controller for Events {
+impl Controller for EventTtl {
     const NAME: &'static str = "events";
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
-        if !self.look()? {
-            return Ok(Next::After(SWEEP));
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        if !self.refresh()? {
+            return Ok(Requeue::After(SWEEP_INTERVAL));
         }
         let now = self.clock.unix_ms();
-        let over: Vec<(&Bytes, &Known)> = self.known.iter().filter(|(_, k)| k.ends_unix_ms <= now).collect();
+        let over: Vec<(&Bytes, &Expiry)> = self.known.iter().filter(|(_, k)| k.expires_unix_ms <= now).collect();
         for batch in over.chunks(BATCH) {
             let txn = Txn {
-                // One that changed meanwhile keeps its batch; it is met again by the next sweep.
+                // If an Event changed meanwhile, its whole batch is skipped until the next sweep.
                 compares: batch
                     .iter()
                     .map(|(key, k)| Compare::mod_revision((*key).clone(), k.revision))
@@ -99,9 +99,9 @@ impl Controller for Events {
             self.store.txn(txn, Some(self.term), DEADLINE).await?;
         }
         if !over.is_empty() {
-            tracing::debug!(events = over.len(), "old events were deleted");
+            tracing::debug!(events = over.len(), "deleted expired Events");
         }
-        Ok(Next::After(SWEEP))
+        Ok(Requeue::After(SWEEP_INTERVAL))
     }
 }
 
@@ -130,10 +130,10 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn old_events_go_and_young_ones_stay() {
+    async fn only_expired_events_are_deleted() {
         let store = testing::client();
         let clock = Arc::new(TestClock(AtomicU64::new(10_000_000)));
-        let mut events = Events {
+        let mut events = EventTtl {
             store: store.clone(),
             clock: clock.clone(),
             term: 1,
@@ -161,7 +161,7 @@ mod tests {
         events.reconcile().await.unwrap();
         assert_eq!((store.store.revision(), events.known.len()), (revision, 251));
 
-        // One of them changes: it begins anew.
+        // An update restarts the Event's TTL.
         put("/registry/core/events/a/7".into(), 13_000_000).await;
         clock.0.store(14_000_000, Ordering::SeqCst);
         events.reconcile().await.unwrap();

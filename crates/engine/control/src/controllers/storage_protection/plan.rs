@@ -1,4 +1,4 @@
-//! What may go of the storage objects that are being deleted: what nothing uses any more.
+//! Selection of the terminating PVCs, PVs and VolumeAttributesClasses that are no longer in use.
 
 use serde_json::Value;
 
@@ -10,14 +10,14 @@ fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     value.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
-/// Whether an object is being deleted and kept by this finalizer.
-fn is_kept(object: &Value, finalizer: &str) -> bool {
+/// Returns whether an object is terminating and has this finalizer.
+fn is_blocked_by(object: &Value, finalizer: &str) -> bool {
     let mut finalizers = object["metadata"]["finalizers"].as_array().into_iter().flatten();
     !object["metadata"]["deletionTimestamp"].is_null() && finalizers.any(|given| given == finalizer)
 }
 
-/// The object without this finalizer.
-fn let_go(object: &Value, finalizer: &str) -> Value {
+/// Returns the object without this finalizer.
+fn without_finalizer(object: &Value, finalizer: &str) -> Value {
     let mut object = object.clone();
     if let Some(finalizers) = object["metadata"]["finalizers"].as_array_mut() {
         finalizers.retain(|given| given != finalizer);
@@ -25,14 +25,14 @@ fn let_go(object: &Value, finalizer: &str) -> Value {
     object
 }
 
-/// PersistentVolumeClaims that no Pod on a node uses, without their finalizer.
+/// Returns the terminating PVCs that no scheduled Pod uses, with the finalizer removed.
 pub(super) fn claims(claims: &[Value], pods: &[Value]) -> Vec<Value> {
-    let kept = claims.iter().filter(|claim| is_kept(claim, CLAIM));
+    let kept = claims.iter().filter(|claim| is_blocked_by(claim, CLAIM));
     let free = kept.filter(|claim| !pods.iter().any(|pod| uses(pod, claim)));
-    free.map(|claim| let_go(claim, CLAIM)).collect()
+    free.map(|claim| without_finalizer(claim, CLAIM)).collect()
 }
 
-/// A Pod uses a claim from when it is on a node; one that never was there will not be started any more.
+/// Returns whether a Pod uses a PVC. An unscheduled Pod does not count, because it cannot start with a terminating PVC.
 fn uses(pod: &Value, claim: &Value) -> bool {
     let name = text(claim, "/metadata/name");
     let volumes = pod["spec"]["volumes"].as_array();
@@ -51,14 +51,14 @@ fn is_owned(claim: &Value, pod: &Value) -> bool {
     owners.any(|owner| owner["uid"] == pod["metadata"]["uid"] && owner["controller"] == true)
 }
 
-/// PersistentVolumes that are bound to no claim, without their finalizer.
+/// Returns the terminating PVs that are not bound, with the finalizer removed.
 pub(super) fn volumes(volumes: &[Value]) -> Vec<Value> {
-    let kept = volumes.iter().filter(|volume| is_kept(volume, VOLUME));
+    let kept = volumes.iter().filter(|volume| is_blocked_by(volume, VOLUME));
     let free = kept.filter(|volume| text(volume, "/status/phase") != "Bound");
-    free.map(|volume| let_go(volume, VOLUME)).collect()
+    free.map(|volume| without_finalizer(volume, VOLUME)).collect()
 }
 
-/// VolumeAttributesClasses that no volume and no claim names, without their finalizer.
+/// Returns the terminating VolumeAttributesClasses that no PV or PVC refers to, with the finalizer removed.
 pub(super) fn classes(classes: &[Value], volumes: &[Value], claims: &[Value]) -> Vec<Value> {
     const FIELDS: [&str; 3] = [
         "/spec/volumeAttributesClassName",
@@ -70,9 +70,9 @@ pub(super) fn classes(classes: &[Value], volumes: &[Value], claims: &[Value]) ->
         let mut users = volumes.iter().chain(claims);
         users.any(|user| FIELDS.iter().any(|field| text(user, field) == name))
     };
-    let kept = classes.iter().filter(|class| is_kept(class, CLASS));
+    let kept = classes.iter().filter(|class| is_blocked_by(class, CLASS));
     kept.filter(|class| !is_named(class))
-        .map(|class| let_go(class, CLASS))
+        .map(|class| without_finalizer(class, CLASS))
         .collect()
 }
 
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_stays_as_long_as_a_pod_on_a_node_has_it() {
+    fn pvc_is_protected_while_a_scheduled_pod_uses_it() {
         let claim = deleted("c", CLAIM);
         let volume = json!({"name": "v", "persistentVolumeClaim": {"claimName": "c"}});
         let all = std::slice::from_ref(&claim);
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ephemeral_claim_goes_with_its_pod() {
+    fn ephemeral_pvc_is_released_when_its_pod_is_deleted() {
         let mut claim = deleted("p-v", CLAIM);
         claim["metadata"]["ownerReferences"] = json!([{"uid": "p-uid", "controller": true}]);
         let mut pod = pod("node", json!({"name": "v", "ephemeral": {}}));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn volumes_and_classes_in_use_stay() {
+    fn volumes_and_classes_in_use_are_protected() {
         let mut volume = deleted("v", VOLUME);
         volume["status"] = json!({"phase": "Bound"});
         assert!(volumes(std::slice::from_ref(&volume)).is_empty());

@@ -1,9 +1,8 @@
-//! Storage that is being deleted goes when nothing uses it any more, as upstream's pvc-, pv- and vac-protection
-//! controllers have it.
+//! Storage object in use protection: upstream's pvc-, pv- and vac-protection controllers in one.
 
 mod plan;
 
-use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Next, segment};
+use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
 use engenho_store::KeyRange;
 use serde_json::Value;
 
@@ -17,19 +16,19 @@ const ACCOUNTS: [&str; 3] = [
     "volumeattributesclass-protection-controller",
 ];
 
-/// Lets go of storage that is not in use.
+/// Removes the protection finalizer from terminating storage objects that are no longer in use.
 pub(crate) struct Protection {
-    /// For claims, volumes and classes, each with the rights of upstream's controller.
+    /// Clients for PVCs, PVs and VolumeAttributesClasses, each with the permissions of upstream's controller.
     clients: [Client; 3],
-    /// Pods are many, and matter only while a claim is on its way out.
-    minds_pods: bool,
+    /// Pods are numerous, so they are watched only while a PVC is terminating.
+    watches_pods: bool,
 }
 
 impl Protection {
     pub fn new(deps: &ControlDeps) -> Self {
         Self {
             clients: ACCOUNTS.map(|account| Client::account(deps.api.clone(), deps.term, Self::NAME, account)),
-            minds_pods: false,
+            watches_pods: false,
         }
     }
 }
@@ -57,16 +56,16 @@ impl Controller for Protection {
     fn ranges(&self) -> Vec<KeyRange> {
         [CLAIMS, VOLUMES, CLASSES]
             .into_iter()
-            .chain(self.minds_pods.then_some(PODS))
+            .chain(self.watches_pods.then_some(PODS))
             .map(KeyRange::prefix)
             .collect()
     }
 
-    async fn reconcile(&mut self) -> Result<Next, ControlError> {
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
         let [reader, ..] = &self.clients;
         let [claims, volumes, classes] = [reader.stored(CLAIMS)?, reader.stored(VOLUMES)?, reader.stored(CLASSES)?];
-        self.minds_pods = claims.iter().any(is_terminating);
-        let pods = if self.minds_pods {
+        self.watches_pods = claims.iter().any(is_terminating);
+        let pods = if self.watches_pods {
             reader.stored(PODS)?
         } else {
             Vec::new()
@@ -81,16 +80,16 @@ impl Controller for Protection {
             for object in objects {
                 let path = path_of(collection, &object);
                 match client.replace(&path, &object).await {
-                    Ok(_) => tracing::debug!(path, "is not in use and goes"),
-                    // Somebody was faster: this replica will hear of it.
+                    Ok(_) => tracing::debug!(path, "removed protection finalizer from unused object"),
+                    // A concurrent write won. The watch triggers another reconcile.
                     Err(error) if error.is_not_found() || error.is_conflict() => {}
                     Err(error) => errors.push(error),
                 }
             }
         }
-        match ControlError::of_several("storage that is being deleted", of, errors) {
+        match ControlError::partial("terminating storage objects", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Next::OnChange),
+            None => Ok(Requeue::OnChange),
         }
     }
 }

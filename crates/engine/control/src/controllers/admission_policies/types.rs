@@ -1,4 +1,4 @@
-//! The types that expressions give objects of a kind, made of its schema.
+//! Conversion of a kind's OpenAPI schema to a CEL type.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,11 +6,11 @@ use std::sync::Arc;
 use engenho_catalog::{Catalog, Schema, SchemaType};
 use engenho_cel::{StructType, Type, escape};
 
-/// The type of objects of a kind; none if no schema is known.
+/// Returns the CEL type of a kind, or `None` if it has no schema.
 pub(super) fn of_kind(catalog: &Catalog, group: &str, version: &str, kind: &str) -> Option<Type> {
     let schema = catalog.schema(group, version, kind)?;
     let mut of = of_schema(schema, kind, &mut Vec::new())?;
-    // What all objects have is not in the schemas of custom resources.
+    // CRD schemas omit `apiVersion`, `kind` and `metadata`.
     let is_custom = catalog
         .kind(group, version, kind)
         .is_some_and(|resource| resource.is_custom());
@@ -30,15 +30,15 @@ pub(super) fn of_kind(catalog: &Catalog, group: &str, version: &str, kind: &str)
     Some(of)
 }
 
-/// The type of values of a schema; none if expressions do not see them, as with quantities, which have no one type.
-/// `name` is what objects are called; `within` are the definitions around this place.
+/// Returns the CEL type of a schema, or `None` if the value is not visible to CEL, such as a quantity, which has no
+/// single type. `name` is the name of the resulting object type. `within` lists the enclosing definitions.
 fn of_schema<'a>(schema: Schema<'a>, name: &str, within: &mut Vec<&'a str>) -> Option<Type> {
     if schema.is_int_or_string() {
         return Some(Type::Dyn);
     }
     let definition = schema.definition_name();
     if definition.is_some_and(|definition| within.contains(&definition)) {
-        // It would never end: what is in there is not looked into.
+        // A recursive schema becomes an object without fields.
         return Some(Type::object(name, []));
     }
     within.extend(definition);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn schemas_of_schemas_end() {
+    fn recursive_schemas_terminate() {
         let kind = "CustomResourceDefinition";
         let of = of_kind(Catalog::builtin(), "apiextensions.k8s.io", "v1", kind).expect("a type");
         let schema = "spec.versions.[].schema.openAPIV3Schema";
