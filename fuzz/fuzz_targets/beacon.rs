@@ -1,4 +1,4 @@
-//! Beacons come from anybody on the network segment.
+//! Fuzzes the decoder of LAN discovery beacons, which any host on the network segment can send.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A bundle is read and verified, or refused; never more than that.
+//! Fuzzes the parsing and verification of chain bundles, which must never panic.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

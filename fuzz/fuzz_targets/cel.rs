@@ -1,8 +1,8 @@
-//! Expressions in CEL: read, checked and evaluated, within the budget of a request.
+//! Fuzzes CEL parsing, type checking and evaluation within the cost budget of one call.
 #![no_main]
 
 use engenho_cel::{Bindings, Budget, Environment, compile};
-use engenho_fuzz::{expect_parsers, plant};
+use engenho_fuzz::{ignore_parser_panics, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
 const OBJECT: &str =
@@ -30,15 +30,15 @@ const EXPRESSIONS: [&str; 20] = [
     "b'\\x00\\377' + bytes('é') != b'' && -9223372036854775808 / -1 > 0 || 1 / 0 == 0",
 ];
 
-/// An expression, then an object after a zero byte.
+/// Returns the seeds: an expression, a NUL byte and a JSON object.
 fn seeds() -> impl Iterator<Item = Vec<u8>> {
     EXPRESSIONS.iter().map(|text| format!("{text}\0{OBJECT}").into_bytes())
 }
 
 fuzz_target!(
     init: {
-        expect_parsers();
-        plant(seeds());
+        ignore_parser_panics();
+        seed_corpus(seeds());
     },
     |bytes: &[u8]| {
         let mut parts = bytes.splitn(2, |byte| *byte == 0);

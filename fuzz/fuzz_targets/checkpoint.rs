@@ -1,4 +1,4 @@
-//! A checkpoint that is accepted has one spelling: the one it came in.
+//! Fuzzes the chain checkpoint parser. An accepted checkpoint must format back to exactly its input.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! A command that is decoded is encoded as something that decodes to it.
+//! Fuzzes the codec of Raft log commands. A decoded command must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,17 +1,17 @@
-//! Continue tokens of lists: none shows what is outside of the collection.
+//! Fuzzes the continue tokens of list requests. No token may expose objects outside the listed collection.
 #![no_main]
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
 use data_encoding::BASE64URL_NOPAD;
-use engenho_fuzz::{Server, plant};
+use engenho_fuzz::{Server, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 thread_local!(static SERVER: OnceCell<Server> = const { OnceCell::new() });
 
-/// The first byte says whether what follows is yet to be encoded.
+/// The low bit of the first byte selects the encoding of the rest: base64 if 0, only percent-encoding if 1.
 const SEEDS: [&str; 7] = [
     r#"0{"v":"meta.k8s.io/v1","rv":7,"start":"verbs-configmap\u0000"}"#,
     r#"0{"v":"meta.k8s.io/v1","rv":-1,"start":"verbs-configmap"}"#,
@@ -23,7 +23,7 @@ const SEEDS: [&str; 7] = [
 ];
 
 fuzz_target!(
-    init: plant(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
+    init: seed_corpus(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
     |bytes: &[u8]| {
         let [how, text @ ..] = bytes else { return };
         let token = if how & 1 == 0 {
@@ -33,12 +33,12 @@ fuzz_target!(
         };
         SERVER.with(|server| {
             let server = server.get_or_init(Server::new);
-            // A revision that is yet to come is waited for.
+            // Set a short timeout, because the server waits for a future revision.
             let uri = format!("/api/v1/namespaces/verbs/configmaps?timeout=50ms&limit=2&continue={token}");
-            if let Some(answer) = server.ask("GET", &uri, &[], Bytes::new()) {
-                assert!(matches!(answer.code, 200 | 400 | 410 | 504), "{answer:?}");
-                let body = String::from_utf8_lossy(&answer.body);
-                assert!(answer.code != 200 || !body.contains("verbs-secret"), "{body}");
+            if let Some(response) = server.send("GET", &uri, &[], Bytes::new()) {
+                assert!(matches!(response.code, 200 | 400 | 410 | 504), "{response:?}");
+                let body = String::from_utf8_lossy(&response.body);
+                assert!(response.code != 200 || !body.contains("verbs-secret"), "{body}");
             }
         });
     }

@@ -1,4 +1,5 @@
-//! Calls of etcd's API on a new store, one after the other: a byte for the method, one for the length, the message.
+//! Fuzzes the etcd v3 API with a sequence of calls on an empty store. Each call is a method byte, a length byte and the
+//! protobuf message.
 #![no_main]
 
 use std::sync::Arc;
@@ -14,13 +15,13 @@ use tower::ServiceExt;
 
 const METHODS: &str = "KV/Range KV/Put KV/DeleteRange KV/Txn KV/Compact Watch/Watch Lease/LeaseGrant Lease/LeaseRevoke \
     Lease/LeaseKeepAlive Lease/LeaseTimeToLive Maintenance/Alarm Maintenance/HashKV Maintenance/MoveLeader";
-/// Watches never end.
-const PATIENCE: Duration = Duration::from_millis(2);
+/// Timeout of each call, because watches never end.
+const CALL_TIMEOUT: Duration = Duration::from_millis(2);
 
-struct Nobody;
+struct EmptyCluster;
 
 #[async_trait::async_trait]
-impl Cluster for Nobody {
+impl Cluster for EmptyCluster {
     fn id(&self) -> ClusterId {
         ClusterId([0; 32])
     }
@@ -40,7 +41,7 @@ impl Cluster for Nobody {
 
 async fn call_all(mut input: &[u8]) {
     let client = testing::client_with(StoreOptions::default());
-    let (etcd, commits) = Etcd::new(client, Arc::new(Nobody), EtcdOptions::default());
+    let (etcd, commits) = Etcd::new(client, Arc::new(EmptyCluster), EtcdOptions::default());
     tokio::spawn(commits);
     while let [method, length, rest @ ..] = input
         && let Some((message, rest)) = rest.split_at_checked(usize::from(*length))
@@ -50,8 +51,8 @@ async fn call_all(mut input: &[u8]) {
         let request = http::Request::post(format!("/etcdserverpb.{method}"))
             .header("content-type", "application/grpc")
             .body(tonic::body::Body::new(Full::new(frame)));
-        let answer = etcd.clone().oneshot(request.unwrap());
-        let _ = tokio::time::timeout(PATIENCE, async { answer.await.unwrap().collect().await }).await;
+        let response = etcd.clone().oneshot(request.unwrap());
+        let _ = tokio::time::timeout(CALL_TIMEOUT, async { response.await.unwrap().collect().await }).await;
         input = rest;
     }
 }

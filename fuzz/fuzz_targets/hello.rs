@@ -1,4 +1,4 @@
-//! The frames with which members greet each other.
+//! Fuzzes the decoders of the mesh handshake frames.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

@@ -1,4 +1,4 @@
-//! Layers of images: unpacked or refused, and nothing gets out of the store.
+//! Fuzzes image layer unpacking. A layer is either unpacked or rejected, and nothing is written outside the store.
 #![no_main]
 
 use engenho_content::testing::{ImageBuilder, TestImage};
@@ -7,13 +7,13 @@ use libfuzzer_sys::fuzz_target;
 
 const BLOCK_BYTES: usize = 512;
 
-/// Type, name, target of a link, content, and bytes of the header that are to be others.
-type Member<'a> = (u8, &'a [u8], &'a [u8], &'a [u8], Vec<(u16, u8)>);
+/// A tar entry: type, name, link target, content, and header bytes to overwrite.
+type TarEntry<'a> = (u8, &'a [u8], &'a [u8], &'a [u8], Vec<(u16, u8)>);
 
-/// An archive whose headers have right sums, which a fuzzer would not find.
-fn archive(members: &[Member]) -> Vec<u8> {
+/// Builds a tar archive with valid header checksums, which the fuzzer would not find by itself.
+fn archive(entries: &[TarEntry]) -> Vec<u8> {
     let mut out = Vec::new();
-    for (kind, name, target, content, changes) in members {
+    for (kind, name, target, content, changes) in entries {
         let mut header = [0; BLOCK_BYTES];
         let numbers = format!("0000755\x000000000\x000000000\0{:011o}\x0000000000000\0", content.len());
         for (at, field) in [
@@ -39,13 +39,13 @@ fn archive(members: &[Member]) -> Vec<u8> {
     out
 }
 
-fuzz_target!(|members: Vec<Member<'_>>| {
+fuzz_target!(|entries: Vec<TarEntry<'_>>| {
     let dir = tempfile::tempdir().unwrap();
     let (store, layout) = (dir.path().join("store"), dir.path().join("layout"));
     let below = ImageBuilder::new()
         .folder("d", 0o755)
         .symlink("l", dir.path().to_str().unwrap());
-    TestImage::write_layout(&layout, &[(&below.layer().raw_layer(archive(&members)).build(), None)]).unwrap();
+    TestImage::write_layout(&layout, &[(&below.layer().raw_layer(archive(&entries)).build(), None)]).unwrap();
     let images = Images::open(ImagesOptions {
         layer_bytes_max: 8 << 20,
         reserve_bytes: 0,

@@ -1,5 +1,5 @@
-//! A log is written, its files are damaged, and it is opened again: it opens with what was written or refuses, and
-//! never makes entries up.
+//! Fuzzes WAL recovery: writes a log, corrupts its files and reopens it. The log must either fail to open or return
+//! only entries that were written.
 #![no_main]
 
 use std::path::Path;
@@ -22,7 +22,7 @@ fn open(disk: &MemoryDisk) -> Option<Log> {
 fuzz_target!(|input: (Vec<Vec<u8>>, Vec<(u16, u8)>, Option<u16>)| {
     let (entries, flips, cut) = input;
     let disk = MemoryDisk::default();
-    let log = open(&disk).expect("an empty disk takes a log");
+    let log = open(&disk).expect("failed to create a log on an empty disk");
     for (index, entry) in (1..).zip(&entries) {
         log.append(vec![(index, Bytes::copy_from_slice(entry))], Box::new(|_| {}));
     }

@@ -1,10 +1,10 @@
-//! Objects of every kind, in every form of a body, created and replaced: through the whole server, without storing them.
+//! Fuzzes dry-run create and update of every kind, in JSON, YAML and protobuf, through the whole API server.
 #![no_main]
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
-use engenho_fuzz::{Server, expect_parsers, manifests, plant};
+use engenho_fuzz::{Server, ignore_parser_panics, manifests, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
 thread_local!(static SERVER: OnceCell<Server> = const { OnceCell::new() });
@@ -15,7 +15,7 @@ const FORMS: [&str; 3] = [
     "application/vnd.kubernetes.protobuf",
 ];
 
-/// The kind, the form and how strictly it is read, then the body.
+/// Returns the seeds: a byte for the kind, a byte for the media type, `fieldValidation` and method, then the body.
 fn seeds() -> impl Iterator<Item = Vec<u8>> {
     manifests().into_iter().enumerate().flat_map(|(kind, manifest)| {
         let bodies = [
@@ -34,8 +34,8 @@ fn seeds() -> impl Iterator<Item = Vec<u8>> {
 
 fuzz_target!(
     init: {
-        expect_parsers();
-        plant(seeds());
+        ignore_parser_panics();
+        seed_corpus(seeds());
     },
     |bytes: &[u8]| {
         let [kind, how, body @ ..] = bytes else { return };
@@ -50,7 +50,7 @@ fuzz_target!(
             };
             let uri = format!("{path}?dryRun=All&fieldValidation={strict}");
             let body = Bytes::copy_from_slice(body);
-            server.ask(method, &uri, &[("content-type", form)], body).expect("a request");
+            server.send(method, &uri, &[("content-type", form)], body).expect("failed to send the request");
         });
     }
 );

@@ -1,10 +1,10 @@
-//! Patches of all four types to an object of every kind: through the whole server, without storing the outcome.
+//! Fuzzes dry-run JSON, merge, strategic merge and apply patches of every kind, through the whole API server.
 #![no_main]
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
-use engenho_fuzz::{Server, expect_parsers, manifests, plant};
+use engenho_fuzz::{Server, ignore_parser_panics, manifests, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
 thread_local!(static SERVER: OnceCell<Server> = const { OnceCell::new() });
@@ -29,7 +29,7 @@ const STRATEGIC_PATCHES: [&str; 4] = [
     r#"{"spec":{"ports":[{"port":80,"protocol":"UDP"},{"port":81,"$patch":"delete"}]}}"#,
 ];
 
-/// The kind and the type, then the patch.
+/// Returns the seeds: a byte for the kind, a byte for the patch type, then the patch.
 fn seeds() -> impl Iterator<Item = Vec<u8>> {
     manifests().into_iter().enumerate().flat_map(|(kind, manifest)| {
         let texts = [
@@ -48,8 +48,8 @@ fn seeds() -> impl Iterator<Item = Vec<u8>> {
 
 fuzz_target!(
     init: {
-        expect_parsers();
-        plant(seeds());
+        ignore_parser_panics();
+        seed_corpus(seeds());
     },
     |bytes: &[u8]| {
         let [kind, how, patch @ ..] = bytes else { return };
@@ -61,7 +61,7 @@ fuzz_target!(
             let path = server.manifest(*kind).path();
             let uri = format!("{path}?dryRun=All&fieldValidation={strict}{force}");
             let patch = Bytes::copy_from_slice(patch);
-            server.ask("PATCH", &uri, &[("content-type", TYPES[of])], patch).expect("a request");
+            server.send("PATCH", &uri, &[("content-type", TYPES[of])], patch).expect("failed to send the request");
         });
     }
 );

@@ -1,13 +1,13 @@
-//! What members say to each other about content: read or refused, and no piece passes for what it is not.
+//! Fuzzes the peer-to-peer transfer protocol. Decoding must not panic, and no corrupt piece may pass verification.
 #![no_main]
 
 use engenho_peers::testing::{read_messages, send_piece};
 use libfuzzer_sys::fuzz_target;
 
-/// Blobs have up to three pieces.
+/// Maximum blob size: three pieces.
 const BLOB_BYTES_MAX: u32 = 3 << 19;
 
-/// The size of a blob, bytes of its last piece that are to be others, how many are cut off, and a stream.
+/// Blob size, bytes to overwrite in its last piece, number of bytes to truncate, and a stream to decode.
 type Input<'a> = (u32, Vec<(u32, u8)>, u16, &'a [u8]);
 
 fuzz_target!(|input: Input<'_>| {

@@ -1,18 +1,18 @@
-//! Objects in Kubernetes' protobuf form: what is decoded can be encoded, and is the same when it is decoded again.
+//! Fuzzes the Kubernetes protobuf codec. The encoding of a decoded object must be stable across a round trip.
 #![no_main]
 
-use engenho_fuzz::{manifests, plant};
+use engenho_fuzz::{manifests, seed_corpus};
 use engenho_protobuf::{decode, encode};
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(
-    init: plant(manifests().iter().filter_map(|manifest| encode(&manifest.object).ok())),
+    init: seed_corpus(manifests().iter().filter_map(|manifest| encode(&manifest.object).ok())),
     |bytes: &[u8]| {
         let Ok(object) = decode(bytes, None) else { return };
         if let Ok(encoded) = encode(&object) {
-            let again = decode(&encoded, None).expect("what was encoded can be decoded");
-            // What is encoded for the first time may have zeros that the first bytes left out.
-            let settled = encode(&again).expect("what was encoded once can be encoded again");
+            let again = decode(&encoded, None).expect("failed to decode an encoded object");
+            // Compare with the first encoding, which may contain zero values that the input omitted.
+            let settled = encode(&again).expect("failed to encode the object again");
             assert_eq!(settled, encoded);
         }
     }

@@ -1,15 +1,15 @@
-//! Whole requests to a server: any method, path, query, headers and body. Nothing is stored.
+//! Fuzzes whole API requests: method, path, query, headers and body. Writes are dry runs.
 #![no_main]
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
-use engenho_fuzz::{Server, expect_parsers, plant};
+use engenho_fuzz::{Server, ignore_parser_panics, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
 thread_local!(static SERVER: OnceCell<Server> = const { OnceCell::new() });
 
-/// As HTTP writes them: a line with method and path, headers, an empty line, the body.
+/// Requests in HTTP/1 style: a line with method and path, headers, an empty line, and the body.
 const SEEDS: [&str; 25] = [
     "GET /api/v1/namespaces/verbs/pods?limit=1\naccept: application/json;as=Table;v=v1;g=meta.k8s.io,application/json\n\n",
     "GET /api/v1/namespaces/verbs/configmaps/verbs-configmap\naccept: application/vnd.kubernetes.protobuf\n\n",
@@ -44,8 +44,8 @@ fn is_read(method: &str) -> bool {
 
 fuzz_target!(
     init: {
-        expect_parsers();
-        plant(SEEDS.iter().map(|seed| seed.as_bytes().to_vec()));
+        ignore_parser_panics();
+        seed_corpus(SEEDS.iter().map(|seed| seed.as_bytes().to_vec()));
     },
     |bytes: &[u8]| {
         let split = bytes.windows(2).position(|pair| pair == b"\n\n").unwrap_or(bytes.len());
@@ -60,7 +60,7 @@ fuzz_target!(
         };
         let headers: Vec<(&str, &str)> = lines.filter_map(|line| line.split_once(": ")).collect();
         SERVER.with(|server| {
-            server.get_or_init(Server::new).ask(method, &uri, &headers, body);
+            server.get_or_init(Server::new).send(method, &uri, &headers, body);
         });
     }
 );

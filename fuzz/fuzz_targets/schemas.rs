@@ -1,12 +1,12 @@
-//! Definitions of custom resources and instances of them: a schema that is accepted judges any instance.
+//! Fuzzes CRD schemas and custom resources. An accepted schema must validate any instance without a panic.
 #![no_main]
 
 use engenho_crd::{Definition, instance, table};
-use engenho_fuzz::{expect_parsers, plant};
+use engenho_fuzz::{ignore_parser_panics, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 
-/// The schema of `spec`, a new one and one that it replaces.
+/// JSON arrays of the schema of `spec`, a new `spec`, and the old `spec` that it replaces.
 const SEEDS: [&str; 10] = [
     r#"[{"type":"object","required":["a"],"properties":{"a":{"type":"string","pattern":"^a+$","maxLength":5,"default":"a"},"b":{"type":"integer","minimum":1,"multipleOf":2}}},{"a":"b","b":3,"c":1},{"a":"a"}]"#,
     r#"[{"type":"array","maxItems":3,"uniqueItems":false,"x-kubernetes-list-type":"set","items":{"type":"string","enum":["a","b"]}},["a","a","c"],["a"]]"#,
@@ -34,8 +34,8 @@ fn definition(spec: &Value) -> Value {
 
 fuzz_target!(
     init: {
-        expect_parsers();
-        plant(SEEDS.iter().map(|seed| seed.as_bytes().to_vec()));
+        ignore_parser_panics();
+        seed_corpus(SEEDS.iter().map(|seed| seed.as_bytes().to_vec()));
     },
     |bytes: &[u8]| {
         let Ok([spec, new, old]) = serde_json::from_slice::<[Value; 3]>(bytes) else { return };
@@ -44,9 +44,9 @@ fuzz_target!(
         if !engenho_validation::create(group, "v1", plural, &crd).is_empty() {
             return;
         }
-        let compiled = Definition::compile(&crd).expect("its names are accepted");
+        let compiled = Definition::compile(&crd).expect("failed to compile a CRD with accepted names");
         assert_eq!(compiled.resources().len(), 1);
-        let version = compiled.version("v1").expect("its version");
+        let version = compiled.version("v1").expect("the CRD has no version v1");
         let object = |spec| json!({"apiVersion": "g.example/v1", "kind": "A", "metadata": {"name": "a"}, "spec": spec});
         let (mut new, mut old) = (object(new), object(old));
         for object in [&mut new, &mut old] {
@@ -62,6 +62,6 @@ fuzz_target!(
         let stored = new.clone();
         compiled.read(version, &mut new);
         compiled.write(&mut new);
-        assert_eq!(new["spec"], stored["spec"], "what is stored is read as it is");
+        assert_eq!(new["spec"], stored["spec"], "spec changed in a storage round trip");
     }
 );

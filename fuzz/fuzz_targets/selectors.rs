@@ -1,10 +1,10 @@
-//! Label and field selectors of lists: each is served or refused, and what it selects is a part of what is there.
+//! Fuzzes the label and field selectors of list requests. The response must be 200 or 400.
 #![no_main]
 
 use std::cell::OnceCell;
 
 use bytes::Bytes;
-use engenho_fuzz::{Server, plant};
+use engenho_fuzz::{Server, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
@@ -22,7 +22,7 @@ const SEEDS: [&str; 8] = [
 ];
 
 fuzz_target!(
-    init: plant(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
+    init: seed_corpus(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
     |bytes: &[u8]| {
         let [kind, text @ ..] = bytes else { return };
         let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
@@ -33,8 +33,8 @@ fuzz_target!(
             let server = server.get_or_init(Server::new);
             let path = &server.manifest(*kind).collection;
             let uri = format!("{path}?labelSelector={labels}&fieldSelector={fields}");
-            if let Some(answer) = server.ask("GET", &uri, &[], Bytes::new()) {
-                assert!(matches!(answer.code, 200 | 400), "{answer:?}");
+            if let Some(response) = server.send("GET", &uri, &[], Bytes::new()) {
+                assert!(matches!(response.code, 200 | 400), "{response:?}");
             }
         });
     }

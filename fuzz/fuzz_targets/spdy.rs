@@ -1,14 +1,14 @@
-//! Frames of streams into pods: the same in whatever pieces they come.
+//! Fuzzes the SPDY decoder of exec, attach and port-forward. The frames must not depend on how the input is chunked.
 #![no_main]
 
 use bytes::{Bytes, BytesMut};
 use engenho_cri::spdy::{Decoder, Frame, Malformed};
 use libfuzzer_sys::fuzz_target;
 
-/// More pieces only take longer.
+/// Maximum number of chunks. More would only slow down the run.
 const PIECES_MAX: usize = 64;
 
-/// All frames up to the first that is refused; parts of the same frame are joined.
+/// Decodes `bytes` in chunks of `step`, up to the first malformed frame. Joins the parts of a split data frame.
 fn frames(bytes: &[u8], step: usize) -> (Vec<Frame>, Option<Malformed>) {
     let (mut decoder, mut received) = (Decoder::default(), BytesMut::new());
     let mut frames: Vec<Frame> = Vec::new();

@@ -1,4 +1,4 @@
-//! Commands of the store, as they stand in the log: read, and applied.
+//! Fuzzes the decoding and applying of store commands from the Raft log.
 #![no_main]
 
 use engenho_store::{Store, StoreCommand, StoreOptions};
@@ -10,7 +10,7 @@ fuzz_target!(|bytes: &[u8]| {
         if let Ok(encoded) = command.encode() {
             assert!(StoreCommand::decode(&encoded).is_ok());
         }
-        // The second time it finds what it wrote.
+        // Apply twice, so that the second run finds the keys that the first one wrote.
         let store = Store::open(StoreOptions::default());
         for index in 1..=2 {
             store.apply(LogPosition { index, term: 1 }, bytes);

@@ -1,9 +1,9 @@
-//! Short texts with a grammar of their own: quantities, JSON paths of columns, times, addresses, versions.
+//! Fuzzes the parsers of quantities, JSONPath, durations, timestamps, semantic versions and URLs.
 #![no_main]
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_crd::jsonpath::JsonPath;
-use engenho_fuzz::plant;
+use engenho_fuzz::seed_corpus;
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
 
@@ -32,12 +32,12 @@ fn object() -> Value {
 }
 
 fuzz_target!(
-    init: plant(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
+    init: seed_corpus(SEEDS.iter().map(|seed| seed.as_bytes().to_vec())),
     |bytes: &[u8]| {
         let Ok(text) = std::str::from_utf8(bytes) else { return };
         if let Ok(amount) = Quantity::parse(text) {
             let written = amount.to_string();
-            let again = Quantity::parse(&written).expect("what was written can be read");
+            let again = Quantity::parse(&written).expect("failed to parse a formatted quantity");
             assert!(again == amount, "{text} became {written}");
             let _ = (amount.value(), amount.milli_value(), amount.plus(amount).is_multiple_of(again));
         }

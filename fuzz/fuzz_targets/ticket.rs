@@ -1,4 +1,4 @@
-//! Whatever is read as a ticket is written again as the same ticket.
+//! Fuzzes the join ticket parser. A parsed ticket must round-trip.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;

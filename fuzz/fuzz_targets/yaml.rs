@@ -1,7 +1,7 @@
-//! Bodies in YAML: what is read is written and read again as the same.
+//! Fuzzes the YAML decoder of request bodies. A decoded value must round-trip.
 #![no_main]
 
-use engenho_fuzz::{expect_parsers, manifests, plant};
+use engenho_fuzz::{ignore_parser_panics, manifests, seed_corpus};
 use libfuzzer_sys::fuzz_target;
 
 const TEXTS: [&str; 9] = [
@@ -18,15 +18,15 @@ const TEXTS: [&str; 9] = [
 
 fuzz_target!(
     init: {
-        expect_parsers();
+        ignore_parser_panics();
         let texts = TEXTS.iter().map(|text| text.as_bytes().to_vec());
-        plant(manifests().into_iter().map(|manifest| manifest.yaml.into_bytes()).chain(texts));
+        seed_corpus(manifests().into_iter().map(|manifest| manifest.yaml.into_bytes()).chain(texts));
     },
     |bytes: &[u8]| {
         let Ok(read) = engenho_yaml::decode(bytes) else { return };
         let _ = read.strict_error();
         let written = engenho_yaml::encode(&read.value);
-        let again = engenho_yaml::decode(written.as_bytes()).expect("what was written can be read");
+        let again = engenho_yaml::decode(written.as_bytes()).expect("failed to decode the encoded YAML");
         assert_eq!(again.value, read.value, "{written}");
     }
 );

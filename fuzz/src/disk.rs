@@ -1,4 +1,4 @@
-//! A disk in memory, for the log.
+//! In-memory disk for the WAL.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -9,7 +9,7 @@ use revoada_log::{Disk, DiskFile, OpenMode};
 
 type Content = Arc<Mutex<Vec<u8>>>;
 
-/// A disk in memory that loses nothing.
+/// An in-memory disk that never loses writes.
 #[derive(Clone, Default)]
 pub struct MemoryDisk {
     files: Arc<Mutex<BTreeMap<PathBuf, Content>>>,
@@ -22,7 +22,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl MemoryDisk {
-    /// Lets `change` alter each file.
+    /// Calls `change` with the path and mutable content of each file.
     pub fn change(&self, mut change: impl FnMut(&Path, &mut Vec<u8>)) {
         for (path, content) in locked(&self.files).iter() {
             change(path, &mut locked(content));

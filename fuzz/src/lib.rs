@@ -1,4 +1,4 @@
-//! What fuzz targets share: a disk in memory, an API server in the process, and what a run starts from.
+//! Shared support for the fuzz targets: an in-memory disk, an in-process API server, and seed corpora.
 
 #[cfg(feature = "members")]
 mod disk;
@@ -10,6 +10,6 @@ mod server;
 #[cfg(feature = "members")]
 pub use disk::MemoryDisk;
 pub use manifests::{Manifest, manifests};
-pub use seeds::{expect_parsers, plant};
+pub use seeds::{ignore_parser_panics, seed_corpus};
 #[cfg(feature = "server")]
-pub use server::{Answer, Server};
+pub use server::{Response, Server};

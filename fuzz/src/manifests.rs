@@ -1,48 +1,48 @@
-//! One object of every built-in kind that can be created, from the manifests that kubectl is tested with.
+//! One sample object of every creatable built-in kind, from the manifests of the kubectl tests.
 
 use engenho_catalog::Catalog;
 use serde_json::Value;
 
 const KINDS: &str = include_str!("../../crates/node/tests/it/kinds.yaml");
 
-/// Where the objects are that have a namespace.
+/// Namespace of the namespaced objects.
 pub const NAMESPACE: &str = "verbs";
 
-/// An object, and where it is served.
+/// A sample object and its API path.
 #[derive(Debug, Clone)]
 pub struct Manifest {
-    /// The object as text.
+    /// The object as YAML.
     pub yaml: String,
-    /// The object.
+    /// The object as JSON.
     pub object: Value,
-    /// Path of its collection.
+    /// API path of the object's collection.
     pub collection: String,
 }
 
 impl Manifest {
-    /// Path of the object.
+    /// Returns the API path of the object.
     pub fn path(&self) -> String {
         let name = self.object["metadata"]["name"].as_str().unwrap_or_default();
         format!("{}/{name}", self.collection)
     }
 }
 
-/// All of them, always in the same order.
+/// Returns all sample objects, in a fixed order.
 ///
 /// # Panics
-/// A manifest is no YAML, or of a kind that is not served.
+/// Panics if a manifest is not valid YAML, or if its kind is not served.
 pub fn manifests() -> Vec<Manifest> {
     KINDS
         .split("\n---\n")
         .skip(1)
         .map(|yaml| {
-            let object = engenho_yaml::decode(yaml.as_bytes()).expect("a manifest").value;
+            let object = engenho_yaml::decode(yaml.as_bytes()).expect("invalid manifest").value;
             let text = |key: &str| object[key].as_str().unwrap_or_default().to_owned();
             let (api_version, kind) = (text("apiVersion"), text("kind"));
             let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
             let resource = Catalog::builtin()
                 .kind(group, version, &kind)
-                .expect("a kind that is served");
+                .expect("the manifest's kind is not served");
             let base = resource.api_path();
             let collection = if resource.namespaced {
                 format!("{base}/namespaces/{NAMESPACE}/{}", resource.plural)

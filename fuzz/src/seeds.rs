@@ -1,11 +1,11 @@
-//! How a run begins: what it starts from, and which panics end it.
+//! Setup of a fuzz run: the seed corpus and the panic hook.
 
 use std::path::{Path, PathBuf};
 
 /// Crates whose panics the product expects and catches.
 const EXPECTED: [&str; 3] = ["/libyaml-safer-", "/cel-", "/antlr"];
 
-/// The folder of inputs that the fuzzer was started with.
+/// Returns the corpus directory from the fuzzer's command line.
 fn corpus() -> Option<PathBuf> {
     let folder = std::env::args().skip(1).find(|argument| !argument.starts_with('-'))?;
     Some(PathBuf::from(folder)).filter(|folder| folder.is_dir())
@@ -15,8 +15,8 @@ fn is_empty(folder: &Path) -> bool {
     folder.read_dir().is_ok_and(|mut files| files.next().is_none())
 }
 
-/// Writes `seeds` to the folder of inputs, if there is nothing in it yet.
-pub fn plant(seeds: impl IntoIterator<Item = Vec<u8>>) {
+/// Writes `seeds` to the corpus directory if it is empty.
+pub fn seed_corpus(seeds: impl IntoIterator<Item = Vec<u8>>) {
     let Some(folder) = corpus().filter(|folder| is_empty(folder)) else {
         return;
     };
@@ -28,8 +28,8 @@ pub fn plant(seeds: impl IntoIterator<Item = Vec<u8>>) {
     }
 }
 
-/// Lets a run survive the panics of parsers that the product catches where it calls them. All others end it.
-pub fn expect_parsers() {
+/// Installs a panic hook that ignores the parser panics that the product catches. Any other panic aborts the run.
+pub fn ignore_parser_panics() {
     let abort = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let expected = panic

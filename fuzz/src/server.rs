@@ -1,12 +1,12 @@
-//! An API server over a store of one replica, with one object of every kind, and requests to it.
+//! In-process API server on a single-replica store, with one object of every kind.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use engenho_apiserver::{
-    ApiServer, Body, Deps, Identity, NoHeartbeats, Observers, Options, SealError, SealPolicy, Sealer, StoreAuthorizer,
-    VersionInfo, body, bootstrap,
+    ApiServer, Body, Deps, EncryptionError, EncryptionPolicy, Encryptor, Identity, NoHeartbeats, Observers, Options,
+    StoreAuthorizer, VersionInfo, body, bootstrap,
 };
 use engenho_store::testing::SingleNode;
 use engenho_store::{Store, StoreClient, StoreOptions};
@@ -19,18 +19,18 @@ use tokio::runtime::Runtime;
 
 use crate::manifests::{Manifest, NAMESPACE, manifests};
 
-struct Fixed;
+struct FixedClock;
 
-impl Clock for Fixed {
+impl Clock for FixedClock {
     fn unix_ms(&self) -> u64 {
         1_800_000_000_000
     }
 }
 
 #[derive(Default)]
-struct Counting(AtomicU64);
+struct CountingEntropy(AtomicU64);
 
-impl Entropy for Counting {
+impl Entropy for CountingEntropy {
     fn fill(&self, out: &mut [u8]) {
         for byte in out {
             let next = self.0.fetch_add(1, Ordering::Relaxed);
@@ -39,29 +39,29 @@ impl Entropy for Counting {
     }
 }
 
-/// Nothing here is worth hiding.
-struct Plain;
+/// No-op encryption at rest.
+struct NoEncryption;
 
-impl Sealer for Plain {
-    fn seal(&self, _: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
+impl Encryptor for NoEncryption {
+    fn seal(&self, _: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         Ok(plaintext.to_vec())
     }
 
-    fn open(&self, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
+    fn open(&self, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         Ok(sealed.to_vec())
     }
 }
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Response {
     /// HTTP status code.
     pub code: u16,
-    /// The body; empty if it does not end by itself.
+    /// The body, or empty for a streaming response.
     pub body: Bytes,
 }
 
-/// A server in this process.
+/// An in-process API server.
 pub struct Server {
     runtime: Runtime,
     api: ApiServer,
@@ -75,29 +75,29 @@ impl Default for Server {
 }
 
 impl Server {
-    /// Boots it, and creates one object of every kind.
+    /// Bootstraps the server and creates one object of every kind.
     ///
     /// # Panics
-    /// It does not start, or refuses most of the objects.
+    /// Panics if the bootstrap fails, or if five or more objects are rejected.
     pub fn new() -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
-            .expect("a runtime");
+            .expect("failed to build the runtime");
         let store = Store::open(StoreOptions::default());
         let consensus = SingleNode::new(store.clone());
         let options = Options {
-            // Nobody else writes: what is not there by then never comes.
+            // There is no other writer, so waiting for a later revision is pointless.
             consensus_timeout_ms: 5,
             ..Options::default()
         };
         let api = ApiServer::new(Deps {
             authorizer: Arc::new(StoreAuthorizer::new(store.clone())),
             store: StoreClient::new(store, consensus),
-            clock: Arc::new(Fixed),
-            entropy: Arc::new(Counting::default()),
+            clock: Arc::new(FixedClock),
+            entropy: Arc::new(CountingEntropy::default()),
             heartbeats: Arc::new(NoHeartbeats),
-            seal: SealPolicy::secrets(Arc::new(Plain)),
+            encryption: EncryptionPolicy::secrets(Arc::new(NoEncryption)),
             tokens: None,
             issuer: None,
             further_tokens: Vec::new(),
@@ -108,7 +108,9 @@ impl Server {
             version: VersionInfo::new("v1.34.0".into(), "c".into(), "clean", "d".into(), "r".into()),
             options,
         });
-        runtime.block_on(bootstrap(&api, None)).expect("the server starts");
+        runtime
+            .block_on(bootstrap(&api, None))
+            .expect("failed to bootstrap the API server");
         let server = Self {
             runtime,
             api,
@@ -125,23 +127,23 @@ impl Server {
             .filter(|manifest| server.create(&manifest.collection, &manifest.object) != 201)
             .map(|manifest| manifest.collection.clone())
             .collect();
-        assert!(refused.len() < 5, "the server refuses {refused:?}");
+        assert!(refused.len() < 5, "the API server rejected {refused:?}");
         server
     }
 
     fn create(&self, path: &str, object: &Value) -> u16 {
         let body = Bytes::from(object.to_string());
-        self.ask("POST", path, &[("content-type", "application/json")], body)
-            .map_or(0, |answer| answer.code)
+        self.send("POST", path, &[("content-type", "application/json")], body)
+            .map_or(0, |response| response.code)
     }
 
-    /// The manifest that a byte stands for.
+    /// Returns the manifest that an input byte selects.
     pub fn manifest(&self, byte: u8) -> &Manifest {
         &self.manifests[usize::from(byte) % self.manifests.len()]
     }
 
-    /// Sends a request as an administrator; `None` if no client could.
-    pub fn ask(&self, method: &str, uri: &str, headers: &[(&str, &str)], content: Bytes) -> Option<Answer> {
+    /// Sends a request as a member of `system:masters`. Returns `None` if it is not a valid HTTP request.
+    pub fn send(&self, method: &str, uri: &str, headers: &[(&str, &str)], content: Bytes) -> Option<Response> {
         let mut request = Request::builder().method(method).uri(uri);
         for (name, value) in headers {
             request = request.header(*name, *value);
@@ -160,7 +162,7 @@ impl Server {
                 Some(_) => content.collect().await.ok()?.to_bytes(),
                 None => Bytes::new(),
             };
-            Some(Answer { code, body })
+            Some(Response { code, body })
         })
     }
 }
