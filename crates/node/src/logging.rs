@@ -203,7 +203,7 @@ mod tests {
         let old = "warn,engenho_agent=debug,engenho_control_frame::cache=debug";
         assert!(enables(old, "engenho_kubelet::pods", Level::DEBUG));
         assert!(enables(old, "engenho_controller_runtime::cache", Level::DEBUG));
-        assert!(!enables(old, "engenho_controller_runtime::keyed", Level::DEBUG));
+        assert!(!enables(old, "engenho_controller_runtime::reconciler", Level::DEBUG));
 
         let old = "engenho_node::run::agent=trace,engenho_node=info,engenho_backup=warn";
         assert!(enables(old, "engenho_pods", Level::TRACE));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use revoada_core::model::{Happening, Model, TICK_MS};
+use revoada_core::model::{Model, ModelEvent, TICK_MS};
 
 use crate::fault::{Bounds, Fault, any_formation, end_all, inject};
 use crate::invariants::{self, Monitor, Violation};
@@ -207,11 +207,11 @@ impl History {
                 _ => 10 * TICK_MS,
             };
             self.model.pass(step_ms.min(end_ms - self.model.now_ms));
-            let happenings = std::mem::take(&mut self.model.happenings);
+            let happenings = std::mem::take(&mut self.model.events);
             idle_steps = if happenings.is_empty() { idle_steps + 1 } else { 0 };
             let stepped = happenings
                 .iter()
-                .any(|(_, event)| matches!(event, Happening::Stepped(..) | Happening::Decided(_)));
+                .any(|(_, event)| matches!(event, ModelEvent::Stepped(..) | ModelEvent::Decided(_)));
             for (_, event) in &happenings {
                 if self.tracing {
                     let line = self.model.describe(event);

@@ -7,7 +7,7 @@ pub mod one_transition;
 pub mod replacement;
 pub mod voters;
 
-use revoada_core::model::{Happening, Model};
+use revoada_core::model::{Model, ModelEvent};
 
 use crate::fault::Fault;
 
@@ -45,7 +45,7 @@ pub struct Monitor {
 
 impl Monitor {
     /// Checks the model after a step. Returns the number of transitions that the step committed.
-    pub fn observe(&mut self, model: &Model, happenings: &[(u64, Happening)]) -> Result<u64, Violation> {
+    pub fn observe(&mut self, model: &Model, happenings: &[(u64, ModelEvent)]) -> Result<u64, Violation> {
         if self.is_settled {
             self.after_settling
                 .extend(happenings.iter().map(|(_, event)| model.describe(event)));

@@ -5,12 +5,12 @@ use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use engenho_apiserver::{Body, Door, ServeOptions, serve_stream};
+use engenho_apiserver::{Body, Listener, ServeOptions, serve_stream};
 use tokio_util::sync::CancellationToken;
 use turmoil::net::TcpListener;
 
 /// Serves clients until `stop` is cancelled.
-pub async fn serve(listener: TcpListener, door: Door, stop: CancellationToken) {
+pub async fn serve(listener: TcpListener, door: Listener, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,
@@ -27,7 +27,7 @@ pub async fn serve(listener: TcpListener, door: Door, stop: CancellationToken) {
 
 /// Adapts the API listener's request handler to a tower service.
 #[derive(Clone)]
-struct ApiService(Door);
+struct ApiService(Listener);
 
 impl tower::Service<http::Request<Body>> for ApiService {
     type Response = http::Response<Body>;

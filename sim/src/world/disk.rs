@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use revoada_log::testing::{Fault, FaultDisk};
-use revoada_log::{Drain, LogOptions, WriterMode};
+use revoada_log::{FlushHandle, LogOptions, WriterMode};
 use sim_plan::plan::{DiskFate, DiskFault, LogDamage};
 
 /// Small segments, so that runs exercise segment rotation and removal.
@@ -91,8 +91,8 @@ impl MachineDisk {
     /// the machine crashes first.
     pub fn log_options(&self) -> LogOptions {
         let (sync_ms, slow_ms) = (Arc::clone(&self.sync_ms), Arc::clone(&self.slow_ms));
-        let waiting = Arc::new(Mutex::new(None::<Drain>));
-        let drive = move |drain: Drain| {
+        let waiting = Arc::new(Mutex::new(None::<FlushHandle>));
+        let drive = move |drain: FlushHandle| {
             // Only one flush is pending at a time. Writes queued meanwhile join the next flush.
             if waiting.lock().replace(drain).is_some() {
                 return;

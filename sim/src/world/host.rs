@@ -9,19 +9,21 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_apiserver::{
-    ClientRoots, Door, DoorDeps, DoorOptions, Identity, Observers, TokenAuthenticator, TokenError, VersionInfo,
+    ClientRoots, Identity, Listener, ListenerDeps, ListenerOptions, Observers, TokenAuthenticator, TokenError,
+    VersionInfo,
 };
 use engenho_authn::Accepted;
 use engenho_control::{FakeNodes, Settings};
-use engenho_member::announce::Own;
-use engenho_member::api::{self, Gate, Local, MeshApi, Stores};
+use engenho_member::announce::OwnAddresses;
+use engenho_member::api::{self, ApiRouter, LocalApi, MeshApi, Stores};
 use engenho_member::certificates::{self, Certificates};
-use engenho_member::etcd::Entrance;
-use engenho_member::material::{Material, Vault};
+use engenho_member::etcd::EtcdProxy;
+use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::{announce, serve_requests};
 use parking_lot::Mutex;
 use revoada::{
-    Announcement, CallHandler, JoinIntent, Known, Member, MemberOptions, MemberTrust, NameWish, Start, Timing,
+    Announcement, CallHandler, JoinParams, Member, MemberOptions, MemberTrust, MembershipView, RequestedName, Start,
+    Timing,
 };
 use revoada_core::chain::Genesis;
 use revoada_core::env::{Clock, Entropy};
@@ -264,7 +266,7 @@ impl Entropy for SimEntropy {
 
 struct SimCallHandler {
     member: std::sync::OnceLock<Member>,
-    vault: Arc<Vault>,
+    key_store: Arc<KeyStore>,
 }
 
 #[async_trait]
@@ -272,14 +274,14 @@ impl CallHandler for SimCallHandler {
     async fn call(&self, peer: MemberId, method: &str, payload: bytes::Bytes) -> Result<bytes::Bytes, String> {
         let member = self.member.get().ok_or("starting")?;
         match method {
-            certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload),
-            _ => self.vault.answer(member, peer, method),
+            certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload),
+            _ => self.key_store.answer(member, peer, method),
         }
         .map(Into::into)
     }
 
     fn is_public(&self, method: &str) -> bool {
-        method == engenho_member::material::METHOD_INFO
+        method == engenho_member::keys::METHOD_INFO
     }
 }
 
@@ -382,7 +384,7 @@ async fn run(
     let secrets = host.dir.join(format!("k{}", host.keys.load(Ordering::Relaxed)));
     std::fs::create_dir_all(&secrets)?;
     let clock: Arc<dyn Clock> = Arc::new(SimClock { host: Arc::clone(host) });
-    let vault = Arc::new(Vault::open(&secrets, me)?);
+    let key_store = Arc::new(KeyStore::open(&secrets, me)?);
     let file = dir.join("member.bin");
     let stored = MemberTrust::load(&disk, &file)?;
     let (known, start, peers) = match stored {
@@ -405,10 +407,10 @@ async fn run(
                 created_ms: clock.unix_ms(),
                 salt: Hash32([7; 32]),
             };
-            if vault.material().is_none() {
-                vault.keep(serde_json::from_str::<Material>(MATERIAL)?)?;
+            if key_store.keys().is_none() {
+                key_store.save(serde_json::from_str::<ClusterKeys>(MATERIAL)?)?;
             }
-            let known = Known::founding(&genesis).map_err(anyhow::Error::msg)?;
+            let known = MembershipView::founding(&genesis).map_err(anyhow::Error::msg)?;
             (known, Start::Found(genesis), Vec::new())
         }
         None => {
@@ -418,9 +420,9 @@ async fn run(
                     HostCommand::Stop => return Ok(ExitReason::Stopped),
                     _ => continue,
                 };
-                let intent = JoinIntent {
+                let intent = JoinParams {
                     ticket,
-                    name: NameWish {
+                    name: RequestedName {
                         name: host.name(),
                         is_explicit: false,
                     },
@@ -443,7 +445,11 @@ async fn run(
             };
             let at = recorder.stamp();
             recorder.trace(at, format_args!("m{} joined as {}", host.number, me.short()));
-            (joined.known.clone(), Start::Continue(joined.known), joined.peers)
+            (
+                joined.membership.clone(),
+                Start::Continue(joined.membership),
+                joined.peers,
+            )
         }
     };
     let (at, levels) = (recorder.stamp(), host.lifecycle.levels());
@@ -479,7 +485,7 @@ async fn run(
     let stores = Arc::new(Stores::without_history());
     let calls = Arc::new(SimCallHandler {
         member: std::sync::OnceLock::new(),
-        vault: Arc::clone(&vault),
+        key_store: Arc::clone(&key_store),
     });
     let hook = Arc::clone(&mesh);
     let options = MemberOptions {
@@ -492,7 +498,7 @@ async fn run(
             zone: host.plan.zone.clone(),
             version: VERSION.into(),
             commit: String::new(),
-            extra: serde_json::to_string(&announce::Extra::default())?,
+            extra: serde_json::to_string(&announce::NodeAnnouncement::default())?,
         },
         timing: Timing {
             lease_reads: host.lease_reads,
@@ -527,14 +533,21 @@ async fn run(
         async move { mesh.join_accept().await }
     });
     let api = format!("https://{}", SocketAddr::new(ip, API_PORT));
-    let own = Own {
+    let own = OwnAddresses {
         mesh: vec![mesh.local_addr()],
         ips: vec![ip],
         hosts: Vec::new(),
         api_host: ip,
     };
     let kubeconfig = secrets.join("admin.kubeconfig");
-    let certificates = Certificates::new(Arc::clone(&vault), own, &name, host.certificate_life, kubeconfig, &api);
+    let certificates = Certificates::new(
+        Arc::clone(&key_store),
+        own,
+        &name,
+        host.certificate_life,
+        kubeconfig,
+        &api,
+    );
     if let Some(attacker) = attacker {
         attacker.start(&member, &mesh);
     }
@@ -544,7 +557,7 @@ async fn run(
         recorder,
         &member,
         stores,
-        vault,
+        key_store,
         witness || host.plan.node,
         clock,
         Arc::new(certificates),
@@ -564,14 +577,14 @@ async fn serve(
     recorder: &Recorder,
     member: &Member,
     stores: Arc<Stores>,
-    vault: Arc<Vault>,
+    key_store: Arc<KeyStore>,
     witness: bool,
     clock: Arc<dyn Clock>,
     certificates: Arc<Certificates>,
 ) -> anyhow::Result<ExitReason> {
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
-    let shared = api::Shared {
+    let shared = api::ApiServerConfig {
         version: VersionInfo::new("v1.34.0".into(), String::new(), "clean", String::new(), String::new()),
         address: SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT),
         tokens: Arc::new(SimTokenAuthenticator),
@@ -595,7 +608,7 @@ async fn serve(
         without_scheduler: !host.workloads,
         ..Settings::default()
     };
-    let local = serve_requests(member, &stores, &vault, shared, settings, None, &ending);
+    let local = serve_requests(member, &stores, &key_store, shared, settings, None, &ending);
     if !witness {
         let shown = Arc::clone(&certificates);
         member.spawn(observe::certificates(
@@ -604,15 +617,15 @@ async fn serve(
             shown,
             ending.clone(),
         ));
-        let (member, vault, ending) = (member.clone(), Arc::clone(&vault), ending.clone());
+        let (member, key_store, ending) = (member.clone(), Arc::clone(&key_store), ending.clone());
         member.clone().spawn(async move {
-            if vault.fetch_info(&member).await.is_some() && certificates.first_serving(&member).await.is_some() {
+            if key_store.fetch_info(&member).await.is_some() && certificates.first_serving(&member).await.is_some() {
                 certificates.run(member, 0, ending).await;
             }
         });
     }
     let remote = Arc::new(MeshApi::new(member.clone()));
-    let gate = Arc::new(Gate::new(Arc::clone(&local), Arc::clone(&remote)));
+    let gate = Arc::new(ApiRouter::new(Arc::clone(&local), Arc::clone(&remote)));
     member.spawn(observe::follow(
         Arc::clone(host),
         recorder.clone(),
@@ -621,8 +634,8 @@ async fn serve(
         ending.clone(),
     ));
     if !witness {
-        let door = Door::new(
-            DoorDeps {
+        let door = Listener::new(
+            ListenerDeps {
                 certificates: Arc::new(NoCertificates),
                 client_roots: Arc::new(ClientRoots::new(std::iter::empty::<&[u8]>())?),
                 front_proxy: None,
@@ -631,12 +644,12 @@ async fn serve(
                 clock,
                 observers: Observers::default(),
             },
-            DoorOptions::default(),
+            ListenerOptions::default(),
         )?;
         let listener = TcpListener::bind(SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT)).await?;
         member.spawn(api_listener::serve(listener, door, ending.clone()));
         super::etcd::listen(
-            Entrance {
+            EtcdProxy {
                 member: member.clone(),
                 local: Arc::clone(&local),
                 remote,
@@ -716,7 +729,7 @@ async fn serve(
     }
 }
 
-async fn follow_readiness(member: Member, gate: Arc<Gate>, local: Arc<Local>, stop: CancellationToken) {
+async fn follow_readiness(member: Member, gate: Arc<ApiRouter>, local: Arc<LocalApi>, stop: CancellationToken) {
     loop {
         let ready = gate.is_open() && local.server().as_ref().is_none_or(api::is_bootstrapped);
         member.set_api_ready(ready);

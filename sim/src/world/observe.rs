@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use engenho_member::api::{Gate, Stores};
+use engenho_member::api::{ApiRouter, Stores};
 use engenho_member::certificates::Certificates;
-use revoada::{Known, Member};
+use revoada::{Member, MembershipView};
 use revoada_core::view::RaftView;
 use sim_check::record::{Certificate, FinalState, Leadership, ObservedView, RaftObservation};
 use tokio_util::sync::CancellationToken;
@@ -15,7 +15,13 @@ use super::host::{Host, HostStatus};
 use super::recorder::Recorder;
 
 /// Records the member's membership view, Raft state and leadership on every change.
-pub async fn follow(host: Arc<Host>, recorder: Recorder, member: Member, gate: Arc<Gate>, stop: CancellationToken) {
+pub async fn follow(
+    host: Arc<Host>,
+    recorder: Recorder,
+    member: Member,
+    gate: Arc<ApiRouter>,
+    stop: CancellationToken,
+) {
     let mut known = member.watch_known();
     let mut leadership = member.watch_leadership();
     let mut last_raft = None;
@@ -148,7 +154,7 @@ pub async fn certificates(machine: u16, recorder: Recorder, certificates: Arc<Ce
 }
 
 /// Returns true if the formation is reached and no transition is in flight.
-fn is_converged(membership: &Known) -> bool {
+fn is_converged(membership: &MembershipView) -> bool {
     let target = membership.state().formation().resolve(membership.eligible());
     let raft: &RaftView = membership.config();
     membership.state().in_flight().is_none()
@@ -157,7 +163,7 @@ fn is_converged(membership: &Known) -> bool {
 }
 
 /// Returns the member's current state for the final report.
-pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &Gate) -> FinalState {
+pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &ApiRouter) -> FinalState {
     let mut raft = member.raft_state();
     let mut membership = member.known();
     // These reads are atomic: no entry is applied between them.

@@ -13,7 +13,7 @@ use engenho_store::{Op, Store, StoreCommand, StoreResponse, decode_response};
 use parking_lot::Mutex;
 use revoada::ApplicationFactory;
 use revoada_core::MemberId;
-use revoada_core::consensus::{Application, ApplicationImage, LogPosition};
+use revoada_core::consensus::{Application, ApplicationSnapshot, LogPosition};
 use revoada_mesh::Refusal;
 use sim_check::record::{Applied, Change, FaultEvent, Record, Restored, Served, Timestamp};
 
@@ -331,7 +331,7 @@ impl Application for Recording {
         self.inner.applied(index);
     }
 
-    fn image(&self) -> Box<dyn ApplicationImage> {
+    fn image(&self) -> Box<dyn ApplicationSnapshot> {
         self.inner.image()
     }
 

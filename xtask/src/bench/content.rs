@@ -12,7 +12,7 @@ use anyhow::{Context, bail};
 use clap::ValueEnum;
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::TestImage;
-use engenho_harness::{Cluster, Ground, Host, MemberProcess, Samples};
+use engenho_harness::{Cluster, Host, MemberProcess, NetnsTestbed, Samples};
 
 use super::api::progress;
 use super::report::{Report, Row};
@@ -60,7 +60,7 @@ enum Part {
 
 /// Runs the selected benchmarks on hosts in new network namespaces.
 pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
-    if let Some(reason) = Ground::missing() {
+    if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot run the image benchmark on this machine: {reason}");
     }
     let image = TestImage::noise((args.mib as usize) << 20, 0);
@@ -93,7 +93,7 @@ async fn distribute(
     rows: &mut Vec<Row>,
 ) -> anyhow::Result<f64> {
     let mut cluster = Cluster::empty(binary)?;
-    let ground = Ground::new(args.members + 2, cluster.root())?;
+    let ground = NetnsTestbed::new(args.members + 2, cluster.root())?;
     let origin = &ground.hosts()[0];
     let (name, bytes) = (
         format!("{}:{REGISTRY_PORT}/noise:1", origin.address),
@@ -152,7 +152,7 @@ async fn distribute(
     let ticks_before = CpuTicks::now()?;
     let mut pulls: Vec<_> = cluster.members[1..].iter().map(|member| member.pull(&name)).collect();
     if part == Part::Faults {
-        cluster.members[1].until_got(&name, bytes as u64 / 4).await?;
+        cluster.members[1].wait_for_peer_bytes(&name, bytes as u64 / 4).await?;
         // Kill two non-voters. Losing two of three voters would block the join.
         let status = cluster.members[0].cli(&["status"]).await?.ok()?;
         let votes = |name: &str| {
@@ -171,7 +171,7 @@ async fn distribute(
         }
         ground.grow(&mut cluster, 1, &flags).await?;
         let newcomer = cluster.members.last().context("no members")?;
-        newcomer.until_got(&name, 0).await?;
+        newcomer.wait_for_peer_bytes(&name, 0).await?;
         pulls.push(newcomer.pull(&name));
     }
     let (layer, mut arrived) = (
@@ -298,7 +298,7 @@ struct Probe([tokio::net::UdpSocket; 2]);
 impl Probe {
     fn new(one: &Host, other: &Host) -> anyhow::Result<Self> {
         let bind = |host: &Host| {
-            let socket = host.space.run(|| Ok(UdpSocket::bind((host.address, 0))?))?;
+            let socket = host.netns.run(|| Ok(UdpSocket::bind((host.address, 0))?))?;
             socket.set_nonblocking(true)?;
             anyhow::Ok(tokio::net::UdpSocket::from_std(socket)?)
         };
@@ -349,7 +349,7 @@ fn registry(host: &Host, root: &Path, image: &TestImage) -> anyhow::Result<tokio
         .arg("--version")
         .output()
         .context("failed to run docker-registry; install it")?;
-    let mut command = tokio::process::Command::from(host.space.command("docker-registry"));
+    let mut command = tokio::process::Command::from(host.netns.command("docker-registry"));
     command
         .arg("serve")
         .arg(root.join("registry.yaml"))

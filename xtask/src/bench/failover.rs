@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use engenho_harness::{Cluster, Load, LoadOptions, MemberProcess, Record, Samples, audit, eventually_every, prepare};
+use engenho_harness::{
+    Cluster, Load, LoadOptions, LoadRecord, MemberProcess, Samples, audit, eventually_every, prepare,
+};
 
 use super::FailoverArgs;
 use super::report::{Report, Row};
@@ -153,7 +155,7 @@ impl Failover {
         trials: Range<usize>,
     ) -> anyhow::Result<()> {
         prepare(&cluster.running()?.api()?, NAMESPACE).await?;
-        let mut written = Record::default();
+        let mut written = LoadRecord::default();
         for trial in trials {
             cluster.settled(SETTLED).await?;
             let leader = cluster.leader().await?;

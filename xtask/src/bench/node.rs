@@ -11,7 +11,7 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use engenho_harness::images::{self, Images};
-use engenho_harness::{ApiClient, Cluster, Ground, MemberProcess, Samples, eventually, prepare};
+use engenho_harness::{ApiClient, Cluster, MemberProcess, NetnsTestbed, Samples, eventually, prepare};
 
 use self::containerd::Containerd;
 use super::NodeArgs;
@@ -23,7 +23,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 /// Runs the benchmark on hosts in new network namespaces, with the client outside them.
 pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
-    if let Some(reason) = Ground::missing().or_else(images::missing) {
+    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
         return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
     }
     let with_containerd = match (Containerd::is_installed(), args.no_containerd) {
@@ -54,7 +54,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
 
 /// Measures the pod network between two hosts, with and without encryption.
 pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
-    if let Some(reason) = Ground::missing().or_else(images::missing) {
+    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
         return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
     }
     let mut rows = Vec::new();
@@ -65,7 +65,7 @@ pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
 /// A member that runs pods, with the test images imported.
 struct Testbed {
     cluster: Cluster,
-    ground: Ground,
+    ground: NetnsTestbed,
     images: Images,
     _containerd: Option<Containerd>,
 }
@@ -81,7 +81,7 @@ impl Testbed {
     ) -> anyhow::Result<T> {
         let run = || {
             let cluster = Cluster::empty(binary)?;
-            let ground = Ground::new(2, cluster.root())?;
+            let ground = NetnsTestbed::new(2, cluster.root())?;
             ground.outside().enter()?;
             tokio::runtime::Runtime::new()?.block_on(async {
                 let mut testbed = Testbed::start(cluster, ground, runtime).await?;
@@ -96,7 +96,7 @@ impl Testbed {
         done.map_err(|_| anyhow!("the benchmark thread panicked"))?
     }
 
-    async fn start(mut cluster: Cluster, ground: Ground, runtime: &str) -> anyhow::Result<Self> {
+    async fn start(mut cluster: Cluster, ground: NetnsTestbed, runtime: &str) -> anyhow::Result<Self> {
         progress(&format!("starting a member with the runtime {runtime}"));
         let images = images::make(&cluster.root().join("images"))?;
         let mut member = cluster.next_member();

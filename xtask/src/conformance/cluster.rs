@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use engenho_harness::images::{TestImage, TestRegistry};
-use engenho_harness::{Ground, MemberProcess, StatusReport};
+use engenho_harness::{MemberProcess, NetnsTestbed, StatusReport};
 use tokio::process::{Child, Command};
 
 use super::{Plan, Suite, debian};
@@ -53,7 +53,11 @@ pub struct Cluster {
 
 impl Cluster {
     /// Starts the registry, the resolver and the members. Must be called in the network namespace outside the hosts.
-    pub async fn start(plan: &Plan<'_>, ground: &Ground, images: Vec<(String, TestImage)>) -> anyhow::Result<Self> {
+    pub async fn start(
+        plan: &Plan<'_>,
+        ground: &NetnsTestbed,
+        images: Vec<(String, TestImage)>,
+    ) -> anyhow::Result<Self> {
         let (root, gateway) = (plan.root, ground.outside_address());
         let registry = TestRegistry::start_at(SocketAddr::from((gateway, 0))).await?;
         for (name, image) in images {

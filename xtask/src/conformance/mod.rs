@@ -11,7 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
-use engenho_harness::Ground;
+use engenho_harness::NetnsTestbed;
 use engenho_harness::images::TestImage;
 
 use self::cluster::{Cluster, EntryPoint};
@@ -63,7 +63,7 @@ pub struct Args {
 
 /// Sets up the cluster, runs the tests and removes the cluster. Fails if a test failed.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    if let Some(reason) = Ground::missing() {
+    if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }
     let programs = existing(&args.programs)?;
@@ -95,7 +95,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 
     let debian = debian::unpack()?;
     fs::create_dir_all(&root)?;
-    let ground = Ground::new(cluster::HOSTS, &root)?;
+    let ground = NetnsTestbed::new(cluster::HOSTS, &root)?;
     let plan = Plan {
         args: &args,
         binary: &binary,
@@ -125,7 +125,7 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn execute(&self, ground: &Ground, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
+    fn execute(&self, ground: &NetnsTestbed, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
         let images = images::build(self.programs, self.debian, self.root)?;
         // The runtime's threads and their child processes inherit the network namespace of the creating thread.
         ground.outside().run(|| {
@@ -140,7 +140,7 @@ impl Plan<'_> {
 
     async fn test(
         &self,
-        ground: &Ground,
+        ground: &NetnsTestbed,
         images: Vec<(String, TestImage)>,
         ginkgo: &Ginkgo,
         tests: &[String],

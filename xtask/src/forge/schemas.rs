@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Context, ensure};
 use engenho_catalog::Node;
-use engenho_catalog::schema::Unknown;
+use engenho_catalog::schema::UnknownKeywords;
 use serde_json::{Map, Value};
 
 use super::source::Source;
@@ -30,7 +30,7 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let places: BTreeMap<&str, u16> = definitions.keys().map(String::as_str).zip(0..).collect();
     let mut out = String::from("\n");
     for (name, schema) in &definitions {
-        let node = Node::from_openapi_with(schema, Unknown::Refuse, &|target| places.get(target).copied())
+        let node = Node::from_openapi_with(schema, UnknownKeywords::Refuse, &|target| places.get(target).copied())
             .with_context(|| name.clone())?;
         ensure!(
             node.to_openapi() == *schema,

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
 use clap::{Subcommand, ValueEnum};
-use engenho_harness::{Direction, Ground, Host, MemberProcess};
+use engenho_harness::{Direction, Host, MemberProcess, NetnsTestbed};
 
 /// Name of the group of hosts.
 const NAME: &str = "xtask";
@@ -112,13 +112,13 @@ enum LinkState {
 
 /// Runs the selected subcommand.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    if let Some(reason) = Ground::missing() {
+    if let Some(reason) = NetnsTestbed::missing() {
         bail!("cannot create hosts on this machine: {reason}");
     }
     match args.command {
         Command::Up(args) => up(&args),
         Command::List => {
-            let found = Ground::find(NAME);
+            let found = NetnsTestbed::find(NAME);
             print!(
                 "{}",
                 found.map_or_else(
@@ -144,7 +144,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             one_way,
             heal,
         } => {
-            let direction = if one_way { Direction::There } else { Direction::Both };
+            let direction = if one_way { Direction::OneWay } else { Direction::Both };
             let (ground, from, to) = (hosts()?, name(&from), name(&to));
             match heal {
                 true => ground.heal(&from, &to, direction),
@@ -152,7 +152,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             }
         }
         Command::Limit { host, kbit } => hosts()?.limit(&name(&host), kbit),
-        Command::Down => match Ground::find(NAME) {
+        Command::Down => match NetnsTestbed::find(NAME) {
             Some(ground) => ground.remove_with_files(),
             None => {
                 println!("there are no hosts");
@@ -162,8 +162,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-fn hosts() -> anyhow::Result<Ground> {
-    Ground::find(NAME).context("there are no hosts; create them with `cargo xtask netns up 3`")
+fn hosts() -> anyhow::Result<NetnsTestbed> {
+    NetnsTestbed::find(NAME).context("there are no hosts; create them with `cargo xtask netns up 3`")
 }
 
 /// Expands a host number such as `1` to its name `n1`.
@@ -193,12 +193,12 @@ fn member(host: &Host, binary: &Path, runtime: &str) -> MemberProcess {
 
 fn up(args: &UpArgs) -> anyhow::Result<()> {
     ensure!(
-        Ground::find(NAME).is_none(),
+        NetnsTestbed::find(NAME).is_none(),
         "hosts already exist; remove them with `cargo xtask netns down`"
     );
     let binary = binary(&args.with)?;
     std::fs::create_dir_all(ROOT).with_context(|| format!("failed to create {ROOT}"))?;
-    let ground = Ground::lasting(NAME, args.hosts, Path::new(ROOT))?;
+    let ground = NetnsTestbed::persistent(NAME, args.hosts, Path::new(ROOT))?;
     let mut members: Vec<_> = ground
         .hosts()
         .iter()
@@ -245,7 +245,7 @@ fn exec(on: &str, command: &[OsString]) -> anyhow::Result<()> {
         OUTSIDE => (ground.outside(), &ground.hosts()[0].data_dir),
         host => {
             let host = ground.host(&name(host))?;
-            (&host.space, &host.data_dir)
+            (&host.netns, &host.data_dir)
         }
     };
     let error = space

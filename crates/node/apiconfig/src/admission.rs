@@ -115,7 +115,7 @@ fn document(path: &Path) -> Result<Option<Document>> {
     if file::is_blank(&text) {
         return Ok(None);
     }
-    Ok(Some(serde_yaml_ng::from_str(&text)?))
+    Ok(Some(engenho_yaml::config::from_str(&text)?))
 }
 
 fn check_version(given: &str, known: &[&str]) -> Result<()> {

@@ -139,7 +139,7 @@ impl Authentication {
             let settings = WebhookSettings {
                 endpoint,
                 version: files.webhook_version.clone(),
-                kept_ms: WEBHOOK_CACHE_TTL_MS,
+                cache_ttl_ms: WEBHOOK_CACHE_TTL_MS,
             };
             let webhook = WebhookTokens::new(
                 settings,

@@ -6,16 +6,16 @@ use anyhow::{Context, Result, anyhow};
 use bytes::Bytes;
 use engenho_apiserver::Endpoint;
 use engenho_apiserver::outbound::ClientCertificate;
-use serde_yaml_ng::Value;
+use serde_json::Value;
 
 use crate::file::{read_file, read_text};
 
 /// Returns the endpoint and credentials of a kubeconfig's current context.
 pub fn endpoint(path: &Path) -> Result<Endpoint> {
-    let kubeconfig: Value = serde_yaml_ng::from_str(&read_text(path)?)?;
+    let kubeconfig: Value = engenho_yaml::config::from_str(&read_text(path)?)?;
     let text = |value: &Value, key: &str| value[key].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     let named = |list: &str, name: &str, kind: &str| {
-        let entries = kubeconfig[list].as_sequence().into_iter().flatten();
+        let entries = kubeconfig[list].as_array().into_iter().flatten();
         let found = entries.into_iter().find(|entry| entry["name"].as_str() == Some(name));
         found.map(|entry| entry[kind].clone())
     };

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use engenho_engine::cri::{Client, Runtime as _, RuntimeError};
-use engenho_engine::network::{Encryption, Foreign, Options};
+use engenho_engine::network::{Encryption, ExternalCni, Options};
 use engenho_engine::{network, proxy, runtime};
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
 
@@ -23,7 +23,7 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
     let (runtime, cni) = (&args.runtime, args.cni.as_deref());
     let options = Options {
         node: "doctor".to_owned(),
-        foreign: cni.map(|dir| Foreign::new(dir.to_owned())),
+        foreign: cni.map(|dir| ExternalCni::new(dir.to_owned())),
         encryption: (args.is_encrypted && cni.is_none()).then(Encryption::default),
         ..Options::default()
     };
@@ -154,7 +154,7 @@ async fn network(options: &Options) -> Vec<Check> {
     if let Ok(Err(error)) = network::scratch(proxy::probe).await {
         let without = "Services, NetworkPolicies and host ports will not work: load the kernel modules nf_tables, \
                        nf_nat and nf_conntrack";
-        missing.push(network::Missing {
+        missing.push(network::MissingPrerequisite {
             what: error.to_string(),
             without,
         });
@@ -167,7 +167,8 @@ async fn network(options: &Options) -> Vec<Check> {
         };
         return vec![Check::ok("pod network", found)];
     }
-    let lacks = |missing: network::Missing| Check::new("pod network", Level::Warn, missing.what, missing.without);
+    let lacks =
+        |missing: network::MissingPrerequisite| Check::new("pod network", Level::Warn, missing.what, missing.without);
     missing.into_iter().map(lacks).collect()
 }
 

@@ -30,7 +30,7 @@ fn failed(error: impl std::fmt::Display) -> Failure {
 /// Converts a store error, and adds a remedy for invalid images and a full disk.
 fn refused(error: ContentError) -> Failure {
     let advice = match error {
-        ContentError::NoImage { .. } | ContentError::WrongDigest { .. } | ContentError::Layer { .. } => {
+        ContentError::InvalidImage { .. } | ContentError::DigestMismatch { .. } | ContentError::Layer { .. } => {
             "check that the image is complete, or copy or build it again"
         }
         ContentError::NoSpace { .. } => "free some disk space, for example with `engenho image rm`",
@@ -99,7 +99,7 @@ pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Resu
             bytes_from_peers: traffic.peers.load(Ordering::Relaxed),
             bytes_from_registries: traffic.registries.load(Ordering::Relaxed),
             bytes_local: traffic.local.load(Ordering::Relaxed),
-            bytes_sent: exchange.figures().sent_bytes,
+            bytes_sent: exchange.stats().sent_bytes,
             verification_failures: traffic.wrong.load(Ordering::Relaxed),
             distrusted: exchange.distrusted().into_iter().map(name).collect(),
         })
@@ -198,7 +198,7 @@ async fn perform(
             Ok(vec![to.display().to_string()])
         }
         (ImageRequest::Import(path), _) => {
-            let taken = images.import_telling(&path, tell).await.map_err(refused)?;
+            let taken = images.import_with_progress(&path, tell).await.map_err(refused)?;
             if let Ok(exchange) = exchange(&content).await {
                 for image in &taken {
                     let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));

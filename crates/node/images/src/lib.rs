@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_content::{CollectPolicy, Images, ImagesOptions, Registries};
+use engenho_content::{GcPolicy, Images, ImagesOptions, Registries};
 use engenho_cri::Runtime as PodRuntime;
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
@@ -266,11 +266,11 @@ impl ImageService {
         } else {
             (95, 90)
         };
-        let policy = CollectPolicy {
+        let policy = GcPolicy {
             high_percent,
             low_percent,
             bytes_max: self.config.quota_bytes,
-            ..CollectPolicy::default()
+            ..GcPolicy::default()
         };
         loop {
             let collect = async { anyhow::Ok(self.images().await?.collect(&BTreeSet::new(), &policy).await?) };

@@ -93,7 +93,7 @@ pub fn decode(exchange: Arc<Exchange>, mut response: Response<Body>) -> Response
     response.headers_mut().remove(header::CONTENT_ENCODING);
     let resolve = move |sent| {
         let exchange = Arc::clone(&exchange);
-        async move { exchange.resolve_line(sent).await }
+        async move { exchange.resolve_event(sent).await }
     };
     response.map(|lines| map_lines(lines, resolve))
 }

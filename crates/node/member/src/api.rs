@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
-use engenho_apiserver::behind::{take_behind, take_stale};
+use engenho_apiserver::behind::{allow_stale, take_behind};
 use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::repeat::take_unclear;
@@ -354,7 +354,7 @@ fn deps(
         entropy: member.entropy(),
         authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers)),
         heartbeats: Arc::new(GossipHeartbeats(member.clone())),
-        seal: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
+        encryption: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
         tokens: Some(config.tokens),
         issuer: key_store.issuer(),
@@ -585,7 +585,7 @@ impl RemoteApi for MeshApi {
         let uri: http::Uri = match format!("http://member.mesh{path}").parse() {
             Ok(uri) => uri,
             Err(_) => {
-                return Err(RemoteError::Nobody {
+                return Err(RemoteError::NoReplica {
                     reason: format!("failed to forward the request: invalid path {path:?}"),
                     missing: Vec::new(),
                 });
@@ -679,7 +679,7 @@ impl MeshApi {
     /// Forwards a read. Any failure is retried on the next replica.
     async fn send_read(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.unavailable_reason();
-        let mut last = RemoteError::Nobody { reason, missing };
+        let mut last = RemoteError::NoReplica { reason, missing };
         let mut behind = Vec::new();
         for peer in self.candidates() {
             match self.send_to(peer, outgoing.request(None)).await {
@@ -691,7 +691,7 @@ impl MeshApi {
         // No replica could serve a linearizable read, so accept a response that is marked as stale.
         for peer in behind {
             let mut request = outgoing.request(None);
-            take_stale(request.headers_mut());
+            allow_stale(request.headers_mut());
             if let ForwardOutcome::Answered(response) = self.send_to(peer, request).await {
                 return Ok(response);
             }
@@ -703,7 +703,7 @@ impl MeshApi {
     /// the write at most once. Each attempt is processed by at most one replica. See [`Attempt`].
     async fn send_write(&self, outgoing: &BufferedRequest) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.unavailable_reason();
-        let mut last = RemoteError::Nobody { reason, missing };
+        let mut last = RemoteError::NoReplica { reason, missing };
         let Ok(Ok(_permit)) = tokio::time::timeout(RESPONSE_HEADER_TIMEOUT, self.writes.acquire()).await else {
             return Ok(Status::too_many_requests().into_response());
         };

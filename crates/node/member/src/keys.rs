@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_authn::TokenKeys;
-use engenho_pki::{ClusterCa, SealingKey, SealingKeys, TrustBundle};
+use engenho_pki::{ClusterCa, EncryptionKey, EncryptionKeys, TrustBundle};
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::rotation::KeyVersion;
 use rustls::pki_types::PrivatePkcs8KeyDer;
@@ -102,7 +102,7 @@ pub struct LoadedKeys {
     /// The front proxy CA, for aggregated API servers.
     pub front_proxy: Option<ClusterCa>,
     /// Keys for encryption at rest.
-    pub sealing_keys: Arc<SealingKeys>,
+    pub sealing_keys: Arc<EncryptionKeys>,
     /// Keys that sign and verify service account tokens.
     pub token_keys: TokenKeys,
     /// The stored form.
@@ -140,10 +140,11 @@ impl ClusterKeys {
     }
 
     fn open(self) -> Result<LoadedKeys> {
-        let (mut sealing_keys, mut token_keys) = (SealingKeys::from_json(&self.sealing_keys)?, self.read_token_keys()?);
+        let (mut sealing_keys, mut token_keys) =
+            (EncryptionKeys::from_json(&self.sealing_keys)?, self.read_token_keys()?);
         if let Some(next) = &self.next_keys {
             if let Some(key) = &next.sealing_key {
-                sealing_keys = SealingKeys::from_json(key)?.followed_by(&sealing_keys)?;
+                sealing_keys = EncryptionKeys::from_json(key)?.followed_by(&sealing_keys)?;
             }
             if let Some(key) = &next.token_key {
                 token_keys = token_keys.accepting(&TokenKeys::from_json(key)?)?;
@@ -170,8 +171,8 @@ impl LoadedKeys {
 }
 
 fn new_encryption_key() -> Result<String> {
-    let mut keys = SealingKeys::new();
-    keys.add(SealingKey::generate(|out| OsEntropy.fill(out)))?;
+    let mut keys = EncryptionKeys::new();
+    keys.add(EncryptionKey::generate(|out| OsEntropy.fill(out)))?;
     Ok(keys.to_json().to_string())
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_control::{
-    AgentHealth, Authority, AuthorityError, Capacity, ControlDeps, Controllers, Machine, Members, NodeFacts,
+    Authority, AuthorityError, Capacity, ControlDeps, Controllers, KubeletHealth, Machine, MemberInfo, Members,
     NodeReport, NodeTaint, NodeVersions, Settings,
 };
 use engenho_store::StoreClient;
@@ -148,7 +148,7 @@ impl Authority for Signer {
 struct MemberNodes {
     member: Member,
     grace: Duration,
-    nodes: Mutex<Vec<NodeFacts>>,
+    nodes: Mutex<Vec<MemberInfo>>,
     changes: watch::Sender<u64>,
 }
 
@@ -169,7 +169,7 @@ impl MemberNodes {
         let mut peer_states = self.member.watch_peer_states();
         loop {
             let fresh = gather(&self.member, self.grace);
-            let is_in_grace = |node: &NodeFacts| node.is_alive && is_dead(&self.member, &node.member_id);
+            let is_in_grace = |node: &MemberInfo| node.is_alive && is_dead(&self.member, &node.member_id);
             let any_in_grace = fresh.iter().any(is_in_grace);
             {
                 let mut nodes = self.nodes.lock();
@@ -193,7 +193,7 @@ impl Members for MemberNodes {
         self.changes.subscribe()
     }
 
-    fn nodes(&self) -> Vec<NodeFacts> {
+    fn nodes(&self) -> Vec<MemberInfo> {
         self.nodes.lock().clone()
     }
 }
@@ -207,7 +207,7 @@ fn is_dead(member: &Member, id: &revoada_core::MemberId) -> bool {
 
 /// Returns the Node data of all members. A member that gossip reports as dead keeps a Ready Node until it has been
 /// silent for `grace`.
-fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
+fn gather(member: &Member, grace: Duration) -> Vec<MemberInfo> {
     let view = member.membership_view();
     let peer_states = member.watch_peer_states().borrow().clone();
     let (now_ms, unix_ms) = (member.now_ms(), member.clock().unix_ms());
@@ -245,7 +245,7 @@ fn gather(member: &Member, grace: Duration) -> Vec<NodeFacts> {
                     .labels
                     .retain(|(key, _)| !engenho_apiserver::is_restricted_node_label(key));
             }
-            NodeFacts {
+            MemberInfo {
                 name: admitted.name.clone(),
                 member_id: *id,
                 role: view.role(id).unwrap_or(Role::Worker),
@@ -300,7 +300,7 @@ fn report(peer_state: &PeerState) -> Option<NodeReport> {
                 version => version.to_owned(),
             }),
         },
-        agent: extra.agent.map(|agent| AgentHealth {
+        agent: extra.agent.map(|agent| KubeletHealth {
             not_ready: agent.not_ready,
             memory_pressure: agent.memory_pressure,
             disk_pressure: agent.disk_pressure,

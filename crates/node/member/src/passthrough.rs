@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use engenho_apiserver::{Door, Passthrough};
+use engenho_apiserver::{Listener, Passthrough};
 use engenho_pki::ServingCertificate;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -68,7 +68,7 @@ pub struct Terminator {
     /// Source of the CA key.
     pub key_store: Arc<KeyStore>,
     /// This member's API listener.
-    pub listener: Door,
+    pub listener: Listener,
     /// Closes the connections when cancelled.
     pub stop: CancellationToken,
 }

@@ -12,7 +12,7 @@ use http::{HeaderValue, Request, header};
 use super::KubeletDeps;
 use super::metrics::ClientMetrics;
 
-/// The `User-Agent`, from which the API server derives the field manager.
+/// The `User-Kubelet`, from which the API server derives the field manager.
 const KUBELET_USER_AGENT: HeaderValue = HeaderValue::from_static("kubelet");
 
 /// Returns a client with the identity `who`. Responses are repaired, so that no malformed stored object fails a typed

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
-use engenho_engine::network::{Foreign, Install, Options};
+use engenho_engine::network::{CniInstall, ExternalCni, Options};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
 use serde::{Deserialize, Serialize};
@@ -60,8 +60,8 @@ impl ExternalComponents {
         Options {
             node: node.to_owned(),
             state_dir: paths.network(),
-            install: offers_own.then(|| Install::containerd(program.to_owned())),
-            foreign: self.cni.clone().map(Foreign::new),
+            install: offers_own.then(|| CniInstall::containerd(program.to_owned())),
+            foreign: self.cni.clone().map(ExternalCni::new),
             ..Options::default()
         }
     }

@@ -29,7 +29,7 @@ use anyhow::{Context, Result, anyhow, bail};
 use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
 use engenho_engine::dns::{Dns, StandIn};
-use engenho_engine::kubelet::{Agent, AgentHandle, AgentOptions, KubeletConfig, Server, ServerOptions};
+use engenho_engine::kubelet::{Kubelet, KubeletConfig, KubeletHandle, KubeletOptions, Server, ServerOptions};
 use engenho_engine::network::{Encryption, Network};
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
@@ -186,10 +186,10 @@ async fn cgroup_driver(deps: &KubeletDeps, runtime: &CriClient) -> CgroupDriver 
 
 /// The running kubelet and its companions.
 struct RunningKubelet {
-    agent: AgentHandle,
+    agent: KubeletHandle,
     /// Port of the kubelet's HTTPS server; 0 if it is not listening.
     port: u16,
-    kubelet: Agent,
+    kubelet: Kubelet,
     /// The kubelet's client.
     client: kube::Client,
     network: Network,
@@ -308,7 +308,7 @@ async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKu
             (Arc::new(embedded.clone()), Some(embedded))
         }
     };
-    let agent = Agent::start(AgentOptions {
+    let agent = Kubelet::start(KubeletOptions {
         client: client.clone(),
         runtime: Arc::clone(&runtime),
         settings,
@@ -319,7 +319,9 @@ async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKu
         stop: stop.clone(),
     })?;
     metrics::register(agent.handle().metrics(), &requests, &deps.renewals)?;
-    let server = Server::new(ServerOptions { agent: agent.handle() })?;
+    let server = Server::new(ServerOptions {
+        kubelet: agent.handle(),
+    })?;
     let tls = tls::config(deps.revocations.clone(), Arc::clone(&deps.certificates), b"http/1.1")?;
     // Fall back to IPv4 on kernels without IPv6.
     let anywhere =

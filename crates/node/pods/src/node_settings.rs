@@ -75,7 +75,7 @@ pub fn settings(deps: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
         capacity.insert(format!("hugepages-{}", page_name(*size)), whole(*bytes));
     }
     // The hard eviction thresholds, which are subtracted from the allocatable resources.
-    let kept = |signal, capacity| whole(config.tuning.eviction.least(signal, capacity));
+    let kept = |signal, capacity| whole(config.tuning.eviction.hard_threshold(signal, capacity));
     let kept = Amounts::from([
         ("memory".to_owned(), kept(Signal::MemoryAvailable, extra.memory_bytes)),
         (

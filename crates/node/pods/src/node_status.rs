@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engenho_engine::apimachinery::quantity::Quantity;
 use engenho_engine::apimachinery::quantity::amounts::{self, Amounts};
-use engenho_engine::kubelet::NodeFacts;
+use engenho_engine::kubelet::NodeStatusReport;
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
 use engenho_member::announce::KubeletReport;
 use k8s_openapi::api::core::v1::Node;
@@ -30,7 +30,7 @@ pub fn announce(deps: &KubeletDeps, report: KubeletReport) {
 /// Reports each change of the kubelet's status. Never returns.
 pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) {
     let (agent, port) = (&running.agent, running.port);
-    let (mut facts, mut node) = (agent.facts(), agent.node());
+    let (mut facts, mut node) = (agent.node_status(), agent.node());
     let nodes: Api<Node> = Api::all(running.client.clone());
     let (mut written, mut written_to) = (Value::Null, None);
     loop {
@@ -82,7 +82,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
     }
 }
 
-fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
+fn report(facts: &NodeStatusReport, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
     KubeletReport {
         not_ready: facts.not_ready.clone(),
         memory_pressure: facts.pressure.memory,
@@ -96,7 +96,7 @@ fn report(facts: &NodeFacts, port: u16, images: Vec<(String, u64)>) -> KubeletRe
 
 /// Returns the part of the Node status that only the kubelet has. The capacity of the `REPORTED` resources is left out,
 /// because it comes from the member's announcement.
-fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
+fn status(facts: &NodeStatusReport, settings: &NodeSettings) -> Value {
     let mut capacity = settings.capacity.clone();
     capacity.retain(|name, _| !REPORTED.contains(&name.as_str()));
     let mut capacity = json!(amounts::written(&capacity));
@@ -114,7 +114,7 @@ fn status(facts: &NodeFacts, settings: &NodeSettings) -> Value {
 }
 
 /// Returns the allocatable resources of the host and its device plugins.
-fn allocatable(facts: &NodeFacts, settings: &NodeSettings) -> Amounts {
+fn allocatable(facts: &NodeStatusReport, settings: &NodeSettings) -> Amounts {
     let mut all = settings.allocatable.clone();
     for (resource, count) in &facts.devices {
         let count = i64::try_from(count.allocatable).unwrap_or(i64::MAX);

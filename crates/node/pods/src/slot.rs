@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_engine::cri::Runtime as PodRuntime;
 use engenho_engine::dns::Counters;
-use engenho_engine::kubelet::{AgentHandle, Server};
+use engenho_engine::kubelet::{KubeletHandle, Server};
 use engenho_engine::proxy::Proxy;
 use parking_lot::RwLock;
 
@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 #[derive(Clone)]
 pub struct KubeletHandles {
     /// The kubelet.
-    pub kubelet: AgentHandle,
+    pub kubelet: KubeletHandle,
     /// The kubelet's HTTP API.
     pub server: Server,
     /// The container runtime.

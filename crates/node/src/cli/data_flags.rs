@@ -10,7 +10,7 @@ use engenho_engine::apimachinery::quantity::Quantity;
 use engenho_engine::content::{Registries, read_registries};
 use engenho_engine::etcd::EtcdOptions;
 use engenho_images::{ContentConfig, Sharing};
-use engenho_member::material::Protection;
+use engenho_member::keys::Protection;
 
 use super::node_flags::component_config;
 use super::values::{self, AddressOrOff, Seconds};

@@ -482,9 +482,7 @@ pub(super) fn component_config<T: Default, E: Display>(
     let usage = |error: anyhow::Error| CommandError::bad_file(flag, expected, error).with_kind(FailureKind::Usage);
     let refused = |reason: String| usage(anyhow::anyhow!(reason).context(path.display().to_string()));
     let text = read_text(path).map_err(usage)?;
-    // These files are YAML 1.2. `engenho-yaml` reads YAML 1.1, where a registry password such as `012345` or `no` would
-    // stop being a string.
-    let value: serde_json::Value = serde_yaml_ng::from_str(&text).map_err(|error| refused(error.to_string()))?;
+    let value: serde_json::Value = engenho_yaml::config::from_str(&text).map_err(|error| refused(error.to_string()))?;
     if value.is_null() {
         return Ok(Arc::default());
     }

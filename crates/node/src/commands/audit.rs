@@ -145,7 +145,11 @@ mod tests {
         let (found, _) = check();
         assert_eq!(
             found,
-            Some((paths[1].clone(), 2, "it was changed (number 5)".to_owned()))
+            Some((
+                paths[1].clone(),
+                2,
+                "the line was changed (sequence number 5)".to_owned()
+            ))
         );
     }
 }

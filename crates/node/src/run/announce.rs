@@ -2,16 +2,16 @@
 
 use engenho_host::machine_info::{architecture, memory_bytes, os_image, read_trimmed};
 use engenho_host::runtime::Runtime;
-use engenho_member::announce::{AgentReport, Extra};
+use engenho_member::announce::{KubeletReport, NodeAnnouncement};
 
 use super::config::RunConfig;
 
 /// Collects the host information. The addresses are left empty.
-pub fn find(config: &RunConfig) -> Extra {
+pub fn find(config: &RunConfig) -> NodeAnnouncement {
     let uname = rustix::system::uname();
     let disk_bytes =
         rustix::fs::statvfs(&config.data_dir).map_or(0, |stat| stat.f_blocks.saturating_mul(stat.f_frsize));
-    Extra {
+    NodeAnnouncement {
         content: Vec::new(),
         etcd: None,
         settings: None,
@@ -35,9 +35,9 @@ pub fn find(config: &RunConfig) -> Extra {
         boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
         architecture: architecture().to_owned(),
         no_self_upgrade: config.no_self_upgrade || !engenho_upgrade::is_replaceable(),
-        agent: (config.runtime != Runtime::None).then(|| AgentReport {
+        agent: (config.runtime != Runtime::None).then(|| KubeletReport {
             not_ready: Some("the kubelet is starting".to_owned()),
-            ..AgentReport::default()
+            ..KubeletReport::default()
         }),
     }
 }

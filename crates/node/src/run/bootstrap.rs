@@ -5,10 +5,10 @@ use std::net::SocketAddr;
 use anyhow::{Result, ensure};
 use engenho_engine::pki::CLOCK_MIN_MS;
 use engenho_host::failure::{Failure, FailureKind, refused};
-use engenho_member::material::{Material, Vault};
+use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
 use revoada::quic::QuicJoinDialer;
-use revoada::{JoinIntent, Known, NameWish, Start};
+use revoada::{JoinParams, MembershipView, RequestedName, Start};
 use revoada_core::chain::Genesis;
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::key::SecretKey;
@@ -21,7 +21,7 @@ use crate::output::progress::Progress;
 /// The initial state of a member.
 pub struct InitialState {
     pub name: String,
-    pub known: Known,
+    pub known: MembershipView,
     pub start: Start,
     pub peers: Vec<(MemberId, Vec<SocketAddr>)>,
 }
@@ -29,8 +29,8 @@ pub struct InitialState {
 pub async fn bootstrap(
     config: &RunConfig,
     key: &SecretKey,
-    stored: Option<(Known, Option<String>)>,
-    vault: &Vault,
+    stored: Option<(MembershipView, Option<String>)>,
+    key_store: &KeyStore,
     progress: &dyn Progress,
 ) -> Result<InitialState> {
     let me = key.member_id();
@@ -55,7 +55,7 @@ pub async fn bootstrap(
                 known.chain().cluster().short()
             )));
         };
-        require_keys(&known, me, vault)?;
+        require_keys(&known, me, key_store)?;
         progress.step(&format!(
             "resuming as {} in cluster {}",
             admitted.name,
@@ -86,14 +86,14 @@ pub async fn bootstrap(
             };
             let cluster = genesis.cluster_id();
             progress.step(&format!("creating cluster {}", cluster.short()));
-            if vault.material().is_none() {
-                vault.keep(Material::generate(
+            if key_store.keys().is_none() {
+                key_store.save(ClusterKeys::generate(
                     &cluster.short(),
                     &config.service_cidr,
                     &config.pod_cidr,
                 )?)?;
             }
-            let known = Known::founding(&genesis)
+            let known = MembershipView::founding(&genesis)
                 .map_err(|reason| anyhow::anyhow!("failed to create the cluster: {reason}"))?;
             Ok(InitialState {
                 name: config.name.clone(),
@@ -108,9 +108,9 @@ pub async fn bootstrap(
                 ticket.cluster.short(),
                 ticket.addresses.join(", ")
             ));
-            let intent = JoinIntent {
+            let intent = JoinParams {
                 ticket: ticket.clone(),
-                name: NameWish {
+                name: RequestedName {
                     name: config.name.clone(),
                     is_explicit: config.name_is_explicit,
                 },
@@ -142,14 +142,14 @@ pub async fn bootstrap(
 
 /// Refuses to start the only replica if its copy of the cluster's keys is missing, because no other member can supply
 /// them.
-fn require_keys(known: &Known, me: MemberId, vault: &Vault) -> Result<()> {
+fn require_keys(known: &MembershipView, me: MemberId, key_store: &KeyStore) -> Result<()> {
     let is_witness = |id: &MemberId| known.chain().member(id).is_some_and(|member| member.witness);
     let holders: Vec<MemberId> = known.replicas().into_iter().filter(|id| !is_witness(id)).collect();
     ensure!(
-        vault.material().is_some() || holders != [me],
+        key_store.keys().is_some() || holders != [me],
         "{} is missing or damaged, and no other member has the cluster's keys: keep the data directory; \
          restore that file from a backup, or run `engenho snapshot restore` into a new directory",
-        vault.path().display()
+        key_store.path().display()
     );
     Ok(())
 }

@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use engenho_admin_service::controllers;
-use engenho_member::api::Local;
-use engenho_member::material::{self, Vault};
+use engenho_member::api::LocalApi;
+use engenho_member::keys::{self, KeyStore};
 use engenho_member::{certificates, rotation};
 use revoada::{CallHandler, Member};
 use revoada_core::MemberId;
@@ -16,8 +16,8 @@ use super::VERSION;
 /// Dispatches calls by method.
 pub struct MeshCallHandler {
     pub member: OnceLock<Member>,
-    pub local: OnceLock<Arc<Local>>,
-    pub vault: Arc<Vault>,
+    pub local: OnceLock<Arc<LocalApi>>,
+    pub key_store: Arc<KeyStore>,
     pub data_dir: PathBuf,
 }
 
@@ -25,7 +25,7 @@ pub struct MeshCallHandler {
 impl CallHandler for MeshCallHandler {
     fn is_public(&self, method: &str) -> bool {
         [
-            material::METHOD_INFO,
+            keys::METHOD_INFO,
             controllers::METHOD_CONTROLLERS,
             engenho_upgrade::METHOD_PART,
         ]
@@ -35,7 +35,7 @@ impl CallHandler for MeshCallHandler {
     async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
         let member = self.member.get().ok_or("this member is still starting")?;
         let answer = match method {
-            material::METHOD_MATERIAL | material::METHOD_INFO => self.vault.answer(member, peer, method)?,
+            keys::METHOD_MATERIAL | keys::METHOD_INFO => self.key_store.answer(member, peer, method)?,
             controllers::METHOD_CONTROLLERS => {
                 let local = self.local.get().ok_or("this member is still starting")?;
                 serde_json::to_vec(&controllers::own(local)).map_err(|error| error.to_string())?
@@ -44,8 +44,8 @@ impl CallHandler for MeshCallHandler {
                 let local = self.local.get().ok_or("this member is still starting")?;
                 controllers::answer_explain(local, &payload)?
             }
-            rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.vault)?,
-            certificates::METHOD_SIGN => certificates::answer_sign(&self.vault, member, peer, &payload)?,
+            rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.key_store)?,
+            certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload)?,
             engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)
                 .await
                 .map_err(|error| format!("{error:#}"))?,

@@ -87,7 +87,7 @@ pub struct RunConfig {
     /// memory.
     pub store_quota: Option<u64>,
     /// Encryption of the cluster's keys on this member's disk.
-    pub key_protection: engenho_member::material::Protection,
+    pub key_protection: engenho_member::keys::Protection,
     /// Resources that are encrypted at rest in addition to Secrets.
     pub encrypted_resources: Vec<String>,
     /// Automatic snapshots.

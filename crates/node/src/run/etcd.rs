@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 use engenho_engine::apiserver::Revocations;
 use engenho_engine::authz::identity_from_certificate;
 use engenho_host::listen;
-use engenho_member::etcd::Entrance;
+use engenho_member::etcd::EtcdProxy;
 use engenho_member::revocation::ChainRevocations;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
@@ -32,7 +32,7 @@ pub fn url(config: &EtcdConfig, mut address: std::net::SocketAddr, host: IpAddr)
 
 /// Accepts connections until `stop`, on the Unix socket and on `tcp`. The TCP listener uses `tls` if it is set.
 pub async fn listen(
-    entrance: Entrance,
+    entrance: EtcdProxy,
     data_dir: &Path,
     tcp: Option<TcpListener>,
     tls: Option<(TlsAcceptor, ChainRevocations)>,
@@ -54,7 +54,7 @@ pub async fn listen(
         move |(stream, _)| {
             local
                 .clone()
-                .lead(Box::new(engenho_engine::kubelet::grpc::Lenient::new(stream)))
+                .serve(Box::new(engenho_engine::kubelet::grpc::Lenient::new(stream)))
         },
     );
     if let Some(tcp) = tcp {
@@ -69,10 +69,10 @@ pub async fn listen(
     Ok(())
 }
 
-async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<(TlsAcceptor, ChainRevocations)>) -> Result<()> {
+async fn admit(entrance: EtcdProxy, stream: TcpStream, tls: Option<(TlsAcceptor, ChainRevocations)>) -> Result<()> {
     stream.set_nodelay(true)?;
     let Some((tls, revocations)) = tls else {
-        return entrance.lead(Box::new(stream)).await;
+        return entrance.serve(Box::new(stream)).await;
     };
     let stream = tokio::time::timeout(HANDSHAKE_DEADLINE, tls.accept(stream)).await??;
     let shown = stream
@@ -91,7 +91,7 @@ async fn admit(entrance: Entrance, stream: TcpStream, tls: Option<(TlsAcceptor, 
     }
     let revoked = revocations.until_revoked(shown);
     tokio::select! {
-        ended = entrance.lead(Box::new(stream)) => ended,
+        ended = entrance.serve(Box::new(stream)) => ended,
         () = revoked => Ok(()),
     }
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use engenho_host::addresses::{self, MemberAddresses};
 use engenho_host::announcer::Announcer;
-use engenho_member::announce::{Extra, Own};
+use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_member::certificates::Certificates;
 use engenho_member::os::OsClock;
 use parking_lot::Mutex;
@@ -37,7 +37,7 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    fn api_url(&self, own: &Own) -> String {
+    fn api_url(&self, own: &OwnAddresses) -> String {
         format!("https://{}", SocketAddr::new(own.api_host, self.api.port()))
     }
 
@@ -47,7 +47,7 @@ impl Listeners {
         config: &RunConfig,
         found: &MemberAddresses,
         announcement: &mut Announcement,
-        extra: &mut Extra,
+        extra: &mut NodeAnnouncement,
     ) {
         let own = &found.own;
         announcement.addresses.clone_from(&own.mesh);
@@ -86,7 +86,7 @@ impl HostMonitor {
     }
 
     /// Returns this member's addresses and the URL of its API.
-    pub fn reached_at(&self) -> (Own, String) {
+    pub fn reached_at(&self) -> (OwnAddresses, String) {
         let own = self.found.lock().own.clone();
         let url = self.listeners.api_url(&own);
         (own, url)
@@ -163,7 +163,7 @@ impl HostMonitor {
     /// Returns whether the Node's capacity has changed. Small changes are ignored: ZFS and balloon drivers make them all day.
     fn update_resources(&self) -> bool {
         let (now, before) = (announce::find(&self.config), self.announcer.extra());
-        let amounts = |extra: &Extra| [extra.cpu_milli, extra.memory_bytes, extra.disk_bytes];
+        let amounts = |extra: &NodeAnnouncement| [extra.cpu_milli, extra.memory_bytes, extra.disk_bytes];
         let mut pairs = amounts(&now).into_iter().zip(amounts(&before));
         let has_changed = pairs.any(|(now, before)| now > 0 && now.abs_diff(before) > before / 20);
         self.announcer.update(|_, extra| {

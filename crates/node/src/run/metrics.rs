@@ -13,7 +13,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, Result};
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
-use engenho_member::api::{Local, Stores};
+use engenho_member::api::{LocalApi, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_pods::KubeletSlot;
 use revoada::Member;
@@ -35,7 +35,7 @@ async fn bind(address: SocketAddr) -> Result<TcpListener> {
 pub struct Metrics {
     member: Member,
     stores: Arc<Stores>,
-    local: Arc<Local>,
+    local: Arc<LocalApi>,
     certificates: Arc<Certificates>,
     content: Arc<ImageService>,
     kubelet: Arc<KubeletSlot>,
@@ -91,7 +91,7 @@ impl Metrics {
         lifecycle::collect(&mut out, &status, &self.snapshots.last());
         if let Some(parts) = self.kubelet.get() {
             network::collect_dns(&mut out, parts.dns.map(|dns| dns.read()).unwrap_or_default());
-            network::collect_proxy(&mut out, parts.proxy.figures());
+            network::collect_proxy(&mut out, parts.proxy.stats());
         }
         if let Some(open) = self.content.opened() {
             images::collect(&mut out, open);

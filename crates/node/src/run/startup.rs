@@ -12,7 +12,7 @@ use engenho_host::paths::Paths;
 use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
-use engenho_member::material::Vault;
+use engenho_member::keys::KeyStore;
 use engenho_member::os::{OsClock, OsEntropy};
 use revoada::quic::serve_joins;
 use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust};
@@ -62,9 +62,9 @@ pub async fn run(
         .local_addr()
         .context("failed to get the API listener's address")?;
     let member_file = data_dir.join(revoada::MEMBER_FILE);
-    let vault = Vault::open_protected(data_dir.path(), me, &config.key_protection).await;
-    let vault = Arc::new(vault.map_err(|error| refused(format!("{error:#}")))?);
-    let initial = bootstrap::bootstrap(&config, &key, stored, &vault, progress.as_ref()).await?;
+    let key_store = KeyStore::open_protected(data_dir.path(), me, &config.key_protection).await;
+    let key_store = Arc::new(key_store.map_err(|error| refused(format!("{error:#}")))?);
+    let initial = bootstrap::bootstrap(&config, &key, stored, &key_store, progress.as_ref()).await?;
 
     let name = initial.name;
     let witness = initial
@@ -148,7 +148,7 @@ pub async fn run(
     let calls = Arc::new(MeshCallHandler {
         member: OnceLock::new(),
         local: OnceLock::new(),
-        vault: Arc::clone(&vault),
+        key_store: Arc::clone(&key_store),
         data_dir: config.data_dir.clone(),
     });
     let hook = Arc::clone(&mesh);
@@ -186,7 +186,7 @@ pub async fn run(
             Announcer::new(member.clone(), announced),
         )),
         paths,
-        vault,
+        key_store,
         stores,
         kubelet: Arc::default(),
         warnings: Arc::default(),

@@ -3,7 +3,7 @@
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::{TestImage, TestRegistry};
-use engenho_harness::{Cluster, Ground, eventually};
+use engenho_harness::{Cluster, NetnsTestbed, eventually};
 
 use crate::support::{READY, SETTLED, binary, little_disk, side_by_side};
 
@@ -12,12 +12,12 @@ const BYTES: u64 = 24 << 20;
 
 #[test]
 fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
-    if let Some(reason) = Ground::missing() {
+    if let Some(reason) = NetnsTestbed::missing() {
         return eprintln!("skipped: {reason}");
     }
     side_by_side(async || {
         let mut cluster = Cluster::empty(binary())?;
-        let ground = Ground::new(3, cluster.root())?;
+        let ground = NetnsTestbed::new(3, cluster.root())?;
         ground.grow(&mut cluster, 3, &[]).await?;
         let [source, middle, last] = &mut cluster.members[..] else {
             anyhow::bail!("not three members")
@@ -26,15 +26,15 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         ground.limit("n1", Some(16_000))?;
 
         // The members form a replication chain, and the middle one is killed.
-        middle.until_got(NAME, 0).await?;
-        last.until_got(NAME, 0).await?;
+        middle.wait_for_peer_bytes(NAME, 0).await?;
+        last.wait_for_peer_bytes(NAME, 0).await?;
         let interrupted = middle.pull(NAME);
-        middle.until_got(NAME, BYTES / 4).await?;
+        middle.wait_for_peer_bytes(NAME, BYTES / 4).await?;
         // Throttle the source, so that the last member catches up with the middle one even on a slow machine.
         ground.limit("n1", Some(1_000))?;
-        let ahead = middle.image_figure(NAME, "bytesFromPeers").await?;
+        let ahead = middle.image_stat(NAME, "bytesFromPeers").await?;
         let pulled = last.pull(NAME);
-        last.until_got(NAME, ahead).await?;
+        last.wait_for_peer_bytes(NAME, ahead).await?;
         middle.kill().await?;
         ensure!(
             interrupted.await?.is_err(),
@@ -42,14 +42,14 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         );
         ground.limit("n1", None)?;
         pulled.await??;
-        let sent = source.image_figure(NAME, "bytesSent").await?;
+        let sent = source.image_stat(NAME, "bytesSent").await?;
         ensure!(sent < BYTES * 5 / 4, "the source sent {sent} bytes");
 
         middle.up()?;
         middle.ready(READY).await?;
-        middle.until_got(NAME, 0).await?;
+        middle.wait_for_peer_bytes(NAME, 0).await?;
         middle.pull(NAME).await??;
-        let rest = middle.image_figure(NAME, "bytesFromPeers").await?;
+        let rest = middle.image_stat(NAME, "bytesFromPeers").await?;
         ensure!(rest < BYTES * 7 / 8, "{rest} bytes came after the restart");
         let table = middle.cli(&["image", "peers", NAME]).await?.ok()?;
         ensure!(table.matches("n1, n2, n3").count() == 3, "{table}");
@@ -61,10 +61,10 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         little_disk(&disk)?;
         middle.up()?;
         middle.ready(READY).await?;
-        middle.until_got(NAME, 0).await?;
+        middle.wait_for_peer_bytes(NAME, 0).await?;
         ground.limit("n1", Some(16_000))?;
         let refused = middle.pull(NAME);
-        middle.until_got(NAME, BYTES / 4).await?;
+        middle.wait_for_peer_bytes(NAME, BYTES / 4).await?;
         // Throttle the source, so that the transfer outlasts filling the disk.
         ground.limit("n1", Some(1_000))?;
         let (filler, mut zeros) = (disk.join("filler"), std::io::repeat(0));
@@ -120,7 +120,7 @@ fn pull_succeeds_with_one_intact_peer_and_no_registry() {
             last.pull(&name).await?.expect("one member has an intact copy");
             assert!(std::fs::read(layer(3))? == *content);
             last.cli(&["image", "rm", &name]).await?.ok()?;
-            (last.image_figure(&name, "verificationFailures").await? > 0)
+            (last.image_stat(&name, "verificationFailures").await? > 0)
                 .then_some(())
                 .context("no corrupt peer was tried")
         })

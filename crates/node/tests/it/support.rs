@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{ApiClient, Audit, LoadOptions, Record, audit, eventually};
+use engenho_harness::{ApiClient, Audit, LoadOptions, LoadRecord, audit, eventually};
 use serde_json::{Value, json};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
@@ -71,7 +71,7 @@ pub fn gentle(namespace: &str, first_id: u64) -> LoadOptions {
 }
 
 /// Reads all writes back. Fails if one was lost or duplicated, or if none was acknowledged.
-pub async fn require_all(client: &ApiClient, namespace: &str, record: &Record) -> anyhow::Result<Audit> {
+pub async fn require_all(client: &ApiClient, namespace: &str, record: &LoadRecord) -> anyhow::Result<Audit> {
     let audit = audit(client, namespace, record).await?;
     audit.require_clean()?;
     ensure!(

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use engenho_harness::{Addresses, Cluster, Load, Record, prepare};
+use engenho_harness::{Addresses, Cluster, Load, LoadRecord, prepare};
 use serde_json::Value;
 
 use crate::support::{
@@ -94,7 +94,7 @@ async fn nothing_is_written_while_idle(cluster: &Cluster) -> anyhow::Result<()> 
 }
 
 /// Kills the leader with SIGKILL under write load.
-async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
+async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<LoadRecord> {
     let leader = cluster.leader().await?;
     let load = Load::start(cluster.clients_without(&leader)?, gentle(LOADS, 0));
     load.resumed_after(Instant::now(), RESUME).await?;
@@ -113,7 +113,7 @@ async fn leader_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
 }
 
 /// Sends SIGTERM to the leader, which must transfer leadership and exit within ten seconds.
-async fn leader_stopped(cluster: &mut Cluster) -> anyhow::Result<Record> {
+async fn leader_stopped(cluster: &mut Cluster) -> anyhow::Result<LoadRecord> {
     let leader = cluster.leader().await?;
     let load = Load::start(cluster.clients_without(&leader)?, gentle(LOADS, 100_000));
     load.resumed_after(Instant::now(), RESUME).await?;
@@ -126,7 +126,7 @@ async fn leader_stopped(cluster: &mut Cluster) -> anyhow::Result<Record> {
 }
 
 /// Simulates a power cut: kills all members at once under load, then restarts them.
-async fn everyone_killed(cluster: &mut Cluster) -> anyhow::Result<Record> {
+async fn everyone_killed(cluster: &mut Cluster) -> anyhow::Result<LoadRecord> {
     let load = Load::start(cluster.clients_without("")?, gentle(LOADS, 200_000));
     load.resumed_after(Instant::now(), RESUME).await?;
     cluster.kill_all().await?;

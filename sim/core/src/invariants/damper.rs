@@ -1,7 +1,7 @@
 //! Flap damping: a member that was demoted, or whose promotion was aborted, is not promoted during its cooldown, except
 //! to replace a voter that is dead or that an operator moves out.
 
-use revoada_core::model::{Happening, Model};
+use revoada_core::model::{Model, ModelEvent};
 use revoada_core::planner::Decision;
 use revoada_core::state::MeshState;
 
@@ -13,9 +13,9 @@ const NAME: &str = "the damper holds";
 const COOLDOWN_MS: u64 = 10_000;
 
 /// Checks the transitions that began in this step.
-pub(super) fn check(model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Violation> {
+pub(super) fn check(model: &Model, happenings: &[(u64, ModelEvent)]) -> Result<(), Violation> {
     for (_, event) in happenings {
-        let Happening::Decided(Decision::Begin(spec)) = event else {
+        let ModelEvent::Decided(Decision::Begin(spec)) = event else {
             continue;
         };
         let forced = spec.replaces.is_some() || spec.reason.starts_with("recorded");

@@ -1,6 +1,6 @@
 //! At most one transition is in flight, and the state machine rejects none of the planner's commands.
 
-use revoada_core::model::Happening;
+use revoada_core::model::ModelEvent;
 use revoada_core::planner::Decision;
 use revoada_core::transition::{Phase, Step};
 
@@ -15,21 +15,21 @@ pub struct OneTransition {
 }
 
 impl OneTransition {
-    pub(super) fn check(&mut self, happenings: &[(u64, Happening)]) -> Result<u64, Violation> {
+    pub(super) fn check(&mut self, happenings: &[(u64, ModelEvent)]) -> Result<u64, Violation> {
         let mut committed = 0;
         for (_, event) in happenings {
             match event {
-                Happening::Decided(Decision::Begin(spec)) if self.in_flight => {
+                ModelEvent::Decided(Decision::Begin(spec)) if self.in_flight => {
                     return Err(Violation::new(NAME, format!("a second transition began: {spec:?}")));
                 }
-                Happening::Decided(Decision::Begin(_)) => self.in_flight = true,
-                Happening::Stepped(_, Step::Advance(Phase::Committed)) => {
+                ModelEvent::Decided(Decision::Begin(_)) => self.in_flight = true,
+                ModelEvent::Stepped(_, Step::Advance(Phase::Committed)) => {
                     self.in_flight = false;
                     committed += 1;
                 }
                 // An abort takes two rounds if a learner must be removed first.
-                Happening::Stepped(_, Step::Abort { undo: None, .. }) => self.in_flight = false,
-                Happening::Refused(
+                ModelEvent::Stepped(_, Step::Abort { undo: None, .. }) => self.in_flight = false,
+                ModelEvent::Refused(
                     kind @ ("begin-transition" | "advance-transition" | "abort-transition" | "seal"),
                     refusal,
                 ) => return Err(Violation::new(NAME, format!("{kind} was rejected: {refusal}"))),

@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use revoada_core::MemberId;
-use revoada_core::model::{Happening, Model};
+use revoada_core::model::{Model, ModelEvent};
 use revoada_core::planner::Decision;
 use revoada_core::view::is_majority;
 
@@ -61,9 +61,9 @@ impl Voters {
     }
 
     /// Checks that an even voter count is only transient: an odd count may grow only if two candidates are eligible.
-    pub(super) fn check_growth(&self, model: &Model, happenings: &[(u64, Happening)]) -> Result<(), Violation> {
+    pub(super) fn check_growth(&self, model: &Model, happenings: &[(u64, ModelEvent)]) -> Result<(), Violation> {
         for (_, event) in happenings {
-            let Happening::Decided(Decision::Begin(spec)) = event else {
+            let ModelEvent::Decided(Decision::Begin(spec)) = event else {
                 continue;
             };
             let grows = spec.to.votes() && spec.replaces.is_none() && !model.raft.config.voters.contains(&spec.member);

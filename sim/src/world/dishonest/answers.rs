@@ -14,7 +14,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use revoada::Known;
+use revoada::MembershipView;
 use revoada_core::MemberId;
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::LogPosition;
@@ -156,10 +156,10 @@ impl ByzantineMember {
     }
 
     /// Returns a newer membership view, in which all tickets are revoked.
-    fn false_view(&self) -> Known {
+    fn false_view(&self) -> MembershipView {
         let known = self.trust.known();
         let (mut state, (term, index)) = (known.state().clone(), NOWHERE);
         state.apply(LogPosition { index, term }, 0, self.me(), &MeshCommand::RevokeTickets);
-        Known::new(index, Arc::new(state), known.config().clone()).expect("the cluster is founded")
+        MembershipView::new(index, Arc::new(state), known.config().clone()).expect("the cluster is founded")
     }
 }

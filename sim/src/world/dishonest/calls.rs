@@ -4,12 +4,12 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use engenho_member::certificates::METHOD_SIGN;
-use engenho_member::material::METHOD_MATERIAL;
+use engenho_member::keys::METHOD_MATERIAL;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use revoada::{JoinIntent, Member, NameWish};
+use revoada::{JoinParams, Member, RequestedName};
 use revoada_core::chain::{AccessChange, Event, UpgradeStep, sign_recover};
 use revoada_core::command::{Command, Hold, MeshCommand, RequestId};
 use revoada_core::formation::Formation;
@@ -300,7 +300,7 @@ impl ByzantineMember {
             .into_iter()
             .find(|status| status.id == peer)
             .and_then(|status| status.address);
-        let intent = JoinIntent {
+        let intent = JoinParams {
             ticket: Ticket {
                 cluster: member.cluster(),
                 issuer: peer,
@@ -309,7 +309,7 @@ impl ByzantineMember {
                 expires_ms: u64::MAX,
                 witness: false,
             },
-            name: NameWish {
+            name: RequestedName {
                 name: FORGED.into(),
                 is_explicit: true,
             },

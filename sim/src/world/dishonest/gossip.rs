@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use data_encoding::HEXLOWER;
-use revoada::Pulse;
+use revoada::HeartbeatPayload;
 use revoada_core::MemberId;
 use revoada_core::format::SUPPORTED;
 use revoada_mesh::{Mesh, gossip_address};
@@ -95,7 +95,7 @@ impl ByzantineMember {
     }
 
     fn false_values(&self) -> Vec<u8> {
-        let pulse = Pulse {
+        let pulse = HeartbeatPayload {
             applied: FAR,
             leader: Some(self.me()),
             term: FAR,
@@ -107,7 +107,7 @@ impl ByzantineMember {
             epoch: 1,
             recovered_ms: Some(FAR),
             refused_recovery: Some(self.me()),
-            ..Pulse::default()
+            ..HeartbeatPayload::default()
         };
         let json = serde_json::to_string(&pulse).expect("plain data has a JSON form");
         let (cluster, generation) = (

@@ -39,7 +39,7 @@ impl Containerd {
         fs::write(&config, settings(&folder, &socket))?;
         let log = fs::File::create(folder.join("log"))?;
         let process = host
-            .space
+            .netns
             .command("containerd")
             .arg("--config")
             .arg(&config)

@@ -44,7 +44,7 @@ pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
     }
     eventually("both hosts route pods through WireGuard", DEADLINE, async || {
         for (host, peer) in testbed.ground.hosts().iter().zip([&server, &client]) {
-            let mut command = host.space.command("ip");
+            let mut command = host.netns.command("ip");
             let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
             let route = String::from_utf8_lossy(&route.stdout);
             ensure!(route.contains("engenho-wg"), "{route}");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use engenho_harness::{ApiClient, Samples, Space};
+use engenho_harness::{ApiClient, NetNamespace, Samples};
 use serde_json::{Value, json};
 
 use super::{NAMESPACE, Testbed, median_ms};
@@ -50,7 +50,7 @@ pub async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Row>) -> 
     create_all(&connection, CLIENTS, 0, count, &services, service).await?;
     let created = Instant::now();
     let targets = targets(&api, &services, count).await?;
-    let first = testbed.ground.hosts()[0].space.clone();
+    let first = testbed.ground.hosts()[0].netns.clone();
     wait_until_reachable(&first, &targets)?;
     let after = created.elapsed().as_secs_f64();
     rows.push(Row::single(
@@ -73,7 +73,7 @@ pub async fn measure(testbed: &mut Testbed, count: u32, rows: &mut Vec<Row>) -> 
     "embedded".clone_into(&mut member[0].runtime);
     testbed.ground.join(&testbed.cluster.members[0], &mut member).await?;
     let joined = Instant::now();
-    let second = testbed.ground.hosts()[1].space.clone();
+    let second = testbed.ground.hosts()[1].netns.clone();
     // The nftables rules are installed in one transaction. Probe only two Services first, because probing all takes
     // client time.
     wait_until_reachable(&second, &[targets[0], targets[targets.len() - 1]])?;
@@ -122,7 +122,7 @@ async fn targets(api: &ApiClient, path: &str, count: u32) -> anyhow::Result<Vec<
 }
 
 /// Waits until every target is reachable from `host`.
-fn wait_until_reachable(host: &Space, targets: &[SocketAddr]) -> anyhow::Result<()> {
+fn wait_until_reachable(host: &NetNamespace, targets: &[SocketAddr]) -> anyhow::Result<()> {
     host.run(|| {
         let began = Instant::now();
         for target in targets {
@@ -152,7 +152,7 @@ fn probe(target: &SocketAddr) -> std::io::Result<String> {
 /// Switches Services to a different single endpoint, one at a time, and measures the time until it serves traffic.
 async fn changes(
     api: &ApiClient,
-    host: &Space,
+    host: &NetNamespace,
     slices: &str,
     targets: &[SocketAddr],
     addresses: &[String],

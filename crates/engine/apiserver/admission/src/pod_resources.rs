@@ -6,7 +6,7 @@ use engenho_apimachinery::json::{fields, items, text};
 use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
-use engenho_apimachinery::quantity::amounts::{Amounts, Runs, add, largest, of_containers, read};
+use engenho_apimachinery::quantity::amounts::{Amounts, ContainerLifetime, add, largest, of_containers, read};
 
 /// Selects `requests` or `limits`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -62,8 +62,8 @@ pub(crate) fn effective(pod: &Value, list: List) -> Amounts {
 fn total(pod: &Value, list: List, statuses: &BTreeMap<&str, &Value>) -> Amounts {
     let spec = &pod["spec"];
     let resize_infeasible = is_resize_infeasible(pod);
-    let of = |container: &Value, runs: Runs| match statuses.get(text(&container["name"])) {
-        Some(status) if runs == Runs::On && !status["resources"].is_null() => {
+    let of = |container: &Value, runs: ContainerLifetime| match statuses.get(text(&container["name"])) {
+        Some(status) if runs == ContainerLifetime::LongRunning && !status["resources"].is_null() => {
             actual(container, status, list, resize_infeasible)
         }
         _ => read(&container["resources"][list.field()]),

@@ -63,7 +63,7 @@ impl AuditConfig {
 pub enum PolicyError {
     /// The file is not YAML or JSON of the expected structure.
     #[error("failed decoding: {0}")]
-    Unreadable(#[source] serde_yaml_ng::Error),
+    Unreadable(#[source] engenho_yaml::config::Error),
     /// The kind or API version is not supported.
     #[error("unknown group version field {api_version:?}, kind {kind:?} in policy")]
     Version {
@@ -143,7 +143,7 @@ pub struct Policy {
 impl Policy {
     /// Parses and validates a policy in YAML or JSON.
     pub fn parse(text: &str) -> Result<Self, PolicyError> {
-        let raw: RawPolicy = serde_yaml_ng::from_str(text).map_err(PolicyError::Unreadable)?;
+        let raw: RawPolicy = engenho_yaml::config::from_str(text).map_err(PolicyError::Unreadable)?;
         if raw.api_version != "audit.k8s.io/v1" || raw.kind != "Policy" {
             return Err(PolicyError::Version {
                 api_version: raw.api_version,

@@ -1,6 +1,6 @@
 //! Mutating and validating admission of one write: built-in plugins, policies, webhooks and ResourceQuota.
 
-use engenho_admission::{Gates, Lookup, Operation, Refusal, Request, quota};
+use engenho_admission::{AdmissionError, FeatureGates, Lookup, Operation, Request, quota};
 use engenho_authz::Attributes;
 use engenho_catalog::resource::api_version;
 use engenho_catalog::{SchemaType, Subresource};
@@ -156,23 +156,23 @@ impl<'a> Admission<'a> {
             user: &context.identity.user,
             groups: &context.identity.groups,
             dry_run: self.dry_run,
-            gates: Gates::default(),
+            gates: FeatureGates::default(),
         }
     }
 
-    fn refused(&self, refusal: Refusal<Status>, object: &Value) -> Status {
+    fn refused(&self, refusal: AdmissionError<Status>, object: &Value) -> Status {
         match refusal {
-            Refusal::Forbidden { message } => {
+            AdmissionError::Forbidden { message } => {
                 Status::forbidden(self.context.gr(), &self.request().shown_name(object), &message)
             }
-            Refusal::NotFound { group, resource, name } => Status::not_found(
+            AdmissionError::NotFound { group, resource, name } => Status::not_found(
                 GroupResource {
                     group: &group,
                     resource: &resource,
                 },
                 &name,
             ),
-            Refusal::Lookup(status) => status,
+            AdmissionError::Lookup(status) => status,
         }
     }
 
@@ -343,7 +343,7 @@ impl<'a> Admission<'a> {
     async fn authorize(&self, wanted: Option<engenho_admission::Authorization>, object: &Value) -> Result<(), Status> {
         match wanted {
             Some(wanted) if !self.is_any_allowed(&wanted.any_of).await => Err(self.refused(
-                Refusal::Forbidden {
+                AdmissionError::Forbidden {
                     message: wanted.refusal,
                 },
                 object,

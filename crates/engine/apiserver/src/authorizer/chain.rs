@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use engenho_authz::structured::{AuthorizationConfig, AuthorizerKind, Surroundings};
+use engenho_authz::structured::{AuthorizationConfig, AuthorizerKind, ValidationContext};
 use parking_lot::{Mutex, RwLock};
 
 use super::metrics::AuthorizerMetrics;
@@ -100,7 +100,7 @@ impl AuthorizerChain {
         let config = parse(text, files, &none)?;
         let metrics = Arc::<AuthorizerMetrics>::default();
         let now_ms = deps.clock.unix_ms();
-        let required = config.lasting_types();
+        let required = config.required_types();
         let (links, config) = build(config, files, &deps, &metrics)?;
         metrics.reloaded(server, Some(text), now_ms);
         Ok(Self {
@@ -133,7 +133,7 @@ impl AuthorizerChain {
         text.clone_into(&mut loaded.text);
         let now_ms = configured.deps.clock.unix_ms();
         let built = parse(text, files, &configured.required).and_then(|config| {
-            if config.says_the_same(&loaded.config) {
+            if config.is_equivalent(&loaded.config) {
                 return Ok(None);
             }
             build(config, files, &configured.deps, &self.metrics).map(Some)
@@ -171,7 +171,7 @@ fn parse(
     files: &dyn ConfigurationFiles,
     required: &BTreeSet<&'static str>,
 ) -> Result<AuthorizationConfig, String> {
-    let surroundings = Surroundings {
+    let surroundings = ValidationContext {
         check_file: &|path| files.check(path),
         required,
     };

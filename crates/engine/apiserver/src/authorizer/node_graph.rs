@@ -38,7 +38,7 @@ impl NodeGraphCache {
         }
         state
             .as_ref()
-            .is_some_and(|state| state.graph.leads(node, from, namespace, name))
+            .is_some_and(|state| state.graph.has_path(node, from, namespace, name))
     }
 }
 

@@ -122,7 +122,7 @@ impl WebhookAuthorizer {
         let spec = super::spec(attributes);
         if !self.config.conditions.is_empty() {
             let begun = Instant::now();
-            let held = self.config.conditions.hold(&spec);
+            let held = self.config.conditions.matches(&spec);
             let result = held.as_ref().map(|holds| *holds).map_err(|_| ());
             self.metrics.matched(&self.name, result, begun.elapsed().as_secs_f64());
             match held {

@@ -26,7 +26,7 @@ use crate::audit::AuditContext;
 use crate::authorizer::Identity;
 use crate::base::random;
 use crate::context::ServerState;
-use crate::flowcontrol::Classification;
+use crate::flowcontrol::RequestClass;
 use crate::handlers::{self, Authorized};
 use crate::metrics::Labels;
 use crate::protocol::body::{self, Body};
@@ -85,7 +85,7 @@ impl<'a> Scope<'a> {
 #[derive(Default)]
 struct RequestStats {
     /// FlowSchema and priority level.
-    classification: Option<Classification>,
+    classification: Option<RequestClass>,
     /// Time spent in a queue.
     queued: Duration,
     /// True if APF rejected the request.

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use engenho_authz::Identity;
 use engenho_flowcontrol::{
-    Classified, Digest, Dropped, FlowSchema, Levels, PriorityLevel, Rejection, Selection, Started, WatchKey, Watchers,
-    WorkEstimate, estimate,
+    Classification, DroppedRequestsTracker, FlowSchema, Levels, ListOptions, PriorityLevel, Rejection, RequestDigest,
+    StartOutcome, WatchKey, Watchers, WorkEstimate, estimate,
 };
 use engenho_store::{KeyRange, RangeRequest, Store, Watcher};
 use http::{HeaderMap, HeaderName, HeaderValue};
@@ -54,7 +54,7 @@ pub(crate) struct FlowController {
 struct State {
     levels: Levels,
     waiting: BTreeMap<u64, oneshot::Sender<()>>,
-    dropped: Dropped,
+    dropped: DroppedRequestsTracker,
     watcher: Option<Watcher>,
 }
 
@@ -73,7 +73,7 @@ impl State {
 /// A request's APF seats. Dropping this releases them.
 pub(crate) struct Seats {
     flowcontrol: Arc<FlowController>,
-    at: Arc<Classified>,
+    at: Arc<Classification>,
     id: u64,
     watch: bool,
 }
@@ -95,7 +95,7 @@ impl Drop for Seats {
 /// A queued request. Dropping this removes it from its queue.
 struct Waiting {
     flowcontrol: Arc<FlowController>,
-    at: Arc<Classified>,
+    at: Arc<Classification>,
     id: u64,
     is_over: bool,
 }
@@ -144,9 +144,9 @@ impl Drop for OpenWatch {
 
 /// The FlowSchema and priority level of a request.
 #[derive(Clone)]
-pub(crate) struct Classification(Arc<Classified>);
+pub(crate) struct RequestClass(Arc<Classification>);
 
-impl Classification {
+impl RequestClass {
     /// Sets the `X-Kubernetes-PF-*` response headers. They carry UIDs, so that names are not disclosed.
     pub fn mark(&self, headers: &mut HeaderMap) {
         for (name, uid) in [(LEVEL_UID, &self.0.level_uid), (SCHEMA_UID, &self.0.schema_uid)] {
@@ -193,7 +193,7 @@ impl FlowController {
             state: Mutex::new(State {
                 levels: Levels::new(0, total as u64),
                 waiting: BTreeMap::new(),
-                dropped: Dropped::default(),
+                dropped: DroppedRequestsTracker::default(),
                 watcher: None,
             }),
             timer_lock: tokio::sync::Mutex::new(()),
@@ -208,7 +208,7 @@ impl FlowController {
     }
 
     /// Classifies a request under the current configuration.
-    pub fn classify(&self, info: &RequestInfo, user: &Identity, limits: Limits) -> Classification {
+    pub fn classify(&self, info: &RequestInfo, user: &Identity, limits: Limits) -> RequestClass {
         let digest = digest(info, user);
         let mut state = self.state.lock();
         self.refresh(&mut state, &self.store);
@@ -216,7 +216,7 @@ impl FlowController {
             Limits::Internal => state.levels.classify_exempt(&digest),
             Limits::Configured | Limits::Health => state.levels.classify(&digest),
         };
-        Classification(Arc::new(found))
+        RequestClass(Arc::new(found))
     }
 
     /// Acquires seats for a request, waiting in a queue for at most `max_wait`.
@@ -224,7 +224,7 @@ impl FlowController {
         self: &Arc<Self>,
         info: &RequestInfo,
         user: &Identity,
-        classification: &Classification,
+        classification: &RequestClass,
         limits: Limits,
         max_wait: Duration,
     ) -> SeatOutcome {
@@ -241,20 +241,20 @@ impl FlowController {
             let started = state.levels.start(now_ns, &at, &digest, work);
             state.deliver();
             match started {
-                Started::Executing(id) => Ok(id),
-                Started::Waiting(id, length) => {
+                StartOutcome::Executing(id) => Ok(id),
+                StartOutcome::Waiting(id, length) => {
                     let (notify, notified) = oneshot::channel();
                     state.waiting.insert(id, notify);
                     Err(Some((id, length, notified)))
                 }
-                Started::Rejected(why) => {
+                StartOutcome::Rejected(why) => {
                     self.metrics.rejected(&at, why);
                     Err(None)
                 }
             }
         };
         let watch = info.verb == "watch";
-        let seats = |at: &Arc<Classified>, id| Seats {
+        let seats = |at: &Arc<Classification>, id| Seats {
             flowcontrol: Arc::clone(self),
             at: Arc::clone(at),
             id,
@@ -300,19 +300,19 @@ impl FlowController {
             }
             None => {
                 let unix_s = self.clock.unix_ms() / 1000;
-                SeatOutcome::Rejected(self.state.lock().dropped.note(&at.level, unix_s))
+                SeatOutcome::Rejected(self.state.lock().dropped.record(&at.level, unix_s))
             }
         }
     }
 
     /// Estimates the seats that a request needs.
-    fn estimate(&self, info: &RequestInfo, digest: &Digest<'_>, at: &Classified) -> WorkEstimate {
+    fn estimate(&self, info: &RequestInfo, digest: &RequestDigest<'_>, at: &Classification) -> WorkEstimate {
         let query = &info.query;
         let limit = match query.get("limit") {
             "" => Some(0),
             text => text.parse::<i64>().ok().map(|limit| u64::try_from(limit).unwrap_or(0)),
         };
-        let selection = Selection {
+        let selection = ListOptions {
             revision: query.get("resourceVersion"),
             revision_match: query.get("resourceVersionMatch"),
             limit,
@@ -442,8 +442,8 @@ impl FlowController {
     }
 }
 
-fn digest<'a>(info: &'a RequestInfo, identity: &'a Identity) -> Digest<'a> {
-    Digest {
+fn digest<'a>(info: &'a RequestInfo, identity: &'a Identity) -> RequestDigest<'a> {
+    RequestDigest {
         user: &identity.user,
         groups: &identity.groups,
         resource_request: info.resource_request,

@@ -59,7 +59,7 @@ impl Family {
     }
 
     /// Adds an APF utilisation histogram.
-    pub fn ratio(&mut self, labels: &[(&str, &str)], ratio: &engenho_flowcontrol::Ratio) -> &mut Self {
+    pub fn ratio(&mut self, labels: &[(&str, &str)], ratio: &engenho_flowcontrol::HistogramSnapshot) -> &mut Self {
         let buckets = ratio.bounds.iter().zip(&ratio.cumulative).map(|(bound, count)| {
             let mut bucket = Bucket::default();
             bucket.set_upper_bound(*bound);

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use engenho_flowcontrol::{Classified, Levels, Rejection};
+use engenho_flowcontrol::{Classification, Levels, Rejection};
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounterVec};
 
@@ -70,35 +70,35 @@ impl FlowMetrics {
         }
     }
 
-    pub fn rejected(&self, at: &Classified, why: Rejection) {
+    pub fn rejected(&self, at: &Classification, why: Rejection) {
         self.rejected
             .with_label_values(&[&*at.level, &*at.schema, why.as_str()])
             .inc();
     }
 
-    pub fn dispatched(&self, at: &Classified) {
+    pub fn dispatched(&self, at: &Classification) {
         self.dispatched.with_label_values(&[&*at.level, &*at.schema]).inc();
     }
 
-    pub fn waited(&self, at: &Classified, executed: bool, took: Duration) {
+    pub fn waited(&self, at: &Classification, executed: bool, took: Duration) {
         let executed = if executed { "true" } else { "false" };
         let waits = self.waits.with_label_values(&[&*at.level, &*at.schema, executed]);
         waits.observe(took.as_secs_f64());
     }
 
-    pub fn executed(&self, at: &Classified, watch: bool, took: Duration) {
+    pub fn executed(&self, at: &Classification, watch: bool, took: Duration) {
         let kind = if watch { "watch" } else { "regular" };
         let executions = self.executions.with_label_values(&[&*at.level, &*at.schema, kind]);
         executions.observe(took.as_secs_f64());
     }
 
-    pub fn queued(&self, at: &Classified, length: usize) {
+    pub fn queued(&self, at: &Classification, length: usize) {
         self.lengths
             .with_label_values(&[&*at.level, &*at.schema])
             .observe(length as f64);
     }
 
-    pub fn estimated(&self, at: &Classified, seats: u64, watches: Option<u64>) {
+    pub fn estimated(&self, at: &Classification, seats: u64, watches: Option<u64>) {
         self.seats
             .with_label_values(&[&*at.level, &*at.schema])
             .observe(seats as f64);

@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use engenho_pki::{AnyServer, BundleVerifier};
+use engenho_pki::{BundleVerifier, InsecureVerifier};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::crypto::{CryptoProvider, ring};
@@ -25,7 +25,7 @@ fn unusable(reason: impl ToString) -> OutboundError {
 pub(super) fn config(tls: &Tls) -> Result<ClientConfig, OutboundError> {
     let provider = Arc::new(ring::default_provider());
     let verifier: Arc<dyn ServerCertVerifier> = match &tls.roots {
-        Roots::Unverified => Arc::new(AnyServer::new(provider.clone())),
+        Roots::Unverified => Arc::new(InsecureVerifier::new(provider.clone())),
         Roots::Bundle(pem) => bundle(pem, &provider)?,
         Roots::System => webpki(system(), &provider)?,
     };

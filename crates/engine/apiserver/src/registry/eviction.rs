@@ -2,7 +2,7 @@
 //! cannot exceed it.
 
 use engenho_apimachinery::json_selector;
-use engenho_strategy::eviction::{self, MULTIPLE_BUDGETS, Refusal};
+use engenho_strategy::eviction::{self, EvictionError, MULTIPLE_BUDGETS};
 use serde_json::Value;
 
 use crate::base::object;
@@ -49,16 +49,16 @@ fn charge(context: &Context, pod: &Value, now: &str) -> Result<TxnExtras, Status
     Ok(extras)
 }
 
-fn refusal(refusal: Refusal) -> Status {
+fn refusal(refusal: EvictionError) -> Status {
     match refusal {
-        Refusal::TooManyRequests { cause, retry_after_s } => Status::eviction_refused(&cause, retry_after_s),
-        Refusal::Forbidden { budget, message } => {
+        EvictionError::TooManyRequests { cause, retry_after_s } => Status::eviction_refused(&cause, retry_after_s),
+        EvictionError::Forbidden { budget, message } => {
             let resource = GroupResource {
                 group: "policy",
                 resource: "poddisruptionbudget",
             };
             Status::forbidden(resource, &budget, &message)
         }
-        Refusal::MultipleBudgets => Status::untyped(MULTIPLE_BUDGETS),
+        EvictionError::MultipleBudgets => Status::untyped(MULTIPLE_BUDGETS),
     }
 }

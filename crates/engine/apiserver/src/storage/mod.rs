@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engenho_catalog::Resource;
 use engenho_store::{
-    Compare, KeyRange, KeyValue, Op, OpResult, RangeRequest, RangeResponse, Settled, StoreClient, StoreError, Txn,
+    Compare, KeyRange, KeyValue, Op, OpResult, RangeRequest, RangeResponse, StoreClient, StoreError, Txn, TxnOutcome,
     TxnResponse, WriteError,
 };
 use revoada_core::MemberId;
@@ -199,7 +199,7 @@ impl Storage {
     }
 
     /// Determines the final outcome of a forwarded write's request ID.
-    pub(crate) async fn settle(&self, request: RequestId) -> Result<Settled, WriteError> {
+    pub(crate) async fn settle(&self, request: RequestId) -> Result<TxnOutcome, WriteError> {
         self.client.settle(request, WRITE_TIMEOUT).await
     }
 

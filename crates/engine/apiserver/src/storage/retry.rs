@@ -27,7 +27,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engenho_store::{OpResult, PreparedTxn, Settled, StoreClient, TxnResponse, WriteError};
+use engenho_store::{OpResult, PreparedTxn, StoreClient, TxnOutcome, TxnResponse, WriteError};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use parking_lot::Mutex;
 use revoada_core::MemberId;
@@ -117,9 +117,9 @@ impl Attempt {
         for earlier in self.earlier() {
             for slot in 0..SLOTS {
                 match storage.settle(earlier.slot(slot)).await? {
-                    Settled::Void => break,
-                    Settled::Failed => {}
-                    Settled::Done(txn) => return Ok(RetryMode::Applied(Arc::new(Applied::of(&txn)))),
+                    TxnOutcome::Void => break,
+                    TxnOutcome::Failed => {}
+                    TxnOutcome::Done(txn) => return Ok(RetryMode::Applied(Arc::new(Applied::of(&txn)))),
                 }
             }
         }

@@ -147,7 +147,7 @@ impl OidcTokens {
 #[async_trait]
 impl TokenAuthenticator for OidcTokens {
     async fn authenticate(&self, token: &str, _: &[String]) -> Result<Accepted, TokenError> {
-        if !self.authenticator.concerns(token) {
+        if !self.authenticator.matches_issuer(token) {
             return Err(TokenError::Unknown);
         }
         let invalid = |reason: &str| TokenError::Invalid {

@@ -73,7 +73,7 @@ async fn post(server: &TlsServer) -> World {
     let (code, response) = world.call("POST", DEFINITIONS, Some(definition)).await;
     assert_eq!(code, 201, "{response}");
     let path = format!("{DEFINITIONS}/letters.post.example.org");
-    let claimed = engenho_crd::conditions::Claimed::of("post.example.org", [&response]);
+    let claimed = engenho_crd::conditions::UsedNames::of("post.example.org", [&response]);
     let settled =
         engenho_crd::conditions::settle(&response, &claimed, "2030-01-01T00:00:00Z").expect("a status update");
     let (code, response) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;

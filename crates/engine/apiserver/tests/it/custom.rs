@@ -47,7 +47,7 @@ async fn settle(world: &World) {
 pub async fn settle_definition(world: &World, group: &str, plural: &str) {
     let path = format!("{DEFINITIONS}/{plural}.{group}");
     let (_, crd) = world.call("GET", &path, None).await;
-    let claimed = engenho_crd::conditions::Claimed::of(group, [&crd]);
+    let claimed = engenho_crd::conditions::UsedNames::of(group, [&crd]);
     let settled = engenho_crd::conditions::settle(&crd, &claimed, "2030-01-01T00:00:00Z").expect("a status update");
     let (code, response) = world.call("PUT", &format!("{path}/status"), Some(settled)).await;
     assert_eq!(code, 200, "{response}");

@@ -1,6 +1,7 @@
 //! YAML decoding and encoding as in Kubernetes: YAML 1.1 as go-yaml v2 reads and writes it, converted to and from JSON
 //! as `sigs.k8s.io/yaml` does.
 
+pub mod config;
 mod construct;
 mod document;
 mod encode;

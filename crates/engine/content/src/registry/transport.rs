@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use engenho_pki::{AnyServer, BundleVerifier};
+use engenho_pki::{BundleVerifier, InsecureVerifier};
 use reqwest::{Client, ClientBuilder, NoProxy, Proxy};
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
@@ -73,7 +73,7 @@ fn tls(endpoint: &Endpoint) -> Result<ClientConfig, String> {
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     roots.add_parsable_certificates(own.iter().cloned());
     let verifier: Option<Arc<dyn ServerCertVerifier>> = if endpoint.skip_verify {
-        Some(Arc::new(AnyServer::new(provider)))
+        Some(Arc::new(InsecureVerifier::new(provider)))
     } else {
         let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider).build();
         webpki

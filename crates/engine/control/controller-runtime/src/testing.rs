@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use engenho_apiserver::{
-    ApiServer, Deps, Fence, Identity, NoHeartbeats, Observers, Options, SealError, SealPolicy, Sealer, StoreAuthorizer,
-    VersionInfo, body,
+    ApiServer, Deps, EncryptionError, EncryptionPolicy, Encryptor, Fence, Identity, NoHeartbeats, Observers, Options,
+    StoreAuthorizer, VersionInfo, body,
 };
 use engenho_authn::{Issuer, TokenKeys};
 use engenho_store::testing::SingleNode;
@@ -57,12 +57,12 @@ impl Entropy for Counter {
 /// Fake encryption at rest. Inverts the bits, so that stored values are not valid JSON.
 struct Flip;
 
-impl Sealer for Flip {
-    fn seal(&self, _: &[u8], plain: &[u8]) -> Result<Vec<u8>, SealError> {
+impl Encryptor for Flip {
+    fn seal(&self, _: &[u8], plain: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         Ok(plain.iter().map(|b| !b).collect())
     }
 
-    fn open(&self, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
+    fn open(&self, _: &[u8], sealed: &[u8]) -> Result<Vec<u8>, EncryptionError> {
         Ok(sealed.iter().map(|b| !b).collect())
     }
 }
@@ -168,7 +168,7 @@ impl World {
             entropy: Arc::new(Counter(AtomicU64::new(1))),
             authorizer: Arc::new(StoreAuthorizer::new(store)),
             heartbeats: Arc::new(NoHeartbeats),
-            seal: SealPolicy::secrets(Arc::new(Flip)),
+            encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
             tokens: None,
             issuer: Some(Arc::new(Issuer::new(
                 TokenKeys::generate().unwrap(),

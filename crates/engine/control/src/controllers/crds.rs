@@ -6,7 +6,7 @@ use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, 
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_crd::conditions::{self, Claimed, Deletion};
+use engenho_crd::conditions::{self, Deletion, UsedNames};
 use engenho_crd::{CLEANUP_FINALIZER, Definition};
 use engenho_store::KeyRange;
 use revoada_core::env::Clock;
@@ -123,7 +123,7 @@ impl Controller for Crds {
         let (of, mut errors, mut remain) = (crds.len(), Vec::new(), false);
         for at in 0..crds.len() {
             let crd = crds[at].clone();
-            let claimed = Claimed::of(crd["spec"]["group"].as_str().unwrap_or_default(), &crds);
+            let claimed = UsedNames::of(crd["spec"]["group"].as_str().unwrap_or_default(), &crds);
             let now = times::text(self.clock.unix_ms());
             let settled = conditions::settle(&crd, &claimed, &now);
             let current = match settled {

@@ -144,9 +144,7 @@ fn read_all(folders: &[PathBuf]) -> (Vec<File>, String) {
 fn read(path: &Path) -> Result<File, Box<dyn std::error::Error>> {
     let mut text = String::new();
     fs::File::open(path)?.take(FILE_BYTES_MAX).read_to_string(&mut text)?;
-    // Not engenho-yaml, which resolves plain scalars before the target type is known: unquoted device names and hook
-    // arguments such as `01`, `1.10` or `on` must keep their text.
-    Ok(serde_yaml_ng::from_str(&text)?)
+    Ok(engenho_yaml::config::from_str(&text)?)
 }
 
 impl Edits {

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use engenho_pki::AnyServer;
+use engenho_pki::InsecureVerifier;
 use rustls::crypto::ring;
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, Error};
@@ -21,7 +21,7 @@ fn config() -> Result<Arc<ClientConfig>, Error> {
     let config = ClientConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyServer::new(provider)))
+        .with_custom_certificate_verifier(Arc::new(InsecureVerifier::new(provider)))
         .with_no_client_auth();
     Ok(CONFIG.get_or_init(|| Arc::new(config)).clone())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engenho_admin::api::{ControllerStatus, StuckKey};
 use engenho_control::ControllerHealth;
-use engenho_control::frame::Key;
+use engenho_control::runtime::Key;
 use engenho_member::api::LocalApi;
 use revoada::Member;
 use serde::{Deserialize, Serialize};

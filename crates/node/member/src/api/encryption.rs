@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use engenho_apiserver::{SealError, SealPolicy, Sealer};
-use engenho_pki::SecretSealer;
+use engenho_apiserver::{EncryptionError, EncryptionPolicy, Encryptor};
+use engenho_pki::SecretEncryptor;
 use revoada_core::env::Entropy;
 
 use crate::keys::KeyStore;
@@ -14,31 +14,35 @@ struct CurrentKeys {
 }
 
 /// Returns the policy that encrypts Secrets and `more`.
-pub(super) fn policy(key_store: Arc<KeyStore>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> SealPolicy {
+pub(super) fn policy(key_store: Arc<KeyStore>, entropy: Arc<dyn Entropy>, more: Vec<String>) -> EncryptionPolicy {
     let entropy = Arc::new(move |out: &mut [u8]| entropy.fill(out));
-    let mut policy = SealPolicy::secrets(Arc::new(CurrentKeys { key_store, entropy }));
+    let mut policy = EncryptionPolicy::secrets(Arc::new(CurrentKeys { key_store, entropy }));
     policy.resources.extend(more);
     policy
 }
 
 impl CurrentKeys {
-    fn sealer(&self) -> SecretSealer {
+    fn sealer(&self) -> SecretEncryptor {
         let keys = self.key_store.keys().map(|opened| Arc::clone(&opened.sealing_keys));
-        SecretSealer::new(keys.unwrap_or_default(), Arc::clone(&self.entropy))
+        SecretEncryptor::new(keys.unwrap_or_default(), Arc::clone(&self.entropy))
     }
 }
 
-impl Sealer for CurrentKeys {
-    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, SealError> {
-        self.sealer().seal(key, plaintext).map_err(|error| SealError::NoKey {
-            reason: error.to_string(),
-        })
+impl Encryptor for CurrentKeys {
+    fn seal(&self, key: &[u8], plaintext: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+        self.sealer()
+            .encrypt(key, plaintext)
+            .map_err(|error| EncryptionError::NoKey {
+                reason: error.to_string(),
+            })
     }
 
-    fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, SealError> {
-        self.sealer().open(key, sealed).map_err(|error| SealError::Damaged {
-            reason: error.to_string(),
-        })
+    fn open(&self, key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, EncryptionError> {
+        self.sealer()
+            .decrypt(key, sealed)
+            .map_err(|error| EncryptionError::Damaged {
+                reason: error.to_string(),
+            })
     }
 
     fn is_stale(&self, sealed: &[u8]) -> bool {

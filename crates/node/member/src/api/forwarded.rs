@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use engenho_apiserver::behind::{take_stale, takes_stale};
+use engenho_apiserver::behind::{allow_stale, allows_stale};
 use engenho_apiserver::identity::authenticated;
 use engenho_apiserver::{
     Attempt, BearerToken, Body, Identity, Peer, ServeOptions, Status, identity_from_headers, roles, serve_stream,
@@ -90,7 +90,7 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
         request.extensions_mut().insert(from);
     }
     // Read this first: extracting the identity removes all forwarding headers.
-    let stale = takes_stale(request.headers());
+    let stale = allows_stale(request.headers());
     if let Some(identity) = identity_from_headers(request.headers_mut()) {
         request.extensions_mut().insert(identity);
     } else if let Some(token) = BearerToken::take(request.headers_mut()) {
@@ -101,7 +101,7 @@ fn unpack(request: &mut Request<Body>, peer: MemberId) -> Result<(), Status> {
         return Err(Status::unauthorized());
     }
     if stale {
-        take_stale(request.headers_mut());
+        allow_stale(request.headers_mut());
     }
     Ok(())
 }
@@ -197,12 +197,12 @@ mod tests {
         let mut request = Request::new(body::empty());
         identity_to_headers(&ann, request.headers_mut());
         Peer([10, 0, 0, 1].into()).to_headers(request.headers_mut());
-        take_stale(request.headers_mut());
+        allow_stale(request.headers_mut());
         unpack(&mut request, PEER).expect("a request");
         assert_eq!(request.extensions().get::<Identity>(), Some(&ann));
         assert_eq!(request.extensions().get::<Peer>(), Some(&Peer([10, 0, 0, 1].into())));
         // Without this header, a read would fail whenever no replica can confirm that it is up to date.
-        assert!(takes_stale(request.headers()));
+        assert!(allows_stale(request.headers()));
         assert_eq!(request.headers().len(), 1);
     }
 

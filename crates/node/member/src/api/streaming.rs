@@ -20,7 +20,7 @@ impl MeshApi {
     /// Sends a request to the first reachable replica.
     pub(super) async fn send_streaming(&self, request: Request<Body>) -> Result<Response<Body>, RemoteError> {
         let (reason, missing) = self.unavailable_reason();
-        let mut last = RemoteError::Nobody { reason, missing };
+        let mut last = RemoteError::NoReplica { reason, missing };
         for peer in self.candidates() {
             let member = member_name(&self.member, &peer);
             match self.connect(peer).await {

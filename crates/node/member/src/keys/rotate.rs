@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use engenho_authn::TokenKeys;
-use engenho_pki::{ClusterCa, SealingKeys};
+use engenho_pki::{ClusterCa, EncryptionKeys};
 use revoada_core::Hash32;
 use revoada_core::rotation::{KeyKinds, KeyVersion, Phase};
 use serde::{Deserialize, Serialize};
@@ -102,7 +102,7 @@ impl ClusterKeys {
     /// Returns only the newest encryption key, even if it is not active yet.
     pub fn newest_encryption_key(&self) -> String {
         let added = self.next_keys.as_ref().and_then(|next| next.sealing_key.clone());
-        let in_use = SealingKeys::from_json(&self.sealing_keys).map(|keys| keys.newest(1).to_json().to_string());
+        let in_use = EncryptionKeys::from_json(&self.sealing_keys).map(|keys| keys.newest(1).to_json().to_string());
         added.or(in_use.ok()).unwrap_or_else(|| self.sealing_keys.clone())
     }
 
@@ -133,8 +133,8 @@ impl ClusterKeys {
             self.set_token_keys(&TokenKeys::from_json(key)?.accepting(&self.read_token_keys()?)?);
         }
         if let Some(key) = &keys.sealing_key {
-            let old = SealingKeys::from_json(&self.sealing_keys)?.newest(OLD_ENCRYPTION_KEYS_MAX);
-            self.sealing_keys = old.followed_by(&SealingKeys::from_json(key)?)?.to_json().to_string();
+            let old = EncryptionKeys::from_json(&self.sealing_keys)?.newest(OLD_ENCRYPTION_KEYS_MAX);
+            self.sealing_keys = old.followed_by(&EncryptionKeys::from_json(key)?)?.to_json().to_string();
         }
         if let Some(cas) = keys.cas {
             self.info.authority_certificate_pem =
@@ -154,7 +154,7 @@ impl ClusterKeys {
     }
 
     fn drop_old(&mut self) -> Result<()> {
-        self.set_token_keys(&self.read_token_keys()?.alone());
+        self.set_token_keys(&self.read_token_keys()?.without_old_keys());
         self.info.authority_certificate_pem = certificate_pem(&self.authority_pem)?;
         let rotated = self.rotated();
         (rotated.other_front_proxy_pem, rotated.version.phase) = (None, Phase::Dropped);

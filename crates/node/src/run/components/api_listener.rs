@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
-use engenho_engine::apiserver::{Door, DoorDeps, DoorOptions, Router};
+use engenho_engine::apiserver::{Listener, ListenerDeps, ListenerOptions, Router};
 use engenho_member::os::OsClock;
 use engenho_member::passthrough::{Splicer, Terminator};
 use tokio::net::TcpListener;
@@ -34,8 +34,8 @@ impl ApiListener {
     pub fn new(cx: &Context<'_>, control_plane: &ControlPlane, endpoint: &Endpoint) -> Result<Self> {
         let authentication = Arc::clone(&control_plane.authentication);
         let mut anonymous = authentication.anonymous.subscribe();
-        let listener = Door::new(
-            DoorDeps {
+        let listener = Listener::new(
+            ListenerDeps {
                 certificates: endpoint.serving.certificate.clone(),
                 client_roots: Arc::clone(&endpoint.client_roots),
                 front_proxy: authentication.front_proxy.clone(),
@@ -44,7 +44,7 @@ impl ApiListener {
                 clock: Arc::new(OsClock),
                 observers: control_plane.observers.clone(),
             },
-            DoorOptions {
+            ListenerOptions {
                 anonymous: anonymous.borrow_and_update().clone(),
                 drain_timeout: DRAIN_TIMEOUT,
                 revocations: Some(Arc::new(endpoint.revocations.clone())),
@@ -52,13 +52,13 @@ impl ApiListener {
                     member: cx.member.clone(),
                     remote: Arc::clone(&endpoint.remote),
                 })),
-                ..DoorOptions::default()
+                ..ListenerOptions::default()
             },
         )?;
         let terminator = Arc::new(Terminator {
             member: cx.member.clone(),
-            vault: Arc::clone(&cx.vault),
-            door: listener.clone(),
+            key_store: Arc::clone(&cx.key_store),
+            listener: listener.clone(),
             stop: cx.ending.clone(),
         });
         // This is the only place that sets it.
@@ -76,7 +76,7 @@ impl ApiListener {
 
     /// Accepts connections on `socket` until the components stop.
     pub fn start(self, cx: &Context<'_>, socket: TcpListener) -> RunningListener {
-        let (listener, stop) = (self.terminator.door.clone(), cx.ending.clone());
+        let (listener, stop) = (self.terminator.listener.clone(), cx.ending.clone());
         let task = tokio::spawn(async move {
             listener.serve(socket, stop).await;
         });

@@ -25,7 +25,7 @@ const AUDIT_CLOSE_DEADLINE: Duration = Duration::from_secs(2);
 /// The running control plane.
 pub struct ControlPlane {
     /// The local API server and controllers, while there are any.
-    pub local: Arc<api::Local>,
+    pub local: Arc<api::LocalApi>,
     pub dialer: Arc<EgressDialer>,
     pub authentication: Arc<Authentication>,
     /// API server metrics and the audit log.
@@ -53,7 +53,7 @@ impl ControlPlane {
         let authorizers = authorization::read(config.live.authorization.as_deref(), cx.name, &outbound)?;
         let admission = admission::read(config.live.admission.as_deref())?;
         let pod_security = watch::Sender::new(Arc::new(admission.pod_security));
-        let shared = api::Shared {
+        let shared = api::ApiServerConfig {
             version: version_info(),
             address: SocketAddr::new(cx.host.reached_at().0.api_host, api_port),
             tokens: Arc::clone(&authentication.tokens) as _,
@@ -70,7 +70,7 @@ impl ControlPlane {
         let local = serve_requests(
             &cx.member,
             &cx.stores,
-            &cx.vault,
+            &cx.key_store,
             (!cx.is_witness).then_some(shared),
             config.control.clone(),
             Some(dialer.clone()),

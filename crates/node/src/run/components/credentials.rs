@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use engenho_engine::pki::ServingCertificate;
 use engenho_member::certificates::Certificates;
-use engenho_member::material::Info;
+use engenho_member::keys::ClusterInfo;
 use engenho_member::rotation::Rotator;
 
 use super::{Context, ControlPlane};
@@ -20,7 +20,7 @@ pub struct Credentials {
 /// The inputs of this member's TLS listeners.
 pub struct ServingIdentity {
     /// The cluster's trust bundle and CIDRs at start-up.
-    pub info: Arc<Info>,
+    pub info: Arc<ClusterInfo>,
     pub certificate: Arc<ServingCertificate>,
 }
 
@@ -30,7 +30,7 @@ impl Credentials {
     pub fn start(cx: &Context<'_>, control_plane: &ControlPlane) -> Self {
         let (config, (own, api_url)) = (cx.config, cx.host.reached_at());
         let certificates = Certificates::new(
-            Arc::clone(&cx.vault),
+            Arc::clone(&cx.key_store),
             own,
             cx.name,
             Duration::from_secs(config.certificate_lifetime_s),
@@ -42,7 +42,7 @@ impl Credentials {
         cx.supervise("host", Box::pin(monitor));
         let rotator = Arc::new(Rotator::new(
             cx.member.clone(),
-            Arc::clone(&cx.vault),
+            Arc::clone(&cx.key_store),
             Arc::clone(&control_plane.local),
             !config.encrypted_resources.is_empty(),
         ));
@@ -55,7 +55,7 @@ impl Credentials {
     /// Waits for the cluster's CA and the first serving certificate. Returns `None` if the member stops first.
     pub async fn first_certificate(&self, cx: &Context<'_>) -> Option<ServingIdentity> {
         cx.progress.step("waiting for the cluster's CA certificate");
-        let info = cx.vault.fetch_info(&cx.member).await?;
+        let info = cx.key_store.fetch_info(&cx.member).await?;
         cx.progress.step("requesting a serving certificate");
         let certificate = self.certificates.first_serving(&cx.member).await?;
         host::complete_certificate(&cx.member, &self.certificates).await;

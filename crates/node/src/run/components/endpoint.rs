@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use engenho_engine::apiserver::ClientRoots;
-use engenho_member::api::{Gate, MeshApi};
-use engenho_member::etcd::Entrance;
+use engenho_member::api::{ApiRouter, MeshApi};
+use engenho_member::etcd::EtcdProxy;
 use engenho_member::revocation::ChainRevocations;
 use engenho_member::tls;
 use tokio::net::TcpListener;
@@ -19,7 +19,7 @@ pub struct Endpoint {
     pub client_roots: Arc<ClientRoots>,
     pub revocations: ChainRevocations,
     /// Sends each request to the local replica, or else through `remote`.
-    pub router: Arc<Gate>,
+    pub router: Arc<ApiRouter>,
     /// Reaches the replicas of other members.
     pub remote: Arc<MeshApi>,
 }
@@ -36,17 +36,17 @@ impl Endpoint {
         let client_roots = Arc::new(ClientRoots::new(bundle.certificates().iter().map(AsRef::as_ref))?);
         cx.supervise(
             "trust bundle",
-            tls::follow_bundle(Arc::clone(&client_roots), cx.vault.info()),
+            tls::follow_bundle(Arc::clone(&client_roots), cx.key_store.info()),
         );
         let revocations = ChainRevocations {
             member: cx.member.clone(),
-            info: cx.vault.info(),
+            info: cx.key_store.info(),
         };
         let remote = Arc::new(MeshApi::new(cx.member.clone()));
-        let router = Arc::new(Gate::new(Arc::clone(&control_plane.local), Arc::clone(&remote)));
+        let router = Arc::new(ApiRouter::new(Arc::clone(&control_plane.local), Arc::clone(&remote)));
         let etcd_tls = tls::config(revocations.clone(), serving.certificate.clone(), b"h2")?;
         let etcd_tls = (!cx.config.etcd.insecure).then(|| (etcd_tls.into(), revocations.clone()));
-        let proxy = Entrance {
+        let proxy = EtcdProxy {
             member: cx.member.clone(),
             local: Arc::clone(&control_plane.local),
             remote: Arc::clone(&remote),

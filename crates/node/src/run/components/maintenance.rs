@@ -22,7 +22,7 @@ impl Maintenance {
         let snapshots = Arc::new(Snapshots::new(
             cx.member.clone(),
             Arc::clone(&cx.stores),
-            Arc::clone(&cx.vault),
+            Arc::clone(&cx.key_store),
             cx.data_dir.path(),
             cx.config.snapshots.clone(),
         ));

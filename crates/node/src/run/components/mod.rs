@@ -17,7 +17,7 @@ use engenho_host::data_dir::DataDir;
 use engenho_host::paths::Paths;
 use engenho_host::warnings::Warnings;
 use engenho_member::api::Stores;
-use engenho_member::material::Vault;
+use engenho_member::keys::KeyStore;
 use engenho_pods::KubeletSlot;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -45,7 +45,7 @@ pub struct Context<'a> {
     pub member: Member,
     pub host: Arc<HostMonitor>,
     pub paths: Paths,
-    pub vault: Arc<Vault>,
+    pub key_store: Arc<KeyStore>,
     pub stores: Arc<Stores>,
     pub kubelet: Arc<KubeletSlot>,
     pub warnings: Arc<Warnings>,

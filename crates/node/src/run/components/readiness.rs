@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use engenho_member::api::{self, Gate};
+use engenho_member::api::{self, ApiRouter};
 use engenho_member::certificates::Certificates;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
@@ -13,7 +13,7 @@ use super::{Context, ControlPlane, Credentials, Endpoint};
 /// An endpoint that has become ready and has not been announced yet.
 pub struct Readiness {
     certificates: Arc<Certificates>,
-    router: Arc<Gate>,
+    router: Arc<ApiRouter>,
     /// Renewal time of the administrator's kubeconfig, in milliseconds since the Unix epoch.
     admin_due_ms: u64,
 }
@@ -70,7 +70,7 @@ fn is_out_of_space(error: &anyhow::Error) -> bool {
 }
 
 /// Gossips whether this member's endpoint can reach an API server.
-async fn follow_readiness(member: Member, router: Arc<Gate>, stop: CancellationToken) {
+async fn follow_readiness(member: Member, router: Arc<ApiRouter>, stop: CancellationToken) {
     let mut ready = true;
     loop {
         tokio::select! {

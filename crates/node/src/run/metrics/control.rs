@@ -58,7 +58,7 @@ pub(super) fn collect(out: &mut Families, controllers: &Controllers) {
     let Some(scheduler) = controllers.scheduler() else {
         return;
     };
-    let stats = scheduler.figures();
+    let stats = scheduler.stats();
     let waiting = stats.waiting;
     out.labelled(
         "scheduler_pending_pods",

@@ -33,7 +33,7 @@ pub(super) fn collect(out: &mut Families, open: &ImageStore) {
         "Disk space used by images, both compressed and unpacked, in bytes.",
         open.images.usage().bytes as f64,
     );
-    let Some(stats) = open.exchange.as_ref().map(|exchange| exchange.figures()) else {
+    let Some(stats) = open.exchange.as_ref().map(|exchange| exchange.stats()) else {
         return;
     };
     out.counter(

@@ -4,7 +4,7 @@ use engenho_engine::{dns, proxy};
 
 use super::Families;
 
-pub(super) fn collect_dns(out: &mut Families, dns: dns::Figures) {
+pub(super) fn collect_dns(out: &mut Families, dns: dns::DnsStats) {
     out.counter(
         "engenho_dns_noerror_total",
         "Number of DNS responses with the code NOERROR.",
@@ -47,7 +47,7 @@ pub(super) fn collect_dns(out: &mut Families, dns: dns::Figures) {
     );
 }
 
-pub(super) fn collect_proxy(out: &mut Families, proxy: proxy::Figures) {
+pub(super) fn collect_proxy(out: &mut Families, proxy: proxy::ProxyStats) {
     out.counter(
         "engenho_proxy_forgotten_flows_total",
         "Number of UDP conntrack entries deleted because their endpoint was removed.",

@@ -11,7 +11,7 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use engenho_etcd_wire::{etcdserverpb as pb, mvccpb};
 use engenho_harness::etcd::Channel;
-use engenho_harness::{Cluster, Ground, MemberProcess, eventually};
+use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually};
 use parking_lot::Mutex;
 use pb::request_op::Request;
 use tokio::task::JoinSet;
@@ -223,15 +223,15 @@ fn check(calls: &[Call], events: &[mvccpb::Event]) -> anyhow::Result<()> {
 }
 
 /// Starts three voters and the worker `n4`, in separate network namespaces if those are available.
-async fn start() -> anyhow::Result<(Cluster, Option<Ground>)> {
-    let (cluster, ground) = match Ground::missing() {
+async fn start() -> anyhow::Result<(Cluster, Option<NetnsTestbed>)> {
+    let (cluster, ground) = match NetnsTestbed::missing() {
         Some(reason) => {
             eprintln!("leaders are only killed, not cut off: {reason}");
             (Cluster::start(binary(), 4).await?, None)
         }
         None => {
             let mut cluster = Cluster::empty(binary())?;
-            let ground = Ground::new(4, cluster.root())?;
+            let ground = NetnsTestbed::new(4, cluster.root())?;
             ground.grow(&mut cluster, 4, &[]).await?;
             (cluster, Some(ground))
         }

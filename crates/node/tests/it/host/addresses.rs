@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::Context;
-use engenho_harness::{Ground, Kubectl, eventually, run};
+use engenho_harness::{Kubectl, NetnsTestbed, eventually, run};
 use tokio::process::Command;
 
 use super::SOON;
@@ -16,11 +16,11 @@ fn the_node_and_its_certificate_follow_the_default_route() {
     }
     side_by_side(async || {
         let dir = tempfile::tempdir()?;
-        let ground = Ground::new(1, dir.path())?;
+        let ground = NetnsTestbed::new(1, dir.path())?;
         let (host, config) = (&ground.hosts()[0], dir.path().join("config.toml"));
         let kubectl = Kubectl::all(dir.path()).into_iter().next().context("no kubectl")?;
         let shell = async |script: &str| {
-            let mut command = Command::from(host.space.command("sh"));
+            let mut command = Command::from(host.netns.command("sh"));
             command
                 .args(["-ec", script])
                 .env("K", kubectl.binary())
@@ -38,7 +38,7 @@ fn the_node_and_its_certificate_follow_the_default_route() {
         };
         shell("ip address flush scope global").await?;
         std::fs::write(&config, "")?;
-        let mut member = Command::from(host.space.command(binary()));
+        let mut member = Command::from(host.netns.command(binary()));
         member
             .args(["up", "--name=n1", "--runtime=none", "--stop-with-stdin", "--config"])
             .arg(&config);

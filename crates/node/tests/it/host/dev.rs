@@ -6,7 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use engenho_harness::{Ground, Kubectl, Space, eventually, run, run_cli};
+use engenho_harness::{Kubectl, NetNamespace, NetnsTestbed, eventually, run, run_cli};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
 
@@ -15,7 +15,7 @@ use crate::support::{binary, side_by_side};
 const DEADLINE: Duration = Duration::from_secs(180);
 
 /// Returns the names of a host's interfaces and nftables tables.
-async fn network_of(space: &Space) -> Result<String> {
+async fn network_of(space: &NetNamespace) -> Result<String> {
     let mut command = Command::from(space.command("sh"));
     command.args(["-c", "ip -br link | cut -d' ' -f1; nft list tables"]);
     run(command, DEADLINE).await?.ok()
@@ -39,15 +39,15 @@ fn dev_runs_the_examples_and_removes_everything() {
             tempfile::tempdir()?,
             Path::new(env!("CARGO_MANIFEST_DIR")).join("../.."),
         );
-        let ground = Ground::new(1, dir.path())?;
+        let ground = NetnsTestbed::new(1, dir.path())?;
         let (host, image) = (&ground.hosts()[0], dir.path().join("hello.tar"));
         let mut build = Command::new(repository.join("examples/build-image.sh"));
         build.arg(&image);
         run(build, DEADLINE).await?.ok()?;
-        let before = network_of(&host.space).await?;
+        let before = network_of(&host.netns).await?;
 
         let (cluster, log) = (dir.path().join("cluster"), dir.path().join("dev.log"));
-        let mut dev = Command::from(host.space.command(binary()));
+        let mut dev = Command::from(host.netns.command(binary()));
         dev.args(["dev", "--nodes", "2", "--dir"])
             .arg(&cluster)
             .stdin(Stdio::null());
@@ -73,7 +73,7 @@ fn dev_runs_the_examples_and_removes_everything() {
         .ok()?;
         let program = Kubectl::all(dir.path()).into_iter().next().context("no kubectl")?;
         let kubectl = async |line: &str| {
-            let mut command = Command::from(host.space.command(program.binary()));
+            let mut command = Command::from(host.netns.command(program.binary()));
             command.args(line.split(' ')).current_dir(&repository);
             command
                 .env("KUBECONFIG", cluster.join("n2/admin.kubeconfig"))
@@ -106,7 +106,7 @@ fn dev_runs_the_examples_and_removes_everything() {
         let (from, _) = tokio::join!(accept, kubectl(&line));
         assert_eq!(from?, host.address);
 
-        let metrics = host.space.run(|| {
+        let metrics = host.netns.run(|| {
             let mut stream = std::net::TcpStream::connect("127.0.0.1:16445")?;
             stream.set_read_timeout(Some(DEADLINE))?;
             std::io::Write::write_all(&mut stream, b"GET /metrics HTTP/1.0\r\n\r\n")?;
@@ -131,7 +131,7 @@ fn dev_runs_the_examples_and_removes_everything() {
         )?;
         assert!(tokio::time::timeout(DEADLINE, dev.wait()).await??.success());
         assert!(!runs()?);
-        assert_eq!(network_of(&host.space).await?, before);
+        assert_eq!(network_of(&host.netns).await?, before);
         ground.remove()
     });
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::{Faults, ImageBuilder, TestRegistry};
-use engenho_harness::{Space, eventually};
+use engenho_harness::{NetNamespace, eventually};
 use serde_json::{Value, json};
 
 use super::SOON;
@@ -33,7 +33,7 @@ fn case(mut pod: Value, change: impl FnOnce(&mut Value), reasons: &'static [&'st
 pub async fn all(world: &World) -> anyhow::Result<()> {
     let session = world.session();
     client(&session).await?;
-    let registry = Registry::start(&world.ground.host("n1")?.space)?;
+    let registry = Registry::start(&world.ground.host("n1")?.netns)?;
     let cases = cases(&registry);
     let pods: Vec<Value> = cases.iter().map(|case| case.pod.clone()).collect();
     session.apply(&pods).await?;
@@ -100,7 +100,7 @@ fn cases(registry: &Registry) -> Vec<Case> {
         case(
             pod("forged-image", &[]),
             image(&registry.forged),
-            &["ImagePull", "damaged or forged"],
+            &["ImagePull", "digest mismatch"],
         ),
         case(
             pod("foreign-image", &[]),
@@ -207,7 +207,7 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
         .as_str()
         .context("no uid")?
         .to_owned();
-    let groups = world.ground.host("n1")?.control_groups();
+    let groups = world.ground.host("n1")?.cgroups();
     let limits = groups.iter().filter_map(|group| limit_of(group, &format!("pod{uid}")));
     let limit = limits.into_iter().next().context("the pod has no limit of processes")?;
     ensure!(
@@ -257,7 +257,7 @@ struct Registry {
 }
 
 impl Registry {
-    fn start(space: &Space) -> anyhow::Result<Self> {
+    fn start(space: &NetNamespace) -> anyhow::Result<Self> {
         let (space, (told, names), (stop, stopped)) = (space.clone(), mpsc::channel(), mpsc::channel::<()>());
         thread::spawn(move || {
             let serve = || -> anyhow::Result<()> {

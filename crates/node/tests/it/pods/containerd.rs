@@ -82,7 +82,7 @@ state = "{path}/state"
         );
         fs::write(dir.join("config.toml"), config)?;
         let process = host
-            .space
+            .netns
             .command("containerd")
             .arg("--config")
             .arg(dir.join("config.toml"))
@@ -203,7 +203,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
     let refused = world
         .ground
         .host("n1")?
-        .space
+        .netns
         .command(binary())
         .args(["reset", "--yes", "--data-dir"])
         .arg(other.path())
@@ -222,7 +222,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
         !containers()?.is_empty(),
         "pods were terminated when the member stopped"
     );
-    let mut command = host.space.command(binary());
+    let mut command = host.netns.command(binary());
     command.args(["reset", "--yes", "--data-dir"]).arg(&host.data_dir);
     let output = command.output()?;
     ensure!(
@@ -244,7 +244,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
         Ok(())
     })
     .await?;
-    let tables = host.space.command("nft").args(["list", "tables"]).output()?;
+    let tables = host.netns.command("nft").args(["list", "tables"]).output()?;
     if !tables.status.success() {
         eprintln!("skipped: nft is not installed, so leftover nftables tables are not checked");
     }
@@ -257,7 +257,7 @@ pub async fn reset(world: &mut World) -> anyhow::Result<()> {
 
 /// Returns the interfaces, mounts and cgroups of the embedded runtime's pods on a host.
 fn traces(host: &Host) -> anyhow::Result<String> {
-    let links = String::from_utf8(host.space.command("cat").arg("/proc/net/dev").output()?.stdout)?;
+    let links = String::from_utf8(host.netns.command("cat").arg("/proc/net/dev").output()?.stdout)?;
     let (mounts, dir) = (
         fs::read_to_string("/proc/self/mounts")?,
         host.data_dir.to_string_lossy(),
@@ -268,6 +268,6 @@ fn traces(host: &Host) -> anyhow::Result<String> {
         .chain(mounts.lines().filter(|line| line.contains(&*dir)));
     Ok(lines
         .map(str::to_owned)
-        .chain(host.control_groups().iter().map(|group| group.display().to_string()))
+        .chain(host.cgroups().iter().map(|group| group.display().to_string()))
         .collect())
 }

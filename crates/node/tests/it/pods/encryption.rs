@@ -118,7 +118,7 @@ async fn turned_off(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<
 async fn reset(world: &mut World) -> anyhow::Result<()> {
     world.cluster.member_mut("n3")?.kill().await?;
     let host = world.ground.host("n3")?;
-    let mut command = host.space.command(binary());
+    let mut command = host.netns.command(binary());
     let output = command
         .args(["reset", "--yes", "--data-dir"])
         .arg(&host.data_dir)
@@ -156,7 +156,7 @@ fn output(world: &World, host: &str, program: &str, arguments: &[&str]) -> anyho
     let output = world
         .ground
         .host(host)?
-        .space
+        .netns
         .command(program)
         .args(arguments)
         .output()?;

@@ -158,7 +158,7 @@ pub async fn bandwidth(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let host = world.ground.host("n1")?;
     let limits = || {
         anyhow::Ok(String::from_utf8(
-            host.space.command("tc").arg("qdisc").output()?.stdout,
+            host.netns.command("tc").arg("qdisc").output()?.stdout,
         )?)
     };
     let with = limits()?;

@@ -35,7 +35,7 @@ pub async fn private(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let registry = world
         .ground
         .host("n1")?
-        .space
+        .netns
         .run(|| Ok(runtime.block_on(TestRegistry::start())?))?;
     registry.allow(RegistryAccess::Token("ana".into(), "secret".into()));
     let (image, server) = (registry.push("private:1", &with_file("private")?), registry.address);

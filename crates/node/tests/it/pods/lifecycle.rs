@@ -138,7 +138,7 @@ pub async fn static_pods(world: &World) -> anyhow::Result<()> {
 pub async fn grpc(world: &Namespaced<'_>) -> anyhow::Result<()> {
     let (session, host) = (world.session(), world.ground.host("n1")?);
     let listener = host
-        .space
+        .netns
         .run(|| Ok(std::net::TcpListener::bind((host.address, 9000))?))?;
     listener.set_nonblocking(true)?;
     let incoming = tonic::transport::server::TcpIncoming::from(tokio::net::TcpListener::from_std(listener)?);

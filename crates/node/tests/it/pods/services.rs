@@ -88,7 +88,7 @@ pub async fn emptied(world: &World) -> anyhow::Result<()> {
     let flow = world
         .ground
         .host("n1")?
-        .space
+        .netns
         .run(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
     flow.set_read_timeout(Some(Duration::from_millis(200)))?;
     for name in ["first", "second"] {
@@ -189,7 +189,7 @@ pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
     world.cluster.restart_all().await?;
     for host in world.ground.hosts() {
         eventually("routes use the VXLAN overlay", SOON, async || {
-            let routes = host.space.command("ip").args(["-6", "route"]).output()?.stdout;
+            let routes = host.netns.command("ip").args(["-6", "route"]).output()?.stdout;
             let routes = String::from_utf8(routes)?;
             let others = routes
                 .lines()

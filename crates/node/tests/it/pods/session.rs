@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::PROGRAM;
-use engenho_harness::{CliOutput, Kubectl, MemberProcess, Watching, eventually};
+use engenho_harness::{CliOutput, Kubectl, KubectlProcess, MemberProcess, eventually};
 use serde_json::Value;
 
 use super::SOON;
@@ -107,11 +107,11 @@ impl<'a> Session<'a> {
         self.kubectl.on_terminal(&self.config, &words(line), typed).await
     }
 
-    pub fn watch(&self, line: &str) -> anyhow::Result<Watching> {
+    pub fn watch(&self, line: &str) -> anyhow::Result<KubectlProcess> {
         self.kubectl.watch(&self.config, &words(line))
     }
 
-    pub fn converse(&self, line: &str) -> anyhow::Result<Watching> {
+    pub fn converse(&self, line: &str) -> anyhow::Result<KubectlProcess> {
         self.kubectl.converse(&self.config, &words(line))
     }
 

@@ -75,7 +75,7 @@ pub async fn passed_on(world: &World) -> anyhow::Result<()> {
     futures_util::future::try_join_all(pods).await?;
     let mut passed_on = 0;
     for member in &world.cluster.members {
-        passed_on += member.image_figure(SERVER, "bytesFromPeers").await?;
+        passed_on += member.image_stat(SERVER, "bytesFromPeers").await?;
     }
     anyhow::ensure!(
         (500_000..510_000).contains(&passed_on),

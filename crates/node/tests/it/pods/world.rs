@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use engenho_harness::images::{self, Images};
-use engenho_harness::{Cluster, Ground, Host, Kubectl, eventually};
+use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, eventually};
 
 use super::containerd::Containerd;
 use super::session::{ProbeResult, Session};
@@ -49,7 +49,7 @@ pub enum HostKind {
 /// A cluster that runs pods.
 pub struct World {
     pub cluster: Cluster,
-    pub ground: Ground,
+    pub ground: NetnsTestbed,
     pub images: Images,
     pub containerd: Option<Containerd>,
     pub kubectl: Kubectl,
@@ -59,7 +59,7 @@ pub struct World {
 pub fn missing() -> Option<String> {
     let systems = std::fs::read_to_string("/proc/filesystems").unwrap_or_default();
     let overlay = !systems.split_whitespace().any(|system| system == "overlay");
-    Ground::missing()
+    NetnsTestbed::missing()
         .or_else(images::missing)
         .or_else(|| overlay.then(|| "the kernel has no overlayfs".to_owned()))
         .or_else(|| {
@@ -112,7 +112,7 @@ impl World {
         let cache = cluster.root().join("kubectl-cache");
         Ok(Self {
             kubectl: Kubectl::all(&cache).into_iter().next().context("no kubectl")?,
-            ground: Ground::new(u8::try_from(hosts)?, cluster.root())?,
+            ground: NetnsTestbed::new(u8::try_from(hosts)?, cluster.root())?,
             images,
             containerd: None,
             cluster,
@@ -234,7 +234,7 @@ impl World {
         drop(containerd);
         let hosts = ground.hosts().to_vec();
         ground.remove()?;
-        let groups: Vec<PathBuf> = hosts.iter().flat_map(Host::control_groups).collect();
+        let groups: Vec<PathBuf> = hosts.iter().flat_map(Host::cgroups).collect();
         ensure!(groups.is_empty(), "leftover cgroups: {groups:?}");
         cluster.finish().await?;
         images.remove()
@@ -248,7 +248,7 @@ impl World {
     /// Probes test servers from a host, or from outside if `host` is `None`.
     pub fn ask_from(&self, host: Option<&str>, questions: &[String]) -> anyhow::Result<Vec<ProbeResult>> {
         let mut command = match host {
-            Some(host) => self.ground.host(host)?.space.command(&self.images.server),
+            Some(host) => self.ground.host(host)?.netns.command(&self.images.server),
             None => Command::new(&self.images.server),
         };
         let output = command.arg("ask").args(questions).output()?;
@@ -257,7 +257,7 @@ impl World {
 
     /// Resolves names at the cluster DNS address from a host.
     pub fn names_from(&self, host: &str, names: &[&str]) -> anyhow::Result<Vec<ProbeResult>> {
-        let mut command = self.ground.host(host)?.space.command(&self.images.server);
+        let mut command = self.ground.host(host)?.netns.command(&self.images.server);
         let output = command.args(["names", "--at", "10.96.0.10"]).args(names).output()?;
         ProbeResult::all(&String::from_utf8_lossy(&output.stdout))
     }

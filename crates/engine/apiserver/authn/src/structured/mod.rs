@@ -156,7 +156,7 @@ impl AuthenticationConfig {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLong);
         }
-        let document: Document = serde_yaml_ng::from_str(text).map_err(|error| ConfigError::Read {
+        let document: Document = engenho_yaml::config::from_str(text).map_err(|error| ConfigError::Read {
             reason: error.to_string(),
         })?;
         let known = ["apiserver.config.k8s.io/v1", "apiserver.config.k8s.io/v1beta1"];

@@ -230,7 +230,7 @@ impl AuthorizationConfig {
         if text.len() > CONFIG_BYTES_MAX {
             return Err(ConfigError::TooLong);
         }
-        let document: Document = serde_yaml_ng::from_str(text).map_err(|error| ConfigError::Read {
+        let document: Document = engenho_yaml::config::from_str(text).map_err(|error| ConfigError::Read {
             reason: error.to_string(),
         })?;
         let known = ["v1", "v1beta1", "v1alpha1"];

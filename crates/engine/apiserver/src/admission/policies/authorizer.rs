@@ -4,7 +4,7 @@
 //! webhook, the result of the evaluation is discarded, the webhook is called, and the evaluation is repeated with the
 //! cached decision. Checks have a high CEL cost, so the cost budget limits the number of rounds.
 
-use engenho_cel::{Authorizer, Decision, Question, Target};
+use engenho_cel::{Authorizer, Decision, Target};
 use parking_lot::Mutex;
 
 use crate::authorizer::{Attributes, Identity};
@@ -50,7 +50,7 @@ fn to_cel(decision: crate::authorizer::Decision) -> Decision {
     }
 }
 impl Authorizer for CachingAuthorizer<'_> {
-    fn authorize(&self, question: &Question<'_>) -> Decision {
+    fn authorize(&self, question: &engenho_cel::Attributes<'_>) -> Decision {
         let identity = match question.identity {
             engenho_cel::Identity::Requester => self.context.identity.clone(),
             engenho_cel::Identity::ServiceAccount { namespace, name } => Identity {

@@ -266,14 +266,14 @@ fn annotate(policy: &Policy, inputs: &Inputs<'_>) -> Result<Vec<Annotation>, Eva
 
 #[cfg(test)]
 mod tests {
-    use engenho_cel::{Decision as CelDecision, Question};
+    use engenho_cel::{Attributes, Decision as CelDecision};
 
     use super::*;
 
     struct NoOpinion;
 
     impl Authorizer for NoOpinion {
-        fn authorize(&self, _: &Question<'_>) -> CelDecision {
+        fn authorize(&self, _: &Attributes<'_>) -> CelDecision {
             CelDecision::default()
         }
     }

@@ -8,7 +8,7 @@ mod fetch;
 use std::collections::BTreeSet;
 
 use engenho_catalog::Resource;
-use engenho_metrics::{self as metrics, Reading};
+use engenho_metrics::{self as metrics, Sample};
 use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -186,7 +186,7 @@ async fn measure(context: &Context, wanted: Vec<Target>) -> Vec<Measured> {
     let usages = fetch::usages(server, nodes).await;
     let measured = wanted.into_iter().filter_map(|one| {
         let usage = usages.get(&one.node)?;
-        let measured = |object, readings: Vec<&Reading>| Measured {
+        let measured = |object, readings: Vec<&Sample>| Measured {
             object,
             cells: metrics::cells(&one.name, readings),
         };
@@ -196,7 +196,7 @@ async fn measure(context: &Context, wanted: Vec<Target>) -> Vec<Measured> {
                 measured(metrics::pod(one.metadata, pod), pod.readings().collect())
             }
             None => {
-                let machine = usage.machine?;
+                let machine = usage.node?;
                 measured(metrics::node(one.metadata, machine), vec![&machine])
             }
         })

@@ -1,7 +1,7 @@
 //! The `patch` verb: JSON patch, merge patch, strategic merge patch and server-side apply.
 
 use bytes::Bytes;
-use engenho_patch::{PatchError, json_patch, merge_patch, prune, restore, round_trip, strategic, typecheck};
+use engenho_patch::{PatchError, converter, json_patch, merge_patch, prune, round_trip, strategic, typecheck};
 use http::{Response, StatusCode};
 use serde_json::Value;
 
@@ -195,7 +195,7 @@ impl PatchRequest {
         };
         if let Patch::Strategic(patch) = &self.patch {
             // Upstream converts the result without serialising it, so its error shows the patch.
-            restore::check(object, schema).map_err(|error| strategic_refusal(patch, &error))?;
+            converter::check(object, schema).map_err(|error| strategic_refusal(patch, &error))?;
         }
         typecheck::check(object, schema).map_err(|error| match &self.patch {
             Patch::Apply(_) => conversion_refusal(object, expected, &error.to_string()),

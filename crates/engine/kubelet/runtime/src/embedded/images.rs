@@ -93,7 +93,7 @@ fn message(image: &Image) -> v1::Image {
 pub(super) fn image_error(error: ContentError) -> RuntimeError {
     let text = error.to_string();
     match error {
-        ContentError::NotFound { .. } | ContentError::NotHere(_) => RuntimeError::NotFound(text),
+        ContentError::NotFound { .. } | ContentError::NotPresent(_) => RuntimeError::NotFound(text),
         ContentError::Unauthorized { .. } => RuntimeError::Unauthorized(text),
         ContentError::Unavailable { .. } | ContentError::Interrupted(_) => RuntimeError::Unavailable(text),
         ContentError::Reference(_) | ContentError::Invalid(_) => RuntimeError::Invalid(text),

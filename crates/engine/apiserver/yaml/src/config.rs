@@ -1,0 +1,61 @@
+//! Decoding of configuration files into typed structures, by the rules of YAML 1.2.
+//!
+//! [`decode`](crate::decode) follows YAML 1.1 and resolves scalars before the target type is known. In a configuration
+//! file, an unquoted name or password such as `no`, `on` or `012345` has to stay a string.
+
+use serde::de::DeserializeOwned;
+use serde_saphyr::options::DuplicateKeyPolicy;
+
+/// Error for a file that is not valid YAML or does not have the expected structure. The message names the line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(String);
+
+/// Decodes one YAML or JSON document.
+pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
+    let options = serde_saphyr::options! {
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        underscored_numbers_as_strings: true,
+        null_as_string: true,
+        duplicate_keys: DuplicateKeyPolicy::LastWins,
+        // A snippet would copy neighbouring lines, which may hold credentials, into the log.
+        with_snippet: false,
+    };
+    serde_saphyr::from_str_with_options(text, options).map_err(|error| Error(error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn yaml_1_1_booleans_and_octals_stay_strings() {
+        let value: Value = from_str("[no, on, 012345, 1_000, true, 12]").unwrap();
+        assert_eq!(value, json!(["no", "on", "012345", "1_000", true, 12]));
+    }
+
+    #[test]
+    fn string_fields_keep_the_text_of_unquoted_scalars() {
+        let names: Vec<String> = from_str("[01, 1.10, true]").unwrap();
+        assert_eq!(names, ["01", "1.10", "true"]);
+    }
+
+    #[test]
+    fn key_without_a_value_is_an_empty_list() {
+        let lists: BTreeMap<String, Vec<String>> = from_str("users:\n").unwrap();
+        assert!(lists["users"].is_empty());
+    }
+
+    #[test]
+    fn error_names_the_line_without_quoting_the_file() {
+        let error = from_str::<Value>("password: hunter2\na: b: c\n")
+            .unwrap_err()
+            .to_string();
+        assert!(error.contains("line 2") && !error.contains("hunter2"), "{error}");
+    }
+}
