@@ -250,7 +250,7 @@ impl Trust for ByzantineMember {
     }
 
     fn evidence(&self) -> Bytes {
-        let known = self.trust.known();
+        let known = self.trust.membership_view();
         let recovery = sign_recover(&self.key, known.chain(), []);
         wire::versioned(&known.chain().next_block(recovery, FORGED, 1, 1, 0))
     }

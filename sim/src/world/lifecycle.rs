@@ -71,7 +71,7 @@ pub async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
     let (mut image, _) = member.export_state().await.context("the member has no replica")?;
     let mut saved = Vec::new();
     image.export(&mut saved)?;
-    *host.lifecycle.backup.lock() = Some((image.known()?.version().epoch, saved));
+    *host.lifecycle.backup.lock() = Some((image.membership_view()?.version().epoch, saved));
     Ok(())
 }
 

@@ -22,7 +22,7 @@ pub async fn follow(
     gate: Arc<ApiRouter>,
     stop: CancellationToken,
 ) {
-    let mut known = member.watch_known();
+    let mut known = member.watch_membership_view();
     let mut leadership = member.watch_leadership();
     let mut last_raft = None;
     let mut last_role = None;
@@ -165,7 +165,7 @@ fn is_converged(membership: &MembershipView) -> bool {
 /// Returns the member's current state for the final report.
 pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &ApiRouter) -> FinalState {
     let mut raft = member.raft_state();
-    let mut membership = member.known();
+    let mut membership = member.membership_view();
     // These reads are atomic: no entry is applied between them.
     let store = stores.current().filter(|_| raft.is_some());
     let mut store = store.map(|store| (store.hash_kv().hash, host.applied.load(Ordering::Relaxed)));
@@ -176,7 +176,7 @@ pub async fn report(host: &Host, member: &Member, stores: &Stores, gate: &ApiRou
     };
     // Without a replica, including one removed meanwhile, the API depends on other members.
     if !api && member.raft_state().is_none() {
-        (raft, store, membership) = (None, None, member.known());
+        (raft, store, membership) = (None, None, member.membership_view());
         api = gate.is_open();
     }
     FinalState {

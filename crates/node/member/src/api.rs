@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_apiserver::authorizer::{AuthorizerChain, StoreAuthorizer};
-use engenho_apiserver::behind::{allow_stale, take_behind};
 use engenho_apiserver::body;
 use engenho_apiserver::outbound::Outbound;
-use engenho_apiserver::repeat::take_unclear;
+use engenho_apiserver::retry::take_unclear;
+use engenho_apiserver::stale_read::{allow_stale, take_behind};
 use engenho_apiserver::{
     ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router, Status,
     StoreQuota, Target, TokenAuthenticator, VersionInfo, passes_through,

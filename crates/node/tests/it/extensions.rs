@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_engine::apiserver::door::server_config;
+use engenho_engine::apiserver::listener::server_config;
 use engenho_engine::apiserver::{Body, ServeOptions, body, serve_stream};
 use engenho_engine::pki::{ClusterCa, ServingCertificate, ServingNames};
 use engenho_harness::{Access, ApiClient, Cluster, eventually};

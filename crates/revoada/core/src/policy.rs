@@ -30,7 +30,7 @@ pub struct Policy {
     pub learning_ms_max: u64,
     /// Maximum time that a caught-up learner waits for the joint consensus change to become safe and be accepted.
     pub joint_ms: u64,
-    /// Time after which a committed but unsealed transition is reported as late.
+    /// Time within which a committed transition is expected to be sealed. Only the simulation checks it.
     pub sealed_ms: u64,
     /// Maximum lag behind the leader, in entries, at which a replica counts as caught up.
     pub lag_entries_max: u64,

@@ -141,7 +141,7 @@ impl ByzantineMember {
         }
         let entry = wire::versioned(&wire::forged_entry((term + (1 << 20), index)));
         let (cluster, prev) = (
-            self.trust.known().chain().cluster(),
+            self.trust.membership_view().chain().cluster(),
             Some((term, index.saturating_sub(1))),
         );
         let signed = wire::versioned(&(cluster, 1_u64, None::<u64>, prev, blake3::hash(&entry).as_bytes()));
@@ -157,7 +157,7 @@ impl ByzantineMember {
 
     /// Returns a newer membership view, in which all tickets are revoked.
     fn false_view(&self) -> MembershipView {
-        let known = self.trust.known();
+        let known = self.trust.membership_view();
         let (mut state, (term, index)) = (known.state().clone(), NOWHERE);
         state.apply(LogPosition { index, term }, 0, self.me(), &MeshCommand::RevokeTickets);
         MembershipView::new(index, Arc::new(state), known.config().clone()).expect("the cluster is founded")

@@ -140,7 +140,7 @@ impl ByzantineMember {
         let control = self
             .others()
             .into_iter()
-            .filter(|id| *id != peer && self.trust.known().state().is_trusted(id));
+            .filter(|id| *id != peer && self.trust.membership_view().state().is_trusted(id));
         let names = [self.me()].into_iter().chain(control.take(1));
         for (name, forgery) in names.zip(["in its own name", "in a control member's name"]) {
             let (candidate, leader): (Vote, Vote) = ((term + 1, Some(name), false), (term + 1, Some(name), true));
@@ -264,7 +264,7 @@ impl ByzantineMember {
             survivor,
             keep,
             signature,
-        } = sign_recover(&self.key, self.trust.known().chain(), [])
+        } = sign_recover(&self.key, self.trust.membership_view().chain(), [])
         {
             commands.push(MeshCommand::Recover {
                 epoch,

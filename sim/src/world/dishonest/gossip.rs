@@ -84,7 +84,7 @@ impl ByzantineMember {
             })
         });
         let entries: Vec<Vec<u8>> = entries.collect();
-        let cluster = text(&self.trust.known().chain().cluster().to_string());
+        let cluster = text(&self.trust.membership_view().chain().cluster().to_string());
         [
             header(SYN),
             (entries.len() as u16).to_le_bytes().to_vec(),
@@ -111,7 +111,7 @@ impl ByzantineMember {
         };
         let json = serde_json::to_string(&pulse).expect("plain data has a JSON form");
         let (cluster, generation) = (
-            self.trust.known().chain().cluster(),
+            self.trust.membership_view().chain().cluster(),
             self.host.boots.load(Ordering::Relaxed),
         );
         let signed = format!("{cluster} {generation} pulse {json}");

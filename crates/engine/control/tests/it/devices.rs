@@ -7,18 +7,18 @@ use futures_util::future::join_all;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Running, World, condition, member, until};
+use crate::world::{Term, World, condition, member, until};
 
 const GROUP: &str = "/apis/resource.k8s.io/v1";
 const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";
 const PODS: &str = "/api/v1/namespaces/dra/pods";
 
-fn start(world: &World, term: u64) -> Running {
+fn start(world: &World, term: u64) -> Term {
     world.run(term, |manager| drop(Controllers::add(manager, &Settings::default())))
 }
 
 /// Nodes `n1` and `n2`, the namespace `dra` and the class `gpu`.
-async fn cluster() -> (World, Running) {
+async fn cluster() -> (World, Term) {
     let world = World::new(vec![member(1, Role::Voter), member(2, Role::Worker)]);
     let running = start(&world, 1);
     world.settled(&running).await;

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
-use crate::world::{Running, Start, World, member, until};
+use crate::world::{Start, Term, World, member, until};
 
 const QUOTAS: &str = "/api/v1/namespaces/tenant/resourcequotas";
 const PODS: &str = "/api/v1/namespaces/tenant/pods";
 
-async fn tenant() -> (World, Running) {
+async fn tenant() -> (World, Term) {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     world.settled(&running).await;

@@ -238,7 +238,7 @@ impl<'a> Change<'a> {
     }
 
     /// Returns the version that this event created.
-    pub fn to_version(&self) -> PreviousVersion {
+    pub fn to_version(self) -> PreviousVersion {
         PreviousVersion {
             value: Bytes::copy_from_slice(self.value),
             create_revision: self.create,

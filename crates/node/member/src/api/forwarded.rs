@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use engenho_apiserver::behind::{allow_stale, allows_stale};
 use engenho_apiserver::identity::authenticated;
+use engenho_apiserver::stale_read::{allow_stale, allows_stale};
 use engenho_apiserver::{
     Attempt, BearerToken, Body, Identity, Peer, ServeOptions, Status, identity_from_headers, roles, serve_stream,
 };

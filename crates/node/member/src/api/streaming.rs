@@ -1,9 +1,9 @@
 //! Forwarding of streaming requests (exec, attach, port-forward, proxy). Each gets its own connection to a replica and
 //! is never retried.
 
-use engenho_apiserver::behind::take_behind;
-use engenho_apiserver::outbound::pass::{is_upgrade, join};
-use engenho_apiserver::repeat::take_unclear;
+use engenho_apiserver::outbound::reverse_proxy::{is_upgrade, join};
+use engenho_apiserver::retry::take_unclear;
+use engenho_apiserver::stale_read::take_behind;
 use engenho_apiserver::{Body, RemoteError, body};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::client::conn::http1::SendRequest;

@@ -22,7 +22,7 @@ pub(super) fn collect_raft(out: &mut Families, member: &Member, status: &Status)
         "1 if this member is the Raft leader, otherwise 0.",
         f64::from(status.leader == Some(member.id())),
     );
-    let Some(stats) = member.raft_figures() else {
+    let Some(stats) = member.raft_stats() else {
         return;
     };
     out.gauge(

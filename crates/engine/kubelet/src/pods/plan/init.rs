@@ -15,7 +15,7 @@ pub(super) enum Progress {
     /// Initialisation is complete, so the regular containers can run.
     Done,
     /// Initialisation is in progress.
-    InProgress,
+    Pending,
     /// An init container failed and will not be restarted.
     Failed,
 }
@@ -83,7 +83,7 @@ pub(super) fn plan(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str, actions:
             break;
         }
     }
-    if is_done { Progress::Done } else { Progress::InProgress }
+    if is_done { Progress::Done } else { Progress::Pending }
 }
 
 /// Plans a running sidecar. Returns true if the next container can start.

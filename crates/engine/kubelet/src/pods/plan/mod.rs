@@ -244,7 +244,7 @@ fn running(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
     let mut inits = Vec::new();
     match init::plan(view, spec, sandbox, &mut inits) {
         init::Progress::Failed => return vec![Action::Terminate(Termination::default())],
-        init::Progress::InProgress => {
+        init::Progress::Pending => {
             actions.append(&mut inits);
             return actions;
         }

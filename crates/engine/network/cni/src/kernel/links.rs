@@ -115,7 +115,7 @@ impl Link {
                     for item in data {
                         match item {
                             InfoVxlan::Id(vni) => tunnel.vni = vni,
-                            InfoVxlan::VethPair(port) => tunnel.port = port,
+                            InfoVxlan::Port(port) => tunnel.port = port,
                             InfoVxlan::Local6(source) => tunnel.source = Some(source),
                             _ => {}
                         }
