@@ -3,8 +3,12 @@
 //! [`decode`](crate::decode) follows YAML 1.1 and resolves scalars before the target type is known. In a configuration
 //! file, an unquoted name or password such as `no`, `on` or `012345` has to stay a string.
 
+mod null_as_empty;
+
 use serde::de::DeserializeOwned;
 use serde_saphyr::options::DuplicateKeyPolicy;
+
+use self::null_as_empty::NullAsEmpty;
 
 /// Error for a file that is not valid YAML or does not have the expected structure. The message names the line.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -22,7 +26,10 @@ pub fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Error> {
         // A snippet would copy neighbouring lines, which may hold credentials, into the log.
         with_snippet: false,
     };
-    serde_saphyr::from_str_with_options(text, options).map_err(|error| Error(error.to_string()))
+    match serde_saphyr::from_str_with_options(text, options) {
+        Ok(NullAsEmpty(value)) => Ok(value),
+        Err(error) => Err(Error(error.to_string())),
+    }
 }
 
 #[cfg(test)]
@@ -49,6 +56,29 @@ mod tests {
     fn key_without_a_value_is_an_empty_list() {
         let lists: BTreeMap<String, Vec<String>> = from_str("users:\n").unwrap();
         assert!(lists["users"].is_empty());
+    }
+
+    #[test]
+    fn null_is_empty_at_any_depth() {
+        #[derive(Debug, Default, PartialEq, serde::Deserialize)]
+        #[serde(default, deny_unknown_fields)]
+        struct Rule {
+            users: Vec<String>,
+            labels: BTreeMap<String, String>,
+            nested: Option<Vec<Rule>>,
+        }
+        let rule: Rule = from_str("users: [01]\nlabels: ~\nnested:\n-\n- users: null\n  nested:\n").unwrap();
+        let expected = Rule {
+            users: vec!["01".into()],
+            labels: BTreeMap::new(),
+            nested: Some(vec![Rule::default(), Rule::default()]),
+        };
+        assert_eq!(rule, expected);
+        assert_eq!(from_str::<Rule>("# nothing\n").unwrap(), Rule::default());
+        for wrong in ["\nusers: alice", "\nusers: ''", "\nuser: []"] {
+            let error = from_str::<Rule>(wrong).unwrap_err().to_string();
+            assert!(error.contains("line 2"), "{error}");
+        }
     }
 
     #[test]
