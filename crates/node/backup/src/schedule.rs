@@ -251,9 +251,7 @@ impl Snapshots {
             self.data_dir.join(SNAPSHOT_PASSPHRASE_FILE),
             format!("{}\n", passphrase.text()),
         );
-        if self.key_store.provider().is_some() {
-            engenho_member::copy::remove(&path).with_context(|| format!("failed to remove {}", path.display()))?;
-        } else if std::fs::read(&path).ok().as_deref() != Some(line.as_bytes()) {
+        if self.key_store.provider().is_none() && std::fs::read(&path).ok().as_deref() != Some(line.as_bytes()) {
             engenho_pki::write_private(&path, line.as_bytes())
                 .with_context(|| format!("failed to write {}", path.display()))?;
         }

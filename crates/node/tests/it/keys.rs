@@ -234,10 +234,17 @@ fn wrapped_keys_need_their_provider_and_stay_wrapped() {
         post(member, SECRETS, &secret("kept")).await?;
         assert!(has_keys_in_clear(member)?);
 
+        let passphrase = member.data_dir().join("snapshot.passphrase");
+        eventually("the snapshot passphrase", SETTLED, async || {
+            Ok(std::fs::metadata(&passphrase)?)
+        })
+        .await?;
+
         restart(member, &[&flag(&first)]).await?;
+        assert!(!passphrase.exists());
         member.cli(&["rotate", "encryption-key", "--yes"]).await?.ok()?;
         restart(member, &[]).await?;
-        assert!(!has_keys_in_clear(member)? && !member.data_dir().join("snapshot.passphrase").exists());
+        assert!(!has_keys_in_clear(member)? && !passphrase.exists());
         assert_eq!(status(member).await?["provider"], format!("file:{}", first.display()));
 
         std::fs::write(&first, "wrong".repeat(8))?;

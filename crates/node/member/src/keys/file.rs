@@ -1,4 +1,4 @@
-//! The file with the cluster's keys (`keys.json`), in plaintext or wrapped by a key provider (envelope encryption).
+//! The file with the cluster's keys (`material.json`), in plaintext or wrapped by a key provider (envelope encryption).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -125,6 +125,9 @@ impl KeyFile {
         if self.data_key.is_some() {
             // The damaged file may contain the keys in plaintext.
             copy::remove_damaged(&self.path).with_context(failed)?;
+            // The passphrase would expose the keys in this member's snapshots.
+            let passphrase = self.path.with_file_name(super::SNAPSHOT_PASSPHRASE_FILE);
+            copy::remove(&passphrase).with_context(|| format!("failed to remove {}", passphrase.display()))?;
         }
         (self.content, self.stored) = (Some(content.to_vec()), Some(stored));
         Ok(())
