@@ -13,3 +13,4 @@ pub mod names;
 pub mod quantity;
 pub mod quote;
 pub mod selector;
+pub mod time;

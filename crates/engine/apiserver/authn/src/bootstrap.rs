@@ -37,7 +37,7 @@ fn text(secret: &Value, key: &str) -> String {
 /// Returns true if the token has expired. A malformed `expiration` counts as expired.
 fn has_expired(secret: &Value, now_s: i64) -> bool {
     let expiration = text(secret, "expiration");
-    !expiration.is_empty() && crate::timestamp::parse(&expiration).is_none_or(|at_s| at_s < now_s)
+    !expiration.is_empty() && engenho_apimachinery::time::parse_seconds(&expiration).is_none_or(|at_s| at_s < now_s)
 }
 
 /// Returns the user's groups, sorted, or `None` if an extra group is not allowed.

@@ -17,7 +17,6 @@ mod objects;
 mod properties;
 pub mod service_account;
 pub mod structured;
-mod timestamp;
 mod verdict;
 
 pub use keys::{KeysError, TokenKeys};

@@ -1,8 +1,7 @@
 //! Lookup of the objects that tokens are bound to.
 
+use engenho_apimachinery::time;
 use serde_json::Value;
-
-use crate::timestamp;
 
 /// Read access to objects of the core API group.
 pub trait Objects {
@@ -24,7 +23,7 @@ pub(crate) fn uid(object: &Value) -> &str {
 /// Returns true if an object's deletion began more than [`LEEWAY_S`] ago and only finalizers keep the object.
 pub(crate) fn is_long_deleted(object: &Value, now_s: i64) -> bool {
     let deleted_at = object["metadata"]["deletionTimestamp"].as_str();
-    deleted_at.is_some_and(|text| timestamp::parse(text).is_none_or(|at_s| at_s < now_s.saturating_sub(LEEWAY_S)))
+    deleted_at.is_some_and(|text| time::parse_seconds(text).is_none_or(|at_s| at_s < now_s.saturating_sub(LEEWAY_S)))
 }
 
 /// Returns true if an object has a deletion timestamp.

@@ -4,5 +4,6 @@ pub(crate) mod base64;
 pub mod object;
 pub(crate) mod random;
 pub(crate) mod selector;
-pub(crate) mod times;
 pub(crate) mod ttl_cache;
+
+pub(crate) use engenho_apimachinery::time as times;

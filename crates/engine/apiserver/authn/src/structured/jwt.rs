@@ -1,13 +1,13 @@
 //! The JWT authenticator for one OIDC provider.
 
 use engenho_apimachinery::quote::go_quoted_list;
+use engenho_apimachinery::time;
 use serde_json::{Map, Value};
 
 use super::jwks::{Jwks, Verified};
 use super::mapping::Claims;
 use crate::TOKEN_BYTES_MAX;
 use crate::keys::unverified;
-use crate::timestamp;
 use crate::verdict::Accepted;
 
 /// Allowed clock skew for the `nbf` claim, in seconds.
@@ -108,7 +108,7 @@ impl JwtAuthenticator {
         if expires < now_s {
             return Err(format!(
                 "oidc: token is expired (Token Expiry: {})",
-                timestamp::go_string(expires)
+                time::go_string(expires)
             ));
         }
         if let Some(from) = time("nbf")
@@ -116,8 +116,8 @@ impl JwtAuthenticator {
         {
             return Err(format!(
                 "oidc: current time {} before the nbf (not before) time: {}",
-                timestamp::go_string(now_s),
-                timestamp::go_string(from)
+                time::go_string(now_s),
+                time::go_string(from)
             ));
         }
         Ok(())
