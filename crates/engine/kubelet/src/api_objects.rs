@@ -86,13 +86,13 @@ impl ApiObjects {
     }
 
     /// Returns the Services of all namespaces, stripped of fields that environment variables do not need. Waits briefly
-    /// for the informer to sync; without the API server, a container starts without Service variables.
+    /// for the informer to sync; without the API server, a container starts without Service environment variables.
     pub async fn services(&self) -> Vec<Arc<Service>> {
         if tokio::time::timeout(READ_TIMEOUT, self.services.wait_until_ready())
             .await
             .is_err()
         {
-            tracing::warn!("Service informer has not synced; starting container without Service variables");
+            tracing::warn!("Service informer has not synced; starting container without Service environment variables");
         }
         self.services.state()
     }

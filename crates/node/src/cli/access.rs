@@ -19,7 +19,7 @@ pub struct TicketArgs {
     /// Admit only witnesses, which vote but serve no API and run no pods
     #[arg(long)]
     pub witness: bool,
-    /// Admit only nodes, which run pods but never hold a replica or the cluster's keys
+    /// Admit only members of the class node, which run pods but never hold a replica or the cluster's keys
     #[arg(long, conflicts_with = "witness")]
     pub node: bool,
     #[command(flatten)]
@@ -55,10 +55,10 @@ pub struct KubeconfigArgs {
 /// Subcommands of `ticket` and `kubeconfig`.
 #[derive(Debug, Subcommand)]
 pub enum CredentialCommand {
-    /// List unexpired credentials of this type
+    /// List those that were issued and have not expired
     #[command(after_help = "Examples:\n  engenho ticket list\n  engenho kubeconfig list -o json")]
     List(OutputFlag),
-    /// Revoke a credential of this type on all members
+    /// Revoke one by its ID, on all members
     #[command(after_help = "Examples:\n  engenho ticket revoke 3f9a1c07be\n  engenho kubeconfig revoke 5d02e7aa41")]
     Revoke {
         /// ID shown by `list`, or the serial number of a kubeconfig's certificate

@@ -101,16 +101,16 @@ pub struct StoreFlags {
     #[arg(long)]
     pub etcd_insecure: bool,
 
-    /// Allow etcd clients to modify this cluster's Kubernetes objects under /registry/ [same on all members]
+    /// Allow etcd clients to modify this cluster's Kubernetes objects under /registry/ [must match on all members]
     #[arg(long)]
     pub etcd_registry_writes: bool,
 
-    /// Store size, including history, at which etcd clients can only read and delete [same on all members]
+    /// Store size, including history, at which etcd clients can only read and delete [must match on all members]
     #[arg(long, value_name = "SIZE", value_parser = size, default_value = "8Gi")]
     pub etcd_quota: u64,
 
-    /// Store size above which Kubernetes API clients can only read, shrink and delete objects [same on all members]
-    /// [default: 1/8 of the memory of the smallest replica]
+    /// Store size above which Kubernetes API clients can only read, shrink and delete objects [must match on all members]
+    /// [default: 1/8 of the RAM of the smallest voter or standby]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     pub store_quota: Option<u64>,
 
@@ -120,21 +120,21 @@ pub struct StoreFlags {
     pub lease_reads: bool,
 
     /// Minimum Raft election timeout in milliseconds (300 to 10000), raised automatically on slow disks and networks;
-    /// failover takes 3 to 4 times as long [same on all members]
+    /// failover takes 3 to 4 times as long [must match on all members]
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(300..=10_000))]
     pub election_timeout_ms: u64,
 
-    /// Time before old revisions are compacted and can no longer be read or watched [same on all members]
+    /// Time before old revisions are compacted and can no longer be read or watched [must match on all members]
     #[arg(long, value_name = "DURATION", default_value = "5m")]
     pub store_retention: Seconds,
 
     /// Provider that encrypts the cluster's keys on this member's disk: file:PATH, credential:NAME (systemd),
-    /// kms:SOCKET (KMS v2 plugin), or `none` for plaintext [default: the current provider]
+    /// kms:SOCKET (KMS v2 plugin), or `none` for plaintext [default: the last one used, at first `none`]
     #[arg(long, value_name = "PROVIDER")]
     pub key_provider: Option<Protection>,
 
     /// Resource to encrypt at rest in addition to Secrets: configmaps, or a custom resource as PLURAL.GROUP; repeatable
-    /// [same on all members]
+    /// [must match on all members]
     #[arg(long, value_name = "RESOURCE", value_delimiter = ',', value_parser = encrypted_resource)]
     pub encrypt_resources: Vec<String>,
 }

@@ -193,7 +193,7 @@ mod tests {
         assert_eq!(keys.iter().filter(|key| key.is_shared()).count(), SHARED.len());
         for key in &keys {
             assert_eq!(
-                key.help.contains("[same on all members]"),
+                key.help.contains("[must match on all members]"),
                 key.is_shared(),
                 "{}",
                 key.name

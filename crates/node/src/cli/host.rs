@@ -103,7 +103,7 @@ pub struct DoctorArgs {
     /// Kubernetes API listen address to check (TCP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:6443")]
     pub api: std::net::SocketAddr,
-    /// Mesh listen address to check (UDP)
+    /// Listen address for Raft and gossip to check (UDP)
     #[arg(long, value_name = "ADDR:PORT", value_parser = values::socket_address, default_value = "0.0.0.0:7443")]
     pub mesh: std::net::SocketAddr,
     /// Metrics listen address to check, or `off`

@@ -18,7 +18,7 @@ pub enum SnapshotCommand {
     /// Save the store, the chain and the cluster's keys to an encrypted file
     #[command(
         after_help = "Examples:\n  engenho snapshot save cluster.snapshot --passphrase-file /root/passphrase\n\n\
-        Run it on a voter or standby. The member may be running, stopped or fenced."
+        Run it on a voter or standby. The member may be running, stopped, or excluded by `engenho recover`."
     )]
     Save {
         #[command(flatten)]
@@ -147,7 +147,7 @@ pub struct UpgradeArgs {
 /// Subcommands of `upgrade`.
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Show the format level and the latest upgrade
+    /// Show the cluster's data format level and the latest upgrade
     #[command(after_help = "Examples:\n  engenho upgrade status -o json")]
     Status(OutputFlag),
     /// Abort the running upgrade; members that were already upgraded keep the new binary
@@ -195,7 +195,7 @@ pub struct LifecycleFlags {
     #[command(flatten)]
     s3: S3FolderFlags,
 
-    /// File that contains the passphrase of automatic snapshots [default: generated, in DATA_DIR/snapshot.passphrase]
+    /// File that contains the passphrase of automatic snapshots [default: the one that `engenho keys passphrase` prints]
     #[arg(long, value_name = "FILE")]
     snapshot_passphrase_file: Option<PathBuf>,
 

@@ -193,7 +193,7 @@ pub enum Command {
         #[command(subcommand)]
         command: FormationCommand,
     },
-    /// Prefer a member as a voter
+    /// Make a member a voter when possible, in place of another
     #[command(after_help = "Examples:\n  \
         engenho promote n4\n\n\
         The preference lasts until `engenho release n4`.")]
@@ -265,7 +265,7 @@ pub enum Command {
         engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
         A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
     Kubeconfig(KubeconfigArgs),
-    /// Recover the cluster on this member after a permanent loss of quorum
+    /// Force a new quorum from this member's replica after a permanent loss of quorum
     #[command(after_help = "Examples:\n  \
         engenho recover\n  \
         engenho recover --yes\n\n\
@@ -407,7 +407,7 @@ pub struct ImageImportArgs {
 /// Arguments of `image pull` and `image rm`.
 #[derive(Debug, Args)]
 pub struct ImageNameArgs {
-    /// Image references, or IDs of images that this member already has
+    /// Images to pull; an image ID works only if this member already has the image
     #[arg(value_name = "REF", required = true)]
     pub names: Vec<String>,
     #[command(flatten)]
@@ -442,7 +442,7 @@ pub struct UpArgs {
     /// Join with the ticket in this file instead of creating a cluster; ignored once the member has joined
     #[arg(long, value_name = "FILE")]
     pub ticket_file: Option<PathBuf>,
-    /// Join as a witness; requires --ticket-file
+    /// Join as a witness, which votes but serves no API and runs no pods; requires --ticket-file
     #[arg(long)]
     pub witness: bool,
     #[command(flatten)]
@@ -488,7 +488,7 @@ pub enum FormationCommand {
 /// Arguments of `formation set`.
 #[derive(Debug, Args)]
 pub struct FormationSetArgs {
-    /// Desired number of voters: 1, 3, 5, 7, or `auto` to follow the number of members
+    /// Desired number of voters: 1, 3, 5, 7, or `auto` for 1, then 3 from three members and 5 from five
     #[arg(long, value_name = "N", value_parser = values::voters)]
     pub voters: Option<ReplicaCount>,
     /// Desired number of standbys: 0 to 7, or `auto`
@@ -543,13 +543,13 @@ pub struct ExpelArgs {
 /// Subcommands of `chain`.
 #[derive(Debug, Subcommand)]
 pub enum ChainCommand {
-    /// List all blocks
+    /// List all entries (blocks) of the membership history
     #[command(after_help = "Examples:\n  engenho chain log\n  engenho chain log --bundle chain.json")]
     Log(ChainLogArgs),
-    /// Show one block with its signatures
+    /// Show one entry (block) of the membership history with its signatures
     #[command(after_help = "Examples:\n  engenho chain show 3\n  engenho chain show 3 -o json")]
     Show(ChainShowArgs),
-    /// Verify the chain's hash links, membership rules, seals and checkpoint
+    /// Verify the chain's hash links, membership rules and signatures
     #[command(after_help = "Examples:\n  \
         engenho chain verify\n  \
         engenho chain verify --bundle chain.json --cluster 3f2a...\n\n\

@@ -78,8 +78,8 @@ pub struct LogFlags {
     #[arg(long, value_name = "FORMAT", value_enum, default_value = "text", help_heading = LOGGING)]
     pub log: LogFormat,
 
-    /// Log level (error, warn, info, debug, trace), or a filter such as `info,revoada=debug`; also read from
-    /// ENGENHO_LOG
+    /// Log level (error, warn, info, debug, trace), or a filter such as `info,revoada=debug` (revoada is the Raft and
+    /// membership layer); also read from ENGENHO_LOG
     #[arg(long, value_name = "FILTER", default_value = "info", help_heading = LOGGING)]
     pub log_level: String,
 }
@@ -161,11 +161,11 @@ pub struct NodeFlags {
     pub cni: Option<PathBuf>,
 
     /// Route pod traffic directly to members on the same link instead of through the VXLAN overlay; most clouds drop
-    /// such packets [same on all members]
+    /// such packets [must match on all members]
     #[arg(long, help_heading = NETWORK)]
     pub direct_routes: bool,
 
-    /// Encrypt pod traffic between members with WireGuard (UDP 8473) [same on all members]
+    /// Encrypt pod traffic between members with WireGuard (UDP 8473) [must match on all members]
     #[arg(
         long,
         value_name = "on|off",
@@ -209,7 +209,7 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authentication_config: Option<PathBuf>,
 
-    /// Kubeconfig of a TokenReview webhook that authenticates bearer tokens [same on all members]
+    /// Kubeconfig of a TokenReview webhook that authenticates bearer tokens [must match on all members]
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authentication_token_webhook_config_file: Option<PathBuf>,
 
@@ -218,7 +218,7 @@ pub struct NodeFlags {
     pub authentication_token_webhook_version: String,
 
     /// AuthorizationConfiguration file (apiserver.config.k8s.io/v1): the authorizer chain, reloaded when the file
-    /// changes [same on all members] [default: Node, then RBAC]
+    /// changes [must match on all members] [default: Node, then RBAC]
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authorization_config: Option<PathBuf>,
 
@@ -227,15 +227,15 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub admission_control_config_file: Option<PathBuf>,
 
-    /// Built-in component to disable, so that an add-on can replace it; repeatable [same on all members]
+    /// Built-in component to disable, so that an add-on can replace it; repeatable [must match on all members]
     #[arg(long, value_name = "COMPONENT", value_enum, value_delimiter = ',', help_heading = CONTROL_PLANE)]
     pub disable: Vec<Component>,
 
-    /// Time without a heartbeat after which a member's Node becomes NotReady [same on all members]
+    /// Time without a heartbeat after which a member's Node becomes NotReady [must match on all members]
     #[arg(long, value_name = "DURATION", default_value = "10s", help_heading = CONTROL_PLANE)]
     pub node_monitor_grace_period: Seconds,
 
-    /// KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1) [same on all members] [default: upstream's
+    /// KubeSchedulerConfiguration file (kubescheduler.config.k8s.io/v1) [must match on all members] [default: upstream's
     /// defaults]
     #[arg(long, value_name = "FILE", help_heading = CONTROL_PLANE)]
     pub scheduler_config: Option<PathBuf>,

@@ -1,4 +1,4 @@
-//! In-memory state of the WAL: entry locations, cache, state slots, counters and the writer's queue.
+//! In-memory state of the WAL: entry locations, cache, small values such as the Raft vote, counters and the writer's queue.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;

@@ -1,4 +1,4 @@
-//! Stream classes, and the type-erased byte stream that hides the transport.
+//! The kinds of traffic between members (stream classes), and the type-erased byte stream that hides the transport.
 
 use std::fmt;
 use std::io;

@@ -216,7 +216,7 @@ impl Member {
         let mut checkpoint = Checkpoint::new(membership.chain());
         // Signing a fresh checkpoint is not expected to fail.
         if let Err(error) = checkpoint.sign(self.key()) {
-            tracing::error!(%error, "failed to sign the chain checkpoint");
+            tracing::error!(%error, "failed to sign a checkpoint of the membership history");
         }
         let seals = state.seals().values().cloned().collect();
         Bundle::new(

@@ -281,7 +281,7 @@ impl Trust for MemberTrust {
             return;
         }
         if let Err(error) = verify_recovery(&block, membership.chain()) {
-            return tracing::warn!(peer = %peer.short(), %error, "rejected a peer's invalid proof of a newer epoch");
+            return tracing::warn!(peer = %peer.short(), %error, "rejected a peer's invalid proof that the cluster was recovered");
         }
         if !membership.state().is_trusted(survivor) {
             return tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");

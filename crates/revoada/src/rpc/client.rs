@@ -1,4 +1,4 @@
-//! The gRPC client: one multiplexed HTTP/2 session per peer and stream class, opened on first use.
+//! The gRPC client: one multiplexed HTTP/2 session per peer and kind of traffic, opened on first use.
 
 use std::collections::HashMap;
 use std::future::Future;

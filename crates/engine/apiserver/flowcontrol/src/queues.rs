@@ -1,6 +1,6 @@
 //! The queue set of one priority level: fair queuing over shuffle-sharded queues, with seats.
 //!
-//! This is upstream's "fair queuing for server requests". In the virtual world, all non-empty queues are served
+//! This is upstream's "fair queuing for server requests". In virtual time, all non-empty queues are served
 //! concurrently at the same rate. The request with the earliest virtual finish time is dispatched first.
 
 use std::collections::{BTreeMap, VecDeque};

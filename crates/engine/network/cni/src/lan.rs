@@ -111,7 +111,7 @@ impl Lan {
             return Err(Error::kernel("enable IP forwarding", std::io::Error::other(problem)));
         }
         for problem in firewall::open(&self.options, &[range]).await {
-            tracing::warn!("{problem}");
+            tracing::warn!(%problem, "failed to open the host firewall for traffic between members");
         }
         Ok(())
     }

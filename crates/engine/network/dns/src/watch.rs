@@ -102,7 +102,7 @@ where
             Err(error) => {
                 // Log only the first of consecutive errors.
                 if !std::mem::replace(&mut trouble, true) {
-                    tracing::warn!(?table, %error, "failed to watch resource; serving the last known DNS records");
+                    tracing::warn!(resource = ?table, %error, "failed to watch resource; serving the last known DNS records");
                 }
                 continue;
             }

@@ -17,7 +17,7 @@ These are the keys of a member's TOML configuration file. Each is also a flag of
 - A **list** is a TOML array, or a string with comma-separated values.
 - **Reloads** is yes if a running member applies a change without a restart. Adding or removing `audit-policy` or
   `authorization-config` still needs a restart.
-- `engenho status` warns if a key marked [same on all members] differs between members.";
+- `engenho status` warns if a key marked [must match on all members] differs between members.";
 
 /// Returns the Markdown blocks of the page.
 pub fn page() -> Vec<String> {

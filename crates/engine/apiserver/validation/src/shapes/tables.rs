@@ -1,4 +1,4 @@
-//! Field tables of upstream's internal Go types.
+//! Field layouts of upstream's internal Go types, for printing values in validation errors as upstream does.
 //!
 //! A field is its Go name, then `=name` if the JSON name is not the Go name in lower camel case, then a type marker:
 //!

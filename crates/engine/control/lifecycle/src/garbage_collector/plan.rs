@@ -1,4 +1,4 @@
-//! The garbage collector's decision for one object, after upstream's `attemptToDeleteItem`.
+//! The garbage collector's decision for one object, following upstream's `attemptToDeleteItem`.
 
 use engenho_controller_runtime::Propagation;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;

@@ -1,4 +1,4 @@
-//! Compact forms of Services, EndpointSlices and the local Node.
+//! The fields of Services, EndpointSlices and the local Node that the Service proxy needs.
 
 use std::net::IpAddr;
 use std::sync::Arc;
