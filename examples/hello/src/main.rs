@@ -1,12 +1,12 @@
 //! Example HTTP server. Responds on port 8080 with its host name, and counts requests in the file `$VISITS` if that
 //! variable is set. `hello HOST:PORT` acts as a client and prints another instance's response.
 
-use std::io::{BufRead, BufReader, Read, Result, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::{BufRead, BufReader, Error, Read, Result, Write};
+use std::net::{TcpListener, TcpStream, ToSocketAddrs};
 use std::time::Duration;
 use std::{env, fs};
 
-const TIMEOUT: Option<Duration> = Some(Duration::from_secs(5));
+const TIMEOUT: Duration = Duration::from_secs(5);
 const MESSAGE_BYTES_MAX: u64 = 65_536;
 
 fn main() -> Result<()> {
@@ -23,7 +23,7 @@ fn main() -> Result<()> {
 }
 
 fn answer(mut stream: TcpStream) -> Result<()> {
-    stream.set_read_timeout(TIMEOUT)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     let head = BufReader::new(&stream)
         .take(MESSAGE_BYTES_MAX)
         .lines()
@@ -49,15 +49,25 @@ fn answer(mut stream: TcpStream) -> Result<()> {
     )
 }
 
+/// Connects with a timeout. A connection that starts before the node has the Service's rules is never translated, and
+/// the kernel would retry it for over two minutes.
+fn connect(address: &str) -> Result<TcpStream> {
+    let mut result = Err(Error::other("the name has no address"));
+    for address in address.to_socket_addrs()? {
+        result = result.or_else(|_| TcpStream::connect_timeout(&address, TIMEOUT));
+    }
+    result
+}
+
 fn get(address: &str) -> Result<()> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(TIMEOUT)?;
+    let mut stream = connect(address)?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(b"GET / HTTP/1.0\r\n\r\n")?;
     let mut response = String::new();
     stream.take(MESSAGE_BYTES_MAX).read_to_string(&mut response)?;
-    print!(
-        "{}",
-        response.split_once("\r\n\r\n").map_or(&*response, |(_, body)| body)
-    );
+    let (_, body) = response
+        .split_once("\r\n\r\n")
+        .ok_or_else(|| Error::other("the server closed the connection without a response"))?;
+    print!("{body}");
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use engenho_harness::{Kubectl, NetNamespace, NetnsTestbed, eventually, run, run_cli};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::Command;
@@ -86,7 +86,11 @@ fn dev_runs_the_examples_and_removes_everything() {
                     .await
                     .and_then(|text| text.contains(wanted).then_some(()).context(text))
             };
-            eventually(line, DEADLINE, has_it).await
+            let Err(error) = eventually(line, DEADLINE, has_it).await else {
+                return Ok(());
+            };
+            let state = kubectl("get nodes,pods,endpointslices,events -o wide").await?;
+            bail!("{error:#}\n{state}")
         };
         kubectl("--server https://127.0.0.1:16443 apply -f examples").await?;
         until_output("logs job/client", "hello from web-").await?;
