@@ -41,6 +41,7 @@ mod context;
 mod admission_config;
 pub mod audit;
 pub mod authorizer;
+mod cache;
 mod discovery;
 mod flowcontrol;
 mod metrics;

@@ -75,6 +75,11 @@ impl FieldSelector {
         self.terms.iter().all(|t| (value_of(&t.field) == t.value) == t.equal)
     }
 
+    /// Returns the fields that the selector reads.
+    pub fn fields(&self) -> impl Iterator<Item = &str> {
+        self.terms.iter().map(|term| term.field.as_str())
+    }
+
     /// Returns whether the selector has the term `field=value`.
     pub fn requires(&self, field: &str, value: &str) -> bool {
         self.terms

@@ -94,6 +94,12 @@ impl Selector {
         sets.filter(|values| values.len() == 1).flatten().map(String::as_str)
     }
 
+    /// Returns the `key=value` and `key in (values)` requirements, each as its key and allowed values.
+    pub fn required_sets(&self) -> impl Iterator<Item = (&str, &std::collections::BTreeSet<String>)> {
+        let requirements = self.0.iter().flatten();
+        requirements.filter_map(|requirement| Some((requirement.key.as_str(), requirement.allowed_values()?)))
+    }
+
     /// Returns the requirements as `LabelSelectorRequirement` objects, sorted by key. `>` and `<` have no such form and
     /// are left out.
     pub fn requirements(&self) -> Vec<Value> {

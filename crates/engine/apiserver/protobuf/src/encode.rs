@@ -26,22 +26,25 @@ pub(crate) fn put_object(out: &mut Vec<u8>, object: &Value) -> Result<(), Encode
     if api_version.is_empty() || kind.is_empty() {
         return Err(EncodeError::NoKind);
     }
-    let table = Table::get();
-    let Some(id) = table.kind(api_version, kind) else {
-        return Err(EncodeError::UnknownKind {
-            api_version: api_version.to_owned(),
-            kind: kind.to_owned(),
-        });
-    };
-    let encoder = Encoder { table };
+    let (encoder, id) = Encoder::of_kind(api_version, kind)?;
     envelope::put(out, api_version, kind, |out| encoder.fields(id, map, out))
 }
 
 pub(crate) struct Encoder {
-    table: &'static Table,
+    pub(crate) table: &'static Table,
 }
 
 impl Encoder {
+    /// Returns an encoder and the message of a kind.
+    pub(crate) fn of_kind(api_version: &str, kind: &str) -> Result<(Self, MessageId), EncodeError> {
+        let table = Table::get();
+        let id = table.kind(api_version, kind).ok_or_else(|| EncodeError::UnknownKind {
+            api_version: api_version.to_owned(),
+            kind: kind.to_owned(),
+        })?;
+        Ok((Self { table }, id))
+    }
+
     /// Appends the fields of a message, in the order of their numbers.
     pub(crate) fn fields(
         &self,
@@ -101,7 +104,7 @@ impl Encoder {
     }
 
     /// Encodes an unset field as upstream's generated code does.
-    fn zero(&self, field: &Field, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    pub(crate) fn zero(&self, field: &Field, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         match field.kind {
             Kind::Bytes => Ok(()),
             Kind::Message(id) if self.table.message(id).form == Form::Items => Ok(()),
@@ -110,7 +113,13 @@ impl Encoder {
     }
 
     /// Encodes one value. Null encodes the zero value.
-    fn value(&self, field: &Field, number: u32, value: &Value, out: &mut Vec<u8>) -> Result<(), EncodeError> {
+    pub(crate) fn value(
+        &self,
+        field: &Field,
+        number: u32,
+        value: &Value,
+        out: &mut Vec<u8>,
+    ) -> Result<(), EncodeError> {
         let unexpected = |expected| EncodeError::unexpected(expected, value);
         match (field.kind, value) {
             (Kind::String | Kind::Bytes, Value::Null) => put_bytes(out, number, &[]),

@@ -1,5 +1,7 @@
 //! The `runtime.Unknown` envelope: magic prefix, type and encoded object.
 
+use std::convert::Infallible;
+
 use crate::error::DecodeError;
 use crate::wire::{LENGTH, Reader, put_bytes, put_nested};
 
@@ -53,15 +55,24 @@ pub(crate) fn put<E>(
     kind: &str,
     write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
+    put_head(out, api_version, kind);
+    put_nested(out, RAW, write)?;
+    out.extend_from_slice(TAIL);
+    Ok(())
+}
+
+/// Number of the field that holds the object.
+pub(crate) const RAW: u32 = 2;
+
+/// The fields after the object: content encoding and content type, both empty.
+pub(crate) const TAIL: &[u8] = b"\x1a\0\x22\0";
+
+/// Writes the part before the object.
+pub(crate) fn put_head(out: &mut Vec<u8>, api_version: &str, kind: &str) {
     out.extend_from_slice(&MAGIC);
-    put_nested(out, 1, |out| {
+    let Ok(()) = put_nested::<Infallible>(out, 1, |out| {
         put_bytes(out, 1, api_version.as_bytes());
         put_bytes(out, 2, kind.as_bytes());
         Ok(())
-    })?;
-    put_nested(out, 2, write)?;
-    // Content encoding and type, both empty.
-    put_bytes(out, 3, &[]);
-    put_bytes(out, 4, &[]);
-    Ok(())
+    });
 }

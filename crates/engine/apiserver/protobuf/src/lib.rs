@@ -14,9 +14,11 @@ mod decode;
 mod encode;
 mod envelope;
 mod error;
+mod framing;
 mod openapi;
 mod table;
 mod timestamp;
+mod transcode;
 mod watch;
 mod wire;
 
@@ -26,7 +28,9 @@ pub use decode::{Limits, decode, decode_with};
 pub use encode::encode;
 pub use envelope::MAGIC;
 pub use error::{DecodeError, EncodeError};
+pub use framing::{ListPart, frame_list, frame_object, frame_watch_event};
 pub use openapi::{OPENAPI_V2_MEDIA_TYPE, OPENAPI_V3_MEDIA_TYPE, openapi_v2, openapi_v3};
+pub use transcode::transcode;
 pub use watch::{decode_watch_event, encode_watch_event};
 
 /// Media type of protobuf-encoded objects.

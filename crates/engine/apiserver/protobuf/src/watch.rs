@@ -10,9 +10,19 @@ use crate::wire::{LENGTH, Reader, put_bytes, put_nested};
 
 /// Encodes one watch event as a frame. `kind` is `ADDED`, `MODIFIED`, `DELETED`, `BOOKMARK` or `ERROR`.
 pub fn encode_watch_event(kind: &str, object: &Value) -> Result<Vec<u8>, EncodeError> {
-    let mut out = vec![0; 4];
+    frame(kind, 1024, |out| put_object(out, object))
+}
+
+/// Returns the frame of an event whose enveloped object `write` appends.
+pub(crate) fn frame<E>(
+    kind: &str,
+    capacity: usize,
+    write: impl FnOnce(&mut Vec<u8>) -> Result<(), E>,
+) -> Result<Vec<u8>, E> {
+    let mut out = Vec::with_capacity(capacity);
+    out.extend_from_slice(&[0; 4]);
     put_bytes(&mut out, 1, kind.as_bytes());
-    put_nested(&mut out, 2, |out| put_nested(out, 1, |out| put_object(out, object)))?;
+    put_nested(&mut out, 2, |out| put_nested(out, 1, write))?;
     // Objects never reach 4 GiB: the limits on requests and stored values are far lower.
     let length = u32::try_from(out.len() - 4).unwrap_or(u32::MAX);
     out[..4].copy_from_slice(&length.to_be_bytes());

@@ -1,6 +1,7 @@
 //! Objects as JSON values: metadata accessors, and the encoding in which objects are stored and served.
 
 use std::borrow::Cow;
+use std::ops::Range;
 
 use bytes::Bytes;
 use serde::Deserialize;
@@ -96,6 +97,27 @@ pub fn without_managed_fields(json: &[u8]) -> Cow<'_, [u8]> {
     [&json[..begin], b"null", &json[begin + managed.len()..]]
         .concat()
         .into()
+}
+
+/// Returns the position of the value of `metadata` in an encoded object.
+pub(crate) fn metadata_range(json: &[u8]) -> serde_json::Result<Range<usize>> {
+    #[derive(Deserialize)]
+    struct Object<'a> {
+        #[serde(borrow)]
+        metadata: &'a RawValue,
+    }
+    let metadata = serde_json::from_slice::<Object<'_>>(json)?.metadata.get();
+    let begin = metadata.as_ptr().addr() - json.as_ptr().addr();
+    Ok(begin..begin + metadata.len())
+}
+
+/// Replaces the resourceVersion `from` of a stored object. Returns `None` if [`encode`] did not write the object.
+pub(crate) fn with_revision(json: &[u8], from: u64, to: u64) -> Option<Bytes> {
+    const NAME: &[u8] = br#""resourceVersion":""#;
+    let (head, rest) = json.split_at(memchr::memmem::find(json, NAME)? + NAME.len());
+    let tail = rest.strip_prefix(from.to_string().as_bytes())?;
+    let is_in_metadata = memchr::memchr_iter(b'{', head).count() == 2 && head.starts_with(br#"{"kind":"#);
+    (is_in_metadata && tail.starts_with(b"\"")).then(|| [head, to.to_string().as_bytes(), tail].concat().into())
 }
 
 /// Returns the length of `{"kind":K,"apiVersion":V,` at the start of a stored object. List items omit this prefix.

@@ -19,7 +19,7 @@ pub fn uuid(entropy: &dyn Entropy) -> String {
         if matches!(i, 4 | 6 | 8 | 10) {
             out.push('-');
         }
-        out.push_str(&format!("{byte:02x}"));
+        data_encoding::HEXLOWER.encode_append(&[*byte], &mut out);
     }
     out
 }

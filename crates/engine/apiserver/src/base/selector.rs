@@ -5,6 +5,7 @@ use engenho_strategy::field_value;
 use serde_json::Value;
 
 use crate::base::object;
+use crate::base::projection::Projection;
 
 /// Selectable fields that have no default, so a matching value always occurs literally in the JSON.
 const NAME_FIELDS: [&str; 3] = ["metadata.name", "spec.nodeName", "involvedObject.name"];
@@ -16,9 +17,32 @@ pub struct Selector {
     pub labels: LabelSelector,
     /// `fieldSelector`.
     pub fields: FieldSelector,
+    /// The fields that the selectors read.
+    projection: Projection,
 }
 
 impl Selector {
+    /// Combines the two selectors.
+    pub fn new(labels: LabelSelector, fields: FieldSelector) -> Self {
+        // Other selectable fields may be derived from several stored ones.
+        let is_path =
+            |field: &str| field.starts_with("metadata.") || field.starts_with("spec.") || field == "status.phase";
+        let projection = match fields.fields().all(is_path) {
+            true => Projection::of(fields.fields().chain(["metadata.labels"])),
+            false => Projection::default(),
+        };
+        Self {
+            labels,
+            fields,
+            projection,
+        }
+    }
+
+    /// Returns whether an encoded object matches both selectors, and decodes as little of it as possible.
+    pub(crate) fn matches_json(&self, json: &[u8]) -> serde_json::Result<bool> {
+        Ok(self.is_everything() || (!self.rules_out(json) && self.matches(&self.projection.decode(json)?)))
+    }
+
     /// Returns whether both selectors are empty.
     pub fn is_everything(&self) -> bool {
         self.labels.is_everything() && self.fields.is_everything()

@@ -15,6 +15,8 @@ use super::deps::Deps;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
+use crate::cache::encodings::Encodings;
+use crate::cache::index::Indexes;
 use crate::discovery::aggregated::Aggregator;
 use crate::discovery::custom::{CustomResources, ServedApis};
 use crate::flowcontrol::FlowController;
@@ -47,6 +49,10 @@ pub(crate) struct ServerState {
     pub aggregator: Aggregator,
     /// Cache of node and pod usage, for `metrics.k8s.io`.
     pub usages: UsageCache,
+    /// Secondary indexes for lists with selectors.
+    pub indexes: Indexes,
+    /// Cached encodings of stored objects.
+    pub encodings: Encodings,
     /// One bit for each startup health check that has passed.
     pub started: AtomicU64,
     /// Sends a request through this server's own filter chain, like upstream's loopback client.
@@ -87,6 +93,8 @@ impl ServerState {
             webhooks: Webhooks::default(),
             aggregator: Aggregator::default(),
             usages: UsageCache::default(),
+            indexes: Indexes::default(),
+            encodings: Encodings::default(),
             started: AtomicU64::new(0),
             loopback,
             customs,

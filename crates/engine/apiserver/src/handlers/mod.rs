@@ -6,6 +6,7 @@ mod decode;
 mod dispatch;
 mod endpoint;
 mod health;
+mod item;
 mod metrics;
 mod nonresource;
 mod openid;

@@ -8,5 +8,6 @@ pub(crate) mod options;
 pub(crate) mod query;
 pub(crate) mod request;
 pub(crate) mod respond;
+pub(crate) mod segments;
 pub mod stale_read;
 pub mod status;

@@ -488,5 +488,10 @@ pub(crate) fn is_encrypted_value(value: &[u8]) -> bool {
 
 /// Parses the JSON of a stored object.
 pub(crate) fn parse_stored(bytes: &[u8]) -> Result<Value, Status> {
-    serde_json::from_slice(bytes).map_err(|e| Status::internal(format!("failed to decode stored object: {e}")))
+    serde_json::from_slice(bytes).map_err(undecodable)
+}
+
+/// Returns the error for a stored object that is not valid JSON.
+pub(crate) fn undecodable(error: serde_json::Error) -> Status {
+    Status::internal(format!("failed to decode stored object: {error}"))
 }

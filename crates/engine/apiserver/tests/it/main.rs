@@ -10,6 +10,7 @@ mod failures;
 mod flowcontrol;
 mod harness;
 mod identity_providers;
+mod large_lists;
 mod listener;
 mod node_access;
 mod objects;

@@ -139,7 +139,9 @@ impl<T: Kind> AnyInformer for Informer<T> {
 
     fn put(&self, key: Key, value: &Bytes, revision: u64) -> Option<Notification> {
         let object = match T::from_json(value) {
-            Ok(object) => Arc::new(object),
+            // Decoding leaves spare capacity in every list, and a clone has none. Items such as a container's status
+            // take a kilobyte each.
+            Ok(object) => Arc::new(T::clone(&object)),
             Err(error) => {
                 // Dropping the object would look like a deletion, and controllers would clean up after it.
                 log_decode_error(T::KIND, &key, &error);

@@ -74,6 +74,9 @@ proptest! {
             if let Ok(value) = decode(&enveloped(kind, &raw), None) {
                 let encoded = encode(&value).map_err(|e| TestCaseError::fail(format!("{value}: {e}")))?;
                 prop_assert_eq!(decode(&encoded, None).map(|v| v["kind"].clone()), Ok(value["kind"].clone()));
+                let message = engenho_protobuf::transcode(kind.0, kind.1, value.to_string().as_bytes());
+                let framed = message.map(|message| engenho_protobuf::frame_object(kind.0, kind.1, &message));
+                prop_assert_eq!(framed, Some(encoded));
             }
         }
     }

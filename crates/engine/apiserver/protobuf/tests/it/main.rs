@@ -2,4 +2,5 @@
 
 mod arbitrary;
 mod forms;
+mod transcoding;
 mod vectors;

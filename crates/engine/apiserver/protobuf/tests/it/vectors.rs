@@ -53,6 +53,11 @@ fn codec_matches_upstream_vectors() {
             }
             Err(error) => faults.push(format!("{name} doesn't encode: {error}")),
         }
+        let (api_version, kind) = (text("apiVersion"), text("kind"));
+        let message = engenho_protobuf::transcode(api_version, kind, json.to_string().as_bytes());
+        if message.map(|message| engenho_protobuf::frame_object(api_version, kind, &message)) != Some(bytes) {
+            faults.push(format!("{name} transcodes differently"));
+        }
         met += 1;
     }
     println!("{met} kinds; not served: {}", unknown.join(" "));

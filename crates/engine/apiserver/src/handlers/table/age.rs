@@ -4,15 +4,17 @@ use crate::base::times;
 
 /// Formats the time since `timestamp`, or `<unknown>` if it is missing or invalid.
 pub fn since(timestamp: &str, now_ms: u64) -> String {
-    match times::parse(timestamp) {
-        Some(then) => human(now_ms.cast_signed() / 1000 - then.cast_signed() / 1000),
-        None => "<unknown>".into(),
-    }
+    read(timestamp, now_ms).unwrap_or_else(|| "<unknown>".into())
 }
 
 /// Formats the time since `timestamp`; `None` if it is invalid.
 pub fn read(timestamp: &str, now_ms: u64) -> Option<String> {
-    times::parse(timestamp).map(|then| human(now_ms.cast_signed() / 1000 - then.cast_signed() / 1000))
+    times::parse(timestamp).map(|then_ms| between(then_ms, now_ms))
+}
+
+/// Formats the time between two Unix times in milliseconds.
+pub fn between(then_ms: u64, now_ms: u64) -> String {
+    human(now_ms.cast_signed() / 1000 - then_ms.cast_signed() / 1000)
 }
 
 /// Formats the time until `timestamp`.

@@ -6,6 +6,7 @@ mod apps;
 mod autoscaling;
 mod batch;
 mod core;
+mod encoded;
 mod flowcontrol;
 mod format;
 mod misc;
@@ -14,7 +15,10 @@ mod pod;
 mod scale;
 mod storage;
 
+use std::cell::Cell;
+
 use engenho_apimachinery::json::at;
+use engenho_catalog::Resource;
 use engenho_catalog::table::{Column, columns};
 use serde_json::{Map, Value, json};
 
@@ -28,10 +32,30 @@ pub(crate) struct Row<'a> {
     /// The object.
     pub object: &'a Value,
     /// Current time in Unix milliseconds.
-    pub now_ms: u64,
+    now_ms: u64,
+    /// Counts the cells that depend on the current time.
+    relative_times: Cell<usize>,
+    /// True if one of them is the age.
+    has_age: Cell<bool>,
 }
 
-impl Row<'_> {
+impl<'a> Row<'a> {
+    fn new(object: &'a Value, now_ms: u64) -> Self {
+        Self {
+            object,
+            now_ms,
+            relative_times: Cell::new(0),
+            has_age: Cell::new(false),
+        }
+    }
+
+    /// Returns the cells of a built-in kind, one for each column.
+    fn cells(&self, resource: &Resource, columns: &[Column]) -> Vec<Value> {
+        let mut cells = cells(&resource.group, &resource.plural, self).unwrap_or_else(|| generic(columns, self));
+        cells.resize(columns.len(), "".into());
+        cells
+    }
+
     /// Returns the Name cell.
     pub fn name(&self) -> Value {
         object::name(self.object).into()
@@ -39,11 +63,13 @@ impl Row<'_> {
 
     /// Returns the Age cell.
     pub fn age(&self) -> Value {
+        self.has_age.set(true);
         self.since(object::creation_timestamp(self.object)).into()
     }
 
     /// Formats the time since a timestamp, or `<unknown>`.
     pub fn since(&self, timestamp: &str) -> String {
+        self.relative_times.update(|count| count + 1);
         age::since(timestamp, self.now_ms)
     }
 
@@ -107,6 +133,7 @@ fn include(context: &Context) -> Result<Include, Status> {
     }
 }
 
+pub(crate) use encoded::{RowEncoder, write_metadata_only};
 pub(crate) use scale::shape as shape_scale;
 
 /// Converts an object to the negotiated shape; `None` if no conversion is needed.
@@ -235,21 +262,14 @@ fn table(
     let mut rows = Vec::with_capacity(objects.len());
     for object in objects {
         let bookmark = object::name(object).is_empty();
-        let row = Row { object, now_ms };
         let mut out = Map::new();
         if !bookmark {
             let cells = match custom {
                 Some(version) => engenho_crd::table::cells(&version.columns, object, &|time| age::read(time, now_ms)),
-                None => {
-                    let printed = cells(&resource.group, &resource.plural, &row);
-                    let mut cells = printed.unwrap_or_else(|| generic(&columns, &row));
-                    cells.resize(columns.len(), "".into());
-                    cells
-                }
+                None => Row::new(object, now_ms).cells(resource, &columns),
             };
             out.insert("cells".into(), cells.into());
-            if resource.group.is_empty()
-                && resource.plural == "pods"
+            if is_pod(resource)
                 && let Some(conditions) = pod::conditions(object)
             {
                 out.insert("conditions".into(), conditions);
@@ -272,6 +292,10 @@ fn table(
         "columnDefinitions": definitions,
         "rows": rows,
     }))
+}
+
+fn is_pod(resource: &Resource) -> bool {
+    resource.group.is_empty() && resource.plural == "pods"
 }
 
 /// Default printer: name and creation time.

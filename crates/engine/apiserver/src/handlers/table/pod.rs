@@ -6,6 +6,19 @@ use serde_json::{Value, json};
 use super::Row;
 use super::format::or_none;
 
+/// The fields that this file reads. Lists decode no others.
+pub const FIELDS: [&str; 9] = [
+    "metadata.name",
+    "metadata.creationTimestamp",
+    "metadata.deletionTimestamp",
+    "spec.containers.name",
+    "spec.initContainers.name",
+    "spec.initContainers.restartPolicy",
+    "spec.nodeName",
+    "spec.readinessGates",
+    "status",
+];
+
 /// Returns the row condition `Completed` of a finished Pod.
 pub fn conditions(pod: &Value) -> Option<Value> {
     let (reason, message) = match pod["status"]["phase"].as_str()? {

@@ -1,4 +1,4 @@
-//! The `get` verb. A plain JSON response is the stored bytes, without decoding.
+//! The `get` verb. A JSON response is the stored bytes, and a protobuf response is transcoded from them.
 
 use http::{Response, StatusCode};
 
@@ -34,6 +34,13 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
             output.media.content_type(),
             stored.bytes,
         ));
+    }
+    if output.media == Media::Protobuf && output.shape == Shape::Object && !custom::is_converted(context) {
+        let (api_version, kind) = (context.resource.api_version(), &context.resource.kind);
+        if let Some(message) = engenho_protobuf::transcode(&api_version, kind, &stored.bytes) {
+            let object = engenho_protobuf::frame_object(&api_version, kind, &message);
+            return Ok(respond::bytes(StatusCode::OK, output.media.content_type(), object));
+        }
     }
     context.object(StatusCode::OK, &custom::served(context, &stored.bytes).await?)
 }

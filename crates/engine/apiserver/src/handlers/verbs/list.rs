@@ -1,21 +1,26 @@
 //! The `list` verb: label and field selectors, and pagination at a consistent resourceVersion.
 
+mod assemble;
+mod token;
+
 use bytes::Bytes;
-use data::Token;
 use engenho_store::{KeyRange, KeyValue, RangeRequest, RangeResponse, StoreError};
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 
+use self::token::Token;
 use crate::base::object;
 use crate::base::selector::{FieldSelector, LabelSelector, Selector};
+use crate::cache::index::Query;
 use crate::context::Context;
+use crate::handlers::item::Item;
 use crate::handlers::table;
 use crate::protocol::body::Body;
-use crate::protocol::negotiate::{Media, Shape};
+use crate::protocol::negotiate::Shape;
 use crate::protocol::options::{ListOptions, RevisionMatch};
 use crate::protocol::respond;
 use crate::protocol::status::Status;
-use crate::storage::parse_stored;
+use crate::storage::{parse_stored, undecodable};
 use crate::strategy::{self, custom};
 
 /// Minimum number of objects per store read when a request has both a selector and a limit.
@@ -35,7 +40,7 @@ pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
         strategy.field_label(label).map(str::to_owned)
     });
     let fields = fields.map_err(|error| Status::bad_request(error.to_string()))?;
-    Ok(Selector { labels, fields })
+    Ok(Selector::new(labels, fields))
 }
 
 /// Returns the storage key prefix of the requested collection.
@@ -60,29 +65,13 @@ pub(crate) struct Page {
     pub remaining: Option<u64>,
 }
 
-/// One list item: its stored bytes, and the decoded object if it was needed. It always is with a conversion webhook.
-pub(crate) struct Item {
-    pub bytes: Bytes,
-    pub value: Option<Value>,
-}
-
-impl Item {
-    /// Returns the object in the requested version.
-    pub fn value(self, context: &Context) -> Result<Value, Status> {
-        match self.value {
-            Some(value) => Ok(value),
-            None => Ok(custom::from_storage(context, parse_stored(&self.bytes)?)),
-        }
-    }
-}
-
 pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> {
     let options = ListOptions::read(&context.info.query, false)?;
     let selector = selector(context)?;
     let page = read(context, &options, &selector).await?;
     let output = &context.output;
-    if is_concatenated(context) {
-        return concatenate(context, page);
+    if let Some(body) = assemble::list(context, &page).await? {
+        return Ok(body.into_response(output.media.content_type()));
     }
     let (own, meta) = (own_meta(context, &page), list_meta(&page));
     let values = page
@@ -105,9 +94,22 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     Ok(respond::value(StatusCode::OK, &list, output))
 }
 
-fn is_concatenated(context: &Context) -> bool {
-    let output = &context.output;
-    output.media == Media::Json && output.shape == Shape::Object && !output.pretty
+/// Returns the key range to read or watch: a single key if the selector names one object.
+pub(crate) fn range(context: &Context, selector: &Selector) -> KeyRange {
+    match selector.fields.exact("metadata.name") {
+        Some(name) if !context.resource.namespaced || !context.info.namespace.is_empty() => {
+            KeyRange::key(context.key(name))
+        }
+        _ => KeyRange::prefix(prefix(context)),
+    }
+}
+
+/// Returns the objects of `range` that can match, at the latest revision, if an index finds them faster than a scan.
+pub(crate) async fn indexed(context: &Context, range: &KeyRange, selector: &Selector) -> Option<RangeResponse> {
+    // A conversion webhook may change labels.
+    let query = Query::of(selector, !custom::is_converted(context)).filter(|_| !custom::is_read_by_webhook(context))?;
+    let (indexes, prefix) = (&context.server.indexes, context.resource.storage_prefix());
+    indexes.read(context.storage(), &prefix, range, &query).await
 }
 
 /// Reads one page.
@@ -142,10 +144,16 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
         context.prepare_read(Some(revision)).await?;
     }
     let start = token.as_ref().map_or_else(String::new, |t| t.start.clone());
-    let mut range = KeyRange::prefix(prefix.clone());
+    let mut range = range(context, selector);
     if !start.is_empty() {
-        range.start = format!("{prefix}{start}").into_bytes().into();
+        range.start = range.start.max(format!("{prefix}{start}").into_bytes().into());
     }
+    let mut candidates = match at {
+        None => indexed(context, &range, selector).await,
+        Some(_) => None,
+    };
+    // A full page needs the scan, which decides whether there is a continue token.
+    candidates.take_if(|found| limit > 0 && found.kvs.len() >= limit);
     let everything = selector.is_everything();
     let mut page = Page {
         items: Vec::new(),
@@ -168,10 +176,14 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
             keys_only: false,
             count_only: false,
         };
-        let read: RangeResponse = context
-            .storage()
-            .range(&request)
-            .map_err(|e| expired(&e, &token, &start))?;
+        let store = &context.storage().client().store;
+        let read = match candidates.take() {
+            Some(found) => Ok(found),
+            // Only `remainingItemCount` needs the size of the whole range.
+            None if everything => store.range(&request),
+            None => store.range_page(&request),
+        };
+        let read = read.map_err(|e| expired(&e, &token, &start))?;
         fetched += read.kvs.len() as u64;
         tested += if everything { 0 } else { read.kvs.len() as u64 };
         page.revision = at.unwrap_or(read.revision);
@@ -230,6 +242,7 @@ fn merge_virtual(context: &Context, selector: &Selector, items: &mut Vec<Item>) 
                 Item {
                     bytes,
                     value: Some(value),
+                    version: None,
                 },
             ));
         }
@@ -262,26 +275,20 @@ fn select(
     converted: Option<Value>,
     selector: &Selector,
 ) -> Result<Option<Item>, Status> {
-    let stored = context.storage().open(kv)?;
+    let mut item = Item::of(context, kv)?;
+    item.value = converted;
     if selector.is_everything() {
-        return Ok(Some(Item {
-            bytes: stored.bytes,
-            value: converted,
-        }));
+        return Ok(Some(item));
     }
-    if !custom::is_converted(context) && selector.rules_out(&stored.bytes) {
-        return Ok(None);
+    if !custom::is_converted(context) {
+        return Ok(selector.matches_json(&item.bytes).map_err(undecodable)?.then_some(item));
     }
-    let value = match converted {
+    let value = match item.value.take() {
         Some(value) => value,
-        None => custom::from_storage(context, parse_stored(&stored.bytes)?),
+        None => custom::from_storage(context, parse_stored(&item.bytes)?),
     };
-    // A decoded value takes ten times the memory of its JSON, so keep it only if the response needs it.
-    let is_needed = custom::is_converted(context) || !is_concatenated(context);
-    Ok(selector.matches(&value).then_some(Item {
-        bytes: stored.bytes,
-        value: is_needed.then_some(value),
-    }))
+    item.value = Some(value).filter(|value| selector.matches(value));
+    Ok(item.value.is_some().then_some(item))
 }
 
 fn expired(error: &StoreError, token: &Option<Token>, start: &str) -> Status {
@@ -336,112 +343,4 @@ pub(super) fn without_type(context: &Context, mut value: Value) -> Value {
         map.remove("apiVersion");
     }
     value
-}
-
-/// Builds a JSON list by concatenating the stored bytes.
-fn concatenate(context: &Context, page: Page) -> Result<Response<Body>, Status> {
-    let resource = &context.resource;
-    let prefix = format!(
-        r#"{{"kind":"{}","apiVersion":"{}","#,
-        resource.kind,
-        resource.api_version()
-    );
-    let strip = !resource.is_custom();
-    let converted = custom::is_converted(context);
-    let size: usize = page.items.iter().map(|i| i.bytes.len() + 1).sum();
-    let mut out = Vec::with_capacity(size + 256);
-    let head = format!(
-        r#"{{"kind":"{}","apiVersion":"{}","metadata":{},"items":["#,
-        context.list_kind(),
-        resource.api_version(),
-        own_meta(context, &page)
-    );
-    out.extend_from_slice(head.as_bytes());
-    for (i, item) in page.items.into_iter().enumerate() {
-        if i > 0 {
-            out.push(b',');
-        }
-        if converted || (strip && !item.bytes.starts_with(prefix.as_bytes())) {
-            let value = without_type(context, item.value(context)?);
-            out.extend_from_slice(value.to_string().as_bytes());
-        } else if strip {
-            out.push(b'{');
-            out.extend_from_slice(&item.bytes[object::type_prefix_len(&resource.kind, &resource.api_version())..]);
-        } else {
-            out.extend_from_slice(&item.bytes);
-        }
-    }
-    out.extend_from_slice(b"]}\n");
-    Ok(respond::bytes(StatusCode::OK, context.output.media.content_type(), out))
-}
-
-mod data {
-    //! Continue tokens, in upstream's form.
-
-    use engenho_patch::decode;
-    use serde_json::{Value, json};
-
-    use crate::base::base64;
-    use crate::protocol::status::Status;
-
-    /// Position of the next page.
-    pub(super) struct Token {
-        /// Start key, without the collection's prefix.
-        pub start: String,
-        /// Revision of the whole list; `None` for the latest.
-        pub revision: Option<u64>,
-    }
-
-    impl Token {
-        /// Returns the token of the page that starts after `key`.
-        pub fn after(key: &[u8], prefix: &str, revision: u64) -> Self {
-            let rest = key.get(prefix.len()..).unwrap_or_default();
-            Self {
-                start: format!("{}\0", String::from_utf8_lossy(rest)),
-                revision: Some(revision),
-            }
-        }
-
-        pub fn encode(&self) -> String {
-            let rv = self.revision.map_or(json!(-1), |r| json!(r));
-            base64::encode_url(
-                json!({"v": "meta.k8s.io/v1", "rv": rv, "start": self.start})
-                    .to_string()
-                    .as_bytes(),
-            )
-        }
-
-        pub fn decode(text: &str) -> Result<Self, Status> {
-            let refuse = |what: String| Status::bad_request(format!("invalid continue token: {what}"));
-            let bytes = base64::decode_url(text).map_err(|at| {
-                refuse(format!(
-                    "continue key is not valid: illegal base64 data at input byte {at}"
-                ))
-            })?;
-            let value = decode::json(&bytes)
-                .map_err(|e| refuse(format!("continue key is not valid: {e}")))?
-                .value;
-            if value["v"] != "meta.k8s.io/v1" {
-                return Err(refuse(format!(
-                    "continue key is not valid: server does not recognize this encoded version {}",
-                    value["v"]
-                )));
-            }
-            let start = value["start"].as_str().unwrap_or_default().to_owned();
-            if start.is_empty() || start.contains("..") {
-                return Err(refuse(
-                    "continue key is not valid: encoded start key empty (version meta.k8s.io/v1)".into(),
-                ));
-            }
-            let revision = match &value["rv"] {
-                Value::Number(n) => n.as_u64().filter(|r| *r > 0),
-                _ => {
-                    return Err(refuse(
-                        "continue key is not valid: incorrect encoded start resourceVersion".into(),
-                    ));
-                }
-            };
-            Ok(Self { start, revision })
-        }
-    }
 }

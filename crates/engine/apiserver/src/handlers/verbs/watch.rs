@@ -17,8 +17,10 @@ use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use crate::base::object;
 use crate::base::selector::Selector;
+use crate::cache::encodings::ObjectVersion;
 use crate::context::Context;
 use crate::flowcontrol::OpenWatch;
+use crate::handlers::item::Item;
 use crate::handlers::table;
 use crate::handlers::verbs::list;
 use crate::metrics::{InFlight, Labels, WatchCounters};
@@ -27,7 +29,7 @@ use crate::protocol::negotiate::{Media, STREAM_TYPES, Shape};
 use crate::protocol::options::ListOptions;
 use crate::protocol::respond;
 use crate::protocol::status::Status;
-use crate::storage::{is_encrypted_value, parse_stored};
+use crate::storage::{is_encrypted_value, parse_stored, undecodable};
 use crate::strategy::custom::{self, served};
 use crate::strategy::{hooks, leases};
 
@@ -108,8 +110,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         _permit: permit,
     };
     watch.follow_definition().await;
-    let single = watch.selector.fields.exact("metadata.name").map(str::to_owned);
-    let range = range(context, single.as_deref());
+    let range = list::range(context, &watch.selector);
     let after = match start {
         Start::After(revision) => {
             watch.revision = revision;
@@ -146,16 +147,6 @@ fn timeout(context: &Context, requested: Option<Duration>) -> Duration {
         context.server.deps.entropy.fill(&mut random);
         TIMEOUT_MIN + TIMEOUT_MIN * u32::from(u16::from_le_bytes(random)) / u32::from(u16::MAX)
     })
-}
-
-/// Returns the key range to watch: a single key if the selector names one object.
-fn range(context: &Context, name: Option<&str>) -> KeyRange {
-    match name {
-        Some(name) if !context.resource.namespaced || !context.info.namespace.is_empty() => {
-            KeyRange::key(context.key(name))
-        }
-        _ => KeyRange::prefix(list::prefix(context)),
-    }
 }
 
 /// A running watch.
@@ -222,26 +213,28 @@ impl Watch {
 
     /// Queues the current objects as ADDED events and returns their revision.
     async fn begin_with_state(&mut self, range: &KeyRange, mark_end: bool) -> Result<u64, Status> {
-        let request = RangeRequest::new(range.clone());
-        let read = self.context.storage().range(&request).map_err(Status::internal)?;
-        if self.selector.is_everything() && self.is_as_stored() {
-            for kv in &read.kvs {
-                let stored = self.context.storage().open(kv)?;
-                self.push_bytes("ADDED", &stored.bytes);
+        let read = match list::indexed(&self.context, range, &self.selector).await {
+            Some(candidates) => candidates,
+            None => {
+                let request = RangeRequest::new(range.clone());
+                self.context.storage().range(&request).map_err(Status::internal)?
             }
-        } else {
+        };
+        if custom::is_converted(&self.context) {
             let storage = self.context.storage();
-            let mut stored = Vec::new();
-            for kv in &read.kvs {
-                let bytes = storage.open(kv)?.bytes;
-                if self.may_select(&bytes) {
-                    stored.push(parse_stored(&bytes)?);
-                }
-            }
+            let stored = read.kvs.iter().map(|kv| parse_stored(&storage.open(kv)?.bytes));
+            let stored = stored.collect::<Result<_, _>>()?;
             for value in custom::read_all(&self.context, stored).await? {
                 if self.selector.matches(&value) {
                     self.push("ADDED", &value)?;
                 }
+            }
+        } else {
+            for kv in &read.kvs {
+                if let Some(item) = self.select(Item::of(&self.context, kv)?).await? {
+                    self.push_item("ADDED", item)?;
+                }
+                tokio::task::consume_budget().await;
             }
         }
         for lease in self.leases.clone() {
@@ -345,47 +338,77 @@ impl Watch {
 
     /// Queues the event for one change. Its type depends on whether the old and the new object match the selector.
     async fn event(&mut self, event: &Arc<Event>) -> Result<(), Status> {
-        let open = |value: &Bytes, revision: u64| self.context.storage().open_value(&event.key, value, revision);
+        let open = |value: &Bytes, revision: u64| Item::open(&self.context, &event.key, value, revision);
         let new = match event.kind {
-            EventKind::Put => Some(open(&event.value, event.mod_revision)?),
+            EventKind::Put => self.select(open(&event.value, event.mod_revision)?).await?,
             EventKind::Delete => None,
         };
-        if self.selector.is_everything()
-            && let Some(bytes) = &new
-        {
-            let kind = change(event);
-            if self.is_as_stored() {
-                self.push_bytes(kind, bytes);
-                return Ok(());
+        let old = match &event.prev {
+            Some(old) if new.is_none() || !self.selector.is_everything() => {
+                let selected = self.select(open(&old.value, old.mod_revision)?).await?;
+                selected.map(|item| (item, old.mod_revision))
             }
-            let value = served(&self.context, bytes).await?;
-            return self.push(kind, &value);
-        }
-        let old = event
-            .prev
-            .as_ref()
-            .map(|p| open(&p.value, p.mod_revision))
-            .transpose()?;
-        let selected = async |bytes: Option<Bytes>| -> Result<Option<Value>, Status> {
-            let Some(bytes) = bytes.filter(|bytes| self.may_select(bytes)) else {
-                return Ok(None);
-            };
-            let value = served(&self.context, &bytes).await?;
-            Ok(self.selector.matches(&value).then_some(value))
+            _ => None,
         };
-        match (selected(old).await?, selected(new).await?) {
-            (None, Some(new)) => self.push("ADDED", &new),
-            (Some(_), Some(new)) => self.push("MODIFIED", &new),
-            (Some(mut old), None) => {
-                object::set_meta(&mut old, "resourceVersion", event.mod_revision.to_string());
-                self.push("DELETED", &old)
-            }
+        match (old, new) {
+            (_, Some(new)) if self.selector.is_everything() => self.push_item(change(event), new),
+            (None, Some(new)) => self.push_item("ADDED", new),
+            (Some(_), Some(new)) => self.push_item("MODIFIED", new),
+            (Some((old, revision)), None) => self.push_deleted(old, revision, event),
             (None, None) => Ok(()),
         }
     }
 
-    fn may_select(&self, stored: &[u8]) -> bool {
-        custom::is_converted(&self.context) || !self.selector.rules_out(stored)
+    /// Returns the object if it matches the selector.
+    async fn select(&self, mut item: Item) -> Result<Option<Item>, Status> {
+        if !custom::is_converted(&self.context) {
+            return Ok(self
+                .selector
+                .matches_json(&item.bytes)
+                .map_err(undecodable)?
+                .then_some(item));
+        }
+        item.value = Some(served(&self.context, &item.bytes).await?).filter(|value| self.selector.matches(value));
+        Ok(item.value.is_some().then_some(item))
+    }
+
+    /// Queues the last matching version of an object, which had `revision`, with the revision of `event`.
+    fn push_deleted(&mut self, old: Item, revision: u64, event: &Event) -> Result<(), Status> {
+        if old.value.is_none()
+            && let Some(bytes) = object::with_revision(&old.bytes, revision, event.mod_revision)
+        {
+            // After an update, the new revision names the new object.
+            let version = old.version.filter(|_| event.kind == EventKind::Delete);
+            let revision = event.mod_revision;
+            let version = version.map(|old| ObjectVersion { revision, ..old });
+            return self.push_item(
+                "DELETED",
+                Item {
+                    bytes,
+                    value: None,
+                    version,
+                },
+            );
+        }
+        let mut value = old.value(&self.context)?;
+        object::set_meta(&mut value, "resourceVersion", event.mod_revision.to_string());
+        self.push("DELETED", &value)
+    }
+
+    fn push_item(&mut self, kind: &str, item: Item) -> Result<(), Status> {
+        let (output, resource) = (&self.context.output, &self.context.resource);
+        if self.is_as_stored() {
+            self.push_bytes(kind, &item.bytes);
+        } else if (output.media, output.shape) == (Media::Protobuf, Shape::Object)
+            && item.value.is_none()
+            && let Some(message) = item.protobuf(&self.context)
+        {
+            let frame = engenho_protobuf::frame_watch_event(kind, &resource.api_version(), &resource.kind, &message);
+            self.send(&[&frame]);
+        } else {
+            self.push(kind, &item.value(&self.context)?)?;
+        }
+        Ok(())
     }
 
     /// Queues one encoded event.

@@ -1,0 +1,61 @@
+//! A stored object on its way into a response. It is decoded only if the response cannot be built from its JSON.
+
+use bytes::Bytes;
+use engenho_store::KeyValue;
+use serde_json::Value;
+
+use crate::cache::encodings::ObjectVersion;
+use crate::context::Context;
+use crate::protocol::status::Status;
+use crate::storage::{is_encrypted_value, parse_stored};
+use crate::strategy::custom;
+
+/// One object of a get, list or watch.
+pub(crate) struct Item {
+    /// The stored JSON, decrypted.
+    pub bytes: Bytes,
+    /// The object in the requested version, if it was already needed. It always is with a conversion webhook.
+    pub value: Option<Value>,
+    /// The key of the object's cached encodings. `None` if they must not be cached.
+    pub version: Option<ObjectVersion>,
+}
+
+impl Item {
+    /// Opens a stored value. Objects that are encrypted at rest are not cached, so no plaintext outlives a request.
+    pub fn open(context: &Context, key: &Bytes, value: &Bytes, revision: u64) -> Result<Self, Status> {
+        Ok(Self {
+            bytes: context.storage().open_value(key, value, revision)?,
+            value: None,
+            version: (!is_encrypted_value(value)).then(|| ObjectVersion {
+                key: key.clone(),
+                revision,
+            }),
+        })
+    }
+
+    pub fn of(context: &Context, kv: &KeyValue) -> Result<Self, Status> {
+        Self::open(context, &kv.key, &kv.value, kv.mod_revision)
+    }
+
+    /// Returns the object in the requested version.
+    pub fn value(self, context: &Context) -> Result<Value, Status> {
+        match self.value {
+            Some(value) => Ok(value),
+            None => Ok(custom::from_storage(context, parse_stored(&self.bytes)?)),
+        }
+    }
+
+    /// Returns the protobuf message of an object that is served as stored, or `None` if it has none.
+    pub fn protobuf(&self, context: &Context) -> Option<Bytes> {
+        let (cache, resource) = (&context.server.encodings.protobuf, &context.resource);
+        if let Some(cached) = self.version.as_ref().and_then(|version| cache.get(version)) {
+            return Some(cached);
+        }
+        let message = engenho_protobuf::transcode(&resource.api_version(), &resource.kind, &self.bytes)?;
+        let message = Bytes::copy_from_slice(&message);
+        if let Some(version) = &self.version {
+            cache.insert(version, message.clone());
+        }
+        Some(message)
+    }
+}
