@@ -15,6 +15,7 @@ use revoada_core::format::Levels;
 use revoada_core::key::SecretKey;
 use revoada_core::view::Liveness;
 use revoada_core::{Class, ClusterId, MemberId, Role};
+use revoada_mesh::Mesh;
 use revoada_mesh::gossip::{GossipFilter, GossipTransport, gossip_address};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
@@ -34,6 +35,13 @@ const INTERVAL: Duration = Duration::from_millis(250);
 
 /// A member is suspect once its heartbeat has not advanced for this long.
 const SUSPECT_AFTER: Duration = Duration::from_millis(1_200);
+
+/// A closed port counts as a crash once it has been reported for this long without a packet from the member.
+const CLOSED_PORT_AFTER: Duration = Duration::from_millis(150);
+
+/// Time for which other members may still relay the last heartbeats of a crashed member. A later one shows that it is
+/// alive behind a firewall.
+const RELAY_MS: u64 = 1_000;
 
 /// Grace period after this member starts, before a peer that never sent a heartbeat counts as dead.
 const START_GRACE: Duration = Duration::from_secs(4);
@@ -348,7 +356,7 @@ impl Gossip {
 
     /// Polls the failure detector, and publishes new peer states if anything changed. Claims of nodes and witnesses
     /// about consensus are ignored.
-    pub async fn refresh(&self, membership: &MembershipView) {
+    pub async fn refresh(&self, membership: &MembershipView, mesh: &dyn Mesh) {
         let (members, nodes) = (&membership.members(), membership.chain().nodes());
         let now_ms = self.now_ms();
         let in_grace = self.started.elapsed() < START_GRACE;
@@ -384,7 +392,15 @@ impl Gossip {
                 _ if in_grace || (!stale && counter > 0) => DetectorResult::Unknown,
                 _ => DetectorResult::Dead,
             };
-            track.liveness = next_liveness(track.liveness, result, now_ms);
+            let crashed_ms = mesh
+                .crashed_at(*id)
+                .filter(|at| at.elapsed() >= CLOSED_PORT_AFTER)
+                .map(|at| at.duration_since(self.started).as_millis() as u64)
+                .filter(|crashed_ms| track.moved_ms <= crashed_ms + RELAY_MS);
+            track.liveness = match crashed_ms {
+                Some(crashed_ms) => next_liveness(track.liveness, DetectorResult::Dead, crashed_ms),
+                None => next_liveness(track.liveness, result, now_ms),
+            };
             let (announcement, heartbeat) = state.map_or_else(Default::default, |state| {
                 (state.announcement.clone(), state.heartbeat.clone())
             });

@@ -50,6 +50,12 @@ pub const MUTATIONS: &[Mutation] = &[
         cases: &[("power-cut-everywhere", 0), ("servers-go-down-in-turn", 0)],
     },
     Mutation {
+        name: "ignore-closed-port",
+        description: "followers wait out the election timeout although the leader's port is closed",
+        caught_by: &["progress"],
+        cases: &[("leader-is-killed", 0)],
+    },
+    Mutation {
         name: "ignore-epoch",
         description: "connections outlive their epoch, and a replica accepts messages from a different epoch",
         caught_by: &["log matching", "state machine safety", "revisions"],

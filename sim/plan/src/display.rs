@@ -166,7 +166,7 @@ impl fmt::Display for Action {
             Action::Snapshot { target } => write!(f, "snapshot {target}"),
             Action::Recover { machine } => write!(f, "recover m{machine}"),
             Action::SlowDisks { by_ms } => write!(f, "all disks slow by {by_ms} ms"),
-            Action::ExpectWrite => f.write_str("expect a write"),
+            Action::ExpectWrite { within_ms } => write!(f, "expect a write within {within_ms} ms"),
             Action::Upgrade { machine } => write!(f, "upgrade m{machine}"),
             Action::Finalize { target } => write!(f, "finalize on {target}"),
             Action::LoseLog { target, damage } => write!(f, "lose the log of {target}: {damage:?}"),

@@ -106,7 +106,7 @@ impl Action {
             Action::Snapshot { .. } => "snapshot",
             Action::Recover { .. } => "recover",
             Action::SlowDisks { .. } => "disks-slow",
-            Action::ExpectWrite => "expect-write",
+            Action::ExpectWrite { .. } => "expect-write",
             Action::Upgrade { .. } => "upgrade",
             Action::Finalize { .. } => "finalize",
             Action::LoseLog { .. } => "lose-log",

@@ -148,7 +148,7 @@ pub enum LogDamage {
     FlippedBit,
 }
 
-/// Deadline of an [`Action::ExpectWrite`], in milliseconds.
+/// Deadline of an [`Action::ExpectWrite`] that allows for the longest election timeout, in milliseconds.
 pub const EXPECT_WRITE_MS: u64 = 40_000;
 
 /// A fault or operator action.
@@ -285,8 +285,11 @@ pub enum Action {
         /// Amount in milliseconds.
         by_ms: u16,
     },
-    /// Requires that at least one write sent from now on is acknowledged within [`EXPECT_WRITE_MS`].
-    ExpectWrite,
+    /// Requires that at least one write sent from now on is acknowledged in time.
+    ExpectWrite {
+        /// Deadline in milliseconds.
+        within_ms: u64,
+    },
     /// Restarts a machine with a binary that supports the newest format level. Before this step its binary supports
     /// only the first level.
     Upgrade {

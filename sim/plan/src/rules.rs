@@ -123,7 +123,7 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
         | Action::JoinAll
         | Action::Formation { .. }
         | Action::SlowDisks { .. }
-        | Action::ExpectWrite
+        | Action::ExpectWrite { .. }
         | Action::Settle
         | Action::Transfer => Vec::new(),
     }

@@ -73,6 +73,7 @@ scenarios! {
     gossip_lost
     leader_dies_in_each_phase
     leader_dies_mid_rollout
+    leader_is_killed
     learner_and_snapshot
     lost_log
     majority_comes_back

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use revoada_core::{MemberId, Role};
 use sim_check::record::PowerEvent;
-use sim_plan::plan::{Action, DiskFate, DiskFault, EXPECT_WRITE_MS, Network, Target};
+use sim_plan::plan::{Action, DiskFate, DiskFault, Network, Target};
 
 use super::host::{HostCommand, record_rejoin_attempt};
 use super::runner::{Deferred, World};
@@ -166,6 +166,8 @@ impl World<'_> {
                 for other in (0..self.hosts.len() as u16).filter(|other| *other != leader) {
                     self.hold(leader, other);
                 }
+                // A firewall that rejects packets makes a live leader look crashed.
+                self.report_port(leader, self.plan.seed % 2 == 1);
                 Some(vec![leader])
             }
             Action::OneWay { from, to } => {
@@ -269,9 +271,9 @@ impl World<'_> {
                     .for_each(|host| host.disk.fail(DiskFault::Slow(*by_ms)));
                 Some(Vec::new())
             }
-            Action::ExpectWrite => {
+            Action::ExpectWrite { within_ms } => {
                 self.recorder
-                    .add(|record| record.expected_writes.push((now, now + EXPECT_WRITE_MS)));
+                    .add(|record| record.expected_writes.push((now, now + within_ms)));
                 Some(Vec::new())
             }
             Action::Upgrade { machine } => {
@@ -320,7 +322,19 @@ impl World<'_> {
         self.held.push(pair);
     }
 
+    /// Sets whether datagrams to `machine` are answered with ICMP "port unreachable".
+    fn report_port(&self, machine: u16, is_closed: bool) {
+        for host in &self.hosts {
+            let mut closed_ports = host.closed_ports.lock();
+            closed_ports.retain(|other| *other != machine);
+            closed_ports.extend(is_closed.then_some(machine));
+        }
+    }
+
     pub(super) fn heal(&mut self) {
+        for machine in (0..self.hosts.len() as u16).filter(|machine| self.is_running(*machine)) {
+            self.report_port(machine, false);
+        }
         for (a, b) in std::mem::take(&mut self.held) {
             self.sim.release(self.name(a), self.name(b));
         }
@@ -349,6 +363,8 @@ impl World<'_> {
         let seed = self.plan.seed.wrapping_mul(31).wrapping_add(self.now_ms());
         host.disk.crash(fate, seed);
         self.sim.crash(host.name());
+        // After a power loss, no host is left to answer.
+        self.report_port(machine, fate == DiskFate::Kept);
         *host.running.lock() = false;
         self.power(machine, false);
         host.commands.lock().clear();
@@ -367,6 +383,7 @@ impl World<'_> {
         // Drop the tasks of the previous process before starting the next one.
         self.sim.crash(name.as_str());
         self.sim.bounce(name.as_str());
+        self.report_port(machine, false);
         self.power(machine, true);
     }
 

@@ -164,6 +164,8 @@ pub struct Host {
     pub fenced_writes: AtomicBool,
     /// Machines whose streams to this host must be closed.
     pub cut: Mutex<Vec<u16>>,
+    /// Machines that answer this host's datagrams with ICMP "port unreachable".
+    pub closed_ports: Mutex<Vec<u16>>,
     /// Round-trip time to any other machine, as QUIC would estimate it.
     pub rtt_ms: AtomicU64,
     pub lifecycle: lifecycle::State,
@@ -197,6 +199,7 @@ impl Host {
             applied: Arc::default(),
             fenced_writes: AtomicBool::new(false),
             cut: Mutex::default(),
+            closed_ports: Mutex::default(),
             rtt_ms: AtomicU64::new(u64::from(world.network.latency_min_ms + world.network.latency_max_ms)),
             lifecycle: lifecycle::State::new(number, world),
             dishonest: dishonest::State::default(),

@@ -103,6 +103,8 @@ struct Peer {
     /// Epoch of the link's handshake. Later streams on the link skip the epoch check.
     greeted: Option<u64>,
     backoff: Option<(Instant, Duration, String)>,
+    /// Time of the first ICMP "port unreachable" since the peer's last datagram.
+    closed_port: Option<Instant>,
 }
 
 impl Peer {
@@ -284,6 +286,7 @@ impl Inner {
         }
         if boot == peer.boot {
             peer.heard = Some(Instant::now());
+            peer.closed_port = None;
             if let Some(address) = listens {
                 peer.addresses.retain(|known| *known != address);
                 peer.addresses.insert(0, address);
@@ -315,6 +318,13 @@ impl Inner {
             getrandom::fill(&mut draw).expect("the simulated source never fails");
             if u64::from(u16::from_le_bytes(draw)) % 1000 < loss {
                 return;
+            }
+        }
+        let is_at = |machine: &u16| self.beacons.lock().get(machine) == Some(&to);
+        if self.host.closed_ports.lock().iter().any(is_at) {
+            let mut peers = self.peers.lock();
+            for peer in peers.values_mut().filter(|peer| peer.addresses.first() == Some(&to)) {
+                peer.closed_port.get_or_insert_with(Instant::now);
             }
         }
         let hello = self.trust.hello();
@@ -730,6 +740,18 @@ impl Mesh for SimMesh {
         if let Some(known) = self.inner.peers.lock().get_mut(&peer) {
             known.backoff = None;
         }
+    }
+
+    fn probe(&self, peer: MemberId) {
+        let address = |known: &Peer| known.addresses.first().copied();
+        let address = self.inner.peers.lock().get(&peer).and_then(address);
+        if let Some(address) = address {
+            self.inner.datagram(address, None);
+        }
+    }
+
+    fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
+        self.inner.peers.lock().get(&peer)?.closed_port
     }
 }
 

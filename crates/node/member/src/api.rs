@@ -46,11 +46,8 @@ use super::proxy_certificates::ProxyCertificates;
 pub use crate::compat::{Coding, Gate, Local, Node, Shared};
 
 /// Timeout for the response headers of a forwarded request. It is longer than the request timeout, which includes
-/// webhook calls. A dead peer is detected sooner, see [`LIVENESS_CHECK_INTERVAL`].
+/// webhook calls. Gossip detects a dead peer sooner.
 const RESPONSE_HEADER_TIMEOUT: Duration = Duration::from_secs(65);
-
-/// Interval at which a pending forwarded request checks that its peer is alive.
-const LIVENESS_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Time after the arrival of a write during which it may be retried on another replica.
 const RETRY_WINDOW: Duration = Duration::from_secs(20);
@@ -544,25 +541,28 @@ impl MeshApi {
         let name = member_name(&self.member, &peer);
         let answer = session.send_request(request);
         tokio::pin!(answer);
-        let started = tokio::time::Instant::now();
+        let mut timeout = std::pin::pin!(tokio::time::sleep(RESPONSE_HEADER_TIMEOUT));
+        let mut peer_states = self.member.watch_peer_states();
+        peer_states.mark_changed();
         loop {
             tokio::select! {
+                biased;
                 answer = &mut answer => {
                     return match answer {
                         Ok(response) => Ok(response.map(body::boxed)),
                         Err(error) => Err(RemoteError::Broken { member: name, reason: error.to_string() }),
                     };
                 }
-                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL) => {
+                Ok(()) = peer_states.changed() => {
                     if self.is_dead(&peer) {
                         self.sessions.lock().remove(&peer);
                         let reason = "the member stopped sending heartbeats".to_owned();
                         return Err(RemoteError::Broken { member: name, reason });
                     }
-                    if started.elapsed() > RESPONSE_HEADER_TIMEOUT {
-                        let reason = format!("no response within {} s", RESPONSE_HEADER_TIMEOUT.as_secs());
-                        return Err(RemoteError::Broken { member: name, reason });
-                    }
+                }
+                () = &mut timeout => {
+                    let reason = format!("no response within {} s", RESPONSE_HEADER_TIMEOUT.as_secs());
+                    return Err(RemoteError::Broken { member: name, reason });
                 }
             }
         }

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use crate::error::MeshError;
 use crate::stream::{MeshStream, StreamClass};
@@ -71,4 +72,13 @@ pub trait Mesh: Send + Sync + 'static {
 
     /// Resets the backoff, so that the next [`Mesh::open`] dials immediately.
     fn reset_backoff(&self, peer: MemberId);
+
+    /// Sends a datagram to `peer`, so that [`Mesh::crashed_at`] is current one round trip later.
+    fn probe(&self, _peer: MemberId) {}
+
+    /// Returns the time since which the peer's host has reported its port as closed, unless the peer announced a
+    /// shutdown. This is an unauthenticated hint: it may speed up a decision that would also be safe without it.
+    fn crashed_at(&self, _peer: MemberId) -> Option<Instant> {
+        None
+    }
 }

@@ -30,6 +30,7 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 /// Runs the leader loop whenever this member is the leader, until the replica closes.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut server_state = replica.watch_server_state();
+    let mut membership = replica.machine.membership_view();
     loop {
         if !shared.is_current(&replica) {
             return;
@@ -50,6 +51,8 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
         }
         tokio::select! {
             changed = server_state.changed() => if changed.is_err() { return },
+            // A founder leads once it has applied the genesis.
+            Ok(()) = membership.changed() => {}
             () = tokio::time::sleep(Duration::from_secs(1)) => {}
             () = shared.stop.cancelled() => return,
         }

@@ -9,6 +9,7 @@ mod disk_full;
 mod divergence;
 mod election_timeout;
 mod erase;
+mod failover;
 mod file;
 mod join;
 mod join_proof;

@@ -233,7 +233,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let membership = shared.trust.membership_view();
         let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
-        shared.gossip.refresh(&membership).await;
+        shared.gossip.refresh(&membership, &*shared.mesh).await;
         shared.gossip.contact_trusted(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
@@ -479,6 +479,13 @@ fn run_replica(shared: &Arc<Shared>, replica: Replica) -> Arc<Replica> {
     shared.replica.send_replace(Some(Arc::clone(&replica)));
     shared.spawn("replica", follow_replica(Arc::clone(shared), Arc::clone(&replica)));
     shared.spawn("leader", super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
+    let (stop, failover) = (
+        shared.stop.clone(),
+        super::failover::run(Arc::clone(shared), Arc::clone(&replica)),
+    );
+    shared.spawn("failover", async move {
+        stop.run_until_cancelled(failover).await;
+    });
     let (stop, open) = (shared.stop.clone(), Arc::clone(&replica));
     shared.spawn("Raft snapshots", async move {
         stop.run_until_cancelled(open.take_snapshots()).await;
@@ -522,7 +529,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
         if let Some(newest) = newest.filter(|_| !shared.is_recovering()) {
             shared.trust.accept(newest);
         }
-        replica.enable_elections(replica.may_vote() && !replica.is_disk_full() && !shared.is_restricted_witness());
+        replica.enable_elections(shared.may_campaign(&replica));
         let status = replica.status();
         replica.machine.snapshots().keep_previous(!shared.has_rebuild_source());
         if let Some(fatal) = &status.failure

@@ -12,7 +12,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::RaftState;
 use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2 as _};
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, TransferLeaderRequest};
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use revoada_core::view::is_majority;
@@ -64,6 +64,10 @@ pub struct ReadLease {
     /// The last term in which a leadership transfer was started. The target is elected regardless of the voters'
     /// promises.
     given_up: AtomicU64,
+    /// As a follower: the arrival of the last AppendEntries request, which renews this voter's promise.
+    last_append: Mutex<Instant>,
+    /// Held while the promise is being released, so that no request renews it in the meantime.
+    releasing: tokio::sync::Mutex<()>,
 }
 
 impl ReadLease {
@@ -74,6 +78,8 @@ impl ReadLease {
             opened: Instant::now(),
             last: Mutex::new(None),
             given_up: AtomicU64::new(0),
+            last_append: Mutex::new(Instant::now()),
+            releasing: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -94,6 +100,13 @@ impl ReadLease {
 
     pub(super) fn give_up(&self, vote: &Vote) {
         self.given_up.fetch_max(vote.leader_id.term, Ordering::SeqCst);
+    }
+
+    /// Records an AppendEntries request. Returns false if it must be rejected, because the promise is being released.
+    pub(super) fn renew(&self) -> bool {
+        let mut last_append = self.last_append.lock();
+        *last_append = Instant::now();
+        self.releasing.try_lock().is_ok()
     }
 
     /// Returns true if this voter may have granted a lease just before it restarted, and lost that state.
@@ -125,6 +138,26 @@ fn claim(me: MemberId, state: &RaftState<C>) -> Result<LeaderClaim, ReadIndexErr
 }
 
 impl Replica {
+    /// Returns the arrival time of the last AppendEntries request, or the start of this Raft instance.
+    pub(crate) fn last_append(&self) -> Instant {
+        *self.network.lease.last_append.lock()
+    }
+
+    /// Lets this voter vote and campaign before openraft's longer leader lease has expired. Returns false, and does
+    /// nothing, while a leader may still rely on this voter's promise for lease reads.
+    pub(crate) async fn release_leader(&self) -> bool {
+        let lease = &self.network.lease;
+        let _releasing = lease.releasing.lock().await;
+        let vote = self.metrics().vote;
+        let leader = vote.leader_id.voted_for;
+        if self.last_append().elapsed() < lease.promised || !vote.committed || leader == self.me {
+            return false;
+        }
+        // A transfer to another member has no effect on this one but to end the leader's lease.
+        let request = TransferLeaderRequest::new(vote, leader, None);
+        self.raft.handle_transfer_leader(request).await.is_ok()
+    }
+
     /// Returns the index that must be applied before a read that starts now. After this call starts, a quorum confirms
     /// that it has seen no later term (Ongaro's thesis, 6.4), unless a [`ReadLease`] covers the read.
     pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, ReadIndexError> {

@@ -117,6 +117,9 @@ fn open_append(
 ) -> Result<AppendEntriesRequest<C>, Status> {
     let rpc: AppendEntriesRequest<C> = open("append request", &message).map_err(malformed)?;
     check_sender(source, sender, &rpc.vote, true)?;
+    if !replica.network.lease.renew() {
+        return Err(Status::unavailable("this replica is preparing for an election"));
+    }
     replica.store.add_signatures(&rpc.entries, message.signatures);
     Ok(rpc)
 }

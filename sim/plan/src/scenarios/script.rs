@@ -1,6 +1,6 @@
 //! Scenario builder: default machines, network and workload, and steps in chronological order.
 
-use crate::plan::{Action, DiskFate, Machine, Network, Plan, Step, Target, Workload};
+use crate::plan::{Action, DiskFate, EXPECT_WRITE_MS, Machine, Network, Plan, Step, Target, Workload};
 use crate::rng::Rng;
 
 /// Builder for a scenario's plan. [`Script::after`] advances time.
@@ -138,6 +138,13 @@ impl Script {
     pub(super) fn crash_all(&mut self, machines: impl IntoIterator<Item = u16>, disk: DiskFate) -> &mut Self {
         let targets = machines.into_iter().map(Target::Machine).collect();
         self.then(Action::CrashMany { targets, disk })
+    }
+
+    /// Requires that writes resume, however long the election timeout is.
+    pub(super) fn expect_write(&mut self) -> &mut Self {
+        self.then(Action::ExpectWrite {
+            within_ms: EXPECT_WRITE_MS,
+        })
     }
 
     /// Starts all machines that are down.

@@ -16,7 +16,7 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn plan(seed: u64) -> Plan {
     let mut s = Script::of(SCENARIO.name, seed, 3).workload(|workload| workload.leases = 0);
     s.after(1_000, 2_000).then(Action::SlowDisks { by_ms: 1_500 });
-    s.after(0, 500).crash(Target::Leader, DiskFate::Kept).then(Action::ExpectWrite);
+    s.after(0, 500).crash(Target::Leader, DiskFate::Kept).expect_write();
     s.after(EXPECT_WRITE_MS, EXPECT_WRITE_MS);
     s.done()
 }

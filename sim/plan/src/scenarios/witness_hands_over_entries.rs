@@ -27,7 +27,7 @@ fn plan(seed: u64) -> Plan {
     s.after(500, 1_000).partition(&[&[behind], &[1 - behind, 2]]);
     s.after(4_000, 5_000).then(Action::Snapshot { target: witness });
     s.after(1_000, 1_500).crash_all(0..3, DiskFate::Lost).then(Action::Heal);
-    s.after(500, 1_000).start(behind).start(2).then(Action::ExpectWrite);
+    s.after(500, 1_000).start(behind).start(2).expect_write();
     s.after(EXPECT_WRITE_MS, EXPECT_WRITE_MS);
     s.done()
 }

@@ -14,7 +14,7 @@ use revoada_core::MemberId;
 use revoada_mesh::StreamClass;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{LIVENESS_CHECK_INTERVAL, MeshApi, NO_REPLICA, member_name};
+use super::{MeshApi, NO_REPLICA, member_name};
 
 impl MeshApi {
     /// Sends a request to the first reachable replica.
@@ -48,10 +48,12 @@ impl MeshApi {
         let answer = session.send_request(outgoing(request));
         tokio::pin!(answer);
         // There is no timeout, because a pod may take arbitrarily long. Only the replica has to stay alive.
+        let mut peer_states = self.member.watch_peer_states();
+        peer_states.mark_changed();
         let answered = loop {
             tokio::select! {
                 answered = &mut answer => break answered,
-                () = tokio::time::sleep(LIVENESS_CHECK_INTERVAL) => if self.is_dead(&peer) {
+                Ok(()) = peer_states.changed() => if self.is_dead(&peer) {
                     let reason = "the member stopped sending heartbeats".to_owned();
                     return Err(RemoteError::Broken { member, reason });
                 },

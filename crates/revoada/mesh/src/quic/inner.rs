@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,7 @@ use super::hello::{self, Side};
 use super::join::{IncomingJoin, RateLimit};
 use super::link::{Inbox, Link, LinkOrigin};
 use super::peer::{Peer, Reach};
+use super::socket::{ClosedPorts, MeshSocket};
 use super::{tls, transport};
 use crate::address_book::{AddressBook, AddressSource};
 use crate::error::{MeshError, Refusal};
@@ -38,6 +39,9 @@ pub(crate) struct Inner {
     pub(super) identity: Identity,
     pub(super) endpoint: RwLock<Option<Endpoint>>,
     pub(super) local: SocketAddr,
+    /// Weak, so that shutdown releases the port.
+    pub(super) socket: Weak<MeshSocket>,
+    pub(super) closed_ports: Arc<ClosedPorts>,
     pub(super) tls: tls::Tls,
     pub(super) transport: Arc<TransportConfig>,
     pub(super) trust: Arc<dyn Trust>,

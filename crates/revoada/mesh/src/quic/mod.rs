@@ -8,6 +8,7 @@ mod inner;
 mod join;
 mod link;
 mod peer;
+mod socket;
 mod tls;
 mod transport;
 
@@ -39,6 +40,7 @@ use crate::wire::ADDRESSES_MAX;
 use inner::maintenance_loop;
 use link::Inbox;
 use peer::Peer;
+use socket::MeshSocket;
 
 const OPEN_DEADLINE: Duration = Duration::from_secs(3);
 const GOSSIP_DEADLINE: Duration = Duration::from_millis(200);
@@ -73,7 +75,9 @@ impl QuicMesh {
         let local = socket
             .local_addr()
             .map_err(|source| BindError::from_io(listen, source))?;
-        let endpoint = Endpoint::new(endpoint_config, Some(server), socket, Arc::new(TokioRuntime))
+        let socket = Arc::new(MeshSocket::new(socket).map_err(|source| BindError::from_io(listen, source))?);
+        let runtime = Arc::new(TokioRuntime);
+        let endpoint = Endpoint::new_with_abstract_socket(endpoint_config, Some(server), socket.clone(), runtime)
             .map_err(|source| BindError::from_io(listen, source))?;
         let (streams_in, streams) = mpsc::channel(STREAMS_WAITING_MAX);
         let (gossip_in, gossip) = mpsc::channel(GOSSIP_WAITING_MAX);
@@ -82,6 +86,8 @@ impl QuicMesh {
             identity,
             endpoint: RwLock::new(Some(endpoint.clone())),
             local,
+            socket: Arc::downgrade(&socket),
+            closed_ports: Arc::clone(&socket.closed),
             tls,
             transport: transport::mesh_transport(&limits),
             trust,
@@ -109,6 +115,10 @@ impl QuicMesh {
         });
         inner.spawn(accept::accept_loop(inner.clone(), endpoint));
         inner.spawn(maintenance_loop(inner.clone()));
+        let stop = inner.stop.clone();
+        inner.spawn(async move {
+            stop.run_until_cancelled(socket.read_errors()).await;
+        });
         if let Some(discovery) = discovery {
             inner.spawn(Discovery::new(discovery, inner.clone()).run());
         }
@@ -279,6 +289,18 @@ impl Mesh for QuicMesh {
             peer.reset_backoff();
             self.inner.maintain.notify_one();
         }
+    }
+
+    fn probe(&self, peer: MemberId) {
+        let address = self.inner.find_peer(peer).and_then(|peer| peer.expected_address());
+        if let (Some(address), Some(socket)) = (address, self.inner.socket.upgrade()) {
+            socket.probe(address);
+        }
+    }
+
+    fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
+        let address = self.inner.find_peer(peer)?.expected_address()?;
+        self.inner.closed_ports.since(address)
     }
 }
 

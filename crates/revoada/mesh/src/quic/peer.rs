@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::link::{Link, LinkOrigin};
-use crate::error::MeshError;
+use crate::error::{MeshError, Refusal};
 
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
@@ -70,6 +70,8 @@ struct State {
     last_error: Option<Arc<MeshError>>,
     last_address: Option<SocketAddr>,
     last_seen_ms: Option<u64>,
+    /// True if the peer closed the last connection because it was shutting down.
+    has_shut_down: bool,
 }
 
 /// Connection state of one peer.
@@ -117,6 +119,13 @@ impl Peer {
     /// Returns the active connection.
     pub(crate) fn link(&self) -> Option<Arc<Link>> {
         self.state.lock().present.clone().filter(|link| link.is_open())
+    }
+
+    /// Returns the address at which the peer should be listening: that of the last connection, unless it shut down.
+    pub(crate) fn expected_address(&self) -> Option<SocketAddr> {
+        let state = self.state.lock();
+        let present = state.present.as_ref().map(|link| link.connection.remote_address());
+        present.or(state.last_address).filter(|_| !state.has_shut_down)
     }
 
     /// Returns the connection, or the caller's next action to get one. With `quiet`, applies the longer background
@@ -172,6 +181,7 @@ impl Peer {
         state.not_before = None;
         state.quiet_until = None;
         state.last_error = None;
+        state.has_shut_down = false;
         state.last_seen_ms = Some(now_ms);
         let smaller = me.min(self.id);
         let (used, loser) = match state.present.take().filter(|present| present.is_open()) {
@@ -200,6 +210,13 @@ impl Peer {
         state.present = state.draining.pop();
         state.last_seen_ms = Some(now_ms);
         let unconnected = state.present.is_none();
+        state.has_shut_down |= matches!(
+            error,
+            MeshError::Refused {
+                refusal: Refusal::ShuttingDown,
+                ..
+            }
+        );
         if unconnected {
             state.last_error = Some(Arc::new(error));
         }

@@ -1,0 +1,112 @@
+//! Early elections: a follower campaigns as soon as it is safe if its leader's process has crashed.
+//!
+//! Silence alone cannot tell a dead leader from a stalled one, so Raft waits out a long timeout. A closed port can. The
+//! follower then waits only for the time that it promised for lease reads. The election still begins with a pre-vote,
+//! which succeeds only if a majority has reached the same conclusion.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use revoada_core::MemberId;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::Shared;
+use crate::raft::replica::Replica;
+
+/// Delay between the pre-votes of two candidates, so that they do not split the vote.
+const SLOT: Duration = Duration::from_millis(30);
+
+/// Pre-votes per candidate. The first can arrive before another voter has given up on the leader.
+const ROUNDS: usize = 3;
+
+/// Watches the leader's heartbeats until the replica closes.
+pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
+    let overdue = Duration::from_millis(replica.timing().heartbeat_ms * 3 / 2);
+    let mut handled = None;
+    while shared.is_current(&replica) {
+        let (contact, status) = (replica.last_append(), replica.status());
+        match status.leader.filter(|leader| *leader != shared.me) {
+            _ if contact.elapsed() < overdue => sleep_until(contact + overdue).await,
+            Some(leader) if handled != Some(contact) => {
+                handled = Some(contact);
+                let silence = Silence {
+                    shared: &shared,
+                    replica: &replica,
+                    leader,
+                    term: status.term,
+                    since: contact,
+                };
+                if silence.confirm().await {
+                    silence.campaign().await;
+                }
+            }
+            _ => sleep(overdue * 2).await,
+        }
+    }
+}
+
+/// A period without heartbeats from the leader of one term.
+struct Silence<'a> {
+    shared: &'a Shared,
+    replica: &'a Replica,
+    leader: MemberId,
+    term: u64,
+    since: Instant,
+}
+
+impl Silence<'_> {
+    fn continues(&self) -> bool {
+        self.replica.last_append() == self.since
+            && self.replica.status().term == self.term
+            && self.shared.is_current(self.replica)
+    }
+
+    /// Waits until the leader must be replaced. Returns false if the silence ends first.
+    async fn confirm(&self) -> bool {
+        let (mesh, timing) = (&self.shared.mesh, self.replica.timing());
+        // Most random election timeouts have expired by then. This cuts off the longest ones.
+        let timeout = Duration::from_millis(timing.election_max_ms * 2 - timing.heartbeat_ms);
+        while self.continues() {
+            if self.since.elapsed() >= timeout {
+                return true;
+            }
+            let has_crashed = mesh.crashed_at(self.leader).is_some();
+            #[cfg(feature = "mutations")]
+            let has_crashed = has_crashed && !sim_mutation::is("ignore-closed-port");
+            if !has_crashed {
+                mesh.probe(self.leader);
+            } else if self.replica.release_leader().await {
+                tracing::info!(leader = %self.leader.short(), "the leader's port is closed; starting an election early");
+                return true;
+            }
+            sleep(Duration::from_millis(timing.heartbeat_ms.div_ceil(4))).await;
+        }
+        false
+    }
+
+    /// Sends pre-votes in this member's slots, until an election starts.
+    async fn campaign(&self) {
+        let (shared, replica) = (self.shared, self.replica);
+        let mut candidates = replica.config().voters;
+        candidates.retain(|id| *id != self.leader && shared.is_trusted(id));
+        let slot = shared.deadlines.scale(SLOT) + Duration::from_millis(2 * replica.sync_ms());
+        sleep(slot / 3).await;
+        for candidate in std::iter::repeat_n(&candidates, ROUNDS).flatten() {
+            if *candidate == shared.me {
+                // The stored term, unlike the metrics, already shows a vote that is being fsynced.
+                let is_open = replica.stored_term().await == Ok(self.term) && self.continues();
+                if !is_open || !shared.may_campaign(replica) || replica.trigger_pre_vote().await.is_err() {
+                    return;
+                }
+            }
+            sleep(slot).await;
+        }
+    }
+}
+
+impl Shared {
+    /// Returns whether this member may stand for election.
+    pub(super) fn may_campaign(&self, replica: &Replica) -> bool {
+        replica.may_vote() && !replica.is_disk_full() && !self.is_restricted_witness()
+    }
+}
