@@ -8,6 +8,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{
     Cluster, Load, LoadOptions, LoadRecord, MemberProcess, Samples, audit, eventually_every, prepare,
 };
+use rustix::process::Signal;
 
 use super::FailoverArgs;
 use super::report::{Report, Row};
@@ -98,7 +99,7 @@ async fn five_members(binary: &Path, joins: &mut Samples) -> anyhow::Result<Clus
     Ok(cluster)
 }
 
-/// Measures the log entries that an idle cluster appends, and the members' RSS afterwards.
+/// Measures the log entries that an idle cluster appends, its CPU use, and the members' RSS afterwards.
 async fn idle(cluster: &Cluster, idle_s: u64) -> anyhow::Result<Vec<Row>> {
     // Seals of the last role changes are also log entries, so wait for them first.
     let member = cluster.running()?;
@@ -111,7 +112,16 @@ async fn idle(cluster: &Cluster, idle_s: u64) -> anyhow::Result<Vec<Row>> {
         .await?;
     tokio::time::sleep(Duration::from_secs(2)).await;
     let before = cluster.status().await?.applied();
+    let cpu = || {
+        cluster
+            .members
+            .iter()
+            .map(MemberProcess::cpu_time)
+            .sum::<anyhow::Result<Duration>>()
+    };
+    let cpu_before = cpu()?;
     tokio::time::sleep(Duration::from_secs(idle_s)).await;
+    let busy = cpu()?.saturating_sub(cpu_before).as_secs_f64() / idle_s.max(1) as f64 * 100.0;
     let status = cluster.status().await?;
     let entries = status.applied().saturating_sub(before);
     let rss = |role: &str| -> anyhow::Result<f64> {
@@ -129,6 +139,7 @@ async fn idle(cluster: &Cluster, idle_s: u64) -> anyhow::Result<Vec<Row>> {
             "entries",
             Some(0.0),
         ),
+        Row::single("idle CPU of five members, of one core", busy, "%", Some(3.0)),
         Row::single("idle RSS, largest voter", rss("voter")?, "MiB", Some(100.0)),
         Row::single("idle RSS, worker", rss("worker")?, "MiB", Some(60.0)),
     ])
@@ -169,13 +180,21 @@ impl Failover {
             load.resumed_after(Instant::now(), Duration::from_secs(10)).await?;
             tokio::time::sleep(Duration::from_millis(500)).await;
             let killed = Instant::now();
-            cluster.member_mut(&leader)?.kill().await?;
+            if args.silent {
+                // A stopped process keeps its port open, so its peers see only silence.
+                cluster.member(&leader)?.signal(Signal::STOP)?;
+            } else {
+                cluster.member_mut(&leader)?.kill().await?;
+            }
             let outage = load
                 .resumed_after(killed, Duration::from_secs(30))
                 .await
                 .with_context(|| cluster.tails(25))?;
             self.resumed.add(outage);
             let whole = replacement(cluster, &leader, killed).await?;
+            if args.silent {
+                cluster.member_mut(&leader)?.kill().await?;
+            }
             self.replaced.add(whole);
             progress(&format!(
                 "trial {}: {leader} killed, writes after {:.2} s, three voters serve after {:.2} s",
@@ -205,16 +224,21 @@ impl Failover {
     fn rows(&self, args: &FailoverArgs) -> anyhow::Result<Vec<Row>> {
         ensure!(self.acknowledged > 0 || args.trials == 0, "no write was acknowledged");
         let writes = |what: &str, count: usize, most: Option<f64>| Row::single(what, count as f64, "writes", most);
+        let (signal, resumed_ms, replaced_ms) = if args.silent {
+            ("SIGSTOP", 1_200, 10_000)
+        } else {
+            ("SIGKILL", 500, 3_000)
+        };
         Ok(vec![
             Row::times(
-                "leader SIGKILL to writes resumed",
+                &format!("leader {signal} to writes resumed"),
                 &self.resumed,
-                Some(Duration::from_secs(2)),
+                Some(Duration::from_millis(resumed_ms)),
             ),
             Row::times(
-                "leader SIGKILL to voter replaced",
+                &format!("leader {signal} to voter replaced"),
                 &self.replaced,
-                Some(Duration::from_secs(10)),
+                Some(Duration::from_millis(replaced_ms)),
             ),
             writes("acknowledged writes", self.acknowledged, None),
             writes("acknowledged writes lost", self.lost, Some(0.0)),
@@ -227,7 +251,11 @@ impl Failover {
 
 /// Returns the time from the kill until three live voters serve the API again.
 async fn replacement(cluster: &Cluster, dead: &str, killed: Instant) -> anyhow::Result<Duration> {
-    let watching: &MemberProcess = cluster.running()?;
+    let mut others = cluster
+        .members
+        .iter()
+        .filter(|member| member.name != dead && member.is_running());
+    let watching: &MemberProcess = others.next().context("no other member is running")?;
     let serving = eventually_every(
         "three voters serve again",
         Duration::from_secs(60),

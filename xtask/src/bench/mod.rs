@@ -85,6 +85,8 @@ pub struct ApiArgs {
     /// Run only these benchmarks
     #[arg(long, value_enum, value_delimiter = ',')]
     only: Vec<api::Part>,
+    #[command(flatten)]
+    versus: api::versus::Args,
 }
 
 /// Arguments of `bench failover`.
@@ -99,6 +101,9 @@ pub struct FailoverArgs {
     /// Time to observe the idle cluster, in seconds
     #[arg(long, default_value_t = 60)]
     idle_s: u64,
+    /// Suspend the leader instead of killing it, as if its machine had lost power
+    #[arg(long)]
+    silent: bool,
 }
 
 /// Output format

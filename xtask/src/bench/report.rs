@@ -102,17 +102,23 @@ impl Report {
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let cell = |value: Option<f64>| value.map_or_else(|| "-".to_owned(), |value| value.to_string());
+        let name = |row: &Row| format!("{} [{}]", row.what, row.unit);
+        let width = self
+            .rows
+            .iter()
+            .map(|row| name(row).chars().count())
+            .fold(52, usize::max);
         writeln!(f, "{} CPUs, loopback", self.cpus)?;
         writeln!(
             f,
-            "{:<52} {:>4} {:>9} {:>9} {:>9} {:>8}",
+            "{:<width$} {:>4} {:>9} {:>9} {:>9} {:>8}",
             "", "n", "p50", "p99", "max", "target"
         )?;
         for row in &self.rows {
             writeln!(
                 f,
-                "{:<52} {:>4} {:>9} {:>9} {:>9} {:>8} {}",
-                format!("{} [{}]", row.what, row.unit),
+                "{:<width$} {:>4} {:>9} {:>9} {:>9} {:>8} {}",
+                name(row),
                 row.samples,
                 cell(row.p50),
                 cell(row.p99),

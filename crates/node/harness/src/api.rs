@@ -200,6 +200,7 @@ impl ApiClient {
         Ok(Connection {
             client: self.clone(),
             sender,
+            accept: None,
         })
     }
 
@@ -362,9 +363,18 @@ impl ApiClient {
 pub struct Connection {
     client: ApiClient,
     sender: http2::SendRequest<Full<Bytes>>,
+    accept: Option<&'static str>,
 }
 
 impl Connection {
+    /// Returns a handle to the same connection whose requests have this `Accept` header.
+    pub fn accepting(&self, accept: &'static str) -> Self {
+        Self {
+            accept: Some(accept),
+            ..self.clone()
+        }
+    }
+
     /// Sends a request and returns as soon as the response headers arrive.
     pub async fn begin(
         &self,
@@ -376,6 +386,9 @@ impl Connection {
         let mut request = self.client.request(method, path, kind, body.into())?;
         *request.uri_mut() = format!("https://{}{path}", self.client.address()).parse()?;
         request.headers_mut().remove(HOST);
+        if let Some(accept) = self.accept {
+            request.headers_mut().insert(ACCEPT, HeaderValue::from_static(accept));
+        }
         let mut sender = self.sender.clone();
         sender.ready().await?;
         Ok(sender.send_request(request).await?)

@@ -4,6 +4,7 @@
 //! only.
 
 mod lists;
+pub mod versus;
 mod watches;
 mod writes;
 
@@ -40,6 +41,9 @@ pub enum Part {
 
 /// Runs the selected benchmarks.
 pub async fn measure(binary: &Path, args: &ApiArgs) -> anyhow::Result<Report> {
+    if args.versus.versus {
+        return Box::pin(versus::measure(binary, &args.versus)).await;
+    }
     let wanted = |part| args.only.is_empty() || args.only.contains(&part);
     let mut rows = Vec::new();
     if wanted(Part::Lists) {

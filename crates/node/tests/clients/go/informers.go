@@ -496,3 +496,14 @@ func partialObjects(ctx context.Context, w *world) error {
 	}
 	return nil
 }
+
+// syncPods fills the cache of a typed pod informer and returns its size. `cargo xtask bench api --versus` times it.
+func syncPods(ctx context.Context, w *world) int {
+	informer := informers.NewSharedInformerFactory(w.kube, 0).Core().V1().Pods().Informer()
+	go informer.Run(ctx.Done())
+	// WaitForCacheSync polls only every 100 ms.
+	for !informer.HasSynced() {
+		time.Sleep(time.Millisecond)
+	}
+	return len(informer.GetStore().ListKeys())
+}

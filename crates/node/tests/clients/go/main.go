@@ -94,6 +94,10 @@ func main() {
 		os.Exit(1)
 	}
 	background := context.Background()
+	if len(os.Args) == 2 && os.Args[1] == "sync-pods" {
+		fmt.Println(syncPods(background, w))
+		return
+	}
 	namespace := &corev1.Namespace{ObjectMeta: metav1.ObjectMeta{Name: w.namespace}}
 	if _, err := w.kube.CoreV1().Namespaces().Create(background, namespace, metav1.CreateOptions{}); err != nil {
 		fmt.Println("no namespace:", err)

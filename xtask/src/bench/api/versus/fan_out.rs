@@ -1,0 +1,69 @@
+//! Watch fan-out: an operation creates a ConfigMap, and ends when 200 watchers have received its event.
+
+use std::sync::Arc;
+
+use anyhow::ensure;
+use http_body_util::BodyExt;
+use hyper::Method;
+use hyper::body::Incoming;
+use regex::bytes::Regex;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use super::loads::{JSON, config_map, send};
+use super::meter::Meter;
+
+const PATH: &str = "/api/v1/namespaces/kube-public/configmaps";
+const CONNECTIONS: u32 = 4;
+const WATCHERS: u32 = 200;
+const WRITES: usize = 500;
+/// The length of an object's name: a prefix of five letters and four digits.
+const NAME_BYTES: usize = 9;
+
+/// Runs the load with watchers that accept `accept`. Object names start with `prefix`.
+pub async fn run(
+    meter: &mut Meter,
+    name: &'static str,
+    accept: &'static str,
+    prefix: &'static str,
+) -> anyhow::Result<()> {
+    let received: Arc<[Semaphore]> = (0..WRITES).map(|_| Semaphore::new(0)).collect();
+    let pattern = Regex::new(&format!("{prefix}[0-9]{{4}}"))?;
+    let list = meter.client.get(&format!("{PATH}?limit=1")).await?.want(200)?.json()?;
+    let revision = list["metadata"]["resourceVersion"].as_str().unwrap_or_default();
+    let path = format!("{PATH}?watch=1&resourceVersion={revision}");
+    let (mut watchers, mut connections) = (JoinSet::new(), Vec::new());
+    for _ in 0..CONNECTIONS {
+        let connection = meter.client.connection().await?.accepting(accept);
+        for _ in 0..WATCHERS / CONNECTIONS {
+            let response = connection.begin(Method::GET, &path, JSON, "").await?;
+            ensure!(response.status() == 200, "watch returned status {}", response.status());
+            watchers.spawn(follow(response.into_body(), pattern.clone(), Arc::clone(&received)));
+        }
+        connections.push(connection);
+    }
+    let write = move |connection, number: usize| {
+        let received = Arc::clone(&received);
+        async move {
+            let object = config_map(&format!("{prefix}{number:04}"));
+            send(connection, Method::POST, PATH.to_owned(), JSON, object).await?;
+            Ok(received[number].acquire_many(WATCHERS).await.map(drop)?)
+        }
+    };
+    meter.load(name, (WRITES, 4), write).await
+}
+
+/// Adds a permit for each object name in the stream.
+async fn follow(mut events: Incoming, pattern: Regex, received: Arc<[Semaphore]>) -> anyhow::Result<()> {
+    let mut buffer = Vec::new();
+    while let Some(frame) = events.frame().await {
+        buffer.extend_from_slice(&frame?.into_data().unwrap_or_default());
+        for name in pattern.find_iter(&buffer) {
+            let number: usize = str::from_utf8(&name.as_bytes()[NAME_BYTES - 4..])?.parse()?;
+            received[number].add_permits(1);
+        }
+        // Keep what may be the start of a name.
+        buffer.drain(..buffer.len().saturating_sub(NAME_BYTES - 1));
+    }
+    Ok(())
+}
