@@ -204,8 +204,8 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub token_auth_file: Option<PathBuf>,
 
-    /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1): OIDC/JWT issuers and anonymous access [same on
-    /// all members]
+    /// AuthenticationConfiguration file (apiserver.config.k8s.io/v1): OIDC/JWT issuers and anonymous access
+    /// [must match on all members]
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authentication_config: Option<PathBuf>,
 
@@ -222,8 +222,8 @@ pub struct NodeFlags {
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub authorization_config: Option<PathBuf>,
 
-    /// AdmissionConfiguration or PodSecurityConfiguration file: cluster-wide Pod Security defaults and exemptions [same
-    /// on all members] [default: privileged]
+    /// AdmissionConfiguration or PodSecurityConfiguration file: cluster-wide Pod Security defaults and exemptions
+    /// [must match on all members] [default: privileged]
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub admission_control_config_file: Option<PathBuf>,
 
