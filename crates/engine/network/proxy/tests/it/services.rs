@@ -118,6 +118,12 @@ fn udp_clients_find_new_endpoints() {
     let to = "10.96.0.1:80".parse().unwrap();
     let socket = testbed.b.run(|| UdpSocket::bind("10.1.1.2:0").unwrap());
     let ask = || talk_udp(&socket, to).unwrap_or_else(|_| "none".to_owned());
+    // The kernel tracks flows only once the proxy's rules are installed.
+    testbed.api.put([
+        service("other", &["10.96.0.2"], json!({})),
+        slice("other", &[("one", "10.1.1.1")]),
+    ]);
+    expect(&testbed.b, "10.96.0.2:80", "a 10.1.1.2");
     // The first packets are sent before the Service exists.
     assert_eq!(ask(), "none");
     testbed.api.put([
@@ -127,7 +133,8 @@ fn udp_clients_find_new_endpoints() {
     eventually(&"a 10.1.1.2".to_owned(), ask);
     testbed.api.put([slice("web", &[("two", "10.1.2.1")])]);
     eventually(&"c 10.1.1.2".to_owned(), ask);
-    assert!(one.proxy.stats().forgotten_flows >= 2);
+    // The counter is updated after the deletion.
+    eventually(&true, || one.proxy.stats().forgotten_flows >= 2);
 }
 
 /// Many kernels lack SCTP sockets, so the test builds raw packets.
