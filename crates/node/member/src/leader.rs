@@ -248,7 +248,11 @@ fn gather(member: &Member, grace: Duration) -> Vec<MemberInfo> {
             MemberInfo {
                 name: admitted.name.clone(),
                 member_id: *id,
-                role: view.role(id).unwrap_or(Role::Worker),
+                // A witness whose vote is not needed has the role of a worker, but must not get a Node.
+                role: match admitted.witness {
+                    true => Role::Witness,
+                    false => view.role(id).unwrap_or(Role::Worker),
+                },
                 is_alive: !is_dead || is_in_grace,
                 liveness_since_unix_ms: since,
                 pod_cidr: None,

@@ -139,6 +139,8 @@ pub async fn run(
         ..Announcement::default()
     };
     let mut extra = announce::find(&config);
+    // A witness never starts a kubelet, whatever `--runtime` is.
+    extra.agent = extra.agent.filter(|_| !witness);
     extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&key));
     listeners.announce(&config, &found, &mut announcement, &mut extra);
     announcement.extra = serde_json::to_string(&extra)?;

@@ -13,6 +13,8 @@ async fn two_and_a_witness() -> anyhow::Result<Cluster> {
     let mut cluster = Cluster::start(binary(), 2).await?;
     let ticket = cluster.running()?.ticket_with(&["--uses", "1"]).await?;
     let mut witness = cluster.next_member();
+    // The default for root, which a witness must ignore.
+    witness.runtime = "embedded".to_owned();
     witness.join(&ticket, true)?;
     cluster.members.push(witness);
     let status = cluster
@@ -59,6 +61,34 @@ fn two_members_and_a_witness_survive_one_failure() {
         cluster.member_mut(&dead)?.up()?;
         cluster.settled(SETTLED).await?;
         require_all(&cluster.member(&dead)?.api()?, LOADS, &record).await?;
+        cluster.finish().await
+    });
+}
+
+#[test]
+fn witness_has_no_kubelet_and_no_node_even_without_a_vote() {
+    side_by_side(async || {
+        let cluster = two_and_a_witness().await?;
+        let status = cluster.member("n3")?.cli(&["status", "-o", "json"]).await?.ok()?;
+        ensure!(!status.contains("podsNotReady"), "{status}");
+
+        let first = cluster.member("n1")?;
+        first.cli(&["drain", "n3"]).await?.ok()?;
+        let has_no_vote = first.until("the witness has no vote", SETTLED, |status| {
+            match status.names_of("witness").len() + status.transitions.len() {
+                0 => Ok(()),
+                count => Err(format!("{count} witnesses and transitions")),
+            }
+        });
+        has_no_vote.await?;
+        // A Node that reappears shows that the controller has reconciled since then.
+        let api = first.api()?;
+        api.delete("/api/v1/nodes/n2").await?.want(200)?;
+        eventually("the Node is recreated", SETTLED, async || {
+            api.get("/api/v1/nodes/n2").await?.want(200)
+        })
+        .await?;
+        api.get("/api/v1/nodes/n3").await?.want(404)?;
         cluster.finish().await
     });
 }
