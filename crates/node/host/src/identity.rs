@@ -105,10 +105,11 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
     Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
 }
 
-/// Returns true if the directory has belonged to a cluster. Both paths that are checked are created after the member
-/// file.
+/// Returns true if the directory has belonged to a cluster. The Raft log and the kubeconfig are created after the member
+/// file, so they also reveal that it was lost. A member of the class node has neither.
 pub fn has_been_member(data_dir: &Path) -> bool {
-    latest_epoch(data_dir).is_some() || data_dir.join("admin.kubeconfig").exists()
+    let exists = |name: &str| data_dir.join(name).exists();
+    exists(MEMBER_FILE) || latest_epoch(data_dir).is_some() || exists("admin.kubeconfig")
 }
 
 /// Returns the highest epoch that has a replica directory.

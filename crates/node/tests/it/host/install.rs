@@ -110,3 +110,27 @@ fn ticket_is_stored_only_in_a_private_file_that_the_member_joins_with() {
         cluster.finish().await
     });
 }
+
+#[test]
+fn node_restarts_after_its_ticket_file_is_removed() {
+    side_by_side(async || {
+        let cluster = Cluster::found(binary()).await?;
+        let file = cluster.root().join("ticket");
+        fs::write(&file, cluster.running()?.ticket_with(&["--node"]).await?)?;
+        let mut node = cluster.next_member();
+        node.flags.push(format!("--ticket-file={}", file.display()));
+        for _ in ["with the file", "without it"] {
+            node.up()?;
+            let joined = node.until("the node knows its cluster", READY, |status| {
+                match status.members.len() {
+                    2 => Ok(()),
+                    count => Err(format!("{count} members")),
+                }
+            });
+            joined.await?;
+            node.stop(READY).await?;
+            let _ = fs::remove_file(&file);
+        }
+        cluster.finish().await
+    });
+}
