@@ -178,8 +178,16 @@ pub async fn send(
     kind: &str,
     body: String,
 ) -> anyhow::Result<()> {
-    let (status, _) = connection.send(method.clone(), &path, kind, body).await?;
-    ensure!(matches!(status, 200 | 201), "{method} {path} returned status {status}");
+    let mut response = connection.begin(method.clone(), &path, kind, body).await?;
+    let status = response.status().as_u16();
+    if !matches!(status, 200 | 201) {
+        let body = response.into_body().collect().await?.to_bytes();
+        anyhow::bail!(
+            "{method} {path} returned status {status}: {}",
+            String::from_utf8_lossy(&body)
+        );
+    }
+    while response.frame().await.transpose()?.is_some() {}
     Ok(())
 }
 
