@@ -137,7 +137,7 @@ fn kubelet_metrics_are_in_the_reference() {
         let api = world.cluster.member("n1")?.api()?;
         for path in ["", "/cadvisor", "/probes", "/resource", "/slis"] {
             let reply = api.get(&format!("/api/v1/nodes/n1/proxy/metrics{path}")).await?;
-            crate::reference::ensure_documented(&reply.want(200)?.text())?;
+            crate::reference::ensure_documented(std::str::from_utf8(&reply.want(200)?.body)?)?;
         }
         Ok(())
     });

@@ -332,7 +332,7 @@ fn metrics_of_a_running_member_are_in_the_reference() {
         .await?;
         ensure_documented(&own)?;
         for path in ["/metrics", "/metrics/slis"] {
-            let text = api.get(path).await?.want(200)?.text();
+            let text = String::from_utf8(api.get(path).await?.want(200)?.body.into())?;
             ensure!(text.contains("# TYPE "), "{path} has no metrics: {text}");
             ensure_documented(&text)?;
         }
