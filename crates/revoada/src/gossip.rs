@@ -1,13 +1,14 @@
 //! Gossip (chitchat) and the failure detector: each member's announcement, heartbeat payload and liveness. Gossip is
 //! only a hint; no decision relies on it alone.
 
+mod decode;
 mod duplicates;
+mod pace;
 mod signed;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
@@ -21,20 +22,33 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::decode::{Decoder, GossipedState, Values};
 use self::duplicates::DuplicateDetector;
 pub use self::duplicates::DuplicateProcess;
-use self::signed::{Slot, VerifiedValues};
+pub(crate) use self::pace::SMALL_CLUSTER_MAX;
+use self::pace::{Pacer, suspect_after_ms};
+use self::signed::Slot;
 use crate::membership::MembershipView;
 use crate::raft::state_snapshot::StateHash;
 
 #[allow(deprecated)]
 pub use crate::compat::{Everyone, Heard, Pulse, Twin};
 
-/// Interval of gossip rounds. A failure is detected after about eight missed heartbeats.
+/// Maximum number of members. A message lists every process that ran in the last five minutes, and holds 559. This
+/// leaves room for a rolling upgrade.
+pub const MEMBERS_MAX: usize = 250;
+
+/// Interval of chitchat's random rounds and of its failure detector.
 const INTERVAL: Duration = Duration::from_millis(250);
 
-/// A member is suspect once its heartbeat has not advanced for this long.
-const SUSPECT_AFTER: Duration = Duration::from_millis(1_200);
+/// The same in a large cluster, where each costs more and the random rounds are not sent.
+const LARGE_CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A member is dead after this many mean heartbeat intervals of silence.
+const PHI_THRESHOLD: f64 = 6.0;
+
+/// Time after which a dead process is forgotten. Messages omit it after half of that.
+const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 /// A closed port counts as a crash once it has been reported for this long without a packet from the member.
 const CLOSED_PORT_AFTER: Duration = Duration::from_millis(150);
@@ -170,6 +184,18 @@ pub struct PeerState {
     pub heartbeat: HeartbeatPayload,
 }
 
+impl PeerState {
+    /// Returns the state of a member that has not been heard from.
+    fn unknown(now_ms: u64) -> Self {
+        Self {
+            liveness: Liveness::Unknown,
+            heartbeat_ms: now_ms,
+            announcement: Announcement::default(),
+            heartbeat: HeartbeatPayload::default(),
+        }
+    }
+}
+
 /// The gossip state of every admitted member, including this one, by id.
 pub type PeerStates = Arc<BTreeMap<MemberId, PeerState>>;
 
@@ -177,12 +203,6 @@ pub type PeerStates = Arc<BTreeMap<MemberId, PeerState>>;
 #[derive(Debug, thiserror::Error)]
 #[error("failed to start gossip: {0}")]
 pub struct GossipError(String);
-
-struct HeartbeatTracker {
-    counter: u64,
-    moved_ms: u64,
-    liveness: Liveness,
-}
 
 /// A running chitchat instance and its generation.
 struct ChitchatInstance {
@@ -197,14 +217,14 @@ pub struct Gossip {
     running: tokio::sync::RwLock<ChitchatInstance>,
     transport: GossipTransport,
     started: Instant,
-    tracks: parking_lot::Mutex<BTreeMap<MemberId, HeartbeatTracker>>,
+    /// The last heartbeat of each member.
+    counters: parking_lot::Mutex<BTreeMap<MemberId, u64>>,
     peer_states: watch::Sender<PeerStates>,
     /// The values that were published last, and whether they were signed.
     published: parking_lot::Mutex<[(String, bool); 3]>,
-    accepted: parking_lot::Mutex<VerifiedValues>,
+    decoder: parking_lot::Mutex<Decoder>,
     duplicates: parking_lot::Mutex<DuplicateDetector>,
-    /// Counts the calls of [`Gossip::contact_trusted`].
-    contacts: AtomicUsize,
+    pacer: parking_lot::Mutex<Pacer>,
 }
 
 impl Gossip {
@@ -217,6 +237,9 @@ impl Gossip {
         members: Vec<MemberId>,
     ) -> Result<Self, GossipError> {
         transport.set_members(members.iter().copied());
+        transport
+            .directory()
+            .allow_random_rounds(members.len() <= SMALL_CLUSTER_MAX);
         let running = ChitchatInstance {
             handle: spawn(me, cluster, generation, &transport, &members).await?,
             generation,
@@ -227,12 +250,12 @@ impl Gossip {
             running: tokio::sync::RwLock::new(running),
             transport,
             started: Instant::now(),
-            tracks: parking_lot::Mutex::default(),
+            counters: parking_lot::Mutex::default(),
             peer_states: watch::Sender::new(PeerStates::default()),
             published: parking_lot::Mutex::default(),
-            accepted: parking_lot::Mutex::default(),
+            decoder: parking_lot::Mutex::default(),
             duplicates: parking_lot::Mutex::default(),
-            contacts: AtomicUsize::new(usize::from(me.as_bytes()[0])),
+            pacer: parking_lot::Mutex::new(Pacer::new(me)),
         })
     }
 
@@ -253,6 +276,7 @@ impl Gossip {
         *running = ChitchatInstance { handle, generation };
         // The new generation has published nothing yet.
         *self.published.lock() = Default::default();
+        self.decoder.lock().clear();
         Ok(())
     }
 
@@ -269,36 +293,33 @@ impl Gossip {
     /// Replaces the set of members to gossip with, after a membership change.
     pub async fn set_members(&self, members: &[MemberId]) {
         self.transport.set_members(members.iter().copied());
-        let running = self.running.read().await;
-        for id in members.iter().filter(|id| **id != self.me) {
-            // Fails only if chitchat has exited, which the supervisor detects separately.
-            let _ = running.handle.gossip(gossip_address(*id));
+        if members.len() <= SMALL_CLUSTER_MAX {
+            self.contact(members.iter().copied().filter(|id| *id != self.me)).await;
         }
     }
 
-    /// Gossips with the next trusted member, preferring live ones. Only trusted members relay heartbeats, and among
-    /// many nodes chitchat's random choice would rarely pick one. Does nothing if all members are trusted.
-    pub async fn contact_trusted(&self, membership: &MembershipView) {
-        let (mut trusted, untrusted): (Vec<_>, Vec<_>) = membership
-            .members()
-            .into_iter()
-            .partition(|id| membership.state().is_trusted(id));
-        trusted.retain(|id| *id != self.me);
-        if trusted.is_empty() || untrusted.is_empty() {
-            return;
-        }
-        let peer_states = self.peer_states.borrow().clone();
-        let is_alive = |id: &MemberId| {
-            peer_states
-                .get(id)
-                .is_some_and(|peer_state| peer_state.liveness.is_alive())
+    /// Starts the exchanges that are due. Call it periodically, after [`Gossip::refresh`].
+    pub async fn run_round(&self, membership: &MembershipView) {
+        let peer = |(id, peer_state): (&MemberId, &PeerState)| pace::Peer {
+            id: *id,
+            is_replica: membership.config().contains(id),
+            is_trusted: membership.state().is_trusted(id),
+            liveness: peer_state.liveness,
+            heartbeat_ms: peer_state.heartbeat_ms,
         };
-        if trusted.iter().any(is_alive) {
-            trusted.retain(is_alive);
+        let peers: Vec<pace::Peer> = self.peer_states.borrow().iter().map(peer).collect();
+        let round = self.pacer.lock().round(&peers, self.now_ms());
+        self.transport.directory().allow_random_rounds(round.is_random);
+        self.contact(round.contacts).await;
+    }
+
+    async fn contact(&self, peers: impl IntoIterator<Item = MemberId>) {
+        let running = self.running.read().await;
+        for peer in peers {
+            self.transport.directory().allow_round(peer);
+            // Fails only if chitchat has exited, which the supervisor detects separately.
+            let _ = running.handle.gossip(gossip_address(peer));
         }
-        let next = trusted[self.contacts.fetch_add(1, Ordering::Relaxed) % trusted.len()];
-        // Fails only if chitchat has exited, which the supervisor detects separately.
-        let _ = self.running.read().await.handle.gossip(gossip_address(next));
     }
 
     /// Publishes this member's announcement and heartbeat payload, signed if `signer` is given.
@@ -357,74 +378,73 @@ impl Gossip {
     /// Polls the failure detector, and publishes new peer states if anything changed. Claims of nodes and witnesses
     /// about consensus are ignored.
     pub async fn refresh(&self, membership: &MembershipView, mesh: &dyn Mesh) {
-        let (members, nodes) = (&membership.members(), membership.chain().nodes());
-        let now_ms = self.now_ms();
-        let in_grace = self.started.elapsed() < START_GRACE;
-        let seen = self
-            .running
-            .read()
-            .await
-            .handle
-            .with_chitchat(|chitchat| self.newest_states(chitchat, !nodes.is_empty()))
-            .await;
-        let mut tracks = self.tracks.lock();
-        tracks.retain(|id, _| members.contains(id));
-        let mut peer_states = BTreeMap::new();
-        for id in members {
-            let mine = *id == self.me;
-            let state = seen.get(id);
-            let counter = state.map_or(0, |state| state.counter);
-            let track = tracks.entry(*id).or_insert(HeartbeatTracker {
-                counter: 0,
-                moved_ms: now_ms,
-                liveness: Liveness::Unknown,
-            });
-            if counter != track.counter || mine {
-                track.counter = counter;
-                track.moved_ms = now_ms;
+        let (admitted, needs_signature) = (membership.chain().admitted(), !membership.chain().nodes().is_empty());
+        let decode = |chitchat: &mut chitchat::Chitchat| {
+            let mut decoder = self.decoder.lock();
+            decoder.newest_states(self.cluster, chitchat, needs_signature)
+        };
+        let seen = self.running.read().await.handle.with_chitchat(decode).await;
+        let (now_ms, unknown) = (self.now_ms(), Values::default());
+        let is_replica = membership.config().contains(&self.me);
+        let mut counters = self.counters.lock();
+        counters.retain(|id, _| admitted.contains_key(id));
+        let crashes: BTreeMap<MemberId, u64> = admitted
+            .keys()
+            .filter_map(|id| Some((*id, mesh.crashed_at(*id)?)))
+            .filter(|(_, at)| at.elapsed() >= CLOSED_PORT_AFTER)
+            .map(|(id, at)| (id, at.duration_since(self.started).as_millis() as u64))
+            .collect();
+        self.peer_states.send_if_modified(|peer_states| {
+            let peer_states = Arc::make_mut(peer_states);
+            let before = peer_states.len();
+            peer_states.retain(|id, _| admitted.contains_key(id));
+            let mut is_modified = peer_states.len() != before;
+            for id in admitted.keys() {
+                let mut is_news = !peer_states.contains_key(id);
+                let peer_state = peer_states.entry(*id).or_insert_with(|| PeerState::unknown(now_ms));
+                let state = seen.get(id);
+                let counter = state.map_or(0, |state| state.counter);
+                if counters.insert(*id, counter).unwrap_or(0) != counter || *id == self.me {
+                    peer_state.heartbeat_ms = now_ms;
+                }
+                let limit_ms = suspect_after_ms(admitted.len(), is_replica && membership.config().contains(id));
+                let result = self.detect(*id, state, now_ms.saturating_sub(peer_state.heartbeat_ms) > limit_ms);
+                let crashed_ms = crashes.get(id).filter(|at| peer_state.heartbeat_ms <= *at + RELAY_MS);
+                let liveness = match crashed_ms {
+                    Some(crashed_ms) => next_liveness(peer_state.liveness, DetectorResult::Dead, *crashed_ms),
+                    None => next_liveness(peer_state.liveness, result, now_ms),
+                };
+                let values = state.map_or(&unknown, |state| &state.values);
+                let heartbeat = match membership.chain().class(id) {
+                    Some(Class::Node) => values.heartbeat.clone().of_node(),
+                    Some(Class::Witness) if !membership.state().is_trusted(id) => values.heartbeat.clone().of_witness(),
+                    _ => values.heartbeat.clone(),
+                };
+                // The applied index changes with every write, which is no reason to gossip faster.
+                is_modified |= update(&mut peer_state.heartbeat.applied, &heartbeat.applied);
+                is_news |= update(&mut peer_state.heartbeat, &heartbeat)
+                    | update(&mut peer_state.announcement, &values.announcement)
+                    | update(&mut peer_state.liveness, &liveness);
+                if is_news {
+                    self.pacer.lock().changed(*id, now_ms);
+                }
+                is_modified |= is_news;
             }
-            let stale = now_ms.saturating_sub(track.moved_ms) > SUSPECT_AFTER.as_millis() as u64;
-            let result = match state {
-                _ if mine => DetectorResult::Alive,
-                Some(state) if state.live && !stale => DetectorResult::Alive,
-                Some(state) if state.live => DetectorResult::Suspect,
-                // The failure detector reports a starting member as dead until it has seen two heartbeats.
-                _ if in_grace || (!stale && counter > 0) => DetectorResult::Unknown,
-                _ => DetectorResult::Dead,
-            };
-            let crashed_ms = mesh
-                .crashed_at(*id)
-                .filter(|at| at.elapsed() >= CLOSED_PORT_AFTER)
-                .map(|at| at.duration_since(self.started).as_millis() as u64)
-                .filter(|crashed_ms| track.moved_ms <= crashed_ms + RELAY_MS);
-            track.liveness = match crashed_ms {
-                Some(crashed_ms) => next_liveness(track.liveness, DetectorResult::Dead, crashed_ms),
-                None => next_liveness(track.liveness, result, now_ms),
-            };
-            let (announcement, heartbeat) = state.map_or_else(Default::default, |state| {
-                (state.announcement.clone(), state.heartbeat.clone())
-            });
-            let heartbeat = match membership.chain().class(id) {
-                Some(Class::Node) => heartbeat.of_node(),
-                Some(Class::Witness) if !membership.state().is_trusted(id) => heartbeat.of_witness(),
-                _ => heartbeat,
-            };
-            peer_states.insert(
-                *id,
-                PeerState {
-                    liveness: track.liveness,
-                    heartbeat_ms: track.moved_ms,
-                    announcement,
-                    heartbeat,
-                },
-            );
-        }
-        drop(tracks);
-        self.peer_states.send_if_modified(|current| {
-            let changed = !same_except_heartbeat_time(current, &peer_states);
-            *current = Arc::new(peer_states);
-            changed
+            is_modified
         });
+    }
+
+    /// Combines chitchat's verdict on a member with the age of its heartbeat.
+    fn detect(&self, id: MemberId, state: Option<&GossipedState>, is_stale: bool) -> DetectorResult {
+        match state {
+            _ if id == self.me => DetectorResult::Alive,
+            Some(state) if state.live && !is_stale => DetectorResult::Alive,
+            Some(state) if state.live => DetectorResult::Suspect,
+            // The failure detector reports a starting member as dead until it has seen two heartbeats.
+            Some(state) if !is_stale && state.counter > 0 => DetectorResult::Unknown,
+            _ if self.started.elapsed() < START_GRACE => DetectorResult::Unknown,
+            _ => DetectorResult::Dead,
+        }
     }
 
     /// Stops gossiping.
@@ -448,15 +468,19 @@ async fn spawn(
     let config = ChitchatConfig {
         chitchat_id: ChitchatId::new(me.to_string(), generation, address),
         cluster_id: cluster.to_string(),
-        gossip_interval: INTERVAL,
+        gossip_interval: if members.len() <= SMALL_CLUSTER_MAX {
+            INTERVAL
+        } else {
+            LARGE_CLUSTER_INTERVAL
+        },
         listen_addr: address,
         seed_nodes: others.map(|id| gossip_address(*id).to_string()).collect(),
         failure_detector_config: FailureDetectorConfig::new(
-            8.0,
+            PHI_THRESHOLD,
             200,
             Duration::from_secs(3),
             Duration::from_millis(400),
-            Duration::from_secs(3600),
+            FORGET_AFTER,
         ),
         marked_for_deletion_grace_period: Duration::from_secs(3600),
         catchup_callback: None,
@@ -489,80 +513,15 @@ fn next_liveness(before: Liveness, result: DetectorResult, now_ms: u64) -> Liven
     }
 }
 
-fn same_except_heartbeat_time(a: &BTreeMap<MemberId, PeerState>, b: &BTreeMap<MemberId, PeerState>) -> bool {
-    a.len() == b.len()
-        && a.iter().zip(b).all(|((id_a, a), (id_b, b))| {
-            id_a == id_b && a.liveness == b.liveness && a.heartbeat == b.heartbeat && a.announcement == b.announcement
-        })
-}
-
-struct GossipedState {
-    generation: u64,
-    live: bool,
-    counter: u64,
-    announcement: Announcement,
-    heartbeat: HeartbeatPayload,
-}
-
-impl Gossip {
-    /// Returns the state of each member's newest generation. With `needs_signature`, a generation without a signed
-    /// announcement is ignored.
-    fn newest_states(&self, chitchat: &chitchat::Chitchat, needs_signature: bool) -> BTreeMap<MemberId, GossipedState> {
-        let live: BTreeSet<_> = chitchat.live_nodes().cloned().collect();
-        let (mut newest, mut present) = (BTreeMap::<MemberId, GossipedState>::new(), BTreeSet::new());
-        let mut accepted = self.accepted.lock();
-        for (id, state) in chitchat.node_states() {
-            let (Ok(member), generation) = (id.node_id.parse::<MemberId>(), id.generation_id) else {
-                continue;
-            };
-            present.insert((member, generation));
-            if newest.get(&member).is_some_and(|seen| seen.generation > generation) {
-                continue;
-            }
-            let [announcement, heartbeat, hashes] = [KEY_ANNOUNCEMENT, KEY_PULSE, KEY_HASHES].map(|key| {
-                let text = state
-                    .get(key)
-                    .filter(|text| text.len() <= VALUE_BYTES_MAX)
-                    .unwrap_or_default();
-                accepted
-                    .read(
-                        self.cluster,
-                        Slot {
-                            member,
-                            generation,
-                            key,
-                        },
-                        text,
-                        needs_signature,
-                    )
-                    .map(str::to_owned)
-            });
-            if needs_signature && announcement.is_none() {
-                continue;
-            }
-            let seen = GossipedState {
-                generation,
-                live: live.contains(id),
-                counter: state.heartbeat().into(),
-                announcement: value(announcement),
-                heartbeat: HeartbeatPayload {
-                    hashes: value(hashes),
-                    ..value(heartbeat)
-                },
-            };
-            newest.insert(member, seen);
-        }
-        accepted.retain(|slot| present.contains(&(slot.member, slot.generation)));
-        newest
+/// Sets a value, and returns whether that changed it.
+fn update<T: Clone + PartialEq>(current: &mut T, new: &T) -> bool {
+    let differs = current != new;
+    if differs {
+        current.clone_from(new);
     }
+    differs
 }
 
 fn encode<T: Serialize>(value: &T) -> String {
     serde_json::to_string(value).expect("plain data has a JSON form")
-}
-
-/// Parses a peer's value. An unreadable value is treated as absent.
-fn value<T: serde::de::DeserializeOwned + Default>(json: Option<String>) -> T {
-    json.and_then(|json| serde_json::from_str(&json).ok())
-        .unwrap_or_default()
 }

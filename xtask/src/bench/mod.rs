@@ -4,6 +4,7 @@ mod api;
 mod content;
 mod control;
 mod failover;
+mod gossip;
 mod node;
 mod report;
 mod store;
@@ -31,6 +32,8 @@ pub struct Args {
 enum Benchmark {
     /// Measure startup, join and failover times, lost or duplicated writes, idle memory and binary size
     Failover(FailoverArgs),
+    /// Measure idle CPU, traffic and failure detection at several cluster sizes
+    Gossip(gossip::Args),
     /// Measure API server lists, watches, writes and memory
     Api(ApiArgs),
     /// Measure the controllers and scheduler with many pods on fake nodes
@@ -121,6 +124,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let binary = release(args.binary.as_deref())?;
     let report = match args.benchmark {
         Benchmark::Failover(args) => runtime.block_on(failover::measure(&binary, &args)),
+        Benchmark::Gossip(args) => runtime.block_on(gossip::measure(&binary, &args)),
         Benchmark::Api(args) => runtime.block_on(api::measure(&binary, &args)),
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         Benchmark::Node(args) => node::measure(&binary, &args),

@@ -9,7 +9,7 @@
 
 mod filter;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use revoada_core::MemberId;
 use tokio::task::JoinSet;
 use tracing::{debug, trace};
@@ -29,6 +29,8 @@ use crate::mesh::{GOSSIP_MESSAGE_BYTES_MAX, Mesh};
 pub const GOSSIP_PORT: u16 = 1;
 /// Maximum number of messages in flight. Further messages are dropped.
 const SENDING_MAX: usize = 64;
+/// Size of an ACK without values: the header, and the end of the delta. It tells the peer nothing, so it is not sent.
+const EMPTY_ACK_BYTES: usize = 5;
 const ADDRESS_CONTEXT: &str = "engenho mesh 2025-10 gossip address";
 
 /// Returns a member's synthetic address, which chitchat uses as advertised address and as seed.
@@ -39,13 +41,32 @@ pub fn gossip_address(member: MemberId) -> SocketAddr {
     SocketAddr::new(Ipv6Addr::from(octets).into(), GOSSIP_PORT)
 }
 
-/// Maps synthetic addresses to members.
+/// Maps synthetic addresses to members, and decides which of chitchat's rounds are sent.
 #[derive(Debug, Default)]
 pub struct GossipDirectory {
     members: RwLock<BTreeMap<Ipv6Addr, MemberId>>,
+    /// `None` allows every round.
+    allowed: Mutex<Option<BTreeSet<MemberId>>>,
 }
 
 impl GossipDirectory {
+    /// Sets whether chitchat may start a round with any member, which is the default.
+    pub fn allow_random_rounds(&self, allow: bool) {
+        let mut allowed = self.allowed.lock();
+        *allowed = (!allow).then(|| allowed.take().unwrap_or_default());
+    }
+
+    /// Allows one round with `peer`, even if random rounds are not.
+    pub fn allow_round(&self, peer: MemberId) {
+        if let Some(allowed) = &mut *self.allowed.lock() {
+            allowed.insert(peer);
+        }
+    }
+
+    fn start_round(&self, peer: MemberId) -> bool {
+        self.allowed.lock().as_mut().is_none_or(|allowed| allowed.remove(&peer))
+    }
+
     /// Replaces the set of admitted members. Gossip is sent only to these.
     pub fn set_members(&self, members: impl IntoIterator<Item = MemberId>) {
         let members = members
@@ -139,6 +160,12 @@ impl Socket for GossipSocket {
         let bytes = Bytes::from(message.serialize_to_vec());
         if matches!(message, ChitchatMessage::Syn { .. }) {
             self.last_syn = bytes.clone();
+            if !self.directory.start_round(peer) {
+                return Ok(());
+            }
+        }
+        if matches!(message, ChitchatMessage::Ack { .. }) && bytes.len() <= EMPTY_ACK_BYTES {
+            return Ok(());
         }
         if bytes.len() > GOSSIP_MESSAGE_BYTES_MAX {
             debug!(peer = %peer.short(), bytes = bytes.len(), "dropped an oversized gossip message");
@@ -190,6 +217,16 @@ mod tests {
         assert_eq!(directory.resolve(gossip_address(b)), None);
         assert_eq!(directory.resolve("127.0.0.1:1".parse().unwrap()), None);
         assert_ne!(gossip_address(a), gossip_address(b));
+    }
+
+    #[test]
+    fn without_random_rounds_each_allowed_round_starts_once() {
+        let (directory, a, b) = (GossipDirectory::default(), MemberId([1; 32]), MemberId([2; 32]));
+        assert!(directory.start_round(b));
+        directory.allow_random_rounds(false);
+        directory.allow_round(a);
+        directory.allow_random_rounds(false);
+        assert_eq!([b, a, a].map(|peer| directory.start_round(peer)), [false, true, false]);
     }
 
     proptest! {

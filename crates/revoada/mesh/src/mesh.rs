@@ -81,4 +81,9 @@ pub trait Mesh: Send + Sync + 'static {
     fn crashed_at(&self, _peer: MemberId) -> Option<Instant> {
         None
     }
+
+    /// Returns the last time at which the peer announced a shutdown, even if it has started again since.
+    fn shut_down_at(&self, _peer: MemberId) -> Option<Instant> {
+        None
+    }
 }

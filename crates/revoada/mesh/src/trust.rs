@@ -43,6 +43,11 @@ pub trait Trust: Send + Sync + 'static {
     /// Returns all admitted members, with or without this one.
     fn members(&self) -> Vec<MemberId>;
 
+    /// Returns the members to keep a connection to. Others are connected on first use.
+    fn neighbours(&self) -> Vec<MemberId> {
+        self.members()
+    }
+
     /// Returns this member's handshake information.
     fn hello(&self) -> LocalHello;
 

@@ -112,6 +112,9 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 .needed_timeout_ms
                 .store(shortest.election_min_ms, Ordering::Relaxed);
             shared.deadlines.set(shortest.election_min_ms);
+            let mut replica = shared.replica.subscribe();
+            let opened = async { drop(replica.wait_for(Option::is_some).await) };
+            shared.stop.run_until_cancelled(opened).await;
             continue;
         };
         let voters = shared.trust.membership_view().config().voters.clone();

@@ -21,6 +21,7 @@ use tonic::transport::Endpoint;
 use tonic::{Request, Response, Status};
 
 use super::{Member, Shared};
+use crate::gossip::MEMBERS_MAX;
 use crate::membership::MembershipView;
 use crate::raft::network::{envelope, open};
 use crate::rpc::{JoinPeer, PeerStream, pb};
@@ -420,6 +421,12 @@ impl JoinService {
             &self.version,
         )
         .map_err(refused)?;
+        let admitted = membership.chain().admitted();
+        if admitted.len() >= MEMBERS_MAX && !admitted.contains_key(&peer.member) {
+            return Err(refused(format!(
+                "the cluster has {MEMBERS_MAX} members, the most that it supports: remove one with `engenho expel`"
+            )));
+        }
         let mut name = request.name.clone();
         for attempt in 2..=100 {
             let command = MeshCommand::Admit {

@@ -31,6 +31,12 @@ use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
 /// Interval of the gossip and role loops.
 const TICK: Duration = Duration::from_millis(200);
 
+/// Interval of the role loop while the replica is as it should be. Only a full disk needs it; other causes wake the loop.
+const SETTLED_TICK: Duration = Duration::from_secs(1);
+
+/// Interval at which unchanged addresses are confirmed to the address book.
+const ADDRESSES_INTERVAL: Duration = Duration::from_secs(10);
+
 /// A member outside the Raft configuration closes its replica after this long without leader contact.
 const LEADERLESS: Duration = Duration::from_millis(2_000);
 
@@ -223,6 +229,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut announcement = shared.announcement.subscribe();
+    let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
         tokio::select! {
             _ = tick.tick() => {}
@@ -234,7 +241,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
         shared.gossip.refresh(&membership, &*shared.mesh).await;
-        shared.gossip.contact_trusted(&membership).await;
+        shared.gossip.run_round(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
         match shared.gossip.check_duplicates().await {
@@ -258,7 +265,11 @@ async fn gossip_loop(shared: Arc<Shared>) {
                     .to_owned(),
             );
         }
-        for (id, peer_state) in shared.gossip.peer_states().borrow().iter() {
+        if !peer_states.has_changed().unwrap_or(false) && addresses_at.elapsed() < ADDRESSES_INTERVAL {
+            continue;
+        }
+        addresses_at = Instant::now();
+        for (id, peer_state) in peer_states.borrow_and_update().iter() {
             if *id != shared.me && !peer_state.announcement.addresses.is_empty() {
                 shared
                     .mesh
@@ -573,13 +584,24 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
 
 /// Opens the replica while this member is in the Raft configuration, and closes it otherwise.
 async fn role_loop(shared: Arc<Shared>) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut views, mut replicas, mut halted) = (
+        shared.trust.watch(),
+        shared.replica.subscribe(),
+        shared.halted.subscribe(),
+    );
+    let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
-            _ = tick.tick() => {}
+            () = tokio::time::sleep(pause) => {}
+            Ok(()) = views.changed() => {}
+            Ok(()) = replicas.changed() => {}
+            Ok(()) = halted.changed() => {}
             () = shared.stop.cancelled() => return,
         }
+        if shared.stop.is_cancelled() {
+            return;
+        }
+        pause = TICK;
         let membership = shared.trust.membership_view();
         // A view without voters predates the first Raft configuration.
         let placed = !membership.config().voters.is_empty();
@@ -610,6 +632,7 @@ async fn role_loop(shared: Arc<Shared>) {
                 Ok(_) | Err(ReplicaError::Lost(_) | ReplicaError::NoSpace) => {}
                 Err(error) => shared.halt(error.to_string()),
             },
+            (Some(_), true) | (None, false) => pause = SETTLED_TICK,
             _ => {}
         }
     }

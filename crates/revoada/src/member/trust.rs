@@ -252,6 +252,16 @@ impl Trust for MemberTrust {
         self.membership.borrow().chain().admitted().keys().copied().collect()
     }
 
+    /// In a large cluster, members without a replica do not connect to each other.
+    fn neighbours(&self) -> Vec<MemberId> {
+        let membership = self.membership_view();
+        let is_small = membership.chain().admitted().len() <= crate::gossip::SMALL_CLUSTER_MAX;
+        match is_small || membership.config().contains(&self.me) {
+            true => membership.members(),
+            false => membership.replicas().into_iter().collect(),
+        }
+    }
+
     fn hello(&self) -> LocalHello {
         self.hello.lock().clone()
     }

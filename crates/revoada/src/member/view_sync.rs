@@ -43,9 +43,15 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut refused_since: Option<Instant> = None;
     let mut warned: Option<Instant> = None;
     loop {
+        // Sleep until the last leader contact expires.
+        let silent = shared.leader_contact.lock().map_or(Duration::ZERO, |at| at.elapsed());
+        let pause = match needs_peer(&shared) {
+            true => PAUSE,
+            false => LEADERLESS.checked_sub(silent).unwrap_or(LEADERLESS).max(PAUSE),
+        };
         tokio::select! {
             () = shared.stop.cancelled() => return,
-            () = tokio::time::sleep(PAUSE) => {}
+            () = tokio::time::sleep(pause) => {}
         }
         if !needs_peer(&shared) {
             continue;

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::supervisor::restart_replica;
+use crate::membership::MembershipView;
 use crate::raft::replica::Replica;
 
 const TICK: Duration = Duration::from_millis(100);
@@ -23,11 +24,12 @@ const UNSYNCED_ENTRIES: u64 = 1_000;
 /// Shortest interval between warnings.
 const WARN_AGAIN: Duration = Duration::from_secs(30);
 
-/// Runs until the member stops.
+/// Runs until the member stops. It is idle while the cluster has no witness.
 pub(super) async fn run(shared: Arc<Shared>) {
     let mut warned: Option<Instant> = None;
+    let mut views = shared.trust.watch();
     let work = async {
-        loop {
+        while views.wait_for(|view| has_witness(view)).await.is_ok() {
             tokio::time::sleep(TICK).await;
             let Some(replica) = shared.running() else { continue };
             if shared.is_restricted_witness() {
@@ -61,6 +63,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
         }
     };
     shared.stop.run_until_cancelled(work).await;
+}
+
+fn has_witness(view: &MembershipView) -> bool {
+    view.chain().admitted().values().any(|member| member.witness)
 }
 
 impl Shared {

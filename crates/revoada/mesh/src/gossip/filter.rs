@@ -32,8 +32,8 @@ const MAX_VERSION: u8 = 2;
 /// Maximum size of a delta after decompression.
 const DELTA_BYTES_MAX: usize = 4 << 20;
 
-/// Rate limit for new generations, because each occupies every digest for half an hour. A member may introduce this
-/// many in that time, then one per [`GENERATION_INTERVAL`].
+/// Rate limit for new generations, because each occupies every digest for minutes. A member may introduce this many
+/// in [`GENERATION_LIFE`], then one per [`GENERATION_INTERVAL`].
 const GENERATIONS_MAX: usize = 16;
 const GENERATION_LIFE: Duration = Duration::from_secs(1_800);
 const GENERATION_INTERVAL: Duration = Duration::from_secs(60);

@@ -57,7 +57,7 @@ pub struct MeshConfig {
     pub boot: u64,
     /// Known addresses, for example from the last run.
     pub address_book: AddressBook,
-    /// True to keep a connection to every admitted peer; false to connect on first use.
+    /// True to keep a connection to every [neighbour](Trust::neighbours); false to connect on first use.
     pub keep_connected: bool,
     /// Multicast discovery; `None` turns it off.
     pub discovery: Option<DiscoveryConfig>,

@@ -13,7 +13,7 @@ use revoada_core::env::Clock;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, info};
+use tracing::{debug, error, info};
 
 use super::config::MeshLimits;
 use super::dial::{self, Dialler};
@@ -34,6 +34,10 @@ use crate::wire::{ADDRESSES_MAX, Hello, describe};
 /// Maximum number of times that one dial restarts because the peer got a new address.
 const RESTARTS_MAX: u32 = 4;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
+/// The interval while all neighbours are connected. A lost connection or a new member ends it early.
+const CONNECTED_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
+/// Delay before a long-lived task is restarted.
+const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Inner {
     pub(super) identity: Identity,
@@ -95,11 +99,11 @@ impl Inner {
         self.beacon_wanted.notified().await;
     }
 
-    /// Returns the admitted peers that have no connection.
+    /// Returns the [neighbours](Trust::neighbours) that have no connection.
     pub(crate) fn missing_peers(&self) -> BTreeSet<MemberId> {
         let unconnected = |id: &MemberId| self.find_peer(*id).is_none_or(|peer| peer.link().is_none());
         self.trust
-            .members()
+            .neighbours()
             .into_iter()
             .filter(|id| self.is_peer(*id) && unconnected(id))
             .collect()
@@ -156,6 +160,28 @@ impl Inner {
 
     pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         self.tasks.spawn(task);
+    }
+
+    /// Runs a task until the mesh shuts down, and restarts it if it ends or panics before that.
+    pub(super) fn supervise<F>(&self, name: &'static str, start: impl Fn() -> F + Send + 'static)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let (stop, tasks) = (self.stop.clone(), self.tasks.clone());
+        self.spawn(async move {
+            loop {
+                let ended = tasks.spawn(stop.clone().run_until_cancelled_owned(start())).await;
+                if stop.is_cancelled() {
+                    return;
+                }
+                error!(
+                    task = name,
+                    panicked = ended.is_err(),
+                    "a mesh task exited; restarting it"
+                );
+                stop.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
+            }
+        });
     }
 
     pub(super) async fn receive<T>(&self, channel: &tokio::sync::Mutex<mpsc::Receiver<T>>) -> Option<T> {
@@ -401,14 +427,19 @@ impl Inner {
     }
 }
 
-/// Keeps a connection to each admitted peer if configured to, and removes peers that are no longer members.
+/// Keeps a connection to each neighbour if configured to, and removes peers that are no longer members.
 pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
+    let mut pause = MAINTENANCE_INTERVAL;
     loop {
         tokio::select! {
             () = inner.stop.cancelled() => return,
             () = inner.maintain.notified() => {}
-            () = tokio::time::sleep(MAINTENANCE_INTERVAL) => {}
+            () = tokio::time::sleep(pause) => {}
         }
+        pause = match inner.missing_peers().is_empty() {
+            true => CONNECTED_MAINTENANCE_INTERVAL,
+            false => MAINTENANCE_INTERVAL,
+        };
         let stale: Vec<MemberId> = {
             let peers = inner.peers.lock();
             peers
@@ -426,7 +457,7 @@ pub(super) async fn maintenance_loop(inner: Arc<Inner>) {
         if !inner.keep_connected {
             continue;
         }
-        for id in inner.trust.members() {
+        for id in inner.trust.neighbours() {
             if id == inner.me() || inner.admission(id).is_err() || inner.book.lock().entries(id).is_empty() {
                 continue;
             }

@@ -114,10 +114,11 @@ impl QuicMesh {
             limits,
         });
         inner.spawn(accept::accept_loop(inner.clone(), endpoint));
-        inner.spawn(maintenance_loop(inner.clone()));
-        let stop = inner.stop.clone();
-        inner.spawn(async move {
-            stop.run_until_cancelled(socket.read_errors()).await;
+        let maintained = inner.clone();
+        inner.supervise("connection maintenance", move || maintenance_loop(maintained.clone()));
+        inner.supervise("ICMP errors", move || {
+            let socket = socket.clone();
+            async move { socket.read_errors().await }
         });
         if let Some(discovery) = discovery {
             inner.spawn(Discovery::new(discovery, inner.clone()).run());
@@ -301,6 +302,10 @@ impl Mesh for QuicMesh {
     fn crashed_at(&self, peer: MemberId) -> Option<Instant> {
         let address = self.inner.find_peer(peer)?.expected_address()?;
         self.inner.closed_ports.since(address)
+    }
+
+    fn shut_down_at(&self, peer: MemberId) -> Option<Instant> {
+        self.inner.find_peer(peer)?.shut_down_at()
     }
 }
 

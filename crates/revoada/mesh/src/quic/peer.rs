@@ -72,6 +72,7 @@ struct State {
     last_seen_ms: Option<u64>,
     /// True if the peer closed the last connection because it was shutting down.
     has_shut_down: bool,
+    shut_down_at: Option<Instant>,
 }
 
 /// Connection state of one peer.
@@ -126,6 +127,10 @@ impl Peer {
         let state = self.state.lock();
         let present = state.present.as_ref().map(|link| link.connection.remote_address());
         present.or(state.last_address).filter(|_| !state.has_shut_down)
+    }
+
+    pub(crate) fn shut_down_at(&self) -> Option<Instant> {
+        self.state.lock().shut_down_at
     }
 
     /// Returns the connection, or the caller's next action to get one. With `quiet`, applies the longer background
@@ -210,13 +215,16 @@ impl Peer {
         state.present = state.draining.pop();
         state.last_seen_ms = Some(now_ms);
         let unconnected = state.present.is_none();
-        state.has_shut_down |= matches!(
+        let is_shutdown = matches!(
             error,
             MeshError::Refused {
                 refusal: Refusal::ShuttingDown,
                 ..
             }
         );
+        if is_shutdown {
+            (state.has_shut_down, state.shut_down_at) = (true, Some(Instant::now()));
+        }
         if unconnected {
             state.last_error = Some(Arc::new(error));
         }

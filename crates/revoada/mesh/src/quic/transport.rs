@@ -18,7 +18,7 @@ use crate::identity::Identity;
 
 /// A connection is closed after this long without a packet.
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
-const KEEP_ALIVE: Duration = Duration::from_millis(500);
+const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// RTT estimate before the first measurement. Members are usually close to each other.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 const SOCKET_BUFFER_BYTES: usize = 2 * 1024 * 1024;
