@@ -4,10 +4,11 @@ use bytes::Bytes;
 use engenho_store::KeyValue;
 use serde_json::Value;
 
+use crate::base::selector::Selector;
 use crate::cache::encodings::ObjectVersion;
 use crate::context::Context;
 use crate::protocol::status::Status;
-use crate::storage::{is_encrypted_value, parse_stored};
+use crate::storage::{is_encrypted_value, parse_stored, undecodable};
 use crate::strategy::custom;
 
 /// One object of a get, list or watch.
@@ -43,6 +44,22 @@ impl Item {
             Some(value) => Ok(value),
             None => Ok(custom::from_storage(context, parse_stored(&self.bytes)?)),
         }
+    }
+
+    /// Returns the object if it matches the selector. With a conversion webhook, `value` must be set.
+    pub fn select(mut self, context: &Context, selector: &Selector) -> Result<Option<Self>, Status> {
+        if selector.is_everything() {
+            return Ok(Some(self));
+        }
+        if !custom::is_converted(context) {
+            return Ok(selector.matches_json(&self.bytes).map_err(undecodable)?.then_some(self));
+        }
+        let value = match self.value.take() {
+            Some(value) => value,
+            None => custom::from_storage(context, parse_stored(&self.bytes)?),
+        };
+        self.value = Some(value).filter(|value| selector.matches(value));
+        Ok(self.value.is_some().then_some(self))
     }
 
     /// Returns the protobuf message of an object that is served as stored, or `None` if it has none.

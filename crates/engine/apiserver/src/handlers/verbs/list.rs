@@ -20,7 +20,7 @@ use crate::protocol::negotiate::Shape;
 use crate::protocol::options::{ListOptions, RevisionMatch};
 use crate::protocol::respond;
 use crate::protocol::status::Status;
-use crate::storage::{parse_stored, undecodable};
+use crate::storage::parse_stored;
 use crate::strategy::{self, custom};
 
 /// Minimum number of objects per store read when a request has both a selector and a limit.
@@ -191,7 +191,11 @@ pub(crate) async fn read(context: &Context, options: &ListOptions, selector: &Se
         let mut cut = None;
         let mut values = converted(context, &read.kvs).await?.into_iter();
         for (i, kv) in read.kvs.iter().enumerate() {
-            if let Some(item) = select(context, kv, values.next(), selector)? {
+            let item = Item {
+                value: values.next(),
+                ..Item::of(context, kv)?
+            };
+            if let Some(item) = item.select(context, selector)? {
                 page.items.push(item);
             }
             if limit > 0 && page.items.len() == limit && (i + 1 < read.kvs.len() || read.more) {
@@ -266,29 +270,6 @@ async fn converted(context: &Context, kvs: &[KeyValue]) -> Result<Vec<Value>, St
     let storage = context.storage();
     let stored = kvs.iter().map(|kv| parse_stored(&storage.open(kv)?.bytes));
     custom::read_all(context, stored.collect::<Result<_, _>>()?).await
-}
-
-/// Returns the object as a list item if it matches the selector.
-fn select(
-    context: &Context,
-    kv: &KeyValue,
-    converted: Option<Value>,
-    selector: &Selector,
-) -> Result<Option<Item>, Status> {
-    let mut item = Item::of(context, kv)?;
-    item.value = converted;
-    if selector.is_everything() {
-        return Ok(Some(item));
-    }
-    if !custom::is_converted(context) {
-        return Ok(selector.matches_json(&item.bytes).map_err(undecodable)?.then_some(item));
-    }
-    let value = match item.value.take() {
-        Some(value) => value,
-        None => custom::from_storage(context, parse_stored(&item.bytes)?),
-    };
-    item.value = Some(value).filter(|value| selector.matches(value));
-    Ok(item.value.is_some().then_some(item))
 }
 
 fn expired(error: &StoreError, token: &Option<Token>, start: &str) -> Status {

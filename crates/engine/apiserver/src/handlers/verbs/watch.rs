@@ -29,7 +29,7 @@ use crate::protocol::negotiate::{Media, STREAM_TYPES, Shape};
 use crate::protocol::options::ListOptions;
 use crate::protocol::respond;
 use crate::protocol::status::Status;
-use crate::storage::{is_encrypted_value, parse_stored, undecodable};
+use crate::storage::{is_encrypted_value, parse_stored};
 use crate::strategy::custom::{self, served};
 use crate::strategy::{hooks, leases};
 
@@ -361,15 +361,10 @@ impl Watch {
 
     /// Returns the object if it matches the selector.
     async fn select(&self, mut item: Item) -> Result<Option<Item>, Status> {
-        if !custom::is_converted(&self.context) {
-            return Ok(self
-                .selector
-                .matches_json(&item.bytes)
-                .map_err(undecodable)?
-                .then_some(item));
+        if custom::is_converted(&self.context) {
+            item.value = Some(served(&self.context, &item.bytes).await?);
         }
-        item.value = Some(served(&self.context, &item.bytes).await?).filter(|value| self.selector.matches(value));
-        Ok(item.value.is_some().then_some(item))
+        item.select(&self.context, &self.selector)
     }
 
     /// Queues the last matching version of an object, which had `revision`, with the revision of `event`.
