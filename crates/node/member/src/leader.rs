@@ -26,9 +26,9 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// Interval between checks of an unreachable member's node monitor grace period.
 const GRACE_CHECK: Duration = Duration::from_millis(250);
 
-/// Interval between checks for alarms. It is short because a diverged replica reports its hash only until its rebuild
-/// begins.
-const ALARM_CHECK: Duration = Duration::from_millis(250);
+/// Interval between checks for alarms. A change in gossip also causes one, because a diverged replica reports its hash
+/// only until its rebuild begins.
+const ALARM_CHECK: Duration = Duration::from_secs(2);
 
 /// Timeout for the controllers of a term to stop.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -110,9 +110,12 @@ pub async fn run(
 
 /// Records each new alarm as an Event about the leader's Node. Never returns.
 async fn record_alarms(member: &Member, controllers: &Controllers) {
-    let mut raised = Vec::new();
+    let (mut raised, mut peer_states) = (Vec::new(), member.watch_peer_states());
     loop {
-        tokio::time::sleep(ALARM_CHECK).await;
+        tokio::select! {
+            () = tokio::time::sleep(ALARM_CHECK) => {}
+            Ok(()) = peer_states.changed() => {}
+        }
         let alarms = member.alarms();
         for alarm in alarms.iter().filter(|alarm| !raised.contains(*alarm)) {
             if let Some(reason) = Alarm::KINDS.into_iter().find(|kind| *kind == alarm.kind) {
@@ -248,11 +251,8 @@ fn gather(member: &Member, grace: Duration) -> Vec<MemberInfo> {
             MemberInfo {
                 name: admitted.name.clone(),
                 member_id: *id,
-                // A witness whose vote is not needed has the role of a worker, but must not get a Node.
-                role: match admitted.witness {
-                    true => Role::Witness,
-                    false => view.role(id).unwrap_or(Role::Worker),
-                },
+                role: view.role(id).unwrap_or(Role::Worker),
+                class: view.chain().class(id).unwrap_or(revoada_core::Class::Node),
                 is_alive: !is_dead || is_in_grace,
                 liveness_since_unix_ms: since,
                 pod_cidr: None,

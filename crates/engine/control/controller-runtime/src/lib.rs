@@ -22,6 +22,7 @@ mod compat;
 mod controller;
 mod error;
 mod health;
+mod indexer;
 mod informer;
 mod kinds;
 mod manager;

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 
-use revoada_core::{MemberId, Role};
+use revoada_core::{Class, MemberId, Role};
 use tokio::sync::watch;
 
 /// The leader's view of the cluster's members.
@@ -23,8 +23,10 @@ pub struct MemberInfo {
     pub name: String,
     /// Member ID.
     pub member_id: MemberId,
-    /// Current role. A witness has no Node.
+    /// Current role.
     pub role: Role,
+    /// Class. A witness has no Node, even while it does not vote.
+    pub class: Class,
     /// Liveness according to gossip. A new leader must report `true` until it has evidence, because `false` is written
     /// to the Node immediately.
     pub is_alive: bool,

@@ -94,6 +94,10 @@ pub fn member(number: u8, role: Role) -> MemberInfo {
         name: format!("n{number}"),
         member_id: MemberId([number; 32]),
         role,
+        class: match role {
+            Role::Witness => revoada_core::Class::Witness,
+            _ => revoada_core::Class::Control,
+        },
         is_alive: true,
         liveness_since_unix_ms: 0,
         pod_cidr: Some(format!("10.244.{number}.0/24")),

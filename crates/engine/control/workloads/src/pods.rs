@@ -49,21 +49,42 @@ pub(crate) fn ready_since(pod: &Pod) -> Option<u64> {
     ready(pod)?.last_transition_time.as_ref().map(times::unix_ms)
 }
 
-/// Returns the time at which a ready Pod becomes available, in Unix milliseconds.
-fn available_at(pod: &Pod, min_ready_s: i32) -> Option<u64> {
-    let ready = ready(pod)?;
-    match u64::try_from(min_ready_s) {
-        Err(_) | Ok(0) => Some(0),
-        Ok(seconds) => {
-            let since = times::unix_ms(ready.last_transition_time.as_ref()?);
-            Some(since.saturating_add(seconds.saturating_mul(1000)))
+/// The readiness of a Pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Readiness {
+    NotReady,
+    /// Ready since this time in Unix milliseconds, if it is known.
+    Ready(Option<u64>),
+}
+
+impl Readiness {
+    pub fn of(pod: &Pod) -> Self {
+        ready(pod).map_or(Self::NotReady, |_| Self::Ready(ready_since(pod)))
+    }
+
+    /// Returns the time at which a ready Pod becomes available, in Unix milliseconds.
+    fn available_at(self, min_ready_s: i32) -> Option<u64> {
+        let Self::Ready(since) = self else { return None };
+        match u64::try_from(min_ready_s) {
+            Err(_) | Ok(0) => Some(0),
+            Ok(seconds) => Some(since?.saturating_add(seconds.saturating_mul(1000))),
         }
+    }
+
+    pub fn is_available(self, min_ready_s: i32, now_unix_ms: u64) -> bool {
+        self.available_at(min_ready_s).is_some_and(|at| at <= now_unix_ms)
+    }
+
+    /// Returns the milliseconds until a ready Pod becomes available, unless it already is.
+    pub fn available_in_ms(self, min_ready_s: i32, now_unix_ms: u64) -> Option<u64> {
+        let wait = self.available_at(min_ready_s)?.checked_sub(now_unix_ms);
+        wait.filter(|wait| *wait > 0)
     }
 }
 
 /// Returns whether the Pod has been ready for `minReadySeconds`.
 pub(crate) fn is_available(pod: &Pod, min_ready_s: i32, now_unix_ms: u64) -> bool {
-    available_at(pod, min_ready_s).is_some_and(|at| at <= now_unix_ms)
+    Readiness::of(pod).is_available(min_ready_s, now_unix_ms)
 }
 
 /// Returns the milliseconds until the next ready Pod becomes available, if any will.
@@ -73,8 +94,8 @@ pub(crate) fn next_available_ms<'p>(
     now_unix_ms: u64,
 ) -> Option<u64> {
     let pods = pods.into_iter().filter(|pod| !is_terminating(pod));
-    let later = pods.filter_map(|pod| available_at(pod, min_ready_s)?.checked_sub(now_unix_ms));
-    later.filter(|wait| *wait > 0).min()
+    let waits = pods.filter_map(|pod| Readiness::of(pod).available_in_ms(min_ready_s, now_unix_ms));
+    waits.min()
 }
 
 /// Builds an unnamed Pod from a template.

@@ -71,10 +71,14 @@ fn is_out_of_space(error: &anyhow::Error) -> bool {
 
 /// Gossips whether this member's endpoint can reach an API server.
 async fn follow_readiness(member: Member, router: Arc<ApiRouter>, stop: CancellationToken) {
-    let mut ready = true;
+    let (mut ready, mut peer_states, mut phase) = (true, member.watch_peer_states(), member.watch_phase());
     loop {
+        // The local API server opens and closes without a notification, so this also polls.
+        let pause = Duration::from_millis(if ready { 1_000 } else { 300 });
         tokio::select! {
-            () = tokio::time::sleep(Duration::from_millis(300)) => {}
+            () = tokio::time::sleep(pause) => {}
+            Ok(()) = peer_states.changed() => {}
+            Ok(()) = phase.changed() => {}
             () = stop.cancelled() => return,
         }
         let now = router.is_open();

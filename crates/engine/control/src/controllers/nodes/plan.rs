@@ -7,7 +7,7 @@
 use engenho_controller_runtime::MemberInfo;
 use std::collections::BTreeMap;
 
-use revoada_core::Role;
+use revoada_core::Class;
 use serde_json::{Value, json};
 
 use super::{metadata, status, taints};
@@ -39,7 +39,7 @@ pub(super) fn is_ready(node: &Value) -> bool {
 /// Returns the members that get a Node, and those that do not because another member has the same name. A live member
 /// wins the name, then the one with the smaller ID.
 pub(super) fn wanted(members: &[MemberInfo]) -> (Vec<&MemberInfo>, Vec<&MemberInfo>) {
-    let mut nodes: Vec<&MemberInfo> = members.iter().filter(|m| m.role != Role::Witness).collect();
+    let mut nodes: Vec<&MemberInfo> = members.iter().filter(|m| m.class != Class::Witness).collect();
     nodes.sort_by_key(|m| (!m.is_alive, m.member_id));
     let (mut by_name, mut duplicates) = (BTreeMap::new(), Vec::new());
     for node in nodes {
@@ -58,7 +58,11 @@ pub(super) fn departed<'v>(existing: &'v [Value], members: &[MemberInfo]) -> Vec
     if members.is_empty() {
         return Vec::new();
     }
-    let stays = |node: &Value| members.iter().any(|m| m.role != Role::Witness && m.name == name(node));
+    let stays = |node: &Value| {
+        members
+            .iter()
+            .any(|m| m.class != Class::Witness && m.name == name(node))
+    };
     let all = existing
         .iter()
         .filter(|node| metadata::is_member_node(node) && !stays(node));

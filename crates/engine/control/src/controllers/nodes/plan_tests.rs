@@ -2,7 +2,7 @@
 
 use engenho_controller_runtime::{Capacity, KubeletHealth, Machine, NodeReport, NodeTaint, NodeVersions};
 use proptest::prelude::*;
-use revoada_core::MemberId;
+use revoada_core::{MemberId, Role};
 
 use super::*;
 
@@ -13,6 +13,7 @@ fn member_info() -> MemberInfo {
         name: "n1".into(),
         member_id: MemberId([7; 32]),
         role: Role::Voter,
+        class: Class::Control,
         is_alive: true,
         liveness_since_unix_ms: NOW - 5_000,
         pod_cidr: None,
@@ -264,7 +265,8 @@ fn only_nodes_of_removed_members_are_deleted() {
     };
     assert_eq!(departed(&existing, std::slice::from_ref(&other)), [&member]);
     let witness = MemberInfo {
-        role: Role::Witness,
+        role: Role::Worker,
+        class: Class::Witness,
         ..member_info()
     };
     assert_eq!(departed(&existing, &[witness.clone(), other.clone()]), [&member]);

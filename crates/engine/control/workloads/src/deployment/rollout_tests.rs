@@ -149,7 +149,7 @@ impl World {
             }
             Step::Delete(count) => drop(victims(pods, count, &neighbours, min_ready_s(set), now_ms)),
         }
-        set.status = Some(status(set, pods, None, now_ms));
+        set.status = Some(status(set, &crate::replicas::summarize(pods), None, now_ms));
     }
 
     fn there(&self) -> i32 {

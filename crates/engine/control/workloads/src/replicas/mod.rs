@@ -5,6 +5,7 @@ mod plan;
 mod rank;
 #[cfg(test)]
 pub(crate) mod samples;
+mod summaries;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use engenho_controller_runtime::{
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 
+use self::summaries::Summaries;
 use crate::pod_control::{PodControl, event_message};
 use crate::{adoption, debounce, pods};
 
@@ -26,11 +28,13 @@ pub(crate) use plan::replicas;
 pub(crate) use plan::{Step, min_ready_s, status, step};
 #[cfg(test)]
 pub(crate) use rank::victims;
+pub(crate) use summaries::Summary;
 
 /// The controller of one of the two kinds.
 pub(crate) struct Replicas<T> {
     context: ControllerContext,
     control: PodControl,
+    summaries: Arc<Summaries>,
     kind: std::marker::PhantomData<fn() -> T>,
 }
 
@@ -39,6 +43,7 @@ impl<T: Replicated> Replicas<T> {
         Self {
             context: context.clone(),
             control: PodControl::new(context, T::CONTROLLER, T::CONTROLLER),
+            summaries: Arc::default(),
             kind: std::marker::PhantomData,
         }
     }
@@ -49,6 +54,19 @@ impl<T: Replicated> Replicas<T> {
         adoption::of(cache, owner, pods::is_active, |pod| matches_selector(set, pod))
             .settle(&self.control.objects, owner)
             .await
+    }
+
+    /// Returns the summaries of the active Pods, unless a Pod must be adopted, released or deleted.
+    fn summaries(&self, set: &ReplicaSet) -> Option<Vec<Summary>> {
+        let (metadata, selector) = (&set.metadata, &set.spec.as_ref()?.selector);
+        let active = self.summaries.of(metadata.uid.as_deref()?);
+        let orphans = self.context.cache.orphans::<Pod>(metadata.namespace.as_deref()?);
+        let needs_pods = matches!(plan::step(set, active.len()), plan::Step::Delete(_))
+            || active.iter().any(|pod| !selects!(selector, Some(&*pod.labels)))
+            || orphans
+                .iter()
+                .any(|pod| pods::is_active(pod) && matches_selector(set, pod));
+        (!needs_pods).then_some(active)
     }
 
     /// Counts the active Pods on each node, across all ReplicaSets with the same owner.
@@ -69,6 +87,11 @@ impl<T: Replicated> Replicas<T> {
         }
         counts
     }
+}
+
+/// Returns the summaries of active Pods.
+pub(crate) fn summarize(pods: &[Arc<Pod>]) -> Vec<Summary> {
+    pods.iter().map(|pod| Summary::of(pod)).collect()
 }
 
 fn matches_selector(set: &ReplicaSet, pod: &Pod) -> bool {
@@ -93,6 +116,9 @@ impl<T: Replicated> Reconciler for Replicas<T> {
             }
             queue.add_after(change.key.clone(), wait);
         });
+        let summaries = Arc::clone(&self.summaries);
+        on.cache()
+            .subscribe::<Pod>(move |change, _| summaries.apply(T::KIND, change));
         debounce::pods_of::<T>(on, |owner| replicas(&owner.as_set()));
         on.watches::<Pod>(|change, cache| {
             adoption::adopters::<Pod, T>(change, cache, |owner, pod| matches_selector(&owner.as_set(), pod))
@@ -104,12 +130,18 @@ impl<T: Replicated> Reconciler for Replicas<T> {
             return Ok(Requeue::OnChange);
         };
         let set = owner.as_set();
-        let mut pods = self.pods(&owner, &set).await?;
+        let (mut active, mut pods) = match self.summaries(&set) {
+            Some(active) => (active, Vec::new()),
+            None => {
+                let pods = self.pods(&owner, &set).await?;
+                (summarize(&pods), pods)
+            }
+        };
         let now = self.context.now_unix_ms();
         let step = if set.metadata.deletion_timestamp.is_some() {
             plan::Step::Idle
         } else {
-            plan::step(&set, pods.len())
+            plan::step(&set, active.len())
         };
         let mut failure = None;
         match step {
@@ -117,25 +149,29 @@ impl<T: Replicated> Reconciler for Replicas<T> {
             plan::Step::Create(count) => {
                 let pod = plan::new_pod(&set, controller_reference(&*owner));
                 let (created, failed) = self.control.create(&*owner, vec![pod; count]).await;
-                pods.extend(created);
+                active.extend(summarize(&created));
                 failure = failed.map(|error| ("FailedCreate", error));
             }
             plan::Step::Delete(count) => {
                 let neighbours = self.neighbours(&set, &pods);
                 let gone = rank::victims(&mut pods, count, &neighbours, plan::min_ready_s(&set), now);
+                active = summarize(&pods);
                 let failed = self.control.delete(&*owner, &gone).await;
                 failure = failed.map(|error| ("FailedDelete", error));
             }
         }
         let replica_failure = failure.as_ref().map(|(reason, error)| (*reason, event_message(error)));
-        let status = plan::status(&set, &pods, replica_failure, now);
+        let status = plan::status(&set, &active, replica_failure, now);
         if set.status.as_ref() != Some(&status) {
             self.control.objects.replace_status(&owner.with_status(status)).await?;
         }
         if let Some((_, error)) = failure {
             return Err(error);
         }
-        let wait = pods::next_available_ms(pods.iter().map(|pod| &**pod), plan::min_ready_s(&set), now);
+        let waits = active
+            .iter()
+            .filter_map(|pod| pod.readiness.available_in_ms(plan::min_ready_s(&set), now));
+        let wait = waits.min();
         Ok(wait.map_or(Requeue::OnChange, |wait| Requeue::After(Duration::from_millis(wait))))
     }
 }

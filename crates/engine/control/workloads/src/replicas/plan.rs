@@ -1,13 +1,12 @@
 //! ReplicaSet planning: the number of Pods to create or delete, and the status.
 
-use std::sync::Arc;
-
 use engenho_controller_runtime::times;
 use k8s_openapi::api::apps::v1::{ReplicaSet, ReplicaSetCondition, ReplicaSetStatus};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
-use crate::pods;
+use super::Summary;
+use crate::pods::{self, Readiness};
 
 /// Maximum number of Pods created or deleted per reconcile.
 const BURST: usize = 500;
@@ -59,7 +58,7 @@ pub(crate) fn new_pod(set: &ReplicaSet, owner: OwnerReference) -> Pod {
 /// fewer Pods than exist.
 pub(crate) fn status(
     set: &ReplicaSet,
-    active: &[Arc<Pod>],
+    active: &[Summary],
     failure: Option<(&str, String)>,
     now_unix_ms: u64,
 ) -> ReplicaSetStatus {
@@ -68,12 +67,11 @@ pub(crate) fn status(
         .as_ref()
         .and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
     let wanted = template.and_then(|metadata| metadata.labels.as_ref());
-    let is_labeled = |pod: &Pod| {
-        let labels = pod.metadata.labels.as_ref();
+    let is_labeled = |pod: &Summary| {
         let mut wanted = wanted.into_iter().flatten();
-        wanted.all(|(key, value)| labels.and_then(|labels| labels.get(key)) == Some(value))
+        wanted.all(|(key, value)| pod.labels.get(key) == Some(value))
     };
-    let count = |counts: &dyn Fn(&Pod) -> bool| {
+    let count = |counts: &dyn Fn(&Summary) -> bool| {
         let count = active.iter().filter(|pod| counts(pod)).count();
         i32::try_from(count).ok().filter(|count| *count != 0)
     };
@@ -97,8 +95,8 @@ pub(crate) fn status(
     ReplicaSetStatus {
         replicas: count(&|_| true).unwrap_or(0),
         fully_labeled_replicas: count(&is_labeled),
-        ready_replicas: count(&pods::is_ready),
-        available_replicas: count(&|pod| pods::is_available(pod, min_ready_s, now_unix_ms)),
+        ready_replicas: count(&|pod| pod.readiness != Readiness::NotReady),
+        available_replicas: count(&|pod| pod.readiness.is_available(min_ready_s, now_unix_ms)),
         observed_generation: set.metadata.generation,
         conditions: Some(conditions).filter(|conditions| !conditions.is_empty()),
         terminating_replicas: None,
@@ -129,13 +127,12 @@ mod tests {
     fn status_counts_pods_and_keeps_a_failure_until_recovery() {
         let mut set = set("a", 3);
         set.spec.as_mut().unwrap().min_ready_seconds = Some(10);
-        let pods: Vec<_> = [
+        let pods = [
             pod("a", "n", "Running", Some(1)),
             pod("b", "n", "Running", Some(99)),
             pod("c", "", "Pending", None),
         ]
-        .map(Arc::new)
-        .into();
+        .map(|pod| Summary::of(&pod));
         let computed = status(&set, &pods, Some(("FailedCreate", "no quota".to_owned())), 100_000);
         assert_eq!(
             (computed.replicas, computed.ready_replicas, computed.available_replicas),
