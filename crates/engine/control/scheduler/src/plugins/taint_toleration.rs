@@ -33,13 +33,13 @@ impl Tolerations {
 }
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let text = |text: &Option<String>| -> String { text.clone().unwrap_or_default() };
-    let (effect, key) = (text(&toleration.effect), text(&toleration.key));
+    let [effect, key, value] =
+        [&toleration.effect, &toleration.key, &toleration.value].map(|text| text.as_deref().unwrap_or_default());
     if !effect.is_empty() && effect != taint.effect || !key.is_empty() && key != taint.key {
         return false;
     }
     match toleration.operator.as_deref().unwrap_or_default() {
-        "" | "Equal" => text(&toleration.value) == taint.value,
+        "" | "Equal" => value == taint.value,
         "Exists" => true,
         _ => false,
     }
