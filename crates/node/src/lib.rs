@@ -36,6 +36,18 @@ pub fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|command| command == dns::STAND_IN) {
         return dns::stand_in_main(&arguments[2..]);
     }
+    if arguments
+        .get(1..)
+        .is_some_and(|rest| rest == [engenho_traffic::GATEWAY_COMMAND])
+    {
+        return engenho_traffic::gateway_main();
+    }
+    if arguments
+        .get(1..)
+        .is_some_and(|rest| rest == [engenho_traffic::KEEPER_COMMAND])
+    {
+        return engenho_traffic::keeper_main();
+    }
     if arguments.get(1).is_some_and(|command| command == trial::COMMAND) {
         return trial::main(&arguments);
     }

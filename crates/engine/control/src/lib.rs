@@ -10,7 +10,7 @@ mod scheduler;
 
 #[allow(deprecated)]
 pub use compat::{AgentHealth, NodeFacts, SchedulerFigures, frame};
-pub use controllers::{Controllers, FakeNodes, Settings};
+pub use controllers::{Controllers, Extension, FakeNodes, Settings};
 pub use engenho_controller_runtime as runtime;
 pub use engenho_controller_runtime::{
     Capacity, ControlDeps, ControllerHealth, KubeletHealth, LastError, Machine, MemberInfo, Members, NodeReport,

@@ -68,6 +68,27 @@ pub struct NodeAnnouncement {
     /// WireGuard key, if `--pod-encryption` is on.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_key: Option<PodKey>,
+    /// The member's part in serving traffic from outside. `None` from older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub traffic: Option<TrafficReport>,
+}
+
+/// A member's abilities and settings for gateways and virtual IPs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct TrafficReport {
+    /// True if the member serves Gateways and Ingresses.
+    pub gateway: bool,
+    /// The CIDRs of the links on which the member can announce an address. Empty if it cannot.
+    pub networks: Vec<String>,
+    /// The value of `--lb-pool`.
+    pub pool: Option<String>,
+    /// The value of `--api-vip`.
+    pub api_vip: Option<IpAddr>,
+    /// The virtual IP at which the member can serve the API with a valid certificate.
+    pub serves_api_at: Option<IpAddr>,
+    /// The gateway sockets that the member failed to open, with the reason.
+    pub socket_errors: Vec<(String, String)>,
 }
 
 /// A key for pod traffic encryption, bound to a member's key. All fields are hexadecimal.

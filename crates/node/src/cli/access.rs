@@ -31,9 +31,12 @@ pub struct TicketArgs {
 /// Arguments of `kubeconfig`.
 #[derive(Debug, Args)]
 pub struct KubeconfigArgs {
-    /// API server URL to write into the kubeconfig [default: this member's URL]
+    /// API server URL to write into the kubeconfig [default: that of --api-vip, or else this member's]
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
+    /// Point the kubeconfig at `engenho forward` on this local address, and add a context for each control member
+    #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:16443", value_parser = loopback, conflicts_with = "server")]
+    pub forwarded: Option<std::net::SocketAddr>,
     /// User name in the client certificate [default: the cluster administrator]
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
@@ -50,6 +53,28 @@ pub struct KubeconfigArgs {
     pub output: OutputFlag,
     #[command(subcommand)]
     pub command: Option<CredentialCommand>,
+}
+
+/// Members' certificates are valid for these two local addresses only.
+fn loopback(text: &str) -> Result<std::net::SocketAddr, String> {
+    let is_local = |address: &std::net::SocketAddr| {
+        ["127.0.0.1", "::1"].contains(&address.ip().to_string().as_str()) && address.port() != 0
+    };
+    text.parse()
+        .ok()
+        .filter(is_local)
+        .ok_or_else(|| "expected 127.0.0.1:PORT or [::1]:PORT".to_owned())
+}
+
+/// Arguments of `forward`.
+#[derive(Debug, Args)]
+pub struct ForwardArgs {
+    /// Kubeconfig that was written with `engenho kubeconfig --forwarded` [default: $KUBECONFIG or ~/.kube/config]
+    #[arg(long, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
+    /// Context in that file [default: the current one]
+    #[arg(long, value_name = "NAME")]
+    pub context: Option<String>,
 }
 
 /// Subcommands of `ticket` and `kubeconfig`.

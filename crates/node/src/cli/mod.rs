@@ -14,11 +14,12 @@ mod lifecycle;
 mod node_flags;
 mod otlp_flags;
 mod parse;
+mod traffic_flags;
 pub mod values;
 
 use std::path::PathBuf;
 
-pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
+pub use access::{ClassArgs, CredentialCommand, ForwardArgs, KubeconfigArgs, NewClass, TicketArgs};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub use data_flags::registries;
@@ -265,6 +266,12 @@ pub enum Command {
         engenho kubeconfig --user ana --group developers --out ana.kubeconfig\n\n\
         A kubeconfig expires after the member's --certificate-lifetime (30 days by default).")]
     Kubeconfig(KubeconfigArgs),
+    /// Forward local connections to a healthy member, so that kubectl survives the loss of any one
+    #[command(after_help = "Examples:\n  \
+        engenho kubeconfig --forwarded --out admin.kubeconfig    (on a member)\n  \
+        engenho forward --kubeconfig admin.kubeconfig            (where kubectl runs)\n\n\
+        Use it on networks where --api-vip cannot work. It needs no root, and runs until it is stopped.")]
+    Forward(ForwardArgs),
     /// Force a new quorum from this member's replica after a permanent loss of quorum
     #[command(after_help = "Examples:\n  \
         engenho recover\n  \

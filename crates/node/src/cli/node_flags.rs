@@ -19,6 +19,7 @@ use ipnet::IpNet;
 use super::data_flags::{ImageFlags, StoreFlags};
 use super::lifecycle::LifecycleFlags;
 use super::otlp_flags::OtlpFlags;
+use super::traffic_flags::TrafficFlags;
 use super::values::{self, AddressOrOff, Seconds, Switch};
 use crate::output::CommandError;
 use crate::run::config::{LiveConfig, Mode, RunConfig, Taint};
@@ -53,8 +54,10 @@ pub enum Component {
     NetworkPolicy,
     /// Cluster DNS; replace it with CoreDNS
     Dns,
-    /// Assignment of node addresses to LoadBalancer Services; replace it with MetalLB or kube-vip
+    /// Assignment of addresses to LoadBalancer Services; replace it with MetalLB or kube-vip
     LoadBalancer,
+    /// Gateway API and Ingress, with their CRDs and classes; replace it with Traefik or Envoy Gateway
+    Gateway,
     /// The local-path StorageClass and its provisioner
     LocalPath,
     /// The metrics.k8s.io API; replace it with metrics-server
@@ -276,6 +279,9 @@ pub struct NodeFlags {
     pub stop_with_stdin: bool,
 
     #[command(flatten)]
+    pub traffic: TrafficFlags,
+
+    #[command(flatten)]
     pub images: ImageFlags,
 
     #[command(flatten)]
@@ -362,7 +368,14 @@ impl NodeFlags {
             None if rustix::process::geteuid().is_root() => (Runtime::Embedded, None),
             None => (Runtime::None, Some("running pods requires root")),
         };
+        let without_gateway = [Component::Gateway, Component::Controllers]
+            .iter()
+            .any(|part| self.disable.contains(part));
+        let cluster_ranges = [&self.pod_cidr[..], &self.service_cidr].concat();
         Ok(RunConfig {
+            traffic: self
+                .traffic
+                .into_config(&cluster_ranges, self.api.ip(), without_gateway)?,
             mode,
             data_dir: data_dir.to_path_buf(),
             name,
@@ -413,6 +426,7 @@ impl NodeFlags {
                 without_load_balancer: self.disable.contains(&Component::LoadBalancer),
                 without_dns: self.disable.contains(&Component::Dns),
                 without_local_path: self.disable.contains(&Component::LocalPath),
+                extension: Default::default(),
             },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),
             live,

@@ -42,6 +42,7 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
             "see the member's log for details"
         }
         Command::Config { .. }
+        | Command::Forward(_)
         | Command::SupportBundle(_)
         | Command::Man { .. }
         | Command::Audit { .. }

@@ -3,13 +3,12 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use data_encoding::BASE64;
 use engenho_admin::Client;
 use engenho_admin::api::KubeconfigRequest;
-use engenho_engine::pki::{IssuedCertificate, Kubeconfig, write_private};
-use serde::Deserialize;
+use engenho_engine::pki::{Kubeconfig, write_private};
 use serde_json::json;
 
+use super::kubeconfig_file::Document;
 use super::print_json;
 use crate::cli::{KubeconfigArgs, Output};
 use crate::output::{CommandError, print};
@@ -24,26 +23,38 @@ pub async fn kubeconfig(args: KubeconfigArgs, data_dir: &Path) -> Result<(), Com
     }
     let client = Client::connect(data_dir).await?;
     let request = KubeconfigRequest {
-        server: args.server,
+        server: args.server.or(args.forwarded.map(|local| format!("https://{local}"))),
         user: args.user,
         groups: args.group,
     };
-    let yaml = client.kubeconfig(&request).await?;
+    let mut yaml = client.kubeconfig(&request).await?;
+    let main = Document::parse(yaml.as_bytes())
+        .and_then(|document| document.access(None))
+        .map_err(unreadable)?;
+    let context = main.context.clone();
+    let mut contexts = match args.forwarded {
+        Some(_) => member_contexts(&client, &main).await?,
+        None => Vec::new(),
+    };
+    // The last one becomes the current context.
+    contexts.push(main);
+    for access in &contexts {
+        yaml = access.merge(&yaml).map_err(unreadable)?.to_string();
+    }
     let json = args.output.output == Output::Json;
     let path = match (args.merge, args.out) {
         (true, _) => {
             let path = merge_target(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
-            merge(&yaml, &path)?;
+            contexts.iter().try_for_each(|access| merge(access, &path))?;
             path
         }
         (false, Some(path)) => {
             write_private(&path, yaml.as_bytes()).map_err(|error| unwritable(&path, &error))?;
             path
         }
-        (false, None) if json => return print_json(&parse::<serde_json::Value>(&yaml)?),
+        (false, None) if json => return print_json(&engenho_yaml::decode(yaml.as_bytes()).map_err(unreadable)?.value),
         (false, None) => return print(&yaml),
     };
-    let context = parse::<Document>(&yaml)?.current_context;
     match json {
         true => print_json(&json!({ "path": path.display().to_string(), "context": context })),
         false => print(&format!("context {context} written to {}", path.display())),
@@ -72,7 +83,7 @@ fn unwritable(path: &Path, error: &dyn std::fmt::Display) -> CommandError {
 }
 
 /// Returns the file that kubectl would modify: the first in `$KUBECONFIG`, else `~/.kube/config`.
-fn merge_target(
+pub(super) fn merge_target(
     kubeconfig: Option<std::ffi::OsString>,
     home: Option<std::ffi::OsString>,
 ) -> Result<PathBuf, CommandError> {
@@ -89,51 +100,6 @@ fn merge_target(
     })
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct Document {
-    clusters: Vec<NamedCluster>,
-    users: Vec<NamedUser>,
-    contexts: Vec<NamedContext>,
-    current_context: String,
-}
-
-#[derive(Deserialize)]
-struct NamedCluster {
-    name: String,
-    cluster: ClusterEntry,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct ClusterEntry {
-    server: String,
-    certificate_authority_data: String,
-}
-
-#[derive(Deserialize)]
-struct NamedUser {
-    name: String,
-    user: UserEntry,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "kebab-case")]
-struct UserEntry {
-    client_certificate_data: String,
-    client_key_data: String,
-}
-
-#[derive(Deserialize)]
-struct NamedContext {
-    context: ContextEntry,
-}
-
-#[derive(Deserialize)]
-struct ContextEntry {
-    namespace: Option<String>,
-}
-
 fn unreadable(reason: impl std::fmt::Display) -> CommandError {
     CommandError::failed(
         format!("failed to parse the kubeconfig that the member returned: {reason}"),
@@ -141,39 +107,20 @@ fn unreadable(reason: impl std::fmt::Display) -> CommandError {
     )
 }
 
-fn parse<T: for<'de> Deserialize<'de>>(yaml: &str) -> Result<T, CommandError> {
-    let decoded = engenho_yaml::decode(yaml.as_bytes()).map_err(unreadable)?;
-    serde_json::from_value(decoded.value).map_err(unreadable)
+/// Returns a context for each control member, named after the main context. `engenho forward` finds the members by them.
+async fn member_contexts(client: &Client, main: &Kubeconfig) -> Result<Vec<Kubeconfig>, CommandError> {
+    let members = client.status().await?.cluster.members.into_iter();
+    let serving = members.filter(|member| member.class == revoada_core::Class::Control && !member.api.is_empty());
+    let context = |(name, server): (String, String)| Kubeconfig {
+        cluster: format!("{}/{name}", main.cluster),
+        context: format!("{}/{name}", main.context),
+        server,
+        ..main.clone()
+    };
+    Ok(serving.map(|member| context((member.name, member.api))).collect())
 }
 
-fn pem(encoded: &str) -> Result<String, CommandError> {
-    let raw = BASE64.decode(encoded.trim().as_bytes()).map_err(unreadable)?;
-    String::from_utf8(raw).map_err(unreadable)
-}
-
-fn merge(yaml: &str, path: &Path) -> Result<(), CommandError> {
-    let document: Document = parse(yaml)?;
-    let (Some(cluster), Some(user), Some(context)) = (
-        document.clusters.into_iter().next(),
-        document.users.into_iter().next(),
-        document.contexts.into_iter().next(),
-    ) else {
-        return Err(unreadable("missing cluster, user or context"));
-    };
-    let credentials = format!(
-        "{}\n{}",
-        pem(&user.user.client_certificate_data)?,
-        pem(&user.user.client_key_data)?
-    );
-    let access = Kubeconfig {
-        cluster: cluster.name,
-        user: user.name,
-        context: document.current_context,
-        server: cluster.cluster.server,
-        authority_pem: pem(&cluster.cluster.certificate_authority_data)?,
-        client: IssuedCertificate::from_pem(&credentials).map_err(unreadable)?,
-        namespace: context.context.namespace,
-    };
+fn merge(access: &Kubeconfig, path: &Path) -> Result<(), CommandError> {
     if let Some(directory) = path.parent().filter(|directory| !directory.as_os_str().is_empty()) {
         std::fs::DirBuilder::new()
             .recursive(true)
@@ -233,18 +180,23 @@ mod tests {
     #[test]
     fn merge_keeps_existing_entries() {
         use std::os::unix::fs::PermissionsExt;
-        let yaml = example();
+        let read = |yaml: &[u8]| Document::parse(yaml).unwrap();
+        let main = read(example().as_bytes()).access(None).unwrap();
+        let member = Kubeconfig {
+            cluster: "engenho-c1/a".into(),
+            context: "engenho-c1/a".into(),
+            server: "https://10.0.0.1:6443".into(),
+            ..main.clone()
+        };
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("new/config");
-        merge(&yaml, &path).unwrap();
+        for access in [&member, &member, &main] {
+            merge(access, &path).unwrap();
+        }
         let mode = std::fs::metadata(&path).unwrap().permissions().mode();
         assert_eq!(mode & 0o777, 0o600);
-        let first: Document = parse(&std::fs::read_to_string(&path).unwrap()).unwrap();
-        let fresh: Document = parse(&yaml).unwrap();
-        assert_eq!(first.current_context, fresh.current_context);
-        assert_eq!(first.clusters[0].cluster.server, fresh.clusters[0].cluster.server);
-        merge(&yaml, &path).unwrap();
-        let again: Document = parse(&std::fs::read_to_string(&path).unwrap()).unwrap();
-        assert_eq!(again.clusters.len(), 1);
+        let merged = read(&std::fs::read(&path).unwrap());
+        assert_eq!(merged.access(None).unwrap().server, "https://127.0.0.1:6443");
+        assert_eq!(merged.member_servers("engenho-c1"), ["https://10.0.0.1:6443"]);
     }
 }

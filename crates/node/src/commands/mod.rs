@@ -9,11 +9,13 @@ mod dev;
 mod doctor;
 mod explain;
 mod formation;
+mod forward;
 mod hints;
 mod image;
 mod install;
 mod keys;
 mod kubeconfig;
+mod kubeconfig_file;
 mod member;
 mod recover;
 mod reset;
@@ -76,6 +78,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Audit { command } => audit::audit(command),
         Command::Chain { command } => block_on(chain::chain(command, data_dir)),
         Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, data_dir)),
+        Command::Forward(args) => block_on(forward::forward(args)),
         Command::Recover(args) => block_on(recover::recover(args, data_dir)),
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
         Command::Upgrade(args) => block_on(upgrade::upgrade(args, data_dir)),

@@ -47,6 +47,7 @@ pub fn reset(args: &ResetArgs, data_dir: &Path) -> Result<(), CommandError> {
         let hint = "fix the cause and run `engenho reset` again";
         CommandError::failed(format!("failed to complete the reset: {error:#}"), hint)
     };
+    engenho_traffic::stop_helpers(data_dir).map_err(|error| failed(error.into()))?;
     block_on(async { engenho_pods::reset(data_dir, args.after_stdin).await.map_err(failed) })?;
     if args.data {
         remove_data(data_dir).map_err(|error| {

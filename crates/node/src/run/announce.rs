@@ -39,5 +39,6 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
             not_ready: Some("the kubelet is starting".to_owned()),
             ..KubeletReport::default()
         }),
+        traffic: Some(config.traffic.report()),
     }
 }

@@ -19,6 +19,7 @@ pub struct MeshCallHandler {
     pub local: OnceLock<Arc<LocalApi>>,
     pub key_store: Arc<KeyStore>,
     pub data_dir: PathBuf,
+    pub traffic: Arc<engenho_traffic::Leader>,
 }
 
 #[async_trait::async_trait]
@@ -28,6 +29,7 @@ impl CallHandler for MeshCallHandler {
             keys::METHOD_INFO,
             controllers::METHOD_CONTROLLERS,
             engenho_upgrade::METHOD_PART,
+            engenho_traffic::METHOD_POLL,
         ]
         .contains(&method)
     }
@@ -44,6 +46,7 @@ impl CallHandler for MeshCallHandler {
                 let local = self.local.get().ok_or("this member is still starting")?;
                 controllers::answer_explain(local, &payload)?
             }
+            engenho_traffic::METHOD_POLL => self.traffic.answer(member, peer, &payload).await?,
             rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.key_store)?,
             certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload)?,
             engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)

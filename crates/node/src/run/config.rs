@@ -71,6 +71,8 @@ pub struct RunConfig {
     pub no_pods: Option<&'static str>,
     /// Pod network settings.
     pub network: NetworkConfig,
+    /// Virtual IPs and the gateway.
+    pub traffic: engenho_traffic::TrafficConfig,
     /// Kubelet configuration.
     pub kubelet: Arc<KubeletConfig>,
     /// Uses the kubelet's standard directories even with a custom data directory.

@@ -1,6 +1,6 @@
 //! Host monitor: detects changes of IP addresses, node capacity and the system clock while the member runs.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -62,6 +62,11 @@ impl Listeners {
     }
 }
 
+/// Returns whether a socket that is bound to `bound` accepts connections to a virtual IP.
+pub fn listens_at(bound: IpAddr, virtual_ip: IpAddr) -> bool {
+    bound.is_unspecified() && (bound.is_ipv6() || virtual_ip.is_ipv4())
+}
+
 /// The last observed state of the host.
 pub struct HostMonitor {
     /// Publishes the state to the other members.
@@ -70,6 +75,7 @@ pub struct HostMonitor {
     listeners: Listeners,
     found: Mutex<MemberAddresses>,
     tls_san: Mutex<Vec<String>>,
+    api_vip: Mutex<Option<IpAddr>>,
     changes: watch::Sender<()>,
 }
 
@@ -80,6 +86,7 @@ impl HostMonitor {
             listeners,
             found: Mutex::new(found),
             tls_san: Mutex::new(config.live.tls_san.clone()),
+            api_vip: Mutex::new(config.traffic.api_vip),
             config: config.clone(),
             changes: watch::Sender::new(()),
         }
@@ -100,6 +107,24 @@ impl HostMonitor {
     /// Replaces the additional SANs of the API server certificate.
     pub fn set_tls_san(&self, names: &[String]) {
         *self.tls_san.lock() = names.to_vec();
+    }
+
+    /// Sets the API's virtual IP, which becomes a SAN. Returns whether it is one already, and the API listens there.
+    pub fn set_api_vip(&self, address: Option<IpAddr>) -> bool {
+        *self.api_vip.lock() = address;
+        let is_served = |address: IpAddr| {
+            listens_at(self.listeners.api.ip(), address) && self.found.lock().own.hosts.contains(&address.to_string())
+        };
+        address.is_some_and(is_served)
+    }
+
+    /// Returns the API's virtual IP, if the cluster has one.
+    pub fn api_vip(&self) -> Option<engenho_admin_service::ApiVip> {
+        let address = (*self.api_vip.lock())?;
+        Some(engenho_admin_service::ApiVip {
+            api: SocketAddr::new(address, self.listeners.api.port()),
+            mesh: SocketAddr::new(address, self.listeners.mesh.port()),
+        })
     }
 
     /// Keeps the announcement and the certificates up to date. Never returns.
@@ -133,7 +158,8 @@ impl HostMonitor {
 
     /// Detects and announces new addresses. Returns whether the Node's addresses have changed.
     fn update_addresses(&self, certificates: &Certificates) -> bool {
-        let tls_san = self.tls_san.lock().clone();
+        let mut tls_san = self.tls_san.lock().clone();
+        tls_san.extend(self.api_vip.lock().map(|address| address.to_string()));
         let (config, listeners) = (&self.config, &self.listeners);
         let found = addresses::find(
             &config.advertise,
@@ -147,7 +173,7 @@ impl HostMonitor {
         };
         let before = self.found.lock().clone();
         // A link that is down for a moment usually comes back with its address.
-        let is_offline = |found: &MemberAddresses| found.node_ips.iter().all(std::net::IpAddr::is_loopback);
+        let is_offline = |found: &MemberAddresses| found.node_ips.iter().all(IpAddr::is_loopback);
         if now == before || is_offline(&now) && !is_offline(&before) {
             return false;
         }

@@ -3,6 +3,7 @@
 mod cluster;
 mod control;
 mod families;
+mod gateway;
 mod images;
 mod lifecycle;
 mod network;
@@ -40,6 +41,7 @@ pub struct Metrics {
     content: Arc<ImageService>,
     kubelet: Arc<KubeletSlot>,
     snapshots: Arc<engenho_backup::Snapshots>,
+    data_dir: std::path::PathBuf,
 }
 
 impl Metrics {
@@ -58,6 +60,7 @@ impl Metrics {
             content: Arc::clone(&pods.images),
             kubelet: Arc::clone(&cx.kubelet),
             snapshots: Arc::clone(&maintenance.snapshots),
+            data_dir: cx.data_dir.path().to_owned(),
         })
     }
 
@@ -96,6 +99,7 @@ impl Metrics {
         if let Some(open) = self.content.opened() {
             images::collect(&mut out, open);
         }
+        gateway::collect(&mut out, &engenho_traffic::read_stats(&self.data_dir));
         let mut text = out.encode();
         process_metrics::render(&mut text);
         text

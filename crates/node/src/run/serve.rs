@@ -14,7 +14,7 @@ use super::ExitReason;
 use super::calls::MeshCallHandler;
 use super::components::{
     AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
-    housekeeping,
+    housekeeping, traffic,
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
@@ -72,6 +72,7 @@ pub(super) async fn serve(
     pods.start_kubelet(cx, &credentials, &endpoint);
     let listener = ApiListener::new(cx, &control_plane, &endpoint)?;
     addons::start(cx, &endpoint);
+    traffic::start(cx, &calls.traffic, &credentials);
     let mut listener = listener.start(cx, sockets.api);
 
     cx.progress.step("waiting for the API server to become ready");
@@ -95,6 +96,9 @@ pub(super) async fn serve(
         tracing::info!(%error, "failed to transfer leadership before shutdown");
     }
     cx.ending.cancel();
+    if matches!(ended, Ok(ExitReason::Left)) || !cx.member.membership_view().members().contains(&cx.member.id()) {
+        traffic::stop_helpers(cx);
+    }
     listener.drained().await;
     control_plane.close_audit_log().await;
     ended

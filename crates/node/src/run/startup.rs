@@ -94,10 +94,12 @@ pub async fn run(
         ..DiscoveryConfig::default()
     });
     let mesh = Arc::new(QuicMesh::bind(mesh_config)?);
+    let mut tls_san = config.live.tls_san.clone();
+    tls_san.extend(config.traffic.api_vip.map(|address| address.to_string()));
     let found = addresses::find(
         &config.advertise,
         &config.node_ips,
-        &config.live.tls_san,
+        &tls_san,
         mesh.local_addr(),
         api_address,
     )?;
@@ -152,6 +154,7 @@ pub async fn run(
         local: OnceLock::new(),
         key_store: Arc::clone(&key_store),
         data_dir: config.data_dir.clone(),
+        traffic: Arc::default(),
     });
     let hook = Arc::clone(&mesh);
     let options = MemberOptions {

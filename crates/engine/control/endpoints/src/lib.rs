@@ -31,6 +31,8 @@ mod watch;
 
 use engenho_controller_runtime::Manager;
 
+pub use self::load_balancer::{ADDRESS_SETTINGS, POOL_KEY, uses_pool};
+
 /// Adds the endpoints controllers and the load balancer controller.
 pub fn add(manager: &mut Manager) {
     add_endpoints(manager);

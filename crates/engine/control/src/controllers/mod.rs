@@ -73,6 +73,18 @@ pub struct Settings {
     pub retention: Option<std::time::Duration>,
     /// Time that a member may be unreachable before its Node is marked NotReady.
     pub node_monitor_grace_period: std::time::Duration,
+    /// Controllers from other crates.
+    pub extension: Extension,
+}
+
+/// A function that adds further controllers at the start of each term.
+#[derive(Clone, Default)]
+pub struct Extension(pub Option<Arc<dyn Fn(&mut Manager) + Send + Sync>>);
+
+impl std::fmt::Debug for Extension {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Extension").field(&self.0.is_some()).finish()
+    }
 }
 
 /// Handle to the controllers and the scheduler of one term. Dropping it does not stop them; cancel the token.
@@ -167,6 +179,9 @@ impl Controllers {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
+        }
+        if let Some(add) = &settings.extension.0 {
+            add(manager);
         }
         fake::add(manager, settings.fake_nodes);
         (!settings.without_scheduler).then(|| Scheduler::add(manager, Arc::clone(&settings.scheduler)))

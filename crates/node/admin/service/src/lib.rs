@@ -42,6 +42,15 @@ use self::controllers::Explained;
 /// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
 
+/// The cluster's virtual IP for the API, with this member's ports.
+#[derive(Debug, Clone, Copy)]
+pub struct ApiVip {
+    /// The API's address.
+    pub api: std::net::SocketAddr,
+    /// The mesh's address.
+    pub mesh: std::net::SocketAddr,
+}
+
 /// Handles the admin API requests of a running member.
 pub struct AdminService {
     /// The member.
@@ -56,6 +65,8 @@ pub struct AdminService {
     pub leave: Arc<LeaveState>,
     /// The member's gossip announcement.
     pub announcer: Arc<Announcer>,
+    /// Returns the virtual IP that goes into kubeconfigs and tickets, if there is one.
+    pub api_vip: Box<dyn Fn() -> Option<ApiVip> + Send + Sync>,
     /// Warnings for `engenho status`.
     pub warnings: Arc<Warnings>,
     /// Returns the recent log and the metrics.
@@ -244,11 +255,17 @@ impl AdminApi for AdminService {
             Class::of_flag(request.witness)
         };
         let raised_level = request.node && !self.member.records_access();
-        let ticket = self
+        let mut ticket = self
             .member
             .issue_ticket_for(class, expires_ms, request.uses, &access::reason())
             .await
             .map_err(|error| self.admin_failure(error))?;
+        if let Some(vip) = (self.api_vip)() {
+            ticket
+                .addresses
+                .truncate(revoada_core::ticket::TICKET_ADDRESSES_MAX - 1);
+            ticket.addresses.push(vip.mesh.to_string());
+        }
         Ok(TicketReply {
             ticket: ticket.encode().map_err(failed)?,
             expires_ms,
@@ -381,7 +398,10 @@ impl AdminApi for AdminService {
                 });
             }
         };
-        let issuing = self.certificates.kubeconfig(&self.member, request.server, &subject);
+        let server = request
+            .server
+            .or_else(|| Some(format!("https://{}", (self.api_vip)()?.api)));
+        let issuing = self.certificates.kubeconfig(&self.member, server, &subject);
         let kubeconfig = match tokio::time::timeout(Duration::from_secs(10), issuing).await {
             Ok(kubeconfig) => kubeconfig.map_err(|error| failed(format!("{error:#}")))?,
             Err(_) => {

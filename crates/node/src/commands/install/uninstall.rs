@@ -44,6 +44,7 @@ pub fn uninstall(args: &UninstallArgs, given: &EffectiveConfig) -> Result<(), Co
             return Err(CommandError::failed(message, "stop that member first"));
         }
         reset::wait_for_exit(&data_dir);
+        engenho_traffic::stop_helpers(&data_dir).context("failed to stop the gateway")?;
         // Images are kept with the data, because imported ones may exist nowhere else.
         block_on(async { Ok(engenho_pods::reset(&data_dir, !args.data).await?) })?;
     }

@@ -26,6 +26,7 @@ impl AdminSocket {
         metrics: &Arc<Metrics>,
     ) -> Result<Self> {
         let (leave, metrics) = (Arc::new(LeaveState::default()), Arc::clone(metrics));
+        let host = Arc::clone(&cx.host);
         let service = AdminService {
             member: cx.member.clone(),
             stores: Arc::clone(&cx.stores),
@@ -38,6 +39,7 @@ impl AdminSocket {
             rotator: Arc::clone(&credentials.rotator),
             announcer: Arc::clone(&cx.host.announcer),
             warnings: Arc::clone(&cx.warnings),
+            api_vip: Box::new(move || host.api_vip()),
             diagnostics: Box::new(move || Diagnostics {
                 log: crate::logging::recent(),
                 metrics: metrics.text(),

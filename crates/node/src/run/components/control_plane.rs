@@ -67,12 +67,18 @@ impl ControlPlane {
             store_quota: config.store_quota,
             observers: observers.clone(),
         };
+        let mut controllers = config.control.clone();
+        let has_load_balancer = !controllers.without_load_balancer && !controllers.without_controllers;
+        controllers.extension =
+            calls
+                .traffic
+                .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
         let local = serve_requests(
             &cx.member,
             &cx.stores,
             &cx.key_store,
             (!cx.is_witness).then_some(shared),
-            config.control.clone(),
+            controllers,
             Some(dialer.clone()),
             &cx.ending,
         );

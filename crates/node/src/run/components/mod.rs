@@ -10,6 +10,7 @@ pub mod housekeeping;
 mod maintenance;
 mod pods;
 mod readiness;
+pub mod traffic;
 
 use std::sync::Arc;
 

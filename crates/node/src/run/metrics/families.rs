@@ -35,11 +35,8 @@ impl Families {
         series: impl IntoIterator<Item = (L, f64)>,
     ) {
         let metrics = series.into_iter().map(|(label_value, value)| {
-            let mut pair = LabelPair::default();
-            pair.set_name(label.to_owned());
-            pair.set_value(label_value.to_string());
             let mut metric = sample(kind, value);
-            metric.set_label(vec![pair]);
+            metric.set_label(labels(&[(label, &label_value.to_string())]));
             metric
         });
         self.push(name, help, kind, metrics.collect());
@@ -50,7 +47,8 @@ impl Families {
         TextEncoder::new().encode_to_string(&self.0).unwrap_or_default()
     }
 
-    fn push(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
+    /// Adds a family of any type.
+    pub fn push(&mut self, name: &str, help: &str, kind: MetricType, metrics: Vec<Metric>) {
         // A family without series would make the encoder fail the whole scrape.
         if metrics.is_empty() {
             return;
@@ -64,7 +62,17 @@ impl Families {
     }
 }
 
-fn sample(kind: MetricType, value: f64) -> Metric {
+pub(super) fn labels(pairs: &[(&str, &str)]) -> Vec<LabelPair> {
+    let label = |(name, value): &(&str, &str)| {
+        let mut pair = LabelPair::default();
+        pair.set_name((*name).to_owned());
+        pair.set_value((*value).to_owned());
+        pair
+    };
+    pairs.iter().map(label).collect()
+}
+
+pub(super) fn sample(kind: MetricType, value: f64) -> Metric {
     let mut metric = Metric::default();
     if kind == MetricType::COUNTER {
         let mut counter = Counter::default();

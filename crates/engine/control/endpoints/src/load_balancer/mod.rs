@@ -14,7 +14,7 @@ use engenho_controller_runtime::{
     Cache, Change, ControlError, ControllerContext, EventRecorder, Key, Members, Reconciler, Requeue, TypedClient,
     Watches,
 };
-use k8s_openapi::api::core::v1::{Namespace, Node, Service};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Node, Service};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use parking_lot::Mutex;
@@ -26,6 +26,10 @@ use crate::slice::service_of;
 /// Annotation that disables this load balancer, or enables it again in a narrower scope.
 const ENABLE_ANNOTATION: &str = "engenho.io/node-load-balancer";
 const SYSTEM: &str = "kube-system";
+/// The ConfigMap in kube-system with the cluster's virtual IP settings, and the key of the address pool in it.
+pub const ADDRESS_SETTINGS: &str = "engenho-addresses";
+/// See [`ADDRESS_SETTINGS`].
+pub const POOL_KEY: &str = "lb-pool";
 
 /// The service controller.
 pub(crate) struct NodeLoadBalancer {
@@ -83,6 +87,23 @@ impl NodeLoadBalancer {
 
 /// Returns whether this controller manages the Service's load balancer.
 fn is_ours(service: &Service, cache: &Cache) -> bool {
+    is_built_in(service, cache) && !uses_pool(service, cache)
+}
+
+/// Returns whether the Service gets its address from the pool, instead of the nodes' addresses.
+pub fn uses_pool(service: &Service, cache: &Cache) -> bool {
+    let has_class = service
+        .spec
+        .as_ref()
+        .is_some_and(|spec| spec.load_balancer_class.is_some());
+    let settings = cache.get::<ConfigMap>(&Key::new(SYSTEM, ADDRESS_SETTINGS));
+    let has_pool =
+        settings.is_some_and(|settings| settings.data.as_ref().is_some_and(|data| data.contains_key(POOL_KEY)));
+    has_pool && !has_class && is_built_in(service, cache)
+}
+
+/// Returns whether the Service is left to no other load balancer.
+fn is_built_in(service: &Service, cache: &Cache) -> bool {
     let option = |metadata: &ObjectMeta| -> Option<bool> {
         let value = metadata.annotations.as_ref()?.get(ENABLE_ANNOTATION)?;
         Some(value != "false")
@@ -131,6 +152,10 @@ impl Reconciler for NodeLoadBalancer {
 
     fn watch(self: Arc<Self>, on: &Watches) {
         on.watches::<Service>(service_changed);
+        on.watches::<ConfigMap>(|change, cache| match (&*change.key.namespace, &*change.key.name) {
+            (SYSTEM, ADDRESS_SETTINGS) => keys(&balanced(cache)),
+            _ => Vec::new(),
+        });
         on.watches::<Node>(|change, cache| {
             let external_addresses = |node: &Option<Arc<Node>>| node.as_deref().and_then(plan::external_addresses);
             match external_addresses(&change.before) == external_addresses(&change.after) {

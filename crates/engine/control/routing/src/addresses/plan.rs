@@ -1,0 +1,330 @@
+//! Allocation of virtual IPs, and the choice of their holders.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use super::pool::Pool;
+use crate::host::{Health, Host};
+
+/// The owner of the API's address.
+pub const API_OWNER: &str = "API";
+
+/// What the holder of an address must do.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Need {
+    Api,
+    Gateway,
+    Service {
+        /// The IP families, as "is IPv6". The first is required.
+        families: Vec<bool>,
+        /// With `externalTrafficPolicy: Local`, the nodes that have an endpoint.
+        nodes: Option<BTreeSet<String>>,
+    },
+}
+
+/// An object's request for addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Request {
+    /// `KIND/NAMESPACE/NAME`
+    pub owner: String,
+    /// Creation time. When addresses are short, older objects get them first.
+    pub created: i64,
+    /// The addresses that it asks for. Without any, it gets one of each IP family.
+    pub addresses: Vec<IpAddr>,
+    pub need: Need,
+}
+
+/// The stored state of one address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Assignment {
+    pub owner: String,
+    pub holder: Option<String>,
+}
+
+/// The reason that a request gets no address.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Shortage {
+    #[error("the pool has no free address of the required IP family: extend --lb-pool")]
+    Exhausted,
+    #[error("{0} is not in --lb-pool")]
+    NotInPool(IpAddr),
+    #[error("{0} is already in use")]
+    InUse(IpAddr),
+}
+
+/// The addresses of each owner.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Allocations {
+    pub has_pool: bool,
+    pub by_owner: BTreeMap<String, Result<Vec<IpAddr>, Shortage>>,
+}
+
+pub struct View<'a> {
+    pub pool: Option<&'a Pool>,
+    pub api_vip: Option<IpAddr>,
+    pub requests: &'a [Request],
+    pub stored: &'a BTreeMap<IpAddr, Assignment>,
+    pub hosts: &'a [Host],
+}
+
+/// Returns the allocations, and the assignments to store.
+pub fn plan(view: &View<'_>) -> (Allocations, BTreeMap<IpAddr, Assignment>) {
+    let api = Request {
+        owner: API_OWNER.to_owned(),
+        created: 0,
+        addresses: Vec::new(),
+        need: Need::Api,
+    };
+    // A member's own address cannot move.
+    let api_vip = view.api_vip.filter(|address| !is_reserved(view.hosts, *address));
+    let mut owners: BTreeMap<IpAddr, &Request> = api_vip.map(|address| (address, &api)).into_iter().collect();
+    let mut allocations = Allocations {
+        has_pool: view.pool.is_some(),
+        by_owner: BTreeMap::new(),
+    };
+    if let Some(pool) = view.pool {
+        let by_owner: BTreeMap<&str, &Request> = view
+            .requests
+            .iter()
+            .map(|request| (request.owner.as_str(), request))
+            .collect();
+        for (address, stored) in view.stored.iter().filter(|(address, _)| pool.contains(**address)) {
+            if let Some(request) = by_owner
+                .get(stored.owner.as_str())
+                .filter(|request| may_keep(request, *address))
+            {
+                owners.entry(*address).or_insert(request);
+            }
+        }
+        let mut requests: Vec<&Request> = view.requests.iter().collect();
+        requests.sort_by_key(|request| (request.addresses.is_empty(), request.created, &request.owner));
+        for request in requests {
+            let allocated = allocate(request, pool, &owners, view.hosts);
+            owners.extend(allocated.iter().flatten().map(|address| (*address, request)));
+            allocations.by_owner.insert(request.owner.clone(), allocated);
+        }
+    }
+    (allocations, holders(&owners, view))
+}
+
+fn may_keep(request: &Request, address: IpAddr) -> bool {
+    match &request.need {
+        _ if !request.addresses.is_empty() => request.addresses.contains(&address),
+        Need::Service { families, .. } => families.contains(&address.is_ipv6()),
+        _ => true,
+    }
+}
+
+/// Returns whether an address belongs to a member, or is the first or last of a member's network.
+fn is_reserved(hosts: &[Host], address: IpAddr) -> bool {
+    let mut networks = hosts.iter().flat_map(|host| &host.networks);
+    hosts.iter().any(|host| host.addresses.contains(&address))
+        || networks.any(|network| [network.addr(), network.network(), network.broadcast()].contains(&address))
+}
+
+fn allocate(
+    request: &Request,
+    pool: &Pool,
+    owners: &BTreeMap<IpAddr, &Request>,
+    hosts: &[Host],
+) -> Result<Vec<IpAddr>, Shortage> {
+    let is_own = |address: &IpAddr| owners.get(address).is_some_and(|owner| owner.owner == request.owner);
+    let is_free = |address: &IpAddr| !owners.contains_key(address) && !is_reserved(hosts, *address);
+    if !request.addresses.is_empty() {
+        let check = |address: &IpAddr| match pool.contains(*address) {
+            true if is_own(address) || is_free(address) => Ok(*address),
+            true => Err(Shortage::InUse(*address)),
+            false => Err(Shortage::NotInPool(*address)),
+        };
+        return request.addresses.iter().map(check).collect();
+    }
+    let of_family = |is_v6: bool| {
+        let own = owners
+            .keys()
+            .copied()
+            .find(|address| address.is_ipv6() == is_v6 && is_own(address));
+        own.or_else(|| pool.addresses(is_v6).find(is_free))
+    };
+    let found: Vec<Option<IpAddr>> = match &request.need {
+        Need::Service { families, .. } => families.iter().copied().map(of_family).collect(),
+        _ => [false, true]
+            .into_iter()
+            .map(of_family)
+            .filter(Option::is_some)
+            .collect(),
+    };
+    match found.first() {
+        Some(Some(_)) => Ok(found.into_iter().flatten().collect()),
+        _ => Err(Shortage::Exhausted),
+    }
+}
+
+/// An address stays with its holder for as long as that can serve it, because a move breaks connections.
+fn holders(owners: &BTreeMap<IpAddr, &Request>, view: &View<'_>) -> BTreeMap<IpAddr, Assignment> {
+    let stored = |address: &IpAddr| view.stored.get(address).and_then(|stored| stored.holder.as_deref());
+    let mut load: BTreeMap<&str, usize> = BTreeMap::new();
+    for holder in owners.keys().filter_map(stored) {
+        *load.entry(holder).or_default() += 1;
+    }
+    let mut assignments = BTreeMap::new();
+    for (address, request) in owners {
+        let is_on_link = |host: &Host| host.networks.iter().any(|network| network.contains(address));
+        // An address outside all subnets can still be announced, if the router sends it to the link.
+        let is_routed = !view.hosts.iter().any(is_on_link);
+        let is_able = |host: &&Host| {
+            let has_link = is_on_link(host)
+                || is_routed
+                    && host
+                        .networks
+                        .iter()
+                        .any(|network| network.addr().is_ipv6() == address.is_ipv6());
+            host.health == Health::Up && has_link && serves(host, &request.need, *address)
+        };
+        let current = view
+            .hosts
+            .iter()
+            .find(|host| Some(host.name.as_str()) == stored(address));
+        let stays = |host: &&Host| is_able(host) || host.health == Health::Restarting && request.need != Need::Api;
+        let best = || {
+            view.hosts
+                .iter()
+                .filter(is_able)
+                .min_by_key(|host| (!host.is_replica, load.get(host.name.as_str()).copied()))
+        };
+        let holder = current.filter(stays).or_else(best).or(current);
+        if let Some(new) = holder.filter(|holder| Some(*holder) != current) {
+            *load.entry(&new.name).or_default() += 1;
+        }
+        let assignment = Assignment {
+            owner: request.owner.clone(),
+            holder: holder.map(|host| host.name.clone()),
+        };
+        assignments.insert(*address, assignment);
+    }
+    assignments
+}
+
+fn serves(host: &Host, need: &Need, address: IpAddr) -> bool {
+    match need {
+        Need::Api => host.serves_api_at == Some(address),
+        Need::Gateway => host.serves_gateways,
+        Need::Service { nodes, .. } => {
+            host.serves_services && nodes.as_ref().is_none_or(|nodes| nodes.contains(&host.name))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ip(last: u8) -> IpAddr {
+        [192, 0, 2, last].into()
+    }
+
+    fn hosts() -> Vec<Host> {
+        let host = |number: u8| Host {
+            name: format!("n{number}"),
+            addresses: vec![ip(number)],
+            networks: vec![format!("192.0.2.{number}/24").parse().unwrap()],
+            serves_gateways: true,
+            serves_services: true,
+            serves_api_at: Some(ip(5)),
+            ..Host::default()
+        };
+        (1..=3).map(host).collect()
+    }
+
+    fn gateway(name: &str, created: i64, addresses: &[IpAddr]) -> Request {
+        Request {
+            owner: name.to_owned(),
+            created,
+            addresses: addresses.to_vec(),
+            need: Need::Gateway,
+        }
+    }
+
+    fn run(requests: &[Request], stored: &mut BTreeMap<IpAddr, Assignment>, hosts: &[Host]) -> Allocations {
+        let (pool, api_vip) = ("192.0.2.0/29".parse().unwrap(), Some(ip(5)));
+        let view = |stored| View {
+            pool: Some(&pool),
+            api_vip,
+            requests,
+            stored,
+            hosts,
+        };
+        let (allocations, assignments) = plan(&view(stored));
+        assert_eq!(
+            plan(&view(&assignments)),
+            (allocations.clone(), assignments.clone()),
+            "a plan must be stable"
+        );
+        *stored = assignments;
+        allocations
+    }
+
+    #[test]
+    fn addresses_stay_with_their_owners_and_skip_reserved_ones() {
+        let mut stored = BTreeMap::new();
+        let first = run(
+            &[gateway("a", 5, &[]), gateway("b", 6, &[ip(4)])],
+            &mut stored,
+            &hosts(),
+        );
+        assert_eq!(
+            [&first.by_owner["a"], &first.by_owner["b"]],
+            [&Ok(vec![ip(6)]), &Ok(vec![ip(4)])]
+        );
+        let requests = [
+            gateway("a", 5, &[]),
+            gateway("older", 1, &[ip(6)]),
+            gateway("outside", 1, &[ip(9)]),
+            gateway("member", 1, &[ip(2)]),
+            gateway("c", 7, &[]),
+            gateway("d", 8, &[]),
+            gateway("e", 9, &[]),
+        ];
+        let second = run(&requests, &mut stored, &hosts());
+        let expected = [
+            Ok(vec![ip(6)]),
+            Err(Shortage::InUse(ip(6))),
+            Err(Shortage::NotInPool(ip(9))),
+            Err(Shortage::InUse(ip(2))),
+            Ok(vec![ip(4)]),
+            Ok(vec![ip(7)]),
+            Err(Shortage::Exhausted),
+        ];
+        assert_eq!(
+            requests.map(|request| second.by_owner[&request.owner].clone()),
+            expected
+        );
+    }
+
+    #[test]
+    fn addresses_move_only_when_their_holder_cannot_serve_them() {
+        let (mut stored, mut hosts, mut requests) = (BTreeMap::new(), hosts(), vec![gateway("a", 1, &[])]);
+        let mut holders = |requests: &[Request], hosts: &[Host]| {
+            run(requests, &mut stored, hosts);
+            stored
+                .values()
+                .map(|assignment| assignment.holder.clone().unwrap())
+                .collect::<Vec<_>>()
+        };
+        assert_eq!(holders(&requests, &hosts), ["n1", "n2"]);
+        (hosts[0].health, hosts[1].health) = (Health::Restarting, Health::Restarting);
+        assert_eq!(
+            holders(&requests, &hosts),
+            ["n1", "n3"],
+            "only the API's address leaves a restarting member"
+        );
+        (hosts[0].health, hosts[1].health) = (Health::Down, Health::Up);
+        assert_eq!(holders(&requests, &hosts), ["n2", "n3"]);
+        hosts[0].health = Health::Up;
+        assert_eq!(holders(&requests, &hosts), ["n2", "n3"]);
+        requests[0].need = Need::Service {
+            families: vec![false],
+            nodes: Some(["n3".to_owned()].into()),
+        };
+        assert_eq!(holders(&requests, &hosts), ["n3", "n3"]);
+    }
+}

@@ -1,0 +1,151 @@
+//! The planner's view of built-in objects. It records what was read, so that only changes of those cause a new plan.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engenho_controller_runtime::{Cache, Key, Kind};
+use engenho_gateway_config::{Entry, KeyPair};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::CertifiedKey;
+use serde_json::{Value, json};
+
+use crate::translate::Cluster;
+
+/// Largest certificate chain or CA bundle.
+const PEM_BYTES_MAX: usize = 512 * 1024;
+
+type Checked = Result<Arc<Entry>, String>;
+
+pub struct CachedCluster {
+    cache: Arc<Cache>,
+    /// The kind and key of each object that was read. EndpointSlices are listed under their Service's key.
+    reads: Mutex<BTreeSet<(&'static str, Key)>>,
+    /// The result for each Secret, with its resourceVersion. Checking an RSA key takes milliseconds.
+    certificates: Mutex<BTreeMap<Key, (Option<String>, Checked)>>,
+}
+
+/// Returns the key of the Service that a slice belongs to.
+pub fn service_of(slice: &EndpointSlice) -> Option<Key> {
+    Some(Key::new(slice.metadata.namespace.as_deref()?, slice.index_value()?))
+}
+
+/// Returns the slices of a Service.
+pub fn slices_of(cache: &Cache, service: &Key) -> Vec<Arc<EndpointSlice>> {
+    let mut slices = cache.by_index::<EndpointSlice>(&service.name);
+    slices.retain(|slice| slice.metadata.namespace.as_deref() == Some(&service.namespace));
+    slices
+}
+
+impl CachedCluster {
+    pub fn new(cache: Arc<Cache>) -> Self {
+        Self {
+            cache,
+            reads: Mutex::default(),
+            certificates: Mutex::default(),
+        }
+    }
+
+    pub fn was_read<T: Kind>(&self, key: &Key) -> bool {
+        self.reads.lock().contains(&(T::KIND, key.clone()))
+    }
+
+    /// Starts a new record of reads. Call it before a plan that uses no earlier results.
+    pub fn forget_reads(&self) {
+        let reads = std::mem::take(&mut *self.reads.lock());
+        self.certificates
+            .lock()
+            .retain(|key, _| reads.contains(&("Secret", key.clone())));
+    }
+
+    /// Records the read first, so that a concurrent change is either seen or reported.
+    fn get<T: Kind>(&self, key: &Key) -> Option<Arc<T>> {
+        self.reads.lock().insert((T::KIND, key.clone()));
+        self.cache.get(key)
+    }
+}
+
+impl Cluster for CachedCluster {
+    fn namespace_labels(&self, namespace: &str) -> Value {
+        json!(
+            self.get::<Namespace>(&Key::new("", namespace))
+                .and_then(|found| found.metadata.labels.clone())
+        )
+    }
+
+    fn service(&self, key: &Key) -> Option<Arc<Service>> {
+        self.get(key)
+    }
+
+    fn endpoint_slices(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
+        self.reads.lock().insert(("EndpointSlice", service.clone()));
+        slices_of(&self.cache, service)
+    }
+
+    fn certificate(&self, key: &Key) -> Checked {
+        let secret = self
+            .get::<Secret>(key)
+            .ok_or_else(|| format!("the Secret {key} does not exist"))?;
+        let (version, mut known) = (&secret.metadata.resource_version, self.certificates.lock());
+        if known.get(key).is_none_or(|(checked, _)| checked != version) {
+            let checked = key_pair(&secret).map(|pair| Arc::new(Entry::Certificate(pair)));
+            known.insert(
+                key.clone(),
+                (
+                    version.clone(),
+                    checked.map_err(|why| format!("the Secret {key} {why}")),
+                ),
+            );
+        }
+        known[key].1.clone()
+    }
+
+    fn ca_bundle(&self, key: &Key) -> Result<String, String> {
+        let found = self
+            .get::<ConfigMap>(key)
+            .ok_or_else(|| format!("the ConfigMap {key} does not exist"))?;
+        let pem = found
+            .data
+            .as_ref()
+            .and_then(|data| data.get("ca.crt"))
+            .and_then(|pem| text(pem.as_bytes()));
+        let is_usable = |pem: &String| {
+            let certificates = CertificateDer::pem_slice_iter(pem.as_bytes()).flatten();
+            rustls::RootCertStore::empty().add_parsable_certificates(certificates).0 > 0
+        };
+        pem.filter(is_usable)
+            .ok_or_else(|| format!("the ConfigMap {key} has no PEM certificate in ca.crt"))
+    }
+}
+
+/// Returns PEM text without a byte order mark.
+fn text(bytes: &[u8]) -> Option<String> {
+    (bytes.len() <= PEM_BYTES_MAX).then(|| String::from_utf8_lossy(bytes).trim_start_matches('\u{feff}').to_owned())
+}
+
+fn key_pair(secret: &Secret) -> Result<KeyPair, String> {
+    let field = |name: &str| {
+        secret
+            .data
+            .as_ref()
+            .and_then(|data| text(&data.get(name)?.0))
+            .unwrap_or_default()
+    };
+    let (chain_pem, key_pem) = (field("tls.crt"), field("tls.key"));
+    let chain = CertificateDer::pem_slice_iter(chain_pem.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let chain = chain
+        .ok()
+        .filter(|chain| !chain.is_empty())
+        .ok_or("has no PEM certificate in tls.crt")?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(|_| "has no unencrypted PEM key in tls.key")?;
+    match CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()) {
+        Ok(_) => Ok(KeyPair { chain_pem, key_pem }),
+        Err(rustls::Error::InconsistentKeys(_)) => {
+            Err("has a key that does not match its first certificate".to_owned())
+        }
+        Err(error) => Err(format!("is unusable: {error}")),
+    }
+}

@@ -1,0 +1,243 @@
+//! The leader's output for the members: the gateway's configuration, and the holder of each virtual IP.
+//!
+//! Members long-poll it over the mesh, and get the entries that changed since their version.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use engenho_gateway_config::{Delta, Entries, Entry, Key};
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+/// Number of removed entries that are remembered. A member that is further behind gets the whole configuration.
+const TOMBSTONES_MAX: usize = 4_096;
+
+/// A member's request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Poll {
+    /// The feed and the version of the last reply that the member has applied.
+    pub feed: u64,
+    /// See `feed`.
+    pub version: u64,
+    /// True if the reply may wait for a change.
+    pub wait: bool,
+    /// True if the member runs the gateway.
+    pub wants_config: bool,
+}
+
+/// The leader's reply.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Reply {
+    /// Identifies the feed. Versions of different feeds are unrelated.
+    pub feed: u64,
+    /// The version after `delta`.
+    pub version: u64,
+    /// The changes of the gateway's configuration.
+    pub delta: Delta,
+    /// The virtual IPs that the member must hold.
+    pub addresses: Vec<IpAddr>,
+    /// The cluster's virtual IP for the API.
+    pub api_vip: Option<IpAddr>,
+}
+
+#[derive(Default)]
+struct State {
+    version: u64,
+    /// The oldest version from which a delta can be made.
+    floor: u64,
+    /// Each entry with the version of its last change.
+    entries: BTreeMap<Key, (u64, Option<Arc<Entry>>)>,
+    has_config: bool,
+    /// The holder of each address, the API's address, and the version of their last change.
+    holders: Option<(BTreeMap<IpAddr, String>, Option<IpAddr>)>,
+    holders_version: u64,
+}
+
+impl State {
+    fn set(&mut self, key: &Key, entry: Option<&Arc<Entry>>) -> bool {
+        let differs = self.entries.get(key).and_then(|(_, known)| known.as_ref()) != entry;
+        if differs {
+            self.entries.insert(Arc::clone(key), (self.version + 1, entry.cloned()));
+        }
+        differs
+    }
+
+    fn commit(&mut self) {
+        self.version += 1;
+        if self.entries.values().filter(|(_, entry)| entry.is_none()).count() > TOMBSTONES_MAX {
+            self.entries.retain(|_, (_, entry)| entry.is_some());
+            self.floor = self.version;
+        }
+    }
+}
+
+/// The output of one leader term.
+pub struct Feed {
+    id: u64,
+    state: watch::Sender<State>,
+    /// The version that each member has applied.
+    applied: watch::Sender<BTreeMap<String, u64>>,
+}
+
+impl Default for Feed {
+    fn default() -> Self {
+        Self {
+            id: fastrand::u64(1..),
+            state: watch::Sender::default(),
+            applied: watch::Sender::default(),
+        }
+    }
+}
+
+impl Feed {
+    fn change(&self, change: impl FnOnce(&mut State) -> bool) {
+        self.state.send_if_modified(|state| {
+            let is_changed = change(state);
+            if is_changed {
+                state.commit();
+            }
+            is_changed
+        });
+    }
+
+    /// Replaces all entries except the challenges.
+    pub(crate) fn set_config(&self, entries: &Entries) {
+        self.change(|state| {
+            let is_stale = |(key, (_, entry)): &(&Key, &(u64, Option<Arc<Entry>>))| {
+                !matches!(entry.as_deref(), None | Some(Entry::Challenge(_))) && !entries.contains_key(*key)
+            };
+            let stale: Vec<Key> = state
+                .entries
+                .iter()
+                .filter(is_stale)
+                .map(|(key, _)| Arc::clone(key))
+                .collect();
+            let mut is_changed = !std::mem::replace(&mut state.has_config, true);
+            for (key, entry) in stale
+                .iter()
+                .map(|key| (key, None))
+                .chain(entries.iter().map(|(key, entry)| (key, Some(entry))))
+            {
+                is_changed |= state.set(key, entry);
+            }
+            is_changed
+        });
+    }
+
+    /// Adds or removes one challenge.
+    pub(crate) fn set_challenge(&self, key: &Key, entry: Option<Entry>) {
+        self.change(|state| state.set(key, entry.map(Arc::new).as_ref()));
+    }
+
+    pub(crate) fn set_holders(&self, holders: BTreeMap<IpAddr, String>, api_vip: Option<IpAddr>) {
+        self.change(|state| {
+            let new = Some((holders, api_vip));
+            let differs = state.holders != new;
+            if differs {
+                (state.holders, state.holders_version) = (new, state.version + 1);
+            }
+            differs
+        });
+    }
+
+    /// Waits until these members have applied the current version.
+    pub(crate) async fn applied_by(&self, members: &[String]) {
+        let version = self.state.borrow().version;
+        let has_all =
+            |applied: &BTreeMap<String, u64>| members.iter().all(|member| applied.get(member) >= Some(&version));
+        let _ = self.applied.subscribe().wait_for(has_all).await;
+    }
+
+    /// Waits until there is something to tell a member. A feed tells nothing before it is complete.
+    pub async fn changed(&self, member: &str, poll: &Poll) {
+        let is_ours = poll.feed == self.id;
+        if is_ours {
+            self.applied
+                .send_modify(|applied| _ = applied.insert(member.to_owned(), poll.version));
+        }
+        let has_news = |state: &State| {
+            let version = if poll.wants_config {
+                state.version
+            } else {
+                state.holders_version
+            };
+            state.has_config && state.holders.is_some() && (!poll.wait || !is_ours || version > poll.version)
+        };
+        let _ = self.state.subscribe().wait_for(has_news).await;
+    }
+
+    /// Returns the reply to a member, or `None` while the feed is incomplete.
+    pub fn reply(&self, member: &str, poll: &Poll) -> Option<Reply> {
+        let state = self.state.borrow();
+        let (holders, api_vip) = state.holders.as_ref().filter(|_| state.has_config)?;
+        let is_complete = poll.feed != self.id || poll.version < state.floor;
+        let is_sent =
+            |version: u64, exists: bool| poll.wants_config && if is_complete { exists } else { version > poll.version };
+        let changes = state
+            .entries
+            .iter()
+            .filter(|(_, (version, entry))| is_sent(*version, entry.is_some()));
+        Some(Reply {
+            feed: self.id,
+            version: state.version,
+            delta: Delta {
+                is_complete,
+                changes: changes
+                    .map(|(key, (_, entry))| (Arc::clone(key), entry.clone()))
+                    .collect(),
+            },
+            addresses: holders
+                .iter()
+                .filter(|(_, holder)| *holder == member)
+                .map(|(address, _)| *address)
+                .collect(),
+            api_vip: *api_vip,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_gateway_config::Backend;
+
+    use super::*;
+
+    fn entries(numbers: std::ops::Range<usize>) -> Entries {
+        let entry = Arc::new(Entry::Backend(Backend::default()));
+        numbers
+            .map(|number| (number.to_string().into(), Arc::clone(&entry)))
+            .collect()
+    }
+
+    #[test]
+    fn members_reach_the_same_configuration_from_any_version() {
+        let (feed, mut known) = (Feed::default(), entries(90..95));
+        let mut poll = Poll {
+            wants_config: true,
+            ..Poll::default()
+        };
+        feed.set_config(&entries(0..3));
+        assert_eq!(feed.reply("n1", &poll), None, "the holders are not known yet");
+        feed.set_holders([([192, 0, 2, 1].into(), "n2".to_owned())].into(), None);
+        let mut follow = |expected: &Entries| {
+            let reply = feed.reply("n1", &poll).unwrap();
+            let sent = (reply.delta.is_complete, reply.delta.changes.len());
+            (poll.feed, poll.version) = (reply.feed, reply.version);
+            reply.delta.apply(&mut known);
+            assert_eq!((&known, reply.addresses.len()), (expected, 0));
+            sent
+        };
+        assert_eq!(follow(&entries(0..3)), (true, 3));
+        feed.set_config(&entries(1..4));
+        assert_eq!(follow(&entries(1..4)), (false, 2));
+        feed.set_config(&entries(0..2 * TOMBSTONES_MAX));
+        feed.set_config(&entries(7..8));
+        assert_eq!(follow(&entries(7..8)), (true, 1));
+
+        let node = feed.reply("n2", &Poll::default()).unwrap();
+        assert_eq!((node.delta.changes.len(), node.addresses.len()), (0, 1));
+    }
+}

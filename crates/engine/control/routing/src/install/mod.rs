@@ -1,0 +1,220 @@
+//! The controller that installs the CRDs of Gateway API, the GatewayClass and the IngressClass.
+//!
+//! It runs once in each term. It creates what is missing, and upgrades only CRDs that nobody has replaced.
+
+use engenho_controller_runtime::{Client, ControlError, Controller, ControllerContext, Requeue};
+use serde_json::{Value, json};
+
+use crate::api::GROUP;
+use crate::{CLASS, CONTROLLER};
+
+const SCHEMAS: &str = include_str!("crds.yaml");
+const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const BUNDLE_VERSION: &str = "v1.6.1";
+const VERSION_ANNOTATION: &str = "gateway.networking.k8s.io/bundle-version";
+/// Holds the revision of `crds.yaml` and the bundle version. Raise the revision with each change of that file.
+const OWN_ANNOTATION: &str = "engenho.io/bundled";
+const REVISION: u32 = 1;
+/// The field manager of `kubectl apply --server-side`. Sharing it lets a user apply upstream's CRDs without conflicts.
+const FIELD_MANAGER: &str = "kubectl";
+
+pub struct Installer {
+    context: ControllerContext,
+    client: Client,
+}
+
+/// Returns the CRDs.
+fn definitions() -> Vec<Value> {
+    let file = engenho_yaml::decode(SCHEMAS.as_bytes())
+        .expect("a test parses the file")
+        .value;
+    file["kinds"].as_array().into_iter().flatten().map(definition).collect()
+}
+
+fn definition(kind: &Value) -> Value {
+    let text = |field: &str| kind[field].as_str().unwrap_or_default();
+    let mut schema = json!({
+        "type": "object",
+        "description": kind["description"],
+        "required": ["spec"],
+        "properties": {"apiVersion": {"type": "string"}, "kind": {"type": "string"}, "metadata": {"type": "object"}, "spec": kind["spec"]},
+    });
+    let mut subresources = json!({});
+    if let Some(status) = kind.get("status") {
+        (schema["properties"]["status"], subresources["status"]) = (status.clone(), json!({}));
+    }
+    let age = json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"});
+    let columns: Vec<&Value> = kind["columns"].as_array().into_iter().flatten().chain([&age]).collect();
+    // The first version is the stored one.
+    let version = |(at, name): (usize, &Value)| {
+        json!({
+            "name": name,
+            "served": true,
+            "storage": at == 0,
+            "schema": {"openAPIV3Schema": schema},
+            "subresources": subresources,
+            "additionalPrinterColumns": columns,
+        })
+    };
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {
+            "name": format!("{}.{GROUP}", text("plural")),
+            "labels": kind.get("labels").unwrap_or(&json!({})),
+            "annotations": {
+                "api-approved.kubernetes.io": "https://github.com/kubernetes-sigs/gateway-api/pull/4530",
+                VERSION_ANNOTATION: BUNDLE_VERSION,
+                "gateway.networking.k8s.io/channel": "standard",
+                OWN_ANNOTATION: format!("{REVISION} {BUNDLE_VERSION}"),
+            },
+        },
+        "spec": {
+            "group": GROUP,
+            "scope": kind.get("scope").unwrap_or(&json!("Namespaced")),
+            "names": {
+                "kind": kind["kind"],
+                "plural": kind["plural"],
+                "singular": text("kind").to_ascii_lowercase(),
+                "shortNames": kind.get("shortNames").unwrap_or(&json!([])),
+                "categories": ["gateway-api"],
+            },
+            "versions": Value::from_iter(kind["versions"].as_array().into_iter().flatten().enumerate().map(version)),
+        },
+    })
+}
+
+/// Returns whether an installed CRD is an earlier revision of ours. A client-side apply keeps our annotation, but adds
+/// its own, and Helm adds a label.
+fn is_outdated(metadata: &Value) -> bool {
+    let annotations = &metadata["annotations"];
+    let own = annotations[OWN_ANNOTATION].as_str().and_then(|own| own.split_once(' '));
+    own.is_some_and(|(revision, bundle)| {
+        revision.parse().is_ok_and(|revision: u32| revision < REVISION) && annotations[VERSION_ANNOTATION] == bundle
+    }) && annotations["gateway.networking.k8s.io/channel"] == "standard"
+        && annotations["kubectl.kubernetes.io/last-applied-configuration"].is_null()
+        && metadata["labels"]["app.kubernetes.io/managed-by"].is_null()
+}
+
+impl Installer {
+    pub fn new(context: &ControllerContext) -> Self {
+        let client = context.privileged_client(Self::NAME).client().clone();
+        Self {
+            context: context.clone(),
+            client,
+        }
+    }
+
+    /// Returns the metadata of a stored object.
+    fn metadata(&self, key: &str) -> Result<Option<Value>, ControlError> {
+        #[derive(serde::Deserialize)]
+        struct Partial {
+            metadata: Value,
+        }
+        let stored = self.context.deps.api.storage().get(key);
+        let stored = stored.map_err(|source| ControlError::Storage {
+            what: "read an object",
+            source,
+        })?;
+        let parsed = stored
+            .map(|stored| serde_json::from_slice::<Partial>(&stored.bytes))
+            .transpose();
+        let parsed = parsed.map_err(|source| ControlError::Unreadable {
+            key: key.to_owned(),
+            source,
+        })?;
+        Ok(parsed.map(|partial| partial.metadata))
+    }
+
+    async fn install_crds(&self) -> Result<(), ControlError> {
+        let mut due = Vec::new();
+        for kind in crate::api::gateway_kinds() {
+            let name = format!("{}.{GROUP}", kind.plural());
+            let installed = self.metadata(&format!(
+                "/registry/apiextensions.k8s.io/customresourcedefinitions/{name}"
+            ))?;
+            due.extend(installed.as_ref().is_none_or(is_outdated).then_some(name));
+        }
+        for crd in if due.is_empty() { Vec::new() } else { definitions() } {
+            if let Some(name) = due.iter().find(|name| crd["metadata"]["name"] == **name) {
+                self.client
+                    .apply(&format!("{CRDS}/{name}"), FIELD_MANAGER, &crd)
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn create_class(&self, group: &str, kind: &str, plural: &str, spec: Value) -> Result<(), ControlError> {
+        if self.metadata(&format!("/registry/{group}/{plural}/{CLASS}"))?.is_some() {
+            return Ok(());
+        }
+        let class =
+            json!({"apiVersion": format!("{group}/v1"), "kind": kind, "metadata": {"name": CLASS}, "spec": spec});
+        self.client
+            .create(&format!("/apis/{group}/v1/{plural}"), &class)
+            .await
+            .map(drop)
+    }
+}
+
+impl Controller for Installer {
+    const NAME: &'static str = "gateway-install";
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        self.create_class(
+            "networking.k8s.io",
+            "IngressClass",
+            "ingressclasses",
+            json!({"controller": CONTROLLER}),
+        )
+        .await?;
+        self.install_crds().await?;
+        match self
+            .create_class(
+                GROUP,
+                "GatewayClass",
+                "gatewayclasses",
+                json!({"controllerName": CONTROLLER}),
+            )
+            .await
+        {
+            // The CRD is not established yet.
+            Err(error) if error.is_not_found() => Ok(Requeue::After(std::time::Duration::from_millis(200))),
+            created => created.map(|()| Requeue::Done),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_our_own_earlier_revisions_are_upgraded() {
+        let definitions = definitions();
+        let names = definitions
+            .iter()
+            .map(|crd| crd["spec"]["names"]["kind"].as_str().unwrap());
+        assert!(names.eq(crate::api::gateway_kinds().map(|kind| kind.name())));
+        let with = |changes: &[(&str, Value)]| {
+            let mut metadata = definitions[0]["metadata"].clone();
+            for (key, value) in changes {
+                metadata["annotations"][*key] = value.clone();
+            }
+            is_outdated(&metadata)
+        };
+        let older = (OWN_ANNOTATION, json!(format!("0 {BUNDLE_VERSION}")));
+        assert!(with(std::slice::from_ref(&older)));
+        assert!(!with(&[]));
+        assert!(!with(&[
+            (OWN_ANNOTATION, Value::Null),
+            (VERSION_ANNOTATION, json!("v1.2.0"))
+        ]));
+        assert!(!with(&[older.clone(), (VERSION_ANNOTATION, json!("v1.7.0"))]));
+        assert!(!with(&[
+            older,
+            ("kubectl.kubernetes.io/last-applied-configuration", json!("{}"))
+        ]));
+    }
+}

@@ -1,0 +1,205 @@
+//! The controller that turns changes of the cluster into a new configuration and new statuses.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use engenho_controller_runtime::{Cache, ControlError, Controller, ControllerContext, Key, Kind, Requeue};
+use k8s_openapi::api::core::v1::{ConfigMap, Namespace, Secret, Service};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use crate::acme::Order;
+use crate::addresses::plan::{Allocations, Request};
+use crate::addresses::services::is_balancer;
+use crate::api::Id;
+use crate::cluster::{CachedCluster, service_of};
+use crate::translate::{Network, Translator};
+use crate::{Feed, Host, Trigger, publish, status};
+
+/// The receivers of a plan.
+pub struct Outputs {
+    pub feed: Arc<Feed>,
+    pub statuses: Arc<status::Wanted>,
+    /// `None` until the first plan.
+    pub requests: watch::Sender<Option<Vec<Request>>>,
+    pub orders: watch::Sender<Vec<Order>>,
+}
+
+/// The changes since the last plan.
+#[derive(Default)]
+struct Pending {
+    objects: BTreeMap<Id, Option<Bytes>>,
+    endpoints: BTreeSet<Key>,
+    /// True if another object has changed that was read.
+    is_stale: bool,
+    /// True if the members, the allocations or a LoadBalancer Service have changed.
+    has_moved: bool,
+}
+
+struct Shared {
+    cluster: CachedCluster,
+    pending: Mutex<Pending>,
+    balancers: Mutex<BTreeMap<Key, Arc<Service>>>,
+    translator: Mutex<Translator>,
+    trigger: Trigger,
+    hosts: watch::Receiver<Vec<Host>>,
+    allocations: watch::Receiver<Option<Allocations>>,
+    outputs: Outputs,
+}
+
+pub struct Planner {
+    cache: Arc<Cache>,
+    shared: Arc<Shared>,
+}
+
+impl Shared {
+    fn note(&self, change: impl FnOnce(&mut Pending)) {
+        change(&mut self.pending.lock());
+        self.trigger.fire();
+    }
+
+    fn follow_reads<T: Kind>(self: &Arc<Self>, cache: &Cache) {
+        // The cache owns its handlers, and this state owns the cache.
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<T>(move |change, _| {
+            if let Some(shared) = shared
+                .upgrade()
+                .filter(|shared| shared.cluster.was_read::<T>(&change.key))
+            {
+                shared.note(|pending| pending.is_stale = true);
+            }
+        });
+    }
+
+    fn follow(self: &Arc<Self>, cache: &Cache) {
+        self.follow_reads::<Service>(cache);
+        self.follow_reads::<Secret>(cache);
+        self.follow_reads::<ConfigMap>(cache);
+        self.follow_reads::<Namespace>(cache);
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<EndpointSlice>(move |change, _| {
+            let Some(shared) = shared.upgrade() else { return };
+            for service in change.states().filter_map(|slice| service_of(slice)) {
+                if shared.cluster.was_read::<EndpointSlice>(&service) {
+                    shared.note(|pending| _ = pending.endpoints.insert(service));
+                }
+            }
+        });
+        let shared = Arc::downgrade(self);
+        cache.subscribe::<Service>(move |change, _| {
+            if let Some(shared) = shared
+                .upgrade()
+                .filter(|_| change.states().any(|service| is_balancer(service)))
+            {
+                match change.after.clone().filter(|service| is_balancer(service)) {
+                    Some(service) => shared.balancers.lock().insert(change.key.clone(), service),
+                    None => shared.balancers.lock().remove(&change.key),
+                };
+                shared.note(|pending| pending.has_moved = true);
+            }
+        });
+        let shared = Arc::downgrade(self);
+        cache.subscribe_raw(move |change, _| {
+            if let Some((id, shared)) = Id::of_storage_key(change.key).and_then(|id| Some((id, shared.upgrade()?))) {
+                shared.note(|pending| drop(pending.objects.insert(id, change.value.cloned())));
+            }
+        });
+    }
+
+    fn plan(&self) {
+        let (pending, mut translator) = (std::mem::take(&mut *self.pending.lock()), self.translator.lock());
+        let mut is_changed = pending.has_moved || !pending.endpoints.is_empty();
+        for (id, json) in &pending.objects {
+            is_changed |= translator.apply(id, json.as_deref());
+        }
+        for service in &pending.endpoints {
+            translator.invalidate_endpoints(service);
+        }
+        if pending.is_stale {
+            translator.invalidate();
+        }
+        if translator.is_invalid() {
+            self.cluster.forget_reads();
+        } else if !is_changed {
+            return;
+        }
+        let (hosts, allocations) = (self.hosts.borrow().clone(), self.allocations.borrow().clone());
+        let balancers: Vec<Arc<Service>> = self.balancers.lock().values().cloned().collect();
+        let network = Network {
+            hosts: &hosts,
+            allocations: &allocations.clone().unwrap_or_default(),
+            balancers: &balancers,
+        };
+        let plan = translator.plan(&self.cluster, &network);
+        publish(&self.outputs.requests, Some(plan.requests));
+        // The first plan only tells the allocator what is needed. Publishing it would take every Gateway's address away.
+        if allocations.is_some() {
+            self.outputs.feed.set_config(&plan.entries);
+            self.outputs.statuses.set(plan.reports);
+            publish(&self.outputs.orders, plan.orders);
+        }
+    }
+}
+
+impl Planner {
+    pub fn new(
+        context: &ControllerContext,
+        hosts: watch::Receiver<Vec<Host>>,
+        allocations: watch::Receiver<Option<Allocations>>,
+        outputs: Outputs,
+    ) -> Self {
+        let shared = Arc::new(Shared {
+            cluster: CachedCluster::new(Arc::clone(&context.cache)),
+            pending: Mutex::default(),
+            balancers: Mutex::default(),
+            translator: Mutex::default(),
+            trigger: Trigger::default(),
+            hosts,
+            allocations,
+            outputs,
+        });
+        shared.follow(&context.cache);
+        let cache = Arc::clone(&context.cache);
+        Self { cache, shared }
+    }
+
+    /// Returns the task that wakes this controller when the members or the allocations change.
+    pub fn triggers(&self, stop: CancellationToken) -> impl Future<Output = ()> + use<> {
+        let shared = Arc::clone(&self.shared);
+        let (mut hosts, mut allocations) = (shared.hosts.clone(), shared.allocations.clone());
+        async move {
+            loop {
+                tokio::select! {
+                    Ok(()) = hosts.changed() => {}
+                    Ok(()) = allocations.changed() => {}
+                    () = stop.cancelled() => return,
+                }
+                shared.note(|pending| pending.has_moved = true);
+            }
+        }
+    }
+}
+
+impl Controller for Planner {
+    const NAME: &'static str = "gateway";
+
+    fn signal(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.shared.trigger.0.subscribe())
+    }
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        self.cache.wait_for_sync().await?;
+        let shared = Arc::clone(&self.shared);
+        // Translating thousands of routes would hold up the runtime's other tasks.
+        if let Err(error) = tokio::task::spawn_blocking(move || shared.plan()).await {
+            self.shared.pending.lock().is_stale = true;
+            return Err(ControlError::Other {
+                what: format!("failed to translate the routes: {error}"),
+            });
+        }
+        Ok(Requeue::OnChange)
+    }
+}

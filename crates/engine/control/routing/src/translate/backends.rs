@@ -1,0 +1,124 @@
+//! Backends: ports of Services, and their endpoints.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+
+use engenho_controller_runtime::Key;
+use engenho_gateway_config::{self as config, Backend, Entry};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+
+use super::Cluster;
+use super::context::Context;
+use super::report::Problem;
+
+/// One port of a Service.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackendId {
+    pub service: Key,
+    /// Empty if it is the only port and has no name.
+    pub port_name: String,
+}
+
+impl BackendId {
+    pub fn key(&self) -> config::Key {
+        format!("backend/{}/{}", self.service, self.port_name).into()
+    }
+}
+
+/// A reference to a port.
+#[derive(Clone, Copy)]
+pub enum Port<'a> {
+    Number(i32),
+    Name(&'a str),
+}
+
+/// Finds the port of a Service. `protocol` is `TCP` or `UDP`.
+pub fn resolve(cluster: &dyn Cluster, service: Key, port: Port<'_>, protocol: &str) -> Result<BackendId, Problem> {
+    let found = cluster.service(&service);
+    let Some(spec) = found.as_ref().and_then(|found| found.spec.as_ref()) else {
+        return Err(Problem::new(
+            "BackendNotFound",
+            format!("the Service {service} does not exist"),
+        ));
+    };
+    if spec.type_.as_deref() == Some("ExternalName") {
+        let message =
+            format!("the Service {service} has the type ExternalName: use a Service with an EndpointSlice instead");
+        return Err(Problem::new("UnsupportedValue", message));
+    }
+    let mut ports = spec
+        .ports
+        .iter()
+        .flatten()
+        .filter(|own| own.protocol.as_deref().unwrap_or("TCP") == protocol);
+    let (found, wanted) = match port {
+        Port::Number(number) => (ports.find(|own| own.port == number), number.to_string()),
+        Port::Name(name) => (ports.find(|own| own.name.as_deref() == Some(name)), name.to_owned()),
+    };
+    let missing = || {
+        Problem::new(
+            "BackendNotFound",
+            format!("the Service {service} has no {protocol} port {wanted}"),
+        )
+    };
+    let port_name = found.ok_or_else(missing)?.name.clone().unwrap_or_default();
+    Ok(BackendId { service, port_name })
+}
+
+/// Returns the entry of a backend. Without a ready endpoint, it uses those that are terminating but still serve.
+pub fn entry(id: &BackendId, context: &Context, cluster: &dyn Cluster) -> Entry {
+    let (service, slices) = (cluster.service(&id.service), cluster.endpoint_slices(&id.service));
+    let spec = service.as_ref().and_then(|service| service.spec.as_ref());
+    let mut ports = spec.into_iter().flat_map(|spec| spec.ports.iter().flatten());
+    let port = ports.find(|port| port.name.as_deref().unwrap_or_default() == id.port_name);
+    let prefers_v6 = spec
+        .and_then(|spec| spec.ip_families.as_ref()?.first())
+        .is_some_and(|family| family == "IPv6");
+    let endpoints = |(must_be_ready, is_v6): (bool, bool)| -> BTreeSet<SocketAddr> {
+        let all = slices
+            .iter()
+            .flat_map(|slice| usable(slice, &id.port_name, must_be_ready));
+        all.filter(|endpoint| endpoint.is_ipv6() == is_v6).collect()
+    };
+    let choices = [
+        (true, prefers_v6),
+        (true, !prefers_v6),
+        (false, prefers_v6),
+        (false, !prefers_v6),
+    ];
+    let policy = |port: Option<String>| context.backend_tls.get(&(id.service.clone(), port));
+    Entry::Backend(Backend {
+        endpoints: choices
+            .into_iter()
+            .map(endpoints)
+            .find(|found| !found.is_empty())
+            .into_iter()
+            .flatten()
+            .collect(),
+        http2: matches!(
+            port.and_then(|port| port.app_protocol.as_deref()),
+            Some("kubernetes.io/h2c" | "h2c" | "grpc")
+        ),
+        tls: policy(Some(id.port_name.clone())).or_else(|| policy(None)).cloned(),
+    })
+}
+
+fn usable(slice: &EndpointSlice, port_name: &str, must_be_ready: bool) -> impl Iterator<Item = SocketAddr> {
+    let port = slice
+        .ports
+        .iter()
+        .flatten()
+        .find(|port| port.name.as_deref().unwrap_or_default() == port_name);
+    // The API server keeps loopback and link-local addresses out of slices of IP addresses, but not out of those of names.
+    let port = port
+        .and_then(|port| u16::try_from(port.port?).ok())
+        .filter(|_| slice.address_type != "FQDN");
+    slice.endpoints.iter().filter_map(move |endpoint| {
+        let conditions = endpoint.conditions.clone().unwrap_or_default();
+        let is_usable = match must_be_ready {
+            true => conditions.ready.unwrap_or(true),
+            false => conditions.serving == Some(true) && conditions.terminating == Some(true),
+        };
+        Some(SocketAddr::new(endpoint.addresses.first()?.parse().ok()?, port?)).filter(|_| is_usable)
+    })
+}

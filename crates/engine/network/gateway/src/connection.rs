@@ -1,0 +1,241 @@
+//! The start of a TCP connection: the choice of a listener by SNI, the TLS handshake, and TCP and TLS routes.
+
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use bytes::{Buf, Bytes, BytesMut};
+use engenho_gateway_config::{Key, Mode, Socket};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use crate::access_log::Record;
+use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, Permit, STALL_TIMEOUT};
+use crate::proxy::{self, Client};
+use crate::server::{Shared, Worker};
+use crate::tables::Tables;
+use crate::tables::backend::Backend;
+use crate::tables::route::Route;
+
+/// Time for a connection to one endpoint.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of endpoints that are tried for one request or connection.
+pub const ENDPOINTS_MAX: usize = 3;
+const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
+
+/// Serves one connection. A failure only closes it.
+pub async fn serve(
+    worker: Arc<Worker>,
+    socket: Socket,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+    permit: Permit,
+) {
+    let _ = try_serve(worker, socket, stream, address, permit).await;
+}
+
+async fn try_serve(
+    worker: Arc<Worker>,
+    socket: Socket,
+    stream: std::net::TcpStream,
+    address: SocketAddr,
+    permit: Permit,
+) -> io::Result<()> {
+    let mut stream = TcpStream::from_std(stream)?;
+    configure(&stream)?;
+    let shared = Arc::clone(&worker.shared);
+    let frontend = shared
+        .tables
+        .load()
+        .frontends
+        .get(&socket)
+        .cloned()
+        .ok_or(io::ErrorKind::NotFound)?;
+    let (first, server_name) = match frontend.mode {
+        Mode::Tcp | Mode::Udp => (Bytes::new(), String::new()),
+        Mode::Http => (
+            timeout(HANDSHAKE_TIMEOUT, read_preface(&mut stream)).await??,
+            String::new(),
+        ),
+        _ => timeout(HANDSHAKE_TIMEOUT, read_hello(&mut stream)).await??,
+    };
+    let is_http2 = first.starts_with(HTTP2_PREFACE);
+    let stream = Rewound { first, stream };
+    if frontend.mode == Mode::Http {
+        drop(frontend);
+        proxy::serve(Client::new(worker, socket, address, None, permit), stream, is_http2).await;
+        return Ok(());
+    }
+    let listener = frontend.listener(&server_name).ok_or(io::ErrorKind::NotFound)?;
+    let (id, mode, tls) = (Arc::clone(&listener.id), listener.mode, listener.tls.clone());
+    // A long connection must not keep old certificates in memory.
+    drop(frontend);
+    if matches!(mode, Mode::Tcp | Mode::Passthrough) {
+        return relay(&shared, &id, &server_name, address, stream).await;
+    }
+    let handshake = TlsAcceptor::from(tls.ok_or(io::ErrorKind::NotFound)?).accept(stream);
+    let stream = Box::new(Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake)).await??);
+    if mode == Mode::Terminate {
+        return relay(&shared, &id, &server_name, address, stream).await;
+    }
+    let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+    proxy::serve(Client::new(worker, socket, address, Some(id), permit), stream, is_http2).await;
+    Ok(())
+}
+
+/// Makes the kernel end a connection whose peer is gone, or has stopped reading.
+fn configure(stream: &TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(stream);
+    let keepalive = TcpKeepalive::new()
+        .with_time(STALL_TIMEOUT / 2)
+        .with_interval(STALL_TIMEOUT / 6);
+    socket.set_tcp_keepalive(&keepalive)?;
+    socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
+    stream.set_nodelay(true)
+}
+
+/// Connects to an endpoint.
+pub async fn connect(endpoint: SocketAddr, deadline: Duration) -> io::Result<TcpStream> {
+    let stream = timeout(deadline, TcpStream::connect(endpoint)).await??;
+    configure(&stream)?;
+    Ok(stream)
+}
+
+/// Reads enough to tell HTTP/2 from HTTP/1.
+async fn read_preface(stream: &mut TcpStream) -> io::Result<Bytes> {
+    let mut read = BytesMut::with_capacity(1_024);
+    while read.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&read) {
+        if stream.read_buf(&mut read).await? == 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+    }
+    Ok(read.freeze())
+}
+
+/// Reads the ClientHello, and returns its bytes and its server name.
+async fn read_hello(stream: &mut TcpStream) -> io::Result<(Bytes, String)> {
+    let (mut acceptor, mut read) = (Box::new(rustls::server::Acceptor::default()), BytesMut::new());
+    loop {
+        let known = read.len();
+        read.reserve(4_096);
+        if known > HEAD_BYTES_MAX || stream.read_buf(&mut read).await? == 0 {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        let mut new = &read[known..];
+        while !new.is_empty() {
+            acceptor.read_tls(&mut new)?;
+            if let Some(accepted) = acceptor.accept().map_err(|(error, _)| io::Error::other(error))? {
+                let name = accepted
+                    .client_hello()
+                    .server_name()
+                    .unwrap_or_default()
+                    .to_ascii_lowercase();
+                return Ok((read.freeze(), name));
+            }
+        }
+    }
+}
+
+/// Returns the route of a TLS, TCP or UDP listener, and one of its backends.
+pub fn select(tables: &Tables, listener: &Key, server_name: &str) -> Option<(Arc<Route>, Option<Arc<Backend>>)> {
+    let mut hosts = tables.routes.get(listener)?.lookup(server_name, false);
+    let route = hosts.find_map(|paths| paths.oldest.as_ref())?;
+    let key = route.rules.first().and_then(|rule| rule.pick()?.key.as_ref());
+    route.stats.connection();
+    Some((Arc::clone(route), key.and_then(|key| tables.backends.get(key)).cloned()))
+}
+
+/// Copies bytes between the client and an endpoint.
+async fn relay(
+    shared: &Shared,
+    listener: &Key,
+    server_name: &str,
+    client: SocketAddr,
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let (route, backend) = select(&shared.tables.load(), listener, server_name).ok_or(io::ErrorKind::NotFound)?;
+    let (started, mut endpoint) = (Instant::now(), None);
+    let mut result = Err(io::Error::other("no endpoint is available"));
+    for candidate in backend
+        .iter()
+        .flat_map(|backend| backend.endpoints(None))
+        .take(ENDPOINTS_MAX)
+        .collect::<Vec<_>>()
+    {
+        endpoint = Some(candidate);
+        match connect(candidate, CONNECT_TIMEOUT).await {
+            Ok(mut upstream) => {
+                result = tokio::io::copy_bidirectional(&mut stream, &mut upstream)
+                    .await
+                    .map(drop);
+                break;
+            }
+            Err(error) => result = Err(error),
+        }
+    }
+    if let Some(log) = &*shared.access_log.load() {
+        log.write(Record {
+            route: Arc::clone(&route.name),
+            client,
+            request: None,
+            status: None,
+            endpoint,
+            duration_ms: started.elapsed().as_micros() as f64 / 1_000.0,
+            error: result.as_ref().err().map(ToString::to_string),
+        });
+    }
+    result
+}
+
+/// A stream whose first bytes were already read.
+struct Rewound {
+    first: Bytes,
+    stream: TcpStream,
+}
+
+impl AsyncRead for Rewound {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        if self.first.is_empty() {
+            return Pin::new(&mut self.stream).poll_read(cx, buffer);
+        }
+        let length = self.first.len().min(buffer.remaining());
+        buffer.put_slice(&self.first[..length]);
+        self.first.advance(length);
+        if self.first.is_empty() {
+            self.first = Bytes::new();
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Rewound {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        slices: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write_vectored(cx, slices)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        true
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,36 @@
+//! The gateway's data plane: a proxy for HTTP/1.1, HTTP/2, TLS, TCP and UDP.
+//!
+//! It runs in a process of its own, without root's rights, so that it keeps serving while the member restarts. The
+//! member opens the sockets and sends them with the configuration. See docs/adr/0011.
+//!
+//! | part | path |
+//! |---|---|
+//! | the member's handle of the process: [`Supervisor`] | `supervisor.rs` |
+//! | the messages between the two | `control.rs` |
+//! | the process: privileges, control socket, draining | `process.rs` |
+//! | worker threads and accept loops: [`Server`] | `server.rs` |
+//! | the compiled configuration | `tables/` |
+//! | the start of a connection, and TCP and TLS routes | `connection.rs` |
+//! | HTTP routes | `proxy/` |
+//! | UDP routes | `udp.rs` |
+
+mod access_log;
+mod connection;
+mod control;
+mod limits;
+mod os;
+mod process;
+mod proxy;
+mod server;
+mod stats;
+mod supervisor;
+mod tables;
+#[cfg(test)]
+mod tests;
+mod tls;
+mod udp;
+
+pub use self::process::{COMMAND, main};
+pub use self::server::{Server, bind};
+pub use self::stats::{DURATION_BOUNDS_MS, RouteFigures};
+pub use self::supervisor::{Supervisor, read_stats, stop};

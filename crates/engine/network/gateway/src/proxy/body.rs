@@ -1,0 +1,240 @@
+//! The bodies of proxied requests and responses. Both are streamed.
+
+use std::collections::VecDeque;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http_body::{Body, Frame, SizeHint};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, Sleep};
+
+use super::OpenRequest;
+use super::pool::Lease;
+
+/// Frames that a mirror may fall behind before its request is aborted.
+const MIRROR_FRAMES_MAX: usize = 32;
+
+type Error = Box<dyn std::error::Error + Send + Sync>;
+type Polled = Poll<Option<Result<Frame<Bytes>, Error>>>;
+
+/// The state of a request's body, shared with the code that waits for the response.
+#[derive(Default)]
+pub struct Progress {
+    pub has_moved: AtomicBool,
+    pub has_ended: AtomicBool,
+    pub is_too_large: AtomicBool,
+    /// True if the client's framing was invalid, or it went away.
+    pub has_failed: AtomicBool,
+}
+
+/// The body of a request to a backend.
+#[derive(Default)]
+pub struct Upload {
+    /// Frames that were read ahead.
+    buffered: VecDeque<Frame<Bytes>>,
+    rest: Option<Box<Source>>,
+}
+
+enum Source {
+    Client {
+        body: Incoming,
+        bytes_left: u64,
+        progress: Arc<Progress>,
+        /// Each gets the data, and then `None`.
+        mirrors: Vec<mpsc::Sender<Option<Bytes>>>,
+    },
+    Mirror(mpsc::Receiver<Option<Bytes>>),
+}
+
+impl Upload {
+    pub fn new(body: Incoming, bytes_max: Option<u64>) -> Self {
+        let source = |body| Source::Client {
+            body,
+            bytes_left: bytes_max.unwrap_or(u64::MAX),
+            progress: Arc::default(),
+            mirrors: Vec::new(),
+        };
+        Self {
+            buffered: VecDeque::new(),
+            rest: (!body.is_end_stream()).then(|| Box::new(source(body))),
+        }
+    }
+
+    /// Returns `None` if nothing is left to read from the client.
+    pub fn progress(&self) -> Option<Arc<Progress>> {
+        match self.rest.as_deref()? {
+            Source::Client { progress, .. } => Some(Arc::clone(progress)),
+            Source::Mirror(_) => None,
+        }
+    }
+
+    /// Returns a body that gets a copy of the data, as this one is read.
+    pub fn mirror(&mut self) -> Self {
+        let Some(Source::Client { mirrors, .. }) = self.rest.as_deref_mut() else {
+            return Self::default();
+        };
+        let (sender, receiver) = mpsc::channel(MIRROR_FRAMES_MAX);
+        mirrors.push(sender);
+        Self {
+            buffered: VecDeque::new(),
+            rest: Some(Box::new(Source::Mirror(receiver))),
+        }
+    }
+
+    /// Reads the whole body ahead, unless it has more than `bytes_max`.
+    pub async fn buffer(&mut self, bytes_max: usize) -> Result<(), Error> {
+        let (mut frames, mut bytes) = (VecDeque::new(), 0);
+        while bytes <= bytes_max {
+            let Some(frame) = self.frame().await.transpose()? else {
+                self.rest = None;
+                break;
+            };
+            // Count the bookkeeping too, or a stream of tiny frames would take unbounded memory.
+            bytes += frame.data_ref().map_or(0, Bytes::len) + size_of::<Frame<Bytes>>();
+            frames.push_back(frame);
+        }
+        self.buffered = frames;
+        Ok(())
+    }
+
+    /// Returns a copy for another attempt, if the whole body is in memory.
+    pub fn try_clone(&self) -> Option<Self> {
+        let copy = |frame: &Frame<Bytes>| match frame.data_ref() {
+            Some(data) => Frame::data(data.clone()),
+            None => Frame::trailers(frame.trailers_ref().cloned().unwrap_or_default()),
+        };
+        self.rest.is_none().then(|| Self {
+            buffered: self.buffered.iter().map(copy).collect(),
+            rest: None,
+        })
+    }
+}
+
+impl Source {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Polled {
+        let (body, bytes_left, progress, mirrors) = match self {
+            Self::Client {
+                body,
+                bytes_left,
+                progress,
+                mirrors,
+            } => (body, bytes_left, progress, mirrors),
+            Self::Mirror(receiver) => {
+                return receiver.poll_recv(cx).map(|received| match received {
+                    Some(data) => data.map(|data| Ok(Frame::data(data))),
+                    None => Some(Err("the mirrored request was aborted".into())),
+                });
+            }
+        };
+        let frame = ready!(Pin::new(&mut *body).poll_frame(cx)).transpose();
+        let frame = frame.inspect_err(|_| progress.has_failed.store(true, Ordering::Relaxed))?;
+        progress.has_moved.store(true, Ordering::Relaxed);
+        if let Some(data) = frame.as_ref().and_then(Frame::data_ref) {
+            let Some(left) = bytes_left.checked_sub(data.len() as u64) else {
+                progress.is_too_large.store(true, Ordering::Relaxed);
+                return Poll::Ready(Some(Err("the body is too large".into())));
+            };
+            *bytes_left = left;
+            mirrors.retain(|mirror| mirror.try_send(Some(data.clone())).is_ok());
+        }
+        if frame.as_ref().is_none_or(Frame::is_trailers) || body.is_end_stream() {
+            progress.has_ended.store(true, Ordering::Relaxed);
+            for mirror in mirrors.drain(..) {
+                let _ = mirror.try_send(None);
+            }
+        }
+        Poll::Ready(frame.map(Ok))
+    }
+}
+
+impl Body for Upload {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        match (self.buffered.pop_front(), &mut self.rest) {
+            (None, Some(rest)) => rest.poll(cx),
+            (frame, _) => Poll::Ready(frame.map(Ok)),
+        }
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.buffered.is_empty() && self.rest.is_none()
+    }
+}
+
+/// The body of a response to a client.
+#[derive(Default)]
+pub struct Download {
+    text: Option<Bytes>,
+    proxied: Option<Incoming>,
+    has_ended: bool,
+    /// The HTTP/1 connection, which returns to the pool if the body is read to its end.
+    lease: Option<Lease>,
+    deadline: Option<Pin<Box<Sleep>>>,
+    pub(super) open: Option<OpenRequest>,
+}
+
+impl Download {
+    pub fn text(text: impl Into<Bytes>) -> Self {
+        let mut body = Self::default();
+        body.text = Some(text.into()).filter(|text| !text.is_empty());
+        body
+    }
+
+    pub fn proxied(proxied: Incoming, lease: Option<Lease>) -> Self {
+        let mut body = Self::default();
+        (body.proxied, body.lease) = (Some(proxied), lease);
+        body
+    }
+
+    /// Aborts the response if it has not ended by then.
+    pub fn end_by(&mut self, deadline: Option<Instant>) {
+        self.deadline = deadline.map(|deadline| Box::pin(tokio::time::sleep_until(deadline)));
+    }
+}
+
+impl Body for Download {
+    type Data = Bytes;
+    type Error = Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Polled {
+        if self
+            .deadline
+            .as_mut()
+            .is_some_and(|deadline| deadline.as_mut().poll(cx).is_ready())
+        {
+            return Poll::Ready(Some(Err("the route's timeout has expired".into())));
+        }
+        let Some(proxied) = &mut self.proxied else {
+            return Poll::Ready(self.text.take().map(|text| Ok(Frame::data(text))));
+        };
+        let frame = ready!(Pin::new(proxied).poll_frame(cx)).transpose()?;
+        self.has_ended = frame.as_ref().is_none_or(Frame::is_trailers);
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.proxied.as_ref().map_or(self.text.is_none(), Body::is_end_stream)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let length = self.text.as_ref().map_or(0, Bytes::len) as u64;
+        self.proxied
+            .as_ref()
+            .map_or(SizeHint::with_exact(length), Body::size_hint)
+    }
+}
+
+impl Drop for Download {
+    fn drop(&mut self) {
+        if let Some(lease) = self.lease.take().filter(|_| self.has_ended || self.is_end_stream()) {
+            lease.release();
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! One worker's connections to backends.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use parking_lot::Mutex;
+use rustls::pki_types::ServerName;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+
+use super::body::{Progress, Upload};
+use crate::connection::connect;
+use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX};
+use crate::tls::{BackendVerifier, Certificate};
+
+/// Time for which an unused HTTP/1 connection is kept. It is below the 5 s after which Node.js and Apache close theirs,
+/// because a request that crosses such a close cannot always be repeated.
+const IDLE_MAX: Duration = Duration::from_secs(4);
+/// The same for HTTP/2, where servers announce a close.
+const SHARED_IDLE_MAX: Duration = Duration::from_secs(60);
+/// Unused HTTP/1 connections to one endpoint.
+const IDLE_PER_ENDPOINT_MAX: usize = 512;
+/// Concurrent streams that an HTTP/2 connection gets before another one is opened. Servers allow at least 100.
+const STREAMS_PER_CONNECTION: usize = 100;
+
+/// The protocol towards a backend.
+#[derive(Clone)]
+pub struct Dialer {
+    pub http2: bool,
+    pub tls: Option<(Arc<BackendVerifier>, Option<Certificate>)>,
+    pub timeout: Duration,
+}
+
+/// The endpoint, and the ids of the TLS settings.
+type PoolKey = (SocketAddr, u64, u64);
+
+impl Dialer {
+    fn key(&self, endpoint: SocketAddr) -> PoolKey {
+        let Some((verifier, identity)) = &self.tls else {
+            return (endpoint, 0, 0);
+        };
+        (
+            endpoint,
+            verifier.id,
+            identity.as_ref().map_or(0, |identity| identity.id),
+        )
+    }
+
+    async fn dial(&self, endpoint: SocketAddr) -> io::Result<Sender> {
+        let stream = connect(endpoint, self.timeout).await?;
+        let Some((verifier, identity)) = &self.tls else {
+            return self.handshake(stream).await.map_err(io::Error::other);
+        };
+        let config = verifier
+            .client_config(identity.as_ref(), self.http2)
+            .map_err(io::Error::other)?;
+        let name = verifier
+            .server_name()
+            .unwrap_or_else(|| ServerName::from(endpoint.ip()));
+        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await??;
+        self.handshake(Box::new(stream)).await.map_err(io::Error::other)
+    }
+
+    async fn handshake(&self, stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static) -> hyper::Result<Sender> {
+        let stream = TokioIo::new(stream);
+        if self.http2 {
+            let mut builder = http2::Builder::new(TokioExecutor::new());
+            let (sender, connection) = builder
+                .max_header_list_size(HEAD_BYTES_MAX as u32)
+                .handshake(stream)
+                .await?;
+            tokio::spawn(connection);
+            return Ok(Sender::Http2(sender, Arc::default()));
+        }
+        let (sender, connection) = http1::Builder::new()
+            .max_buf_size(2 * HEAD_BYTES_MAX)
+            .handshake(stream)
+            .await?;
+        tokio::spawn(connection.with_upgrades());
+        Ok(Sender::Http1(sender))
+    }
+}
+
+/// A connection that can take a request.
+pub enum Sender {
+    Http1(http1::SendRequest<Upload>),
+    /// The reference count tells how many streams are open.
+    Http2(http2::SendRequest<Upload>, Arc<()>),
+}
+
+/// A connection that a request is using.
+pub struct Lease {
+    pool: Arc<Pool>,
+    key: PoolKey,
+    pub sender: Sender,
+    /// True if an earlier request used it, so that the backend may have closed it meanwhile.
+    pub is_reused: bool,
+    pub upload: Option<Arc<Progress>>,
+}
+
+impl Lease {
+    /// Returns the connection to the pool. Call it once the whole response has been read.
+    pub fn release(self) {
+        let is_sent = self
+            .upload
+            .is_none_or(|upload| upload.has_ended.load(Ordering::Relaxed));
+        if let (Sender::Http1(sender), true) = (self.sender, is_sent) {
+            let mut idle = self.pool.idle.lock();
+            let idle = idle.entry(self.key).or_default();
+            if idle.len() < IDLE_PER_ENDPOINT_MAX {
+                idle.push((sender, Instant::now()));
+            }
+        }
+    }
+}
+
+struct Multiplexed {
+    sender: http2::SendRequest<Upload>,
+    streams: Arc<()>,
+    used: Instant,
+}
+
+#[derive(Default)]
+pub struct Pool {
+    idle: Mutex<HashMap<PoolKey, Vec<(http1::SendRequest<Upload>, Instant)>>>,
+    shared: Mutex<HashMap<PoolKey, Vec<Multiplexed>>>,
+}
+
+impl Pool {
+    /// Returns a connection to an endpoint. With `is_fresh`, it is a new one.
+    pub async fn lease(self: &Arc<Self>, dialer: &Dialer, endpoint: SocketAddr, is_fresh: bool) -> io::Result<Lease> {
+        let key = dialer.key(endpoint);
+        let reused = match dialer.http2 {
+            _ if is_fresh => None,
+            true => self.share(&key),
+            false => self.take_idle(&key).await,
+        };
+        let is_reused = reused.is_some();
+        let sender = match reused {
+            Some(sender) => sender,
+            // Boxed, because a TLS handshake is large and most requests need none.
+            None => Box::pin(dialer.dial(endpoint)).await?,
+        };
+        if let (Sender::Http2(sender, streams), false) = (&sender, is_reused) {
+            self.shared.lock().entry(key).or_default().push(Multiplexed {
+                sender: sender.clone(),
+                streams: Arc::clone(streams),
+                used: Instant::now(),
+            });
+        }
+        Ok(Lease {
+            pool: Arc::clone(self),
+            key,
+            sender,
+            is_reused,
+            upload: None,
+        })
+    }
+
+    async fn take_idle(&self, key: &PoolKey) -> Option<Sender> {
+        loop {
+            let (mut sender, since) = self.idle.lock().get_mut(key)?.pop()?;
+            // The connection's task may not have seen the end of the last response yet.
+            if since.elapsed() < IDLE_MAX && sender.ready().await.is_ok() {
+                return Some(Sender::Http1(sender));
+            }
+        }
+    }
+
+    fn share(&self, key: &PoolKey) -> Option<Sender> {
+        let mut shared = self.shared.lock();
+        let all = shared.get_mut(key)?;
+        all.retain(|connection| !connection.sender.is_closed());
+        let found = all
+            .iter_mut()
+            .find(|connection| Arc::strong_count(&connection.streams) <= STREAMS_PER_CONNECTION)?;
+        found.used = Instant::now();
+        Some(Sender::Http2(found.sender.clone(), Arc::clone(&found.streams)))
+    }
+
+    /// Closes unused connections. Never returns.
+    pub async fn close_idle(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(IDLE_MAX).await;
+            self.idle.lock().retain(|_, all| {
+                all.retain(|(_, since)| since.elapsed() < IDLE_MAX);
+                !all.is_empty()
+            });
+            self.shared.lock().retain(|_, all| {
+                all.retain(|connection| connection.used.elapsed() < SHARED_IDLE_MAX);
+                !all.is_empty()
+            });
+        }
+    }
+}

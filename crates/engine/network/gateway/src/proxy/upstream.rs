@@ -1,0 +1,263 @@
+//! Sends a request to a backend, with timeouts and retries.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use engenho_gateway_config::{Retry, Timeouts};
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::uri::{Authority, Scheme};
+use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
+use http_body::Body;
+use hyper::body::Incoming;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::body::{Download, Progress, Upload};
+use super::exchange::Refusal;
+use super::headers;
+use super::pool::{Dialer, Lease, Pool, Sender};
+use crate::connection::ENDPOINTS_MAX;
+use crate::tables::backend::Backend;
+
+/// Default time to wait for a response while no part of the request moves.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Largest body that is kept in memory for a retry. Requests with a larger one are not retried.
+const RETRY_BODY_BYTES_MAX: usize = 64 * 1024;
+const RETRIES_MAX: u32 = 10;
+
+/// One request to a backend, with all its attempts.
+pub struct Call<'a> {
+    pub pool: &'a Arc<Pool>,
+    pub backend: &'a Backend,
+    pub dialer: Dialer,
+    pub timeouts: Timeouts,
+    pub retry: Option<&'a Retry>,
+    /// The affinity id of the endpoint to try first.
+    pub preferred: Option<String>,
+    /// The endpoint of the last attempt.
+    pub endpoint: Option<SocketAddr>,
+}
+
+/// A failed attempt.
+struct Failure {
+    refusal: Refusal,
+    /// The request, if none of it was sent.
+    unsent: Option<Request<Upload>>,
+    /// True if a connection from the pool was closed before any response.
+    was_stale: bool,
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self {
+            refusal,
+            unsent: None,
+            was_stale: false,
+        }
+    }
+}
+
+fn timed_out() -> Refusal {
+    Refusal::new(StatusCode::GATEWAY_TIMEOUT, "the backend did not respond in time")
+}
+
+fn deadline(ms: u64) -> Option<Instant> {
+    (ms > 0).then(Instant::now)?.checked_add(Duration::from_millis(ms))
+}
+
+fn earliest(one: Option<Instant>, other: Option<Instant>) -> Option<Instant> {
+    one.into_iter().chain(other).min()
+}
+
+impl Call<'_> {
+    /// Sends a request whose target is in origin form.
+    ///
+    /// Any request tries further endpoints if it could not be sent. An idempotent one without a body is also repeated if
+    /// its connection fails. The rule's retry policy applies to all other failures.
+    pub async fn send(&mut self, mut request: Request<Upload>) -> Result<Response<Download>, Refusal> {
+        let end = deadline(self.timeouts.request_ms);
+        self.set_protocol(&mut request)?;
+        let progress = request.body().progress();
+        if self.retry.is_some() && progress.is_some() {
+            let buffering = Box::pin(request.body_mut().buffer(RETRY_BODY_BYTES_MAX));
+            self.wait(buffering, end, progress.as_deref())
+                .await?
+                .map_err(|_| client_fault(progress.as_deref()).unwrap_or_else(timed_out))?;
+        }
+        let mut endpoints = self.backend.endpoints(self.preferred.as_deref()).cycle();
+        let (mut retries, mut repeats, mut is_fresh) = (
+            self.retry.map_or(0, |retry| retry.attempts.min(RETRIES_MAX)),
+            ENDPOINTS_MAX - 1,
+            false,
+        );
+        loop {
+            let endpoint = endpoints
+                .next()
+                .ok_or_else(|| Refusal::new(StatusCode::SERVICE_UNAVAILABLE, "the backend has no ready endpoints"))?;
+            self.endpoint = Some(endpoint);
+            let is_idempotent = request.method().is_idempotent();
+            let spare = (retries > 0 || is_idempotent).then(|| copy(&request)).flatten();
+            let attempt_end = earliest(end, deadline(self.timeouts.attempt_ms));
+            let result = self.attempt(request, endpoint, is_fresh, attempt_end, &progress).await;
+            let has_time = end.is_none_or(|end| Instant::now() < end);
+            let is_retried = has_time && retries > 0;
+            let is_listed = |status: StatusCode| self.retry.is_some_and(|retry| retry.codes.contains(&status.as_u16()));
+            let (next, is_repeat) = match (result, spare) {
+                (Ok((response, _)), Some(spare)) if is_retried && is_listed(response.status()) => (spare, false),
+                (Ok((response, lease)), _) => return Ok(download(response, lease, attempt_end)),
+                (
+                    Err(Failure {
+                        unsent: Some(unsent),
+                        was_stale,
+                        ..
+                    }),
+                    _,
+                ) if has_time && (repeats > 0 || retries > 0) => {
+                    is_fresh |= was_stale;
+                    (unsent, repeats > 0)
+                }
+                (Err(failure), Some(spare))
+                    if is_idempotent && repeats > 0 && failure.refusal.status == StatusCode::BAD_GATEWAY =>
+                {
+                    is_fresh |= failure.was_stale;
+                    (spare, true)
+                }
+                (Err(_), Some(spare)) if is_retried => (spare, false),
+                (Err(failure), _) => return Err(client_fault(progress.as_deref()).unwrap_or(failure.refusal)),
+            };
+            request = next;
+            if is_repeat {
+                repeats -= 1;
+            } else {
+                retries -= 1;
+                let backoff = Duration::from_millis(self.retry.map_or(0, |retry| retry.backoff_ms));
+                sleep(end.map_or(backoff, |end| {
+                    backoff.min(end.saturating_duration_since(Instant::now()))
+                }))
+                .await;
+            }
+        }
+    }
+
+    /// Gives the request the target and framing of the backend's HTTP version.
+    fn set_protocol(&self, request: &mut Request<Upload>) -> Result<(), Refusal> {
+        if !self.dialer.http2 {
+            *request.version_mut() = Version::HTTP_11;
+            // hyper would otherwise drop a body of unknown length from a GET.
+            if !request.body().is_end_stream() && !request.headers().contains_key(CONTENT_LENGTH) {
+                request
+                    .headers_mut()
+                    .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+            }
+            return Ok(());
+        }
+        let mut target = std::mem::take(request.uri_mut()).into_parts();
+        let host = request.headers_mut().remove(HOST);
+        target.authority = host.and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        target.scheme = Some(if self.dialer.tls.is_some() {
+            Scheme::HTTPS
+        } else {
+            Scheme::HTTP
+        });
+        *request.uri_mut() =
+            Uri::from_parts(target).map_err(|_| Refusal::new(StatusCode::BAD_REQUEST, "the Host header is invalid"))?;
+        *request.version_mut() = Version::HTTP_2;
+        Ok(())
+    }
+
+    async fn attempt(
+        &self,
+        request: Request<Upload>,
+        endpoint: SocketAddr,
+        is_fresh: bool,
+        end: Option<Instant>,
+        progress: &Option<Arc<Progress>>,
+    ) -> Result<(Response<Incoming>, Lease), Failure> {
+        let failed = |error: &dyn std::error::Error, unsent, was_stale| Failure {
+            refusal: Refusal::new(StatusCode::BAD_GATEWAY, "the connection to the backend failed").because(error),
+            unsent,
+            was_stale,
+        };
+        let exchange = async {
+            let mut lease = match self.pool.lease(&self.dialer, endpoint, is_fresh).await {
+                Ok(lease) => lease,
+                Err(error) => return Err(failed(&error, Some(request), false)),
+            };
+            lease.upload.clone_from(progress);
+            let sent = match &mut lease.sender {
+                Sender::Http1(sender) => sender.try_send_request(request).await,
+                Sender::Http2(sender, _) => sender.try_send_request(request).await,
+            };
+            match sent {
+                Ok(response) => Ok((response, lease)),
+                Err(mut error) => {
+                    let unsent = error.take_message();
+                    Err(failed(&error.into_error(), unsent, lease.is_reused))
+                }
+            }
+        };
+        self.wait(std::pin::pin!(exchange), end, progress.as_deref()).await?
+    }
+
+    /// Waits for `work` until `end`, or until the request's body has not moved for the idle timeout.
+    async fn wait<F: Future + Unpin>(
+        &self,
+        mut work: F,
+        end: Option<Instant>,
+        progress: Option<&Progress>,
+    ) -> Result<F::Output, Refusal> {
+        let idle_ms = self.timeouts.idle_ms.unwrap_or(IDLE_TIMEOUT.as_millis() as u64);
+        loop {
+            let Some(check) = earliest(end, deadline(idle_ms)) else {
+                return Ok(work.await);
+            };
+            if let Ok(output) = timeout_at(check, &mut work).await {
+                return Ok(output);
+            }
+            if Some(check) == end || !progress.is_some_and(|progress| progress.has_moved.swap(false, Ordering::Relaxed))
+            {
+                return Err(timed_out());
+            }
+        }
+    }
+}
+
+/// Returns the response for a request that failed because of its own body.
+fn client_fault(progress: Option<&Progress>) -> Option<Refusal> {
+    let progress = progress?;
+    if progress.is_too_large.load(Ordering::Relaxed) {
+        return Some(Refusal::too_large());
+    }
+    let has_failed = progress.has_failed.load(Ordering::Relaxed);
+    has_failed.then(|| Refusal::new(StatusCode::BAD_REQUEST, "the request's body is invalid"))
+}
+
+/// Returns a copy of a request whose body is in memory.
+fn copy(request: &Request<Upload>) -> Option<Request<Upload>> {
+    Some(with_body(request, request.body().try_clone()?))
+}
+
+/// Returns a request with the same head.
+pub fn with_body(request: &Request<Upload>, body: Upload) -> Request<Upload> {
+    let mut copy = Request::new(body);
+    (*copy.method_mut(), *copy.uri_mut()) = (request.method().clone(), request.uri().clone());
+    (*copy.version_mut(), *copy.headers_mut()) = (request.version(), request.headers().clone());
+    copy
+}
+
+fn download(response: Response<Incoming>, lease: Lease, end: Option<Instant>) -> Response<Download> {
+    let is_switching = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+    let mut response = response.map(|body| Download::proxied(body, (!is_switching).then_some(lease)));
+    if !is_switching {
+        let headers = response.headers_mut();
+        // With both, the body was read as chunks, and the length may be wrong.
+        if headers.contains_key(TRANSFER_ENCODING) {
+            headers.remove(CONTENT_LENGTH);
+        }
+        headers::remove_hop_by_hop(headers);
+        response.body_mut().end_by(end);
+    }
+    *response.version_mut() = Version::HTTP_11;
+    response
+}

@@ -1,0 +1,207 @@
+//! The member's side of the data plane: it opens the sockets, and starts, updates and replaces the process.
+//!
+//! All methods block.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::DirBuilder;
+use std::io::{self, Read};
+use std::os::fd::OwnedFd;
+use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use engenho_gateway_config::{Delta, Entries, Entry, Key, Socket};
+
+use crate::control::{self, Request, Response, Sockets};
+use crate::process::{COMMAND, NOBODY};
+use crate::server::bind;
+use crate::stats::RouteFigures;
+
+/// The control socket. A new process gets the second name until it has its configuration.
+const SOCKET: &str = "gateway.sock";
+const NEW_SOCKET: &str = "gateway.new";
+/// The working directory of the process, which it may write to.
+const LOG_DIR: &str = "log";
+const CALL_DEADLINE: Duration = Duration::from_secs(10);
+const STATS_DEADLINE: Duration = Duration::from_millis(500);
+
+/// Keeps the data plane at the wanted configuration. Dropping it leaves the process running.
+pub struct Supervisor {
+    dir: PathBuf,
+    access_log: bool,
+    entries: Entries,
+    /// The sockets of each frontend.
+    frontends: BTreeMap<Key, Vec<Socket>>,
+    /// Kept open here too, so that clients wait instead of being refused while a crashed process is replaced.
+    sockets: BTreeMap<Socket, OwnedFd>,
+    /// True if a process of this binary has `entries`.
+    is_current: bool,
+}
+
+impl Supervisor {
+    /// Creates a supervisor that keeps its files in `dir`. It does nothing until [`Supervisor::apply`].
+    pub fn new(dir: PathBuf, access_log: bool) -> Self {
+        Self {
+            dir,
+            access_log,
+            entries: Entries::new(),
+            frontends: BTreeMap::new(),
+            sockets: BTreeMap::new(),
+            is_current: false,
+        }
+    }
+
+    /// Returns whether the configuration needs a process.
+    pub fn is_needed(&self) -> bool {
+        !self.frontends.is_empty()
+    }
+
+    /// Applies a change, of which the first must be complete. An empty change repairs a dead process and retries
+    /// sockets. Returns the sockets that could not be opened.
+    pub fn apply(&mut self, delta: Delta) -> io::Result<Vec<(Socket, io::Error)>> {
+        let delta = delta.apply(&mut self.entries);
+        for (key, entry) in &delta.changes {
+            match entry.as_deref() {
+                Some(Entry::Frontend(frontend)) => self.frontends.insert(key.clone(), frontend.sockets()),
+                _ => self.frontends.remove(key),
+            };
+        }
+        if !self.is_needed() {
+            (self.sockets, self.is_current) = (BTreeMap::new(), false);
+            return end(&self.dir, &Request::Drain).map(|()| Vec::new());
+        }
+        if std::mem::take(&mut self.is_current) {
+            let (new, failed) = self.open_sockets()?;
+            self.is_current = self.update(SOCKET, delta, &new).is_ok();
+            if self.is_current {
+                return Ok(failed);
+            }
+        }
+        let failed = self.replace()?;
+        self.is_current = true;
+        Ok(failed)
+    }
+
+    /// Gives the whole configuration to the running process, or to a new one that takes over its sockets.
+    fn replace(&mut self) -> io::Result<Vec<(Socket, io::Error)>> {
+        let running = call(&self.dir.join(SOCKET), &Request::Hello, &[], CALL_DEADLINE).ok();
+        let is_same = running
+            .as_ref()
+            .is_some_and(|(hello, _)| hello.binary == control::binary());
+        self.sockets
+            .extend(running.into_iter().flat_map(|(_, sockets)| sockets));
+        let (_, failed) = self.open_sockets()?;
+        let copy = |(socket, fd): (&Socket, &OwnedFd)| Ok((*socket, fd.try_clone()?));
+        let all: Sockets = self.sockets.iter().map(copy).collect::<io::Result<_>>()?;
+        if is_same {
+            return self
+                .update(SOCKET, Delta::complete(&self.entries), &all)
+                .map(|()| failed);
+        }
+        self.spawn()?;
+        self.update(NEW_SOCKET, Delta::complete(&self.entries), &all)?;
+        // An old process that does not answer is left behind, so that it cannot block its successor.
+        let _ = end(&self.dir, &Request::Drain);
+        std::fs::rename(self.dir.join(NEW_SOCKET), self.dir.join(SOCKET))?;
+        Ok(failed)
+    }
+
+    /// Closes the sockets that are no longer wanted. Returns copies of those that it opened, and the failures.
+    fn open_sockets(&mut self) -> io::Result<(Sockets, Vec<(Socket, io::Error)>)> {
+        let wanted: BTreeSet<Socket> = self.frontends.values().flatten().copied().collect();
+        self.sockets.retain(|socket, _| wanted.contains(socket));
+        let (mut new, mut failed) = (Vec::new(), Vec::new());
+        for socket in wanted {
+            if self.sockets.contains_key(&socket) {
+                continue;
+            }
+            match bind(socket) {
+                Ok(fd) => {
+                    new.push((socket, fd.try_clone()?));
+                    self.sockets.insert(socket, fd);
+                }
+                Err(error) => failed.push((socket, error)),
+            }
+        }
+        Ok((new, failed))
+    }
+
+    fn update(&self, name: &str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
+        let access_log = self.access_log;
+        let (response, _) = call(
+            &self.dir.join(name),
+            &Request::Update { delta, access_log },
+            sockets,
+            CALL_DEADLINE,
+        )?;
+        response.error.map_or(Ok(()), |error| Err(io::Error::other(error)))
+    }
+
+    fn spawn(&self) -> io::Result<()> {
+        let (path, logs) = (self.dir.join(NEW_SOCKET), self.dir.join(LOG_DIR));
+        // Mode 0700, because any process that can connect controls the data plane.
+        DirBuilder::new().recursive(true).mode(0o700).create(&logs)?;
+        if rustix::process::geteuid().is_root() {
+            std::os::unix::fs::chown(&logs, Some(NOBODY), Some(NOBODY))?;
+        }
+        // An earlier attempt may have left a process behind.
+        let _ = call(&path, &Request::Stop, &[], CALL_DEADLINE);
+        let _ = std::fs::remove_file(&path);
+        let listener = with_short_path(&path, |path| UnixListener::bind(path))?;
+        // Use `/proc/self/exe`, because the binary's file may have been replaced since startup.
+        let mut command = Command::new("/proc/self/exe");
+        // Use a separate process group, so that Ctrl-C reaches only the member.
+        command.arg0("engenho").arg(COMMAND).process_group(0);
+        command.env_clear().current_dir(logs).stdin(OwnedFd::from(listener));
+        let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let reaper = std::thread::Builder::new().name("gateway-reaper".to_owned());
+        reaper.spawn(move || child.wait()).map(drop)
+    }
+}
+
+/// Calls `open` with a name of `path` that fits into a socket address, however long the directory's name is.
+fn with_short_path<T>(path: &Path, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
+    let dir = std::fs::File::open(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
+    let short = PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&dir)));
+    open(&short.join(path.file_name().ok_or(io::ErrorKind::InvalidInput)?))
+}
+
+fn call(
+    path: &Path,
+    request: &Request,
+    sockets: &[(Socket, OwnedFd)],
+    deadline: Duration,
+) -> io::Result<(Response, Sockets)> {
+    let stream = with_short_path(path, |path| UnixStream::connect(path))?;
+    stream.set_read_timeout(Some(deadline))?;
+    stream.set_write_timeout(Some(deadline))?;
+    control::send(&stream, request, sockets)?;
+    let response = control::receive(&stream)?;
+    if matches!(request, Request::Stop) {
+        let _ = (&stream).read(&mut [0]);
+    }
+    Ok(response)
+}
+
+/// Sends the last request to the process, if there is one.
+fn end(dir: &Path, request: &Request) -> io::Result<()> {
+    match call(&dir.join(SOCKET), request, &[], CALL_DEADLINE) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => Err(error),
+        _ => std::fs::remove_file(dir.join(SOCKET)),
+    }
+}
+
+/// Stops the data plane of `dir`, if there is one, and closes its connections.
+pub fn stop(dir: &Path) -> io::Result<()> {
+    end(dir, &Request::Stop)
+}
+
+/// Returns the counters of the data plane of `dir`; none if it is not running.
+pub fn read_stats(dir: &Path) -> Vec<RouteFigures> {
+    let answered = call(&dir.join(SOCKET), &Request::Stats, &[], STATS_DEADLINE);
+    answered.map(|(response, _)| response.stats).unwrap_or_default()
+}

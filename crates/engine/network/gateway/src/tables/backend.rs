@@ -1,0 +1,49 @@
+//! Backends, and the choice of an endpoint.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use engenho_gateway_config::{self as config, BackendTls};
+
+use crate::tls::BackendVerifier;
+
+/// The endpoints of one port of a Service.
+pub struct Backend {
+    endpoints: Vec<SocketAddr>,
+    next: AtomicUsize,
+    pub http2: bool,
+    pub tls: Option<(BackendTls, Arc<BackendVerifier>)>,
+}
+
+impl Backend {
+    /// Keeps the verifier of the `old` version if the policy is the same, so that its connections stay in use.
+    pub fn compile(backend: &config::Backend, old: Option<&Self>) -> Self {
+        let tls = backend.tls.as_ref().map(|policy| {
+            let kept = old.and_then(|old| old.tls.clone()).filter(|(old, _)| old == policy);
+            kept.unwrap_or_else(|| (policy.clone(), BackendVerifier::new(policy)))
+        });
+        Self {
+            endpoints: backend.endpoints.clone(),
+            next: AtomicUsize::new(fastrand::usize(..1 << 16)),
+            http2: backend.http2,
+            tls,
+        }
+    }
+
+    /// Returns the endpoints in the order in which to try them: round robin, unless one has this [`affinity_id`].
+    pub fn endpoints(&self, preferred: Option<&str>) -> impl Iterator<Item = SocketAddr> + Clone {
+        let preferred =
+            preferred.and_then(|id| self.endpoints.iter().position(|endpoint| affinity_id(*endpoint) == id));
+        let first = preferred.unwrap_or_else(|| self.next.fetch_add(1, Ordering::Relaxed));
+        let (last, first) = self
+            .endpoints
+            .split_at(first.checked_rem(self.endpoints.len()).unwrap_or(0));
+        first.iter().chain(last).copied()
+    }
+}
+
+/// Returns the value of an affinity cookie, which is the same on all members.
+pub fn affinity_id(endpoint: SocketAddr) -> String {
+    blake3::hash(endpoint.to_string().as_bytes()).to_hex()[..16].to_owned()
+}

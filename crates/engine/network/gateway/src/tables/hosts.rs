@@ -1,0 +1,116 @@
+//! Indexes of routes by host name and path, in Gateway API's order of precedence.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use engenho_gateway_config::hostname::wildcard_suffixes;
+
+use super::matching::{Match, Path, Request};
+use super::route::{Route, Rule};
+
+/// A map from host names and wildcards to values.
+#[derive(Default)]
+pub struct ByHost<T> {
+    /// Keyed by name, or by the suffix of a wildcard, which begins with a dot.
+    named: HashMap<Box<str>, T>,
+    any: T,
+}
+
+impl<T: Default> ByHost<T> {
+    pub fn entry(&mut self, pattern: Option<&str>) -> &mut T {
+        match pattern {
+            Some(pattern) => self.named.entry(pattern.trim_start_matches('*').into()).or_default(),
+            None => &mut self.any,
+        }
+    }
+
+    /// Returns the values that apply to `host`, most specific first. With `one_label`, a wildcard stands for one label.
+    pub fn lookup<'a>(&'a self, host: &str, one_label: bool) -> impl Iterator<Item = &'a T> {
+        let wildcards = wildcard_suffixes(host).take(if one_label { 1 } else { usize::MAX });
+        let names = [host]
+            .into_iter()
+            .filter(|host| !host.starts_with('.'))
+            .chain(wildcards);
+        names.filter_map(|name| self.named.get(name)).chain([&self.any])
+    }
+}
+
+/// The routes of one listener.
+pub type Hosts = ByHost<Paths>;
+
+/// One match of one rule.
+#[derive(Clone)]
+pub struct Candidate {
+    pub route: Arc<Route>,
+    rule: usize,
+    of_rule: usize,
+}
+
+impl Candidate {
+    pub fn rule(&self) -> &Rule {
+        &self.route.rules[self.rule]
+    }
+
+    pub fn matched(&self) -> &Match {
+        &self.rule().matches[self.of_rule]
+    }
+}
+
+/// The routes of one host name.
+#[derive(Default)]
+pub struct Paths {
+    /// The oldest route, which gets all TLS, TCP and UDP traffic.
+    pub oldest: Option<Arc<Route>>,
+    /// Exact paths and prefixes, without a trailing slash.
+    literal: HashMap<Arc<str>, Vec<Candidate>>,
+    /// The length of the longest of them.
+    longest: usize,
+    regexes: Vec<Candidate>,
+    fallbacks: Vec<Candidate>,
+}
+
+impl Paths {
+    /// Adds a route. Older routes must be added first.
+    pub fn add(&mut self, route: &Arc<Route>) {
+        self.oldest.get_or_insert_with(|| Arc::clone(route));
+        for (rule, matches) in route.rules.iter().map(|rule| &rule.matches).enumerate() {
+            for (of_rule, matched) in matches.iter().enumerate() {
+                let list = match &matched.path {
+                    _ if matched.is_fallback => &mut self.fallbacks,
+                    Path::Exact(_, key) | Path::Prefix(key) => {
+                        self.longest = self.longest.max(key.len());
+                        self.literal
+                            .entry(Arc::clone(key))
+                            .or_insert_with(|| Vec::with_capacity(1))
+                    }
+                    Path::Regex(..) => &mut self.regexes,
+                };
+                let order = |matched: &Match| Reverse(matched.precedence());
+                let at = list.partition_point(|other| order(other.matched()) <= order(matched));
+                let route = Arc::clone(route);
+                list.insert(at, Candidate { route, rule, of_rule });
+            }
+        }
+    }
+
+    /// Returns the match with the highest precedence.
+    pub fn find<'a>(&'a self, request: &Request<'_>) -> Option<&'a Candidate> {
+        let first = |list: &'a [Candidate]| list.iter().find(|candidate| candidate.matched().holds(request));
+        let path = request.path.trim_end_matches('/');
+        let ends = [path.len()]
+            .into_iter()
+            .chain(path.rmatch_indices('/').map(|(at, _)| at));
+        let mut lists = ends
+            .filter(|end| *end <= self.longest)
+            .filter_map(|end| self.literal.get(&path[..end]));
+        let literal = lists.find_map(|list| first(list));
+        let beaten = literal.map_or(0, |literal| literal.matched().path.rank());
+        let regexes = self
+            .regexes
+            .partition_point(|regex| regex.matched().path.rank() > beaten);
+        first(&self.regexes[..regexes])
+            .or(literal)
+            .or_else(|| first(&self.fallbacks))
+    }
+}

@@ -1,0 +1,127 @@
+//! Compiled conditions on requests.
+
+use std::sync::Arc;
+
+use engenho_gateway_config::{self as config, PathMatch, ValueMatch, compile_regex};
+use http::request::Parts;
+use http::{HeaderMap, HeaderName, Method};
+use regex::bytes::Regex;
+
+use crate::proxy::path::normalize;
+
+/// A request, with its normalised path.
+pub struct Request<'a> {
+    pub head: &'a Parts,
+    pub path: &'a str,
+}
+
+pub enum Path {
+    /// The path, and the same without a trailing slash.
+    Exact(Box<str>, Arc<str>),
+    /// Without a trailing slash.
+    Prefix(Arc<str>),
+    Regex(Box<Regex>, usize),
+}
+
+impl Path {
+    /// Orders paths: exact ones first, then by length.
+    pub fn rank(&self) -> usize {
+        match self {
+            Self::Exact(..) => usize::MAX,
+            Self::Prefix(prefix) => prefix.len(),
+            Self::Regex(_, rank) => *rank,
+        }
+    }
+}
+
+enum Value {
+    Exact(Box<str>),
+    Regex(Box<Regex>),
+}
+
+impl Value {
+    fn compile(of: &ValueMatch) -> Option<Self> {
+        Some(match of.is_regex {
+            true => Self::Regex(Box::new(compile_regex(&of.value).ok()?)),
+            false => Self::Exact(of.value.as_str().into()),
+        })
+    }
+
+    fn accepts(&self, value: &[u8]) -> bool {
+        match self {
+            Self::Exact(exact) => exact.as_bytes() == value,
+            Self::Regex(regex) => regex.is_match(value),
+        }
+    }
+}
+
+pub struct Match {
+    pub path: Path,
+    pub is_fallback: bool,
+    method: Option<Method>,
+    headers: Box<[(HeaderName, Value)]>,
+    unless: Box<[(HeaderName, Value)]>,
+    query: Box<[(String, Value)]>,
+    fraction: Option<(u32, u32)>,
+}
+
+impl Match {
+    /// Returns `None` for an invalid match, which no request can satisfy.
+    pub fn compile(of: &config::Match) -> Option<Self> {
+        let key = |path: &str| Arc::from(normalize(path).trim_end_matches('/'));
+        let header = |of: &ValueMatch| Some((of.name.parse().ok()?, Value::compile(of)?));
+        let parameter = |of: &ValueMatch| Some((of.name.clone(), Value::compile(of)?));
+        Some(Self {
+            path: match &of.path {
+                PathMatch::Exact(path) => Path::Exact(normalize(path).into(), key(path)),
+                PathMatch::Prefix(prefix) => Path::Prefix(key(prefix)),
+                PathMatch::Regex { pattern, rank } => Path::Regex(Box::new(compile_regex(pattern).ok()?), *rank),
+            },
+            is_fallback: of.is_fallback,
+            method: of.method.as_deref().map(str::parse).transpose().ok()?,
+            headers: of.headers.iter().map(header).collect::<Option<_>>()?,
+            unless: of.unless.iter().map(header).collect::<Option<_>>()?,
+            query: of.query.iter().map(parameter).collect::<Option<_>>()?,
+            fraction: of.fraction,
+        })
+    }
+
+    /// Orders matches: a greater one is tried first.
+    pub fn precedence(&self) -> impl Ord + use<> {
+        let (method, fraction) = (self.method.is_some(), self.fraction.is_some());
+        (self.path.rank(), method, self.headers.len(), self.query.len(), fraction)
+    }
+
+    /// Checks everything but a prefix, which the index has already found.
+    pub fn holds(&self, request: &Request<'_>) -> bool {
+        let head = request.head;
+        let has_path = match &self.path {
+            Path::Exact(path, _) => **path == *request.path,
+            Path::Prefix(_) => true,
+            Path::Regex(regex, _) => regex.is_match(request.path.as_bytes()),
+        };
+        let has_parameter = |(name, value): &(String, Value)| {
+            let mut pairs = form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes());
+            let first = pairs.find(|(key, _)| key == name);
+            first.is_some_and(|(_, found)| value.accepts(found.as_bytes()))
+        };
+        has_path
+            && self.method.as_ref().is_none_or(|method| *method == head.method)
+            && self.headers.iter().all(|header| has_header(&head.headers, header))
+            && !self.unless.iter().any(|header| has_header(&head.headers, header))
+            && self.query.iter().all(has_parameter)
+            && self.fraction.is_none_or(is_sampled)
+    }
+}
+
+fn has_header(headers: &HeaderMap, (name, value): &(HeaderName, Value)) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .any(|found| value.accepts(found.as_bytes()))
+}
+
+/// Returns true for this share of the calls.
+pub fn is_sampled((numerator, denominator): (u32, u32)) -> bool {
+    fastrand::u32(..denominator.max(1)) < numerator
+}

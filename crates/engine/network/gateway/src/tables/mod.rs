@@ -1,0 +1,191 @@
+//! The compiled configuration. Workers read one immutable [`Tables`] value, which each change replaces.
+
+pub mod backend;
+pub mod hosts;
+pub mod matching;
+pub mod route;
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use engenho_gateway_config::{self as config, Delta, Entries, Entry, Key, Mode, Socket};
+use rustls::ServerConfig;
+
+use self::backend::Backend;
+use self::hosts::{ByHost, Hosts};
+use self::route::Route;
+use crate::stats::RouteStats;
+use crate::tls::{self, Certificate, Resolver};
+
+/// Everything that a worker needs to serve a connection.
+#[derive(Clone, Default)]
+pub struct Tables {
+    pub frontends: Arc<HashMap<Socket, Arc<Frontend>>>,
+    /// The routes of each listener, by its id.
+    pub routes: Arc<HashMap<Key, Hosts>>,
+    pub backends: Arc<HashMap<Key, Arc<Backend>>>,
+    /// The response to each ACME token, by gateway and token.
+    pub challenges: Arc<HashMap<(String, String), String>>,
+}
+
+/// One port of a Gateway.
+pub struct Frontend {
+    pub gateway: String,
+    pub mode: Mode,
+    pub is_ingress: bool,
+    pub listeners: ByHost<Option<Listener>>,
+    pub backend_certificate: Option<Certificate>,
+}
+
+pub struct Listener {
+    pub id: Key,
+    pub mode: Mode,
+    pub tls: Option<Arc<ServerConfig>>,
+}
+
+impl Frontend {
+    /// Returns the most specific listener for a host name.
+    pub fn listener(&self, host: &str) -> Option<&Listener> {
+        self.listeners.lookup(host, self.is_ingress).flatten().next()
+    }
+}
+
+/// Turns changes of the configuration into new tables. Only what changed is compiled again.
+#[derive(Default)]
+pub struct Compiler {
+    entries: Entries,
+    routes: BTreeMap<Key, Arc<Route>>,
+    certificates: HashMap<Key, Certificate>,
+    /// By route name. The hosts of an Ingress share theirs.
+    pub stats: BTreeMap<Arc<str>, Arc<RouteStats>>,
+    tables: Tables,
+}
+
+impl Compiler {
+    pub fn apply(&mut self, delta: Delta) -> Tables {
+        let (mut routes_changed, mut frontends_changed) = (false, false);
+        for (key, entry) in delta.apply(&mut self.entries).changes {
+            let was_route = self.routes.remove(&key).is_some();
+            let was_backend = self.tables.backends.contains_key(&key);
+            self.certificates.remove(&key);
+            routes_changed |= was_route;
+            match entry.as_deref() {
+                Some(Entry::Route(route)) => {
+                    let (name, stats) = self.stats_of(&route.name);
+                    self.routes.insert(key, Arc::new(Route::compile(route, name, stats)));
+                    routes_changed = true;
+                }
+                Some(Entry::Backend(backend)) => {
+                    let compiled = Backend::compile(backend, self.tables.backends.get(&key).map(|old| &**old));
+                    Arc::make_mut(&mut self.tables.backends).insert(key, Arc::new(compiled));
+                }
+                Some(Entry::Certificate(pair)) => {
+                    self.certificates
+                        .extend(Certificate::parse(pair).map(|parsed| (key, parsed)));
+                    frontends_changed = true;
+                }
+                None if was_backend => drop(Arc::make_mut(&mut self.tables.backends).remove(&key)),
+                None if was_route => {}
+                Some(Entry::Frontend(_) | Entry::Challenge(_)) | None => frontends_changed = true,
+            }
+        }
+        if routes_changed {
+            self.tables.routes = Arc::new(self.index_routes());
+            self.stats.retain(|_, stats| Arc::strong_count(stats) > 1);
+        }
+        if frontends_changed {
+            self.compile_frontends();
+        }
+        self.tables.clone()
+    }
+
+    fn stats_of(&mut self, route: &str) -> (Arc<str>, Arc<RouteStats>) {
+        let entry = self.stats.entry(route.into());
+        (Arc::clone(entry.key()), Arc::clone(entry.or_default()))
+    }
+
+    fn index_routes(&self) -> HashMap<Key, Hosts> {
+        let mut routes: Vec<&Arc<Route>> = self.routes.values().collect();
+        routes.sort_by_key(|route| (route.created, route.name.split_once('/').map(|(_, name)| name)));
+        let mut listeners: HashMap<Key, Hosts> = HashMap::new();
+        for route in routes {
+            for attachment in &route.attachments {
+                let hosts = listeners.entry(Arc::clone(&attachment.listener)).or_default();
+                if attachment.hostnames.is_empty() {
+                    hosts.entry(None).add(route);
+                }
+                for hostname in &attachment.hostnames {
+                    hosts.entry(Some(hostname)).add(route);
+                }
+            }
+        }
+        listeners
+    }
+
+    fn compile_frontends(&mut self) {
+        let (mut frontends, mut challenges) = (HashMap::new(), HashMap::new());
+        for entry in self.entries.values() {
+            match &**entry {
+                Entry::Frontend(frontend) => {
+                    let compiled = Arc::new(self.frontend(frontend));
+                    frontends.extend(
+                        frontend
+                            .sockets()
+                            .into_iter()
+                            .map(|socket| (socket, Arc::clone(&compiled))),
+                    );
+                }
+                Entry::Challenge(challenge) => {
+                    let key = (challenge.gateway.clone(), challenge.token.clone());
+                    challenges.insert(key, challenge.response.clone());
+                }
+                _ => {}
+            }
+        }
+        (self.tables.frontends, self.tables.challenges) = (Arc::new(frontends), Arc::new(challenges));
+    }
+
+    fn frontend(&self, frontend: &config::Frontend) -> Frontend {
+        let mut listeners = ByHost::default();
+        for listener in &frontend.listeners {
+            *listeners.entry(listener.hostname.as_deref()) = Some(Listener {
+                id: Arc::clone(&listener.id),
+                mode: listener.mode,
+                tls: self.tls(frontend, listener),
+            });
+        }
+        let backend_certificate = frontend.backend_certificate.as_ref();
+        Frontend {
+            gateway: frontend.gateway.clone(),
+            mode: frontend
+                .listeners
+                .first()
+                .map(|listener| listener.mode)
+                .unwrap_or_default(),
+            is_ingress: frontend.is_ingress,
+            listeners,
+            backend_certificate: backend_certificate.and_then(|key| self.certificates.get(key)).cloned(),
+        }
+    }
+
+    fn tls(&self, frontend: &config::Frontend, listener: &config::Listener) -> Option<Arc<ServerConfig>> {
+        let is_http = listener.mode == Mode::Https;
+        if !is_http && listener.mode != Mode::Terminate {
+            return None;
+        }
+        let mut resolver = match frontend.is_ingress {
+            true => Resolver::with_self_signed(),
+            false => Resolver::default(),
+        };
+        for reference in &listener.certificates {
+            if let Some(certificate) = self.certificates.get(&reference.key) {
+                resolver.add(certificate, &reference.hosts);
+            }
+        }
+        tls::server_config(
+            resolver,
+            frontend.client_validation.as_ref().filter(|_| is_http),
+            is_http,
+        )
+    }
+}

@@ -1,0 +1,76 @@
+//! Compiled routes, and the choice of a backend by weight.
+
+use std::sync::Arc;
+
+use engenho_gateway_config::{self as config, Affinity, Attachment, Key, Retry, Timeouts};
+
+use super::matching::Match;
+use crate::proxy::filters::Filter;
+use crate::stats::RouteStats;
+
+pub struct Route {
+    pub name: Arc<str>,
+    pub created: i64,
+    pub attachments: Vec<Attachment>,
+    pub rules: Box<[Rule]>,
+    pub stats: Arc<RouteStats>,
+}
+
+pub struct Rule {
+    pub matches: Box<[Match]>,
+    pub filters: Box<[Filter]>,
+    backends: Box<[BackendRef]>,
+    pub timeouts: Timeouts,
+    pub retry: Option<Box<Retry>>,
+    pub affinity: Option<Box<Affinity>>,
+    pub http2: bool,
+    pub unverified_tls: bool,
+}
+
+pub struct BackendRef {
+    pub key: Option<Key>,
+    weight: u64,
+    pub filters: Box<[Filter]>,
+}
+
+impl Route {
+    pub fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteStats>) -> Self {
+        Self {
+            name,
+            created: route.created,
+            attachments: route.attachments.clone(),
+            rules: route.rules.iter().map(Rule::compile).collect(),
+            stats,
+        }
+    }
+}
+
+impl Rule {
+    fn compile(rule: &config::Rule) -> Self {
+        let backend = |backend: &config::BackendRef| BackendRef {
+            key: backend.key.clone(),
+            weight: backend.weight.into(),
+            filters: backend.filters.iter().map(Filter::compile).collect(),
+        };
+        Self {
+            matches: rule.matches.iter().filter_map(Match::compile).collect(),
+            filters: rule.filters.iter().map(Filter::compile).collect(),
+            backends: rule.backends.iter().map(backend).collect(),
+            timeouts: rule.timeouts,
+            retry: rule.retry.clone().map(Box::new),
+            affinity: rule.affinity.clone().map(Box::new),
+            http2: rule.http2,
+            unverified_tls: rule.unverified_tls,
+        }
+    }
+
+    /// Picks a backend at random, by weight. Returns `None` if all weights are zero.
+    pub fn pick(&self) -> Option<&BackendRef> {
+        let total: u64 = self.backends.iter().map(|backend| backend.weight).sum();
+        let (point, mut passed) = (fastrand::u64(..total.max(1)), 0);
+        self.backends.iter().find(|backend| {
+            passed += backend.weight;
+            point < passed
+        })
+    }
+}

@@ -1,0 +1,300 @@
+//! TLS settings towards clients and backends.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
+
+use engenho_gateway_config::{BackendTls, ClientValidation, KeyPair, hostname};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
+use rustls::crypto::{CryptoProvider, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, RootCertStore, ServerConfig,
+    SignatureScheme,
+};
+use x509_parser::extensions::GeneralName;
+
+static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| Arc::new(ring::default_provider()));
+
+/// The certificate for Ingress hosts that have none.
+static SELF_SIGNED: LazyLock<Option<Certificate>> = LazyLock::new(|| {
+    let made = rcgen::generate_simple_self_signed(["ingress.local".to_owned()]).ok()?;
+    Certificate::parse(&KeyPair {
+        chain_pem: made.cert.pem(),
+        key_pem: made.signing_key.serialize_pem(),
+    })
+});
+
+/// Returns a number that identifies one set of TLS settings. Connections are reused only with the same settings.
+fn next_id() -> u64 {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    NEXT.fetch_add(1, Ordering::Relaxed)
+}
+
+/// A parsed certificate with its key.
+#[derive(Debug, Clone)]
+pub struct Certificate {
+    pub id: u64,
+    key: Arc<CertifiedKey>,
+}
+
+impl Certificate {
+    pub fn parse(pair: &KeyPair) -> Option<Self> {
+        let chain = CertificateDer::pem_slice_iter(pair.chain_pem.as_bytes()).collect::<Result<_, _>>();
+        let key = PrivateKeyDer::from_pem_slice(pair.key_pem.as_bytes()).ok()?;
+        let key = CertifiedKey::from_der(chain.ok()?, key, &PROVIDER).ok()?;
+        Some(Self {
+            id: next_id(),
+            key: Arc::new(key),
+        })
+    }
+
+    fn dns_names(&self) -> Vec<String> {
+        let dns_name = |name: &GeneralName<'_>| match name {
+            GeneralName::DNSName(name) => Some(name.to_ascii_lowercase()),
+            _ => None,
+        };
+        self.key
+            .cert
+            .first()
+            .map(|leaf| names(leaf, dns_name))
+            .unwrap_or_default()
+    }
+}
+
+/// Returns the subject alternative names that `select` picks.
+fn names(certificate: &[u8], select: impl Fn(&GeneralName<'_>) -> Option<String>) -> Vec<String> {
+    let Ok((_, parsed)) = x509_parser::parse_x509_certificate(certificate) else {
+        return Vec::new();
+    };
+    let extension = parsed.subject_alternative_name().ok().flatten();
+    let all = extension.iter().flat_map(|extension| &extension.value.general_names);
+    all.filter_map(select).collect()
+}
+
+/// Selects a listener's certificate by SNI.
+#[derive(Debug, Default)]
+pub struct Resolver {
+    /// Keyed by name, or by the suffix of a wildcard. A name may have certificates with different key types.
+    by_name: HashMap<String, Vec<Arc<CertifiedKey>>>,
+    fallback: Option<Arc<CertifiedKey>>,
+}
+
+impl Resolver {
+    /// Creates a resolver whose fallback is self-signed, instead of the first certificate.
+    pub fn with_self_signed() -> Self {
+        Self {
+            by_name: HashMap::new(),
+            fallback: SELF_SIGNED.as_ref().map(|certificate| Arc::clone(&certificate.key)),
+        }
+    }
+
+    /// Adds a certificate for `hosts`, or for its own names. Earlier certificates are preferred.
+    pub fn add(&mut self, certificate: &Certificate, hosts: &[String]) {
+        self.fallback.get_or_insert_with(|| Arc::clone(&certificate.key));
+        let own = hosts.is_empty().then(|| certificate.dns_names());
+        for host in own.as_deref().unwrap_or(hosts) {
+            let known = self.by_name.entry(host.trim_start_matches('*').to_owned()).or_default();
+            known.push(Arc::clone(&certificate.key));
+        }
+    }
+}
+
+impl ResolvesServerCert for Resolver {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let name = hello.server_name().unwrap_or_default();
+        let names = [name].into_iter().chain(hostname::wildcard_suffixes(name).take(1));
+        let mut candidates = names.filter_map(|name| self.by_name.get(name)).flatten();
+        let usable = candidates.find(|candidate| candidate.key.choose_scheme(hello.signature_schemes()).is_some());
+        usable.or(self.fallback.as_ref()).cloned()
+    }
+}
+
+fn roots(pem: &str) -> RootCertStore {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(CertificateDer::pem_slice_iter(pem.as_bytes()).flatten());
+    roots
+}
+
+/// Returns the settings of a listener, or `None` if it must check clients against CAs that are unusable.
+pub fn server_config(
+    resolver: Resolver,
+    clients: Option<&ClientValidation>,
+    is_http: bool,
+) -> Option<Arc<ServerConfig>> {
+    let verifier: Arc<dyn ClientCertVerifier> = match clients {
+        None => WebPkiClientVerifier::no_client_auth(),
+        Some(clients) if clients.is_optional => Arc::new(AnyClient),
+        Some(clients) => WebPkiClientVerifier::builder_with_provider(roots(&clients.ca_pem).into(), PROVIDER.clone())
+            .build()
+            .ok()?,
+    };
+    let builder = ServerConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions();
+    let mut config = builder
+        .ok()?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(Arc::new(resolver));
+    config.ticketer = ring::Ticketer::new().ok()?;
+    if is_http {
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    }
+    Some(Arc::new(config))
+}
+
+/// Implements the checks that the peer holds the key of its certificate.
+macro_rules! signature_checks {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(
+                message,
+                certificate,
+                signed,
+                &PROVIDER.signature_verification_algorithms,
+            )
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(
+                message,
+                certificate,
+                signed,
+                &PROVIDER.signature_verification_algorithms,
+            )
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            PROVIDER.signature_verification_algorithms.supported_schemes()
+        }
+    };
+}
+
+/// `AllowInsecureFallback`: asks for a client certificate, and accepts any or none.
+#[derive(Debug)]
+struct AnyClient;
+
+impl ClientCertVerifier for AnyClient {
+    signature_checks!();
+
+    fn client_auth_mandatory(&self) -> bool {
+        false
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+}
+
+/// The verification of a backend.
+#[derive(Debug)]
+pub struct BackendVerifier {
+    pub id: u64,
+    /// `None` accepts any certificate.
+    policy: Option<(BackendTls, RootCertStore)>,
+}
+
+impl BackendVerifier {
+    pub fn new(policy: &BackendTls) -> Arc<Self> {
+        let mut roots = roots(&policy.ca_pem);
+        if policy.system_roots {
+            roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+        }
+        Arc::new(Self {
+            id: next_id(),
+            policy: Some((policy.clone(), roots)),
+        })
+    }
+
+    /// Returns the verifier for ingress-nginx's `backend-protocol: HTTPS`, which verifies nothing.
+    pub fn unverified() -> &'static Arc<Self> {
+        static UNVERIFIED: LazyLock<Arc<BackendVerifier>> = LazyLock::new(|| {
+            Arc::new(BackendVerifier {
+                id: next_id(),
+                policy: None,
+            })
+        });
+        &UNVERIFIED
+    }
+
+    /// Returns the name for SNI, if there is one.
+    pub fn server_name(&self) -> Option<ServerName<'static>> {
+        ServerName::try_from(self.policy.as_ref()?.0.hostname.clone()).ok()
+    }
+
+    pub fn client_config(self: &Arc<Self>, identity: Option<&Certificate>, http2: bool) -> Result<ClientConfig, Error> {
+        let builder = ClientConfig::builder_with_provider(PROVIDER.clone()).with_safe_default_protocol_versions()?;
+        let builder = builder
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::clone(self) as _);
+        let mut config = match identity {
+            Some(identity) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity.key.clone()))),
+            None => builder.with_no_client_auth(),
+        };
+        config.resumption = rustls::client::Resumption::disabled();
+        config.alpn_protocols = vec![if http2 { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
+        Ok(config)
+    }
+}
+
+impl ServerCertVerifier for BackendVerifier {
+    signature_checks!();
+
+    fn verify_server_cert(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        let Some((policy, roots)) = &self.policy else {
+            return Ok(ServerCertVerified::assertion());
+        };
+        let (parsed, algorithms) = (
+            ParsedCertificate::try_from(leaf)?,
+            PROVIDER.signature_verification_algorithms.all,
+        );
+        verify_server_cert_signed_by_trust_anchor(&parsed, roots, intermediates, now, algorithms)?;
+        let has_name = |name: &String| {
+            ServerName::try_from(name.as_str()).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+        };
+        let listed = |name: &GeneralName<'_>| match name {
+            GeneralName::URI(uri) => policy.uris.iter().find(|listed| listed == uri).cloned(),
+            GeneralName::DNSName(name) => policy
+                .dns_names
+                .iter()
+                .find(|listed| hostname::covers(listed, name))
+                .cloned(),
+            _ => None,
+        };
+        let is_valid = match policy.dns_names.is_empty() && policy.uris.is_empty() {
+            true => has_name(&policy.hostname),
+            false => policy.dns_names.iter().any(has_name) || !names(leaf, listed).is_empty(),
+        };
+        let verified = is_valid.then(ServerCertVerified::assertion);
+        verified.ok_or(Error::InvalidCertificate(CertificateError::NotValidForName))
+    }
+}

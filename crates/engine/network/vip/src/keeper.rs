@@ -1,0 +1,133 @@
+//! The keeper process. Its standard input is a Unix datagram socket, on which the member sends [`Orders`].
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::net::{TcpStream, UnixDatagram};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
+
+use crate::link::{Kernel, Link, link_for, links};
+use crate::plan::{Holdings, Orders};
+
+/// The hidden subcommand that must call [`main`].
+pub const COMMAND: &str = "address-keeper";
+/// The message after which the keeper removes its addresses and exits.
+pub(crate) const STOP: &[u8] = b"stop";
+const TICK: Duration = Duration::from_millis(250);
+const RENEW_AFTER: Duration = Duration::from_millis(700);
+/// Time for a voter's host to answer a TCP connection, in either way.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A keeper without addresses exits after this long without orders.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+const MESSAGE_BYTES_MAX: usize = 200 * 1024;
+
+/// Runs the hidden subcommand [`COMMAND`].
+pub fn main() -> ExitCode {
+    let _ = rustix::thread::set_name(c"engenho-vip");
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    match runtime.and_then(|runtime| runtime.block_on(run())) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{COMMAND}: {error}. A member starts this command itself when it must hold a virtual IP");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run() -> io::Result<()> {
+    let socket = std::os::unix::net::UnixDatagram::from(io::stdin().as_fd().try_clone_to_owned()?);
+    socket.set_nonblocking(true)?;
+    let (socket, kernel, started) = (UnixDatagram::from_std(socket)?, Kernel::open()?, Instant::now());
+    let now_ms = || started.elapsed().as_millis() as u64;
+    let (mut holdings, mut placed, mut ordered) = (Holdings::default(), Placed::default(), started);
+    let (mut ticks, mut probes, mut message) = (interval(TICK), JoinSet::new(), vec![0; MESSAGE_BYTES_MAX]);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tokio::select! {
+            length = socket.recv(&mut message) => match &message[..length?] {
+                STOP => break,
+                json => if let Ok(orders) = serde_json::from_slice::<Orders>(json) {
+                    holdings.order(orders, now_ms());
+                    ordered = Instant::now();
+                },
+            },
+            (address, sender) = kernel.next_claim() => {
+                if placed.0.get(&address).is_none_or(|(link, _)| link.mac == sender) {
+                    continue;
+                }
+                holdings.claimed(address, now_ms());
+            }
+            Some(Ok(reached)) = probes.join_next() => holdings.probed(reached, now_ms()),
+            _ = ticks.tick() => {
+                if holdings.addresses().next().is_none() && ordered.elapsed() > IDLE_MAX {
+                    break;
+                }
+                if !holdings.is_confirmed(now_ms()) && probes.is_empty() {
+                    probes.spawn(probe(holdings.orders.voters.clone()));
+                }
+            }
+        }
+        let due = holdings.tick(now_ms());
+        placed
+            .sync(&kernel, &holdings.addresses().collect::<Vec<_>>(), &due)
+            .await;
+    }
+    placed.sync(&kernel, &[], &[]).await;
+    Ok(())
+}
+
+/// Counts the hosts that answer. A refused connection counts, because it shows that only the member is down.
+async fn probe(voters: Vec<SocketAddr>) -> usize {
+    let answers = join_all(
+        voters
+            .into_iter()
+            .map(|voter| timeout(PROBE_TIMEOUT, TcpStream::connect(voter))),
+    )
+    .await;
+    let is_answer = |answer: &io::Result<TcpStream>| {
+        answer
+            .as_ref()
+            .err()
+            .is_none_or(|error| error.kind() == io::ErrorKind::ConnectionRefused)
+    };
+    answers.iter().flatten().filter(|answer| is_answer(answer)).count()
+}
+
+/// The addresses that are on an interface, each with the time of its last renewal.
+#[derive(Default)]
+struct Placed(BTreeMap<IpAddr, (Link, Instant)>);
+
+impl Placed {
+    /// Failures are left to the next call, and to the lifetime of the addresses.
+    async fn sync(&mut self, kernel: &Kernel, wanted: &[IpAddr], announced: &[IpAddr]) {
+        let unwanted: Vec<_> = self.0.extract_if(.., |address, _| !wanted.contains(address)).collect();
+        for (address, (link, _)) in unwanted {
+            let _ = kernel.remove(link, address).await;
+        }
+        let mut known = None;
+        for address in wanted {
+            let mut is_new = false;
+            if self
+                .0
+                .get(address)
+                .is_none_or(|(_, renewed)| renewed.elapsed() >= RENEW_AFTER)
+                && let Some(link) = link_for(known.get_or_insert_with(links), *address)
+                && kernel.renew(link, *address).await.is_ok()
+            {
+                is_new = self
+                    .0
+                    .insert(*address, (link, Instant::now()))
+                    .is_none_or(|(before, _)| before.index != link.index);
+            }
+            if let Some((link, _)) = self.0.get(address).filter(|_| is_new || announced.contains(address)) {
+                let _ = kernel.announce(*link, *address);
+            }
+        }
+    }
+}

@@ -1,0 +1,223 @@
+//! The host's links: the choice of an interface, addresses with a lifetime, and the sockets for ARP and NDP.
+
+use std::io::{self, Read};
+use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
+
+use futures_util::TryStreamExt;
+use ipnet::IpNet;
+use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo};
+use nix::ifaddrs::{InterfaceAddress, getifaddrs};
+use nix::net::if_::InterfaceFlags;
+use rustix::thread::CapabilitySet;
+use socket2::{Domain, Protocol, Socket, Type};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
+
+use crate::os;
+use crate::packets::{self, Mac};
+
+/// The label of an IPv4 address, by which the member's detection of its own addresses skips it.
+const LABEL: &str = "engenho-vip";
+/// Lifetime of an address. The kernel removes it if the keeper is killed.
+const LIFETIME_S: u32 = 3;
+/// Prefixes of the interfaces of containers and virtual machines.
+const INTERNAL: [&str; 9] = [
+    "engenho",
+    "docker",
+    "br-",
+    "cni",
+    "flannel",
+    "cali",
+    "cilium",
+    "kube-ipvs",
+    "virbr",
+];
+
+/// One address of an Ethernet interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Link {
+    pub index: u32,
+    pub mac: Mac,
+    network: IpNet,
+}
+
+/// Returns whether this process may add addresses and send ARP.
+pub fn is_permitted() -> bool {
+    rustix::thread::capabilities(None).is_ok_and(|sets| {
+        sets.effective
+            .contains(CapabilitySet::NET_ADMIN | CapabilitySet::NET_RAW)
+    })
+}
+
+/// Returns the host's addresses, with their prefix lengths, on the links where an address can be announced.
+pub fn networks() -> Vec<IpNet> {
+    links().into_iter().map(|link| link.network).collect()
+}
+
+pub fn links() -> Vec<Link> {
+    let all: Vec<InterfaceAddress> = getifaddrs().into_iter().flatten().collect();
+    let ip = |address: Option<nix::sys::socket::SockaddrStorage>| {
+        let v4 = address?.as_sockaddr_in().map(|v4| IpAddr::from(v4.ip()));
+        v4.or(address?.as_sockaddr_in6().map(|v6| v6.ip().into()))
+    };
+    let link = |entry: &InterfaceAddress| {
+        let is_usable = entry
+            .flags
+            .contains(InterfaceFlags::IFF_RUNNING | InterfaceFlags::IFF_BROADCAST)
+            && !entry.flags.contains(InterfaceFlags::IFF_NOARP)
+            && !INTERNAL.iter().any(|prefix| entry.interface_name.starts_with(prefix));
+        let network = IpNet::with_netmask(ip(entry.address)?, ip(entry.netmask)?)
+            .ok()
+            .filter(|_| is_usable)?;
+        let is_subnet = match network {
+            IpNet::V4(v4) => !v4.addr().is_link_local() && v4.prefix_len() < 32,
+            IpNet::V6(v6) => !v6.addr().is_unicast_link_local() && v6.prefix_len() < 128,
+        };
+        let mut same = all
+            .iter()
+            .filter(|other| is_subnet && other.interface_name == entry.interface_name);
+        let hardware = same.find_map(|other| other.address?.as_link_addr().copied())?;
+        Some(Link {
+            index: hardware.ifindex().try_into().ok()?,
+            mac: hardware.addr()?,
+            network,
+        })
+    };
+    all.iter().filter_map(link).collect()
+}
+
+/// Returns the link whose subnet has the address, or else the first of its IP family.
+pub fn link_for(links: &[Link], address: IpAddr) -> Option<Link> {
+    let mut of_family = links
+        .iter()
+        .filter(|link| link.network.addr().is_ipv6() == address.is_ipv6());
+    of_family
+        .clone()
+        .find(|link| link.network.contains(&address))
+        .or(of_family.next())
+        .copied()
+}
+
+/// The sockets through which the keeper changes and watches the links.
+pub struct Kernel {
+    netlink: rtnetlink::Handle,
+    arp: AsyncFd<Socket>,
+    /// `None` on a kernel without IPv6.
+    ndp: Option<AsyncFd<Socket>>,
+}
+
+fn full_length(address: IpAddr) -> u8 {
+    IpNet::from(address).prefix_len()
+}
+
+impl Kernel {
+    pub fn open() -> io::Result<Self> {
+        let (connection, netlink, _) = rtnetlink::new_connection()?;
+        tokio::spawn(connection);
+        let arp = Socket::new(
+            Domain::PACKET,
+            Type::DGRAM.nonblocking(),
+            Some(Protocol::from(i32::from(os::ARP))),
+        )?;
+        let ndp = Socket::new(Domain::IPV6, Type::RAW.nonblocking(), Some(Protocol::ICMPV6)).ok();
+        // Neighbours ignore an advertisement with another hop limit.
+        ndp.as_ref().map(|ndp| ndp.set_multicast_hops_v6(255)).transpose()?;
+        Ok(Self {
+            netlink,
+            arp: os::awaited(arp)?,
+            ndp: ndp.map(os::awaited).transpose()?,
+        })
+    }
+
+    /// Adds an address, or renews its lifetime. The host never selects it as the source of its own connections.
+    pub async fn renew(&self, link: Link, address: IpAddr) -> io::Result<()> {
+        let mut request = self
+            .netlink
+            .address()
+            .add(link.index, address, full_length(address))
+            .replace();
+        let (message, mut life) = (request.message_mut(), CacheInfo::default());
+        life.ifa_valid = LIFETIME_S;
+        message
+            .attributes
+            .retain(|attribute| !matches!(attribute, AddressAttribute::Broadcast(_)));
+        if address.is_ipv4() {
+            (message.header.scope, life.ifa_preferred) = (AddressScope::Host, LIFETIME_S);
+            message.attributes.push(AddressAttribute::Label(LABEL.to_owned()));
+        } else {
+            message.header.flags |= AddressHeaderFlags::Nodad;
+        }
+        message.attributes.push(AddressAttribute::CacheInfo(life));
+        request.execute().await.map_err(io::Error::other)
+    }
+
+    pub async fn remove(&self, link: Link, address: IpAddr) -> io::Result<()> {
+        let found = self
+            .netlink
+            .address()
+            .get()
+            .set_link_index_filter(link.index)
+            .set_address_filter(address);
+        let found: Vec<_> = found
+            .set_prefix_length_filter(full_length(address))
+            .execute()
+            .try_collect()
+            .await
+            .map_err(io::Error::other)?;
+        for message in found {
+            self.netlink
+                .address()
+                .del(message)
+                .execute()
+                .await
+                .map_err(io::Error::other)?;
+        }
+        Ok(())
+    }
+
+    pub fn announce(&self, link: Link, address: IpAddr) -> io::Result<()> {
+        match (address, &self.ndp) {
+            (IpAddr::V4(address), _) => {
+                let send = |packet: &Vec<u8>| {
+                    self.arp
+                        .get_ref()
+                        .send_to(packet, &os::arp_broadcast(link.index))
+                        .map(drop)
+                };
+                packets::arp_announcements(address, link.mac).iter().try_for_each(send)
+            }
+            (IpAddr::V6(address), Some(ndp)) => {
+                let all_nodes = SocketAddrV6::new(Ipv6Addr::new(0xff02, 0, 0, 0, 0, 0, 0, 1), 0, 0, link.index);
+                ndp.get_ref()
+                    .send_to(&packets::advertisement(address, link.mac), &all_nodes.into())
+                    .map(drop)
+            }
+            (IpAddr::V6(_), None) => Err(io::ErrorKind::Unsupported.into()),
+        }
+    }
+
+    /// Returns the next announcement that any host makes.
+    pub async fn next_claim(&self) -> (IpAddr, Mac) {
+        tokio::select! {
+            claim = next(Some(&self.arp), packets::parse_arp) => claim,
+            claim = next(self.ndp.as_ref(), packets::parse_advertisement) => claim,
+        }
+    }
+}
+
+async fn next(socket: Option<&AsyncFd<Socket>>, parse: fn(&[u8]) -> Option<(IpAddr, Mac)>) -> (IpAddr, Mac) {
+    let Some(socket) = socket else {
+        return std::future::pending().await;
+    };
+    let mut packet = [0; 64];
+    loop {
+        let read = socket
+            .async_io(Interest::READABLE, |mut socket| socket.read(&mut packet))
+            .await;
+        if let Some(claim) = read.ok().and_then(|length| parse(&packet[..length])) {
+            return claim;
+        }
+        // A flood of packets must not keep the addresses from being renewed.
+        tokio::task::consume_budget().await;
+    }
+}

@@ -1,0 +1,38 @@
+//! Start of the member's part in serving outside traffic: the gateway and virtual IPs.
+
+use std::sync::Arc;
+
+use engenho_traffic::{FollowerDeps, Leader};
+
+use super::{Context, Credentials};
+
+/// Starts following the leader's routes and addresses.
+pub fn start(cx: &Context<'_>, leader: &Arc<Leader>, credentials: &Credentials) {
+    let config = &cx.config.traffic;
+    if (config.pool.is_some() || config.api_vip.is_some()) && !engenho_traffic::may_hold_addresses() {
+        let warning = "this member cannot hold the addresses of --lb-pool or --api-vip, because that requires root";
+        cx.warnings.set("virtual IP rights", vec![warning.to_owned()]);
+    }
+    let (member, host, certificates) = (
+        cx.member.clone(),
+        Arc::clone(&cx.host),
+        Arc::clone(&credentials.certificates),
+    );
+    let deps = FollowerDeps {
+        member: cx.member.clone(),
+        leader: Arc::clone(leader),
+        config: config.clone(),
+        data_dir: cx.data_dir.path().to_owned(),
+        announcer: Arc::clone(&cx.host.announcer),
+        warnings: Arc::clone(&cx.warnings),
+        set_api_vip: Box::new(move |address| host.set_api_vip(address) && !certificates.is_outdated(&member)),
+    };
+    cx.supervise("traffic", engenho_traffic::follow(deps));
+}
+
+/// Stops the data plane and gives up the virtual IPs, for a member that will not come back.
+pub fn stop_helpers(cx: &Context<'_>) {
+    if let Err(error) = engenho_traffic::stop_helpers(cx.data_dir.path()) {
+        tracing::warn!(%error, "failed to stop the gateway's processes; run `engenho reset`");
+    }
+}

@@ -1,0 +1,62 @@
+//! Metrics of the gateway's data plane, by route.
+
+use engenho_traffic::{DURATION_BOUNDS_MS, RouteFigures};
+use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
+
+use super::families::{Families, labels, sample};
+
+pub(super) fn collect(out: &mut Families, routes: &[RouteFigures]) {
+    let responses = routes.iter().flat_map(|figures| {
+        let classes = figures.responses.iter().zip(1..).filter(|(count, _)| **count > 0);
+        classes.map(|(count, class)| counter(*count, &[("code", &format!("{class}xx")), ("route", &figures.route)]))
+    });
+    out.push(
+        "engenho_gateway_requests_total",
+        "HTTP and gRPC requests by route and class of status code. The route is empty if none matched.",
+        MetricType::COUNTER,
+        responses.collect(),
+    );
+    out.push(
+        "engenho_gateway_request_duration_seconds",
+        "Time from a request's headers until those of its response, by route.",
+        MetricType::HISTOGRAM,
+        routes
+            .iter()
+            .filter(|figures| figures.connections == 0)
+            .map(durations)
+            .collect(),
+    );
+    let relayed = routes.iter().filter(|figures| figures.connections > 0);
+    out.push(
+        "engenho_gateway_connections_total",
+        "TLS and TCP connections and UDP flows, by route.",
+        MetricType::COUNTER,
+        relayed
+            .map(|figures| counter(figures.connections, &[("route", &figures.route)]))
+            .collect(),
+    );
+}
+
+fn counter(count: u64, pairs: &[(&str, &str)]) -> Metric {
+    let mut metric = sample(MetricType::COUNTER, count as f64);
+    metric.set_label(labels(pairs));
+    metric
+}
+
+fn durations(figures: &RouteFigures) -> Metric {
+    let (mut histogram, mut total) = (Histogram::default(), 0);
+    let bucket = |(bound_ms, count): (&u64, &u64)| {
+        let mut bucket = Bucket::default();
+        total += count;
+        bucket.set_upper_bound(*bound_ms as f64 / 1e3);
+        bucket.set_cumulative_count(total);
+        bucket
+    };
+    histogram.set_bucket(DURATION_BOUNDS_MS.iter().zip(&figures.durations).map(bucket).collect());
+    histogram.set_sample_count(figures.durations.iter().sum());
+    histogram.set_sample_sum(figures.duration_us as f64 / 1e6);
+    let mut metric = Metric::default();
+    metric.set_histogram(histogram);
+    metric.set_label(labels(&[("route", &figures.route)]));
+    metric
+}

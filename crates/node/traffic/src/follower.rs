@@ -1,0 +1,287 @@
+//! Follows the leader's feed, and passes it on to the data plane and the keeper of virtual IPs.
+
+use std::net::IpAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_gateway::Supervisor;
+use engenho_gateway_config::Delta;
+use engenho_host::announcer::Announcer;
+use engenho_host::warnings::Warnings;
+use engenho_member::announce::TrafficReport;
+use engenho_routing::{Poll, Reply};
+use engenho_vip::{Keeper, ORDERS_INTERVAL_MS, Orders};
+use futures_util::future::BoxFuture;
+use parking_lot::Mutex;
+use revoada::Member;
+use revoada_core::MemberId;
+use revoada_core::view::is_majority;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::leader::{Leader, METHOD_POLL, START_WAIT, WAIT_MAX};
+use crate::{TrafficConfig, hosts};
+
+const RETRY_MIN: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(2);
+/// Time for a reply to arrive, beyond the time that the leader waits.
+const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
+/// Interval at which a dead data plane is replaced, and sockets are tried again.
+const REPAIR_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval at which the host's links are read again.
+const LINKS_INTERVAL: Duration = Duration::from_secs(5);
+/// Socket errors that are announced. The announcement's size is limited.
+const ERRORS_MAX: usize = 16;
+
+/// The follower's dependencies on the rest of the member.
+pub struct FollowerDeps {
+    /// The member.
+    pub member: Member,
+    /// The member's own feed, for the time when it leads.
+    pub leader: Arc<Leader>,
+    /// The settings.
+    pub config: TrafficConfig,
+    /// The data directory.
+    pub data_dir: PathBuf,
+    /// Publishes the member's abilities.
+    pub announcer: Arc<Announcer>,
+    /// Sink for warnings in `engenho status`.
+    pub warnings: Arc<Warnings>,
+    /// Tells the member the API's virtual IP. Returns whether it can already serve the API there.
+    pub set_api_vip: Box<dyn Fn(Option<IpAddr>) -> bool + Send + Sync>,
+}
+
+struct Follower {
+    deps: FollowerDeps,
+    gateway: Arc<Mutex<Supervisor>>,
+    /// True while the configuration needs a data plane.
+    has_gateway: watch::Sender<bool>,
+    /// The addresses to hold; `None` while no leader confirms them.
+    addresses: watch::Sender<Option<Vec<IpAddr>>>,
+    api_vip: watch::Sender<Option<IpAddr>>,
+}
+
+/// Runs a member's side. Never returns. Dropping the future leaves the helper processes running.
+pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
+    let follower = Follower {
+        gateway: Arc::new(Mutex::new(Supervisor::new(
+            crate::dir(&deps.data_dir),
+            deps.config.access_log,
+        ))),
+        has_gateway: watch::Sender::new(false),
+        addresses: watch::Sender::new(None),
+        api_vip: watch::Sender::new(deps.config.api_vip),
+        deps,
+    };
+    Box::pin(async move {
+        tokio::join!(
+            follower.follow_leader(),
+            follower.repair_gateway(),
+            follower.keep_addresses(),
+            follower.report_abilities()
+        );
+    })
+}
+
+fn set<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+    channel.send_if_modified(|current| {
+        let differs = *current != value;
+        *current = value;
+        differs
+    });
+}
+
+/// Returns the leader, if it and a majority of the voters are alive as this member sees them.
+fn leader_in_touch(member: &Member) -> Option<MemberId> {
+    let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+    let live = || {
+        peers
+            .iter()
+            .filter(|(id, peer)| peer.liveness.is_alive() && view.config().contains(id))
+    };
+    let leader = match member.watch_leadership().borrow().is_some() {
+        true => member.id(),
+        false => {
+            live()
+                .max_by_key(|(_, peer)| (peer.heartbeat.term, peer.heartbeat.leader))?
+                .1
+                .heartbeat
+                .leader?
+        }
+    };
+    let is_leader_alive =
+        peers.get(&leader).is_some_and(|peer| peer.liveness.is_alive()) && view.state().is_trusted(&leader);
+    (is_leader_alive && is_majority(&view.config().voters, &live().map(|(id, _)| *id).collect())).then_some(leader)
+}
+
+impl Follower {
+    /// Waits until [`leader_in_touch`] differs from `known`.
+    async fn leader_change(&self, known: Option<MemberId>) {
+        let member = &self.deps.member;
+        let (mut peers, mut leadership, mut views) = (
+            member.watch_peer_states(),
+            member.watch_leadership(),
+            member.watch_membership_view(),
+        );
+        while leader_in_touch(member) == known {
+            tokio::select! {
+                Ok(()) = peers.changed() => {}
+                Ok(()) = leadership.changed() => {}
+                Ok(()) = views.changed() => {}
+                else => std::future::pending().await,
+            }
+        }
+    }
+
+    async fn follow_leader(&self) {
+        let (mut poll, mut pause) = (Poll::default(), RETRY_MIN);
+        poll.wants_config = !self.deps.config.without_gateway;
+        loop {
+            let leader = leader_in_touch(&self.deps.member);
+            let polled = tokio::select! {
+                polled = self.poll(leader, &poll) => Some(polled),
+                () = self.leader_change(leader) => None,
+            };
+            let reply = match polled {
+                Some(Ok(reply)) => reply,
+                failed => {
+                    // Confirm the addresses again before anything else, because they may have moved meanwhile.
+                    poll.wait = false;
+                    set(&self.addresses, None);
+                    if let Some(Err(error)) = failed {
+                        tracing::debug!(error, "failed to poll the leader for routes and virtual IPs; retrying");
+                        let _ = tokio::time::timeout(pause, self.leader_change(leader)).await;
+                        pause = (pause * 2).min(RETRY_MAX);
+                    }
+                    continue;
+                }
+            };
+            // The routes come first, so that an address never points to a member that cannot serve it yet.
+            if reply.delta != Delta::default() {
+                self.apply(reply.delta).await;
+            }
+            set(&self.api_vip, reply.api_vip);
+            set(&self.addresses, Some(reply.addresses));
+            (poll.feed, poll.version, poll.wait, pause) = (reply.feed, reply.version, true, RETRY_MIN);
+        }
+    }
+
+    async fn poll(&self, leader: Option<MemberId>, poll: &Poll) -> Result<Reply, String> {
+        let member = &self.deps.member;
+        match leader {
+            None => std::future::pending().await,
+            Some(leader) if leader == member.id() => self.deps.leader.poll(member, leader, poll.clone()).await,
+            Some(leader) => {
+                let payload = serde_json::to_vec(poll).map_err(|error| error.to_string())?;
+                let called = member
+                    .call(
+                        leader,
+                        METHOD_POLL,
+                        payload.into(),
+                        WAIT_MAX + START_WAIT + TRANSFER_DEADLINE,
+                    )
+                    .await;
+                serde_json::from_slice(&called.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+            }
+        }
+    }
+
+    /// Gives a change to the data plane. After a failure the supervisor still has it, and [`Self::repair_gateway`] retries.
+    async fn apply(&self, delta: Delta) {
+        let gateway = Arc::clone(&self.gateway);
+        let applying = tokio::task::spawn_blocking(move || {
+            let mut gateway = gateway.lock();
+            (gateway.apply(delta), gateway.is_needed())
+        });
+        let Ok((applied, is_needed)) = applying.await else {
+            return;
+        };
+        set(&self.has_gateway, is_needed);
+        let warnings = match applied {
+            Err(error) => vec![format!("failed to start or update the gateway's data plane: {error}")],
+            Ok(failed) => {
+                let errors: Vec<_> = failed
+                    .iter()
+                    .take(ERRORS_MAX)
+                    .map(|(socket, error)| (socket.to_string(), error.to_string()))
+                    .collect();
+                self.report(|report| report.socket_errors.clone_from(&errors));
+                errors
+                    .iter()
+                    .map(|(socket, error)| format!("the gateway failed to listen on {socket}: {error}"))
+                    .collect()
+            }
+        };
+        self.deps.warnings.set("gateway", warnings);
+    }
+
+    async fn repair_gateway(&self) {
+        let mut has_gateway = self.has_gateway.subscribe();
+        while has_gateway.wait_for(|has| *has).await.is_ok() {
+            sleep(REPAIR_INTERVAL).await;
+            self.apply(Delta::default()).await;
+        }
+    }
+
+    async fn keep_addresses(&self) {
+        let (keeper, mut addresses) = (Keeper::new(crate::dir(&self.deps.data_dir)), self.addresses.subscribe());
+        loop {
+            let orders = self.orders(addresses.borrow_and_update().clone());
+            let ordered = keeper.order(&orders);
+            let warning = ordered
+                .as_ref()
+                .err()
+                .map(|error| format!("failed to hold the virtual IPs: {error}"));
+            self.deps.warnings.set("virtual IPs", warning.into_iter().collect());
+            tokio::select! {
+                _ = addresses.changed() => {}
+                () = sleep(Duration::from_millis(ORDERS_INTERVAL_MS)), if ordered.unwrap_or(true) => {}
+            }
+        }
+    }
+
+    fn orders(&self, addresses: Option<Vec<IpAddr>>) -> Orders {
+        let member = &self.deps.member;
+        let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+        let voters = &view.config().voters;
+        let others = voters.iter().filter(|voter| **voter != member.id());
+        Orders {
+            addresses,
+            need_member: self.api_vip.borrow().iter().copied().collect(),
+            voters: others
+                .filter_map(|voter| hosts::probe_address(peers.get(voter)?))
+                .collect(),
+            needed: voters.len() / 2 + usize::from(!voters.contains(&member.id())),
+        }
+    }
+
+    /// Announces the host's links, and whether it can serve the API's address.
+    async fn report_abilities(&self) {
+        let mut api_vip = self.api_vip.subscribe();
+        loop {
+            let (wanted, networks) = (*api_vip.borrow_and_update(), crate::networks());
+            let is_ready = (self.deps.set_api_vip)(wanted);
+            self.report(|report| {
+                // A certificate that is being renewed does not move the address.
+                report.serves_api_at = wanted.filter(|_| is_ready || report.serves_api_at == wanted);
+                report.networks = networks;
+            });
+            let pause = if wanted.is_some() && !is_ready {
+                REPAIR_INTERVAL / 4
+            } else {
+                LINKS_INTERVAL
+            };
+            let _ = tokio::time::timeout(pause, api_vip.changed()).await;
+        }
+    }
+
+    fn report(&self, change: impl FnOnce(&mut TrafficReport)) {
+        let before = self.deps.announcer.extra().traffic.unwrap_or_default();
+        let mut report = before.clone();
+        change(&mut report);
+        if report != before {
+            self.deps.announcer.update(|_, extra| extra.traffic = Some(report));
+        }
+    }
+}

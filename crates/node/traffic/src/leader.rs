@@ -1,0 +1,79 @@
+//! Starts the routing controllers on the leader, and answers the members' polls.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_control::Extension;
+use engenho_routing::{Feed, Options, Poll, Reply};
+use revoada::Member;
+use revoada_core::{Class, MemberId};
+use tokio::sync::watch;
+
+use crate::hosts;
+
+/// The mesh call with which a member polls the leader.
+pub const METHOD_POLL: &str = "traffic.poll";
+
+/// Longest time for which a poll waits for a change.
+pub(crate) const WAIT_MAX: Duration = Duration::from_secs(30);
+/// Time for which a poll waits for a new leader's controllers.
+pub(crate) const START_WAIT: Duration = Duration::from_secs(2);
+
+/// The feed of this member, while it leads.
+#[derive(Default)]
+pub struct Leader(watch::Sender<Option<Arc<Feed>>>);
+
+impl Leader {
+    /// Returns the hook that adds the controllers at the start of each term.
+    pub fn extension(self: &Arc<Self>, member: Member, gateway: bool, load_balancer: bool) -> Extension {
+        let leader = Arc::clone(self);
+        Extension(Some(Arc::new(move |manager| {
+            let (leader, member) = (Arc::clone(&leader), member.clone());
+            let (known, receiver) = watch::channel(hosts::list(&member, &Default::default()));
+            let feed = engenho_routing::add(manager, receiver, Options { gateway, load_balancer });
+            leader.0.send_replace(Some(Arc::clone(&feed)));
+            manager.add_task(|stop| async move {
+                stop.run_until_cancelled(hosts::follow(member, known)).await;
+                leader
+                    .0
+                    .send_if_modified(|current| current.take_if(|current| Arc::ptr_eq(current, &feed)).is_some());
+            });
+        })))
+    }
+
+    /// Answers a poll from the mesh.
+    pub async fn answer(&self, member: &Member, peer: MemberId, payload: &[u8]) -> Result<Vec<u8>, String> {
+        let poll = serde_json::from_slice(payload).map_err(|error| error.to_string())?;
+        serde_json::to_vec(&self.poll(member, peer, poll).await?).map_err(|error| error.to_string())
+    }
+
+    /// Only control members get the gateway's configuration, because it has private keys.
+    pub(crate) async fn poll(&self, member: &Member, peer: MemberId, mut poll: Poll) -> Result<Reply, String> {
+        let view = member.membership_view();
+        let name = view
+            .chain()
+            .member(&peer)
+            .ok_or("the caller is not a member")?
+            .name
+            .clone();
+        poll.wants_config &= view.chain().class(&peer) == Some(Class::Control);
+        let mut feeds = self.0.subscribe();
+        let started = async { feeds.wait_for(Option::is_some).await.ok()?.clone() };
+        let feed = tokio::time::timeout(START_WAIT, started)
+            .await
+            .ok()
+            .flatten()
+            .ok_or("this member is not the leader")?;
+        tokio::select! {
+            () = feed.changed(&name, &poll) => {}
+            () = tokio::time::sleep(if poll.wait { WAIT_MAX } else { START_WAIT }) => {}
+            _ = feeds.changed() => return Err("this member is no longer the leader".to_owned()),
+        }
+        let is_control = member.membership_view().chain().class(&peer) == Some(Class::Control);
+        poll.wants_config &= is_control;
+        let reply = feed
+            .reply(&name, &poll)
+            .filter(|_| member.watch_leadership().borrow().is_some());
+        reply.ok_or_else(|| "the leader's controllers are not ready".to_owned())
+    }
+}
