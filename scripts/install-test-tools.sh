@@ -24,6 +24,7 @@ command -v containerd >/dev/null && command -v runc >/dev/null || helpful+=(cont
 [ -x /usr/lib/cni/ptp ] || [ -x /opt/cni/bin/ptp ] || helpful+=(containernetworking-plugins)
 command -v etcd >/dev/null && command -v etcdctl >/dev/null || helpful+=(etcd-server etcd-client)
 command -v docker-registry >/dev/null || helpful+=(docker-registry)
+command -v pebble >/dev/null || helpful+=(pebble)
 command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v nft >/dev/null || helpful+=(nftables)

@@ -18,6 +18,7 @@ mod samples;
 mod status;
 mod testbed;
 mod wait;
+pub mod web;
 
 pub use api::{Access, ApiClient, Connection, Lines, Reply};
 pub use cluster::Cluster;

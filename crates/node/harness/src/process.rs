@@ -220,11 +220,15 @@ impl MemberProcess {
     fn start(&mut self, command: &[&str]) -> anyhow::Result<()> {
         ensure!(!self.is_running(), "{} is already running", self.name);
         let log = OpenOptions::new().create(true).append(true).open(self.log())?;
-        let mut child = self.launch(command);
+        let (mut child, mut api) = (self.launch(command), self.addresses.api);
+        // A virtual IP needs a listener on all addresses.
+        if self.flags.iter().any(|flag| flag.starts_with("--api-vip")) {
+            api.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         child
             .args(["--name", &self.name, "--runtime", &self.runtime])
             .args(["--metrics", "off", "--log", "text"])
-            .args(["--api", &self.addresses.api.to_string()])
+            .args(["--api", &api.to_string()])
             .args(["--mesh", &self.addresses.mesh.to_string()])
             .args(&self.flags)
             .envs(self.environment.iter().map(|(name, value)| (name, value)))

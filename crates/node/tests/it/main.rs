@@ -25,6 +25,7 @@ mod security;
 mod support;
 mod three;
 mod tickets;
+mod traffic;
 mod verbs;
 mod witness;
 mod workloads;

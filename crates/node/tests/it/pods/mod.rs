@@ -11,6 +11,7 @@ mod connectivity;
 mod containerd;
 mod encryption;
 mod fixture;
+mod gateway;
 mod host_access;
 mod images;
 mod keys;

@@ -39,7 +39,7 @@ const API_SERVER: &[&str] = &["engine/apiserver/"];
 const KUBELET: &[&str] = &["engine/kubelet/", "node/pods/"];
 
 /// The sections in page order. The longest matching path decides, and then a matching name.
-const SECTIONS: [Section; 16] = [
+const SECTIONS: [Section; 17] = [
     Section {
         title: "Raft and mesh",
         served_at: MEMBER,
@@ -75,6 +75,12 @@ const SECTIONS: [Section; 16] = [
         served_at: MEMBER,
         paths: NODE,
         names: &["engenho_proxy_"],
+    },
+    Section {
+        title: "Gateway",
+        served_at: MEMBER,
+        paths: NODE,
+        names: &["engenho_gateway_"],
     },
     Section {
         title: "Member health",
