@@ -6,6 +6,7 @@ mod diff;
 mod dist;
 mod forge;
 mod forge_protobuf;
+mod gateway_conformance;
 mod golden;
 mod netns;
 mod tidy;
@@ -37,6 +38,8 @@ enum Command {
     Tidy(tidy::Args),
     /// Run the upstream Kubernetes e2e suite against three members in Linux namespaces
     Conformance(conformance::Args),
+    /// Run Gateway API's conformance suite against three members in Linux namespaces
+    GatewayConformance(gateway_conformance::Args),
     /// Benchmark real processes and compare the results with their targets
     Bench(bench::Args),
     /// Replay recorded API requests against a member and count the responses that differ
@@ -55,6 +58,7 @@ fn main() -> ExitCode {
         Command::ForgeProtobuf(args) => forge_protobuf::run(args),
         Command::Tidy(args) => tidy::run(args),
         Command::Conformance(args) => conformance::run(args),
+        Command::GatewayConformance(args) => gateway_conformance::run(&args),
         Command::Bench(args) => bench::run(args),
         Command::Golden(args) => golden::run(args),
         Command::Diff(args) => diff::run(args),

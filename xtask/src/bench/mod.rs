@@ -4,6 +4,7 @@ mod api;
 mod content;
 mod control;
 mod failover;
+mod gateway;
 mod gossip;
 mod node;
 mod report;
@@ -44,6 +45,8 @@ enum Benchmark {
     Encryption,
     /// Measure image distribution to many hosts over slow links; compare with docker-registry
     Content(content::Args),
+    /// Measure the gateway's throughput, memory and route changes; compare with nginx and Traefik
+    Gateway(gateway::Args),
     /// Measure the store through the etcd API; compare with etcd
     Store(store::Args),
 }
@@ -130,6 +133,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Node(args) => node::measure(&binary, &args),
         Benchmark::Encryption => node::measure_encryption(&binary),
         Benchmark::Content(args) => runtime.block_on(content::measure(&binary, &args)),
+        Benchmark::Gateway(args) => gateway::measure(&binary, &args),
         Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),
     }?;
     match args.output {
