@@ -81,6 +81,11 @@ pub async fn dev(args: DevArgs) -> Result<(), CommandError> {
         // A second signal skips the 10 s grace period. Dropping the processes kills them.
         () = interrupted.recv() => {}
     }
+    for member in &cluster.members {
+        if let Err(error) = engenho_traffic::stop_helpers(&member.dir) {
+            tracing::warn!(member = %member.name, %error, "failed to stop the gateway's processes");
+        }
+    }
     let mut all_namespaces: Vec<_> = cluster
         .members
         .into_iter()

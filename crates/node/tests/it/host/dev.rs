@@ -44,6 +44,8 @@ fn dev_runs_the_examples_and_removes_everything() {
         let mut build = Command::new(repository.join("examples/build-image.sh"));
         build.arg(&image);
         run(build, DEADLINE).await?.ok()?;
+        host.netns
+            .run(|| Ok(std::fs::write("/proc/sys/net/ipv4/ip_forward", "0")?))?;
         let before = network_of(&host.netns).await?;
 
         let (cluster, log) = (dir.path().join("cluster"), dir.path().join("dev.log"));

@@ -76,6 +76,7 @@ impl SavedSysctls {
         if needed.is_empty() {
             return Ok(Vec::new());
         }
+        files::private_dir(&self.dir)?;
         let _lock = Lock::take(self.dir.join("sysctls.lock"))?;
         let mut before = self.load()?;
         let known = before.len();
