@@ -35,7 +35,7 @@ pub struct KubeconfigArgs {
     #[arg(long, value_name = "URL")]
     pub server: Option<String>,
     /// Point the kubeconfig at `engenho forward` on this local address, and add a context for each control member
-    #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:16443", value_parser = loopback, conflicts_with = "server")]
+    #[arg(long, value_name = "ADDR:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:6445", value_parser = loopback, conflicts_with = "server")]
     pub forwarded: Option<std::net::SocketAddr>,
     /// User name in the client certificate [default: the cluster administrator]
     #[arg(long, value_name = "NAME")]
