@@ -10,8 +10,10 @@ use rustix::process::Signal;
 use super::api::progress;
 use super::report::{Report, Row};
 
-/// Number of members that join at once.
-const BATCH: usize = 10;
+/// Limits of the number of members that join at once, and of that number times the cluster's size. Every member
+/// verifies every join, and here they all share one machine.
+const BATCH_MAX: usize = 10;
+const BATCH_WORK_MAX: usize = 250;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const DEADLINE: Duration = Duration::from_secs(120);
 /// Time for gossip to slow down after the last change.
@@ -32,7 +34,8 @@ pub async fn measure(binary: &Path, args: &Args) -> anyhow::Result<Report> {
     let (mut cluster, mut rows) = (Cluster::found(binary).await?, Vec::new());
     for size in args.members.iter().map(|size| usize::from(*size)) {
         while cluster.members.len() < size {
-            let joins = cluster.grow(BATCH.min(size - cluster.members.len())).await?;
+            let batch = (BATCH_WORK_MAX / cluster.members.len()).min(BATCH_MAX);
+            let joins = cluster.grow(batch.min(size - cluster.members.len())).await?;
             let (count, longest) = (cluster.members.len(), joins.max().unwrap_or_default());
             progress(&format!("{count} members; the last joins took up to {longest:.1?}"));
         }

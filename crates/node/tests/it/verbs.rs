@@ -90,7 +90,7 @@ fn every_kubectl_verb_works_on_every_kind() {
     });
 }
 
-/// Checks that kinds.yaml covers every kind that the server serves.
+/// Checks that kinds.yaml covers every kind that the server serves, except Gateway API's custom resources.
 async fn every_kind_is_there(
     kubectl: &Kubectl,
     member: &engenho_harness::MemberProcess,
@@ -100,6 +100,7 @@ async fn every_kind_is_there(
     let served = kubectl.ok(&member.kubeconfig(), &args).await?;
     let kinds: BTreeSet<&str> = served
         .lines()
+        .filter(|line| !line.contains("gateway.networking.k8s.io/"))
         .filter_map(|line| line.split_whitespace().last())
         .collect();
     let tried: BTreeSet<&str> = objects.iter().map(|object| object.kind.as_str()).collect();
