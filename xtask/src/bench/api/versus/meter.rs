@@ -86,6 +86,16 @@ impl Meter {
         (count, clients): (usize, usize),
         operation: impl Fn(Connection, usize) -> F + Send + Sync + 'static,
     ) -> anyhow::Result<()> {
+        // kube-apiserver closes connections that were idle during a slow load with few clients.
+        for connection in &mut self.connections {
+            if connection
+                .send(hyper::Method::GET, "/livez", "application/json", "")
+                .await
+                .is_err()
+            {
+                *connection = self.client.connection().await?;
+            }
+        }
         let (next, operation) = (Arc::new(AtomicUsize::new(0)), Arc::new(operation));
         let (cpu, started) = (self.cpu()?, Instant::now());
         let mut tasks = JoinSet::new();
