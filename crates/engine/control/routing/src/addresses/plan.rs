@@ -9,7 +9,7 @@ use crate::host::{Health, Host};
 /// The owner of the API's address.
 pub const API_OWNER: &str = "API";
 
-/// What the holder of an address must do.
+/// The traffic that the holder of an address must serve.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Need {
     Api,

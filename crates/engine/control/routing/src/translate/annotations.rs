@@ -36,7 +36,7 @@ pub struct Settings {
     pub rule: Rule,
     pub uses_regex: bool,
     pub is_passthrough: bool,
-    /// Whether hosts with a certificate, and whether all hosts, redirect HTTP to HTTPS.
+    /// Redirects from HTTP to HTTPS: for hosts with a certificate, and for all hosts.
     pub redirects_tls_hosts: bool,
     pub redirects_all_hosts: bool,
     pub app_root: Option<String>,

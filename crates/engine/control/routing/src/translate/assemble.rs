@@ -21,7 +21,7 @@ use crate::host::{Health, Host};
 /// The owner of the address of all Ingresses.
 const INGRESS_OWNER: &str = "IngressClass/engenho";
 
-/// Where a Gateway listens, and the addresses that its status lists.
+/// The addresses that a Gateway listens on, and the addresses that its status lists.
 #[derive(Default)]
 struct Placement {
     /// Empty for all addresses of the members.

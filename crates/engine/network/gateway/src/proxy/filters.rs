@@ -95,7 +95,7 @@ pub struct Subject<'a> {
     pub matched: &'a Path,
 }
 
-/// What the filters of a request leave to be done later.
+/// The deferred effects of a request's filters.
 #[derive(Default)]
 pub struct Effects<'a> {
     pub mirrors: Vec<&'a Mirror>,
