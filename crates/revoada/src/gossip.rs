@@ -126,7 +126,8 @@ pub struct HeartbeatPayload {
     pub election_timeout_ms: u64,
     /// The member's role in its own membership view.
     pub role: Option<Role>,
-    /// Height of the member's copy of the chain.
+    /// Height of the member's copy of the chain. Zero without a replica: otherwise each block would make every member
+    /// verify a new value of every other member.
     pub height: u64,
     /// Format levels that the member's binary supports.
     pub levels: Levels,
@@ -152,7 +153,6 @@ impl HeartbeatPayload {
             api_ready: self.api_ready,
             storage_ok: self.storage_ok,
             role: self.role.map(|_| Role::Worker),
-            height: self.height,
             levels: self.levels,
             epoch: self.epoch,
             ..Self::default()
@@ -298,8 +298,8 @@ impl Gossip {
         }
     }
 
-    /// Starts the exchanges that are due. Call it periodically, after [`Gossip::refresh`].
-    pub async fn run_round(&self, membership: &MembershipView) {
+    /// Starts the exchanges that are due, and returns the interval of the next call. Call [`Gossip::refresh`] first.
+    pub async fn run_round(&self, membership: &MembershipView) -> Duration {
         let peer = |(id, peer_state): (&MemberId, &PeerState)| pace::Peer {
             id: *id,
             is_replica: membership.config().contains(id),
@@ -311,6 +311,7 @@ impl Gossip {
         let round = self.pacer.lock().round(&peers, self.now_ms());
         self.transport.directory().allow_random_rounds(round.is_random);
         self.contact(round.contacts).await;
+        Duration::from_millis(round.interval_ms)
     }
 
     async fn contact(&self, peers: impl IntoIterator<Item = MemberId>) {

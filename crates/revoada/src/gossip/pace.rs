@@ -50,6 +50,8 @@ pub(super) struct Round {
     pub contacts: Vec<MemberId>,
     /// True if chitchat may also contact random peers.
     pub is_random: bool,
+    /// Interval of rounds. Each one reads the state of all members, so there are only two for each poll.
+    pub interval_ms: u64,
 }
 
 /// Returns the interval at which heartbeats advance between two members of a cluster of this size.
@@ -170,7 +172,12 @@ impl Pacer {
         Round {
             contacts,
             is_random: is_fast && is_small,
+            interval_ms: interval_ms(peers.len(), is_replica || hubs.is_empty() || self.has_news(now_ms)) / 2,
         }
+    }
+
+    fn has_news(&self, now_ms: u64) -> bool {
+        now_ms - self.own_changed_ms < FAST_MS
     }
 
     fn check_answer(&mut self, peers: &[Peer], now_ms: u64) {
@@ -189,8 +196,7 @@ impl Pacer {
     /// Returns the hub to poll now, if any. Replicas poll the first hub. Other members of a large cluster spread over
     /// all hubs.
     fn poll(&mut self, hubs: &[&Peer], members: usize, is_replica: bool, now_ms: u64) -> Option<MemberId> {
-        let has_news = now_ms - self.own_changed_ms < FAST_MS;
-        if now_ms - self.polled_ms + SLACK_MS < interval_ms(members, is_replica || has_news) {
+        if now_ms - self.polled_ms + SLACK_MS < interval_ms(members, is_replica || self.has_news(now_ms)) {
             return None;
         }
         let choice = match is_replica {
@@ -218,7 +224,8 @@ mod tests {
     /// heartbeats of the members in `silent` stop at second 10, and they are dead from second 12 on.
     fn contacts(me: u8, members: u8, silent: &[u8]) -> (BTreeMap<u8, usize>, usize) {
         let (mut pacer, mut counts, mut random) = (Pacer::new(id(me)), BTreeMap::new(), 0);
-        for now_ms in (0..20_000).step_by(200) {
+        let mut now_ms = 0;
+        while now_ms < 20_000 {
             let peer = |number| Peer {
                 id: id(number),
                 is_replica: number < 3,
@@ -240,6 +247,7 @@ mod tests {
                     *counts.entry(contact.as_bytes()[0]).or_default() += 1;
                 }
             }
+            now_ms = (now_ms + 1).next_multiple_of(round.interval_ms);
         }
         (counts, random)
     }

@@ -104,7 +104,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let (mut sufficed, mut needed) = (Instant::now(), Instant::now());
     loop {
         tokio::select! {
-            () = tokio::time::sleep(TICK) => {}
+            () = shared.tick(TICK) => {}
             () = shared.stop.cancelled() => return,
         }
         let Some(replica) = shared.running().filter(|replica| !replica.is_disk_full()) else {

@@ -1,4 +1,4 @@
-//! Early elections: a follower campaigns as soon as it is safe if its leader's process has crashed.
+//! Heartbeat timing and early elections: a follower campaigns as soon as it is safe if its leader's process has crashed.
 //!
 //! Silence alone cannot tell a dead leader from a stalled one, so Raft waits out a long timeout. A closed port can. The
 //! follower then waits only for the time that it promised for lease reads. The election still begins with a pre-vote,
@@ -19,28 +19,46 @@ const SLOT: Duration = Duration::from_millis(30);
 /// Pre-votes per candidate. The first can arrive before another voter has given up on the leader.
 const ROUNDS: usize = 3;
 
-/// Watches the leader's heartbeats until the replica closes.
+/// Sends or watches the leader's heartbeats until the replica closes. openraft's own timer wakes 50 times a second, so
+/// it runs only while an election may be needed.
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
-    let overdue = Duration::from_millis(replica.timing().heartbeat_ms * 3 / 2);
-    let mut handled = None;
+    let interval = Duration::from_millis(replica.timing().heartbeat_ms);
+    let overdue = interval * 3 / 2;
+    let (mut server_state, mut handled) = (replica.watch_server_state(), None);
     while shared.is_current(&replica) {
-        let (contact, status) = (replica.last_append(), replica.status());
-        match status.leader.filter(|leader| *leader != shared.me) {
-            _ if contact.elapsed() < overdue => sleep_until(contact + overdue).await,
+        // Unlike the replica's status, the server state is up to date when its change is announced.
+        let (contact, followers) = (replica.last_append(), server_state.followers());
+        let leader = server_state.leader().filter(|leader| *leader != shared.me);
+        let is_following = leader.is_some() && contact.elapsed() < overdue;
+        replica.enable_ticks(followers.is_none() && !is_following);
+        let next = match leader {
+            _ if followers.is_some() => {
+                // A failure means that Raft has stopped, which ends this loop below.
+                let _ = replica.trigger_heartbeat().await;
+                shared.tick(if followers == Some(0) { interval * 10 } else { interval })
+            }
+            _ if contact.elapsed() < overdue => sleep_until(contact + overdue),
             Some(leader) if handled != Some(contact) => {
                 handled = Some(contact);
                 let silence = Silence {
                     shared: &shared,
                     replica: &replica,
                     leader,
-                    term: status.term,
+                    term: replica.status().term,
                     since: contact,
                 };
                 if silence.confirm().await {
                     silence.campaign().await;
                 }
+                continue;
             }
-            _ => sleep(overdue * 2).await,
+            _ => sleep(overdue * 2),
+        };
+        tokio::select! {
+            () = next => {}
+            // The thread is awake anyway, and moving the timer now saves its wakeup.
+            () = replica.appends_resumed() => {}
+            changed = server_state.changed() => if changed.is_err() { return },
         }
     }
 }

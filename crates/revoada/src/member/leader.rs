@@ -19,7 +19,7 @@ use crate::membership::MembershipView;
 use crate::raft::replica::Replica;
 
 /// Interval of the leader loop, which also runs on every change.
-const TICK: Duration = Duration::from_millis(250);
+const TICK: Duration = Duration::from_millis(200);
 
 /// Timeout of one Raft membership change.
 const STEP_DEADLINE: Duration = Duration::from_secs(8);
@@ -31,7 +31,9 @@ const PROPOSE_DEADLINE: Duration = Duration::from_secs(5);
 pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
     let mut server_state = replica.watch_server_state();
     let mut membership = replica.machine.membership_view();
+    let mut applied = replica.machine.applied();
     loop {
+        applied.mark_unchanged();
         if !shared.is_current(&replica) {
             return;
         }
@@ -49,11 +51,14 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
             shared.leadership.send_replace(None);
             continue;
         }
+        let is_elected = server_state.leader() == Some(shared.me);
         tokio::select! {
             changed = server_state.changed() => if changed.is_err() { return },
+            // ReadIndex fails until the first entry of the new term is committed.
+            Ok(()) = applied.changed(), if is_elected => {}
             // A founder leads once it has applied the genesis.
             Ok(()) = membership.changed() => {}
-            () = tokio::time::sleep(Duration::from_secs(1)) => {}
+            () = shared.tick(Duration::from_secs(1)) => {}
             () = shared.stop.cancelled() => return,
         }
     }
@@ -117,11 +122,10 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
     let mut view_changes = shared.trust.watch();
     let mut peer_states = shared.gossip.peer_states();
     let mut server_state = replica.watch_server_state();
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    view_changes.mark_changed();
     loop {
         tokio::select! {
-            _ = tick.tick() => {}
+            () = shared.tick(TICK) => {}
             Ok(()) = view_changes.changed() => {}
             Ok(()) = peer_states.changed() => {}
             changed = server_state.changed() => if changed.is_err() { return },

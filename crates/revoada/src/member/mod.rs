@@ -181,6 +181,7 @@ pub(crate) struct Shared {
     pub(crate) me: MemberId,
     pub(crate) cluster: ClusterId,
     pub(crate) options: MemberOptions,
+    pub(crate) started: tokio::time::Instant,
     pub(crate) boot: AtomicU64,
     pub(crate) sequence: AtomicU64,
     pub(crate) proposals: tokio::sync::Semaphore,

@@ -244,7 +244,7 @@ impl Shared {
     }
 
     /// Completes when this member learns of a leader other than `leader`.
-    async fn leader_moved(&self, leader: MemberId) {
+    pub(super) async fn leader_moved(&self, leader: MemberId) {
         let Some(replica) = self.running() else {
             return std::future::pending().await;
         };

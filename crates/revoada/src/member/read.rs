@@ -128,9 +128,10 @@ async fn ask(shared: &Shared, leader: revoada_core::MemberId, epoch: u64) -> Res
         deadline_ms: attempt.as_millis() as u32,
         epoch,
     };
-    let reply = call(leader, attempt, client.read_index(request))
-        .await
-        .map_err(|error| Attempt::Retry(error.to_string()))?;
+    let reply = tokio::select! {
+        reply = call(leader, attempt, client.read_index(request)) => reply.map_err(|error| Attempt::Retry(error.to_string()))?,
+        () = shared.leader_moved(leader) => return Err(Attempt::NotLeader(None)),
+    };
     match reply.result {
         Some(R::Index(index)) => Ok(index),
         Some(R::NotLeader(not)) => Err(Attempt::NotLeader(member_id(&not.leader))),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use revoada_core::chain::{Seal, Signature, seal_quorum, sign_seal};
 use revoada_core::command::MeshCommand;
 use revoada_core::{ClusterId, Hash32, MemberId};
@@ -16,6 +15,9 @@ use crate::rpc::{call, pb};
 
 /// Maximum number of blocks sealed in one round.
 const ROUND_MAX: usize = 64;
+
+/// Maximum number of concurrent signature requests. A seal needs three signatures at most.
+const REQUESTS_MAX: usize = 12;
 
 /// Timeout of a signature request to one member.
 const SIGN_DEADLINE: Duration = Duration::from_secs(3);
@@ -94,12 +96,13 @@ async fn round(shared: &Arc<Shared>, membership: &MembershipView, blocks: Vec<(u
             block
         })
         .collect();
-    let peers = membership.members();
-    let mut asked: FuturesUnordered<_> = peers
-        .iter()
-        .filter(|id| **id != shared.me && !shared.is_dead(id))
-        .map(|id| ask(shared, *id, &blocks))
-        .collect();
+    let mut peers = membership.members();
+    peers.retain(|id| *id != shared.me && !shared.is_dead(id));
+    // Replicas have a block first.
+    peers.sort_by_key(|id| !membership.config().contains(id));
+    let mut asked = futures_util::stream::iter(peers)
+        .map(|id| ask(shared, id, &blocks))
+        .buffer_unordered(REQUESTS_MAX);
     while collecting.iter().any(|block| !block.complete()) {
         let Some((peer, answer)) = asked.next().await else {
             break;

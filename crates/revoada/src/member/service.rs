@@ -14,6 +14,7 @@ use tonic::{Request, Response, Status};
 use super::Shared;
 use super::authorize::Call;
 use super::propose::{Attempt, read_index_at, reply_of, wire_id};
+use crate::gossip::SMALL_CLUSTER_MAX;
 use crate::membership::{MembershipView, Version};
 use crate::raft::network::envelope;
 use crate::raft::replica::Replica;
@@ -25,6 +26,10 @@ const DEADLINE_MAX: Duration = Duration::from_secs(10);
 
 /// Maximum number of blocks signed in one call.
 const SEAL_TARGETS_MAX: usize = 256;
+
+/// Pause between two membership views to one peer, for each member beyond a small cluster. A join changes the view three
+/// times, and each view has the whole chain.
+const VIEW_PAUSE: Duration = Duration::from_millis(5);
 
 /// Implementation of the `Peer` gRPC service.
 pub(crate) struct PeerService {
@@ -100,7 +105,11 @@ impl pb::peer_server::Peer for PeerService {
         };
         let watch = self.shared.trust.watch();
         let stop = self.shared.stop.clone();
-        let updates = futures_util::stream::unfold((watch, have, stop), |(mut watch, have, stop)| async move {
+        let first = (watch, have, stop, Duration::ZERO);
+        let updates = futures_util::stream::unfold(first, |(mut watch, have, stop, pause)| async move {
+            if !pause.is_zero() {
+                stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+            }
             let newest: Arc<MembershipView> = tokio::select! {
                 found = watch.wait_for(|membership| membership.version() > have) => Arc::clone(&*found.ok()?),
                 () = stop.cancelled() => return None,
@@ -109,7 +118,8 @@ impl pb::peer_server::Peer for PeerService {
             let update = pb::KnownUpdate {
                 known: Some(envelope(&*newest)),
             };
-            Some((Ok(update), (watch, version, stop)))
+            let beyond_small = newest.chain().admitted().len().saturating_sub(SMALL_CLUSTER_MAX);
+            Some((Ok(update), (watch, version, stop, VIEW_PAUSE * beyond_small as u32)))
         });
         Ok(Response::new(Box::pin(updates)))
     }

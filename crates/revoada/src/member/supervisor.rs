@@ -28,7 +28,7 @@ use crate::raft::storage::Storage;
 use crate::raft::timing::{Deadlines, Timing};
 use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
 
-/// Interval of the gossip and role loops.
+/// Interval of the role loop.
 const TICK: Duration = Duration::from_millis(200);
 
 /// Interval of the role loop while the replica is as it should be. Only a full disk needs it; other causes wake the loop.
@@ -75,6 +75,7 @@ pub(super) async fn start(
     let shared = Arc::new(Shared {
         me,
         cluster,
+        started: Instant::now(),
         boot: AtomicU64::new(boot),
         sequence: AtomicU64::new(1),
         proposals: tokio::sync::Semaphore::new(super::propose::IN_FLIGHT_MAX),
@@ -226,13 +227,13 @@ async fn accept_streams(
 
 /// Publishes this member's heartbeat payload and refreshes the peer states.
 async fn gossip_loop(shared: Arc<Shared>) {
-    let mut tick = tokio::time::interval(TICK);
-    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut announcement = shared.announcement.subscribe();
+    let mut pause = Duration::ZERO;
+    let (mut announcement, mut phase) = (shared.announcement.subscribe(), shared.phase.subscribe());
     let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
         tokio::select! {
-            _ = tick.tick() => {}
+            () = shared.tick(pause) => {}
+            Ok(()) = phase.changed() => {}
             Ok(()) = announcement.changed() => {}
             () = shared.stop.cancelled() => break,
         }
@@ -241,7 +242,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
         let signer = (membership.state().level() >= revoada_core::format::CLASSES).then_some(&shared.options.key);
         shared.gossip.publish(&announced, &shared.heartbeat(), signer).await;
         shared.gossip.refresh(&membership, &*shared.mesh).await;
-        shared.gossip.run_round(&membership).await;
+        pause = shared.gossip.run_round(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
         match shared.gossip.check_duplicates().await {
@@ -321,7 +322,6 @@ impl Shared {
             disk_full: self.is_disk_full(),
             election_timeout_ms: self.needed_timeout_ms.load(Ordering::Relaxed),
             role: membership.role(&self.me),
-            height: membership.chain().height(),
             levels: self.options.levels,
             epoch: membership.version().epoch,
             recovered_ms: membership.last_recovery().map(|block| block.proposed_ms),
@@ -332,6 +332,7 @@ impl Shared {
         if let Some(replica) = self.running() {
             let status = replica.status();
             heartbeat.replica = true;
+            heartbeat.height = membership.chain().height();
             if replica.epoch == heartbeat.epoch {
                 heartbeat.hashes = replica.machine.hashes();
             }
@@ -576,7 +577,7 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
                 return;
             },
             changed = applied.changed(), if opening => if changed.is_err() { return },
-            () = tokio::time::sleep(look) => {}
+            () = shared.tick(look) => {}
             () = shared.stop.cancelled() => return,
         }
     }
@@ -592,7 +593,7 @@ async fn role_loop(shared: Arc<Shared>) {
     let mut pause = Duration::ZERO;
     loop {
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = shared.tick(pause) => {}
             Ok(()) = views.changed() => {}
             Ok(()) = replicas.changed() => {}
             Ok(()) = halted.changed() => {}

@@ -1,9 +1,11 @@
-//! Supervised tasks. A member never looks healthy while one of its tasks is dead.
+//! Supervised tasks and their timer. A member never looks healthy while one of its tasks is dead.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
+use tokio::time::{Instant, Sleep};
 
 use super::{Member, Shared};
 
@@ -17,6 +19,17 @@ impl Shared {
             }
         });
     }
+
+    /// See [`Member::tick`].
+    pub(crate) fn tick(&self, period: Duration) -> Sleep {
+        tokio::time::sleep_until(next_tick(self.started, Instant::now(), period))
+    }
+}
+
+/// Returns the first multiple of `period` from `origin` that is after `now`.
+fn next_tick(origin: Instant, now: Instant, period: Duration) -> Instant {
+    let passed_ns = (now - origin).as_nanos().checked_rem(period.as_nanos());
+    now + period - Duration::from_nanos(passed_ns.unwrap_or(0) as u64)
 }
 
 fn panicked(name: &str) -> String {
@@ -30,8 +43,27 @@ impl Member {
         self.shared.spawn(name, task);
     }
 
+    /// Sleeps until the next multiple of `period` since this member started. Periodic tasks that use it share their
+    /// wakeups, which cost an idle member more than the tasks' work.
+    pub fn tick(&self, period: Duration) -> Sleep {
+        self.shared.tick(period)
+    }
+
     /// Halts the member because a task supervised elsewhere has panicked.
     pub fn report_panic(&self, name: &str) {
         self.shared.halt(panicked(name));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ticks_of_different_periods_coincide() {
+        let (origin, ms) = (Instant::now(), Duration::from_millis);
+        let next = |now, period| next_tick(origin, origin + ms(now), ms(period)) - origin;
+        assert_eq!([next(901, 100), next(850, 200), next(3, 1_000)], [ms(1_000); 3]);
+        assert_eq!(next(1_000, 200), ms(1_200));
     }
 }

@@ -37,7 +37,8 @@ const STREAM_TIME: Duration = Duration::from_secs(60);
 const SHORT_STREAM_TIME: Duration = Duration::from_secs(3);
 
 pub(super) async fn run(shared: Arc<Shared>) {
-    let mut next_peer = 0_usize;
+    // Members start at different peers, so that one replica does not send every view to all of them.
+    let mut next_peer = usize::from(shared.me.as_bytes()[0]);
     let mut refused_by: BTreeMap<MemberId, Refusal> = BTreeMap::new();
     let mut clock_refused_by: BTreeSet<MemberId> = BTreeSet::new();
     let mut refused_since: Option<Instant> = None;
@@ -227,7 +228,7 @@ async fn follow(shared: &Arc<Shared>, peer: MemberId) -> Result<(), FollowError>
                 let membership: MembershipView = open("membership view", &envelope).map_err(|error| answer(&error.to_string()))?;
                 shared.trust.accept(Arc::new(membership));
             }
-            () = tokio::time::sleep(Duration::from_millis(500)) => {
+            () = shared.tick(2 * PAUSE) => {
                 if !needs_peer(shared) || shared.is_dead(&peer) {
                     return Ok(());
                 }

@@ -57,6 +57,13 @@ impl ServerStateWatch {
     pub fn leader(&self) -> Option<MemberId> {
         self.0.borrow_watched().current_leader
     }
+
+    /// Returns the number of other voters and learners, if this replica is the leader.
+    pub(crate) fn followers(&self) -> Option<usize> {
+        let metrics = self.0.borrow_watched();
+        let others = metrics.membership_config.nodes().filter(|(id, ())| **id != metrics.id);
+        metrics.state.is_leader().then(|| others.count())
+    }
 }
 
 /// Error of [`Replica::write`].
@@ -192,6 +199,11 @@ impl Replica {
     /// Sets whether this replica campaigns when its election timeout expires.
     pub fn enable_elections(&self, enabled: bool) {
         self.raft.runtime_config().elect(enabled);
+    }
+
+    /// Starts or stops openraft's timer, which checks for due heartbeats and elections five times per heartbeat.
+    pub(crate) fn enable_ticks(&self, enabled: bool) {
+        self.raft.runtime_config().tick(enabled);
     }
 
     /// Writes a snapshot of all applied entries, and purges the log up to it.

@@ -23,6 +23,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec;
+use super::heartbeat::{Heartbeats, REUSABLE_KEY};
 use super::read_index::ReadLease;
 use super::signed::Signer;
 use super::snapshot_transfer::SnapshotOffer;
@@ -38,7 +39,7 @@ type C = TypeConfig;
 const UNARY_DEADLINE: Duration = Duration::from_millis(500);
 
 /// Maximum time that a replication stream may stall with unanswered requests.
-const APPEND_STALL: Duration = Duration::from_millis(2_000);
+const APPEND_STALL: Duration = Duration::from_millis(2_500);
 
 /// Metadata key of every call: the caller's recovery epoch.
 pub(super) const EPOCH_KEY: &str = "engenho-epoch";
@@ -147,6 +148,14 @@ impl RaftNetworkFactory<C> for Network {
             peer: target,
             network: self.clone(),
             unopened: 0,
+            heartbeats: None,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, target: MemberId, node: &()) -> PeerNetwork {
+        PeerNetwork {
+            heartbeats: Some(Arc::default()),
+            ..self.new_client(target, node).await
         }
     }
 }
@@ -161,6 +170,8 @@ pub struct PeerNetwork {
     network: Network,
     /// Number of consecutive failures to open an append stream.
     unopened: u32,
+    /// Set if this client sends only heartbeats.
+    heartbeats: Option<Arc<Heartbeats>>,
 }
 
 /// Wraps one encoded message in an envelope.
@@ -194,7 +205,64 @@ fn bad_answer(error: codec::CodecError) -> RPCError<C> {
     RPCError::Network(NetworkError::new(&error))
 }
 
+/// The responses of an append stream, in the order of its requests.
+pub(super) type AppendResponses = BoxStream<'static, Result<StreamAppendResult<C>, RPCError<C>>>;
+
 impl PeerNetwork {
+    /// Opens an append stream. Also returns whether the peer has set [`REUSABLE_KEY`].
+    pub(super) async fn open_append(
+        &mut self,
+        input: impl Stream<Item = AppendEntriesRequest<C>> + Send + 'static,
+        option: &RPCOption,
+    ) -> Result<(AppendResponses, bool), RPCError<C>> {
+        let peer = self.peer;
+        let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.deadlines.scale(time));
+        let mut client = self.raft();
+        let unanswered = Arc::new(Unanswered::default());
+        let (sent, network) = (Arc::clone(&unanswered), self.network.clone());
+        let requests = input.map(move |request| {
+            sent.push(SentAppend::of(&request));
+            network.append_envelope(peer, &request)
+        });
+        let requests = self.network.with_epoch(requests);
+        // Opening must wait only for the peer, not for the first request to be produced.
+        let opened = tokio::time::timeout(option.soft_ttl().max(open_deadline), client.append(requests)).await;
+        let (is_reusable, replies) = match opened {
+            Ok(Ok(response)) => {
+                self.unopened = 0;
+                (response.metadata().contains_key(REUSABLE_KEY), response.into_inner())
+            }
+            Ok(Err(status)) => {
+                self.pause().await;
+                return Err(rpc_error(from_status(peer, &status)));
+            }
+            Err(_) => {
+                return Err(rpc_error(RpcError::Timeout {
+                    peer: peer.short(),
+                    waited_ms: open_deadline.as_millis() as u64,
+                }));
+            }
+        };
+        let answers = futures_util::stream::unfold(
+            (replies, unanswered, self.network.clone(), false),
+            move |(mut replies, unanswered, network, failed)| async move {
+                if failed {
+                    return None;
+                }
+                let next = next_reply(&mut replies, &unanswered, peer, stall).await?;
+                let sent = unanswered.requests.lock().pop_front();
+                let next = next.and_then(|answer| {
+                    network.checked(peer, answer, |answers, answer| {
+                        answers.streamed(sent.ok_or(ImplausibleResponse)?, answer)
+                    })
+                });
+                let failed = next.is_err();
+                Some((next, (replies, unanswered, network, failed)))
+            },
+        );
+        Ok((Box::pin(answers), is_reusable))
+    }
+
     /// Backs off after an append stream failed to open. openraft applies its own backoff only once a stream is open, so
     /// it would otherwise retry in a busy loop.
     async fn pause(&mut self) {
@@ -237,59 +305,21 @@ impl RaftNetworkV2<C> for PeerNetwork {
 
     fn stream_append<'s, S>(
         &'s mut self,
-        input: S,
+        mut input: S,
         option: RPCOption,
     ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<C>, RPCError<C>>>, RPCError<C>>>
     where
         S: Stream<Item = AppendEntriesRequest<C>> + OptionalSend + Unpin + 'static,
     {
         async move {
-            let peer = self.peer;
-            let [open_deadline, stall] = [UNARY_DEADLINE, APPEND_STALL].map(|time| self.network.deadlines.scale(time));
-            let mut client = self.raft();
-            let unanswered = Arc::new(Unanswered::default());
-            let (sent, network) = (Arc::clone(&unanswered), self.network.clone());
-            let requests = input.map(move |request| {
-                sent.lock().push_back(SentAppend::of(&request));
-                network.append_envelope(peer, &request)
-            });
-            let requests = self.network.with_epoch(requests);
-            // Opening must wait only for the peer, not for the first request to be produced.
-            let opened = tokio::time::timeout(option.soft_ttl().max(open_deadline), client.append(requests)).await;
-            let replies = match opened {
-                Ok(Ok(response)) => {
-                    self.unopened = 0;
-                    response.into_inner()
-                }
-                Ok(Err(status)) => {
-                    self.pause().await;
-                    return Err(rpc_error(from_status(peer, &status)));
-                }
-                Err(_) => {
-                    return Err(rpc_error(RpcError::Timeout {
-                        peer: peer.short(),
-                        waited_ms: open_deadline.as_millis() as u64,
-                    }));
-                }
+            let Some(heartbeats) = self.heartbeats.clone() else {
+                return Ok(self.open_append(input, &option).await?.0 as BoxStream<'s, _>);
             };
-            let answers = futures_util::stream::unfold(
-                (replies, unanswered, self.network.clone(), false),
-                move |(mut replies, unanswered, network, failed)| async move {
-                    if failed {
-                        return None;
-                    }
-                    let next = next_reply(&mut replies, &unanswered, peer, stall).await?;
-                    let sent = unanswered.lock().pop_front();
-                    let next = next.and_then(|answer| {
-                        network.checked(peer, answer, |answers, answer| {
-                            answers.streamed(sent.ok_or(ImplausibleResponse)?, answer)
-                        })
-                    });
-                    let failed = next.is_err();
-                    Some((next, (replies, unanswered, network, failed)))
-                },
-            );
-            Ok(Box::pin(answers) as BoxStream<'s, _>)
+            let mut results = Vec::new();
+            while let Some(request) = input.next().await {
+                results.push(Ok(heartbeats.send(self, request, &option).await?));
+            }
+            Ok(Box::pin(futures_util::stream::iter(results)) as BoxStream<'s, _>)
         }
         .boxed()
     }
@@ -387,8 +417,31 @@ impl RaftNetworkV2<C> for PeerNetwork {
     }
 }
 
-/// The unanswered requests of an append stream, oldest first.
-type Unanswered = Mutex<VecDeque<SentAppend>>;
+/// The unanswered requests of an append stream.
+#[derive(Default)]
+struct Unanswered {
+    /// Oldest first.
+    requests: Mutex<VecDeque<SentAppend>>,
+    no_longer_empty: tokio::sync::Notify,
+}
+
+impl Unanswered {
+    fn push(&self, request: SentAppend) {
+        let mut requests = self.requests.lock();
+        requests.push_back(request);
+        if requests.len() == 1 {
+            self.no_longer_empty.notify_one();
+        }
+    }
+
+    /// Completes `time` after the first moment at which a request is unanswered.
+    async fn stalled_for(&self, time: Duration) {
+        while self.requests.lock().is_empty() {
+            self.no_longer_empty.notified().await;
+        }
+        tokio::time::sleep(time).await;
+    }
+}
 
 /// Returns the next response of an append stream. A stream that stalls with unanswered requests times out; an idle
 /// stream does not.
@@ -398,25 +451,18 @@ async fn next_reply(
     peer: MemberId,
     stall: Duration,
 ) -> Option<Result<StreamAppendResult<C>, RPCError<C>>> {
-    let mut owing_since: Option<tokio::time::Instant> = None;
-    loop {
-        match tokio::time::timeout(stall / 4, replies.next()).await {
-            Ok(Some(Ok(reply))) => {
-                return Some(v1::open::<StreamAppendResult<C>>("append response", &reply).map_err(bad_answer));
-            }
-            Ok(Some(Err(status))) => return Some(Err(rpc_error(from_status(peer, &status)))),
-            Ok(None) => return None,
-            Err(_) if unanswered.lock().is_empty() => owing_since = None,
-            Err(_) => {
-                let since = *owing_since.get_or_insert_with(tokio::time::Instant::now);
-                if since.elapsed() >= stall {
-                    let error = RpcError::Timeout {
-                        peer: peer.short(),
-                        waited_ms: stall.as_millis() as u64,
-                    };
-                    return Some(Err(RPCError::Unreachable(Unreachable::new(&error))));
-                }
-            }
+    tokio::select! {
+        biased;
+        reply = replies.next() => Some(match reply? {
+            Ok(reply) => v1::open("append response", &reply).map_err(bad_answer),
+            Err(status) => Err(rpc_error(from_status(peer, &status))),
+        }),
+        () = unanswered.stalled_for(stall) => {
+            let error = RpcError::Timeout {
+                peer: peer.short(),
+                waited_ms: stall.as_millis() as u64,
+            };
+            Some(Err(RPCError::Unreachable(Unreachable::new(&error))))
         }
     }
 }

@@ -66,6 +66,8 @@ pub struct ReadLease {
     given_up: AtomicU64,
     /// As a follower: the arrival of the last AppendEntries request, which renews this voter's promise.
     last_append: Mutex<Instant>,
+    /// Notified of a request that follows a pause, as heartbeats do while the log is idle.
+    resumed: tokio::sync::Notify,
     /// Held while the promise is being released, so that no request renews it in the meantime.
     releasing: tokio::sync::Mutex<()>,
 }
@@ -79,6 +81,7 @@ impl ReadLease {
             last: Mutex::new(None),
             given_up: AtomicU64::new(0),
             last_append: Mutex::new(Instant::now()),
+            resumed: tokio::sync::Notify::new(),
             releasing: tokio::sync::Mutex::new(()),
         }
     }
@@ -105,7 +108,10 @@ impl ReadLease {
     /// Records an AppendEntries request. Returns false if it must be rejected, because the promise is being released.
     pub(super) fn renew(&self) -> bool {
         let mut last_append = self.last_append.lock();
-        *last_append = Instant::now();
+        let now = Instant::now();
+        if now - std::mem::replace(&mut *last_append, now) > self.promised / 6 {
+            self.resumed.notify_one();
+        }
         self.releasing.try_lock().is_ok()
     }
 
@@ -141,6 +147,11 @@ impl Replica {
     /// Returns the arrival time of the last AppendEntries request, or the start of this Raft instance.
     pub(crate) fn last_append(&self) -> Instant {
         *self.network.lease.last_append.lock()
+    }
+
+    /// Completes when an AppendEntries request arrives after a pause. It supports one caller.
+    pub(crate) async fn appends_resumed(&self) {
+        self.network.lease.resumed.notified().await;
     }
 
     /// Lets this voter vote and campaign before openraft's longer leader lease has expired. Returns false, and does

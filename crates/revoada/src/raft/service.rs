@@ -117,6 +117,7 @@ fn open_append(
 ) -> Result<AppendEntriesRequest<C>, Status> {
     let rpc: AppendEntriesRequest<C> = open("append request", &message).map_err(malformed)?;
     check_sender(source, sender, &rpc.vote, true)?;
+    source.record_leader_contact();
     if !replica.network.lease.renew() {
         return Err(Status::unavailable("this replica is preparing for an election"));
     }
@@ -193,7 +194,11 @@ impl<S: ReplicaSource> pb::raft_server::Raft for RaftService<S> {
             Ok(answer) => Ok(envelope(&answer)),
             Err(error) => Err(fatal(error)),
         });
-        Ok(Response::new(Box::pin(answers)))
+        let mut response = Response::new(Box::pin(answers) as Envelopes);
+        response
+            .metadata_mut()
+            .insert(super::heartbeat::REUSABLE_KEY, 1_u32.into());
+        Ok(response)
     }
 
     async fn append_one(&self, request: Request<pb::Envelope>) -> Result<Response<pb::Envelope>, Status> {

@@ -64,6 +64,8 @@ pub(crate) struct Inner {
     pub(super) handshakes: Arc<Semaphore>,
     pub(super) join_permits: Arc<Semaphore>,
     pub(super) maintain: Notify,
+    /// Notified when the address book may have a new address.
+    pub(super) book_changed: Notify,
     pub(super) beacon_wanted: Notify,
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
@@ -151,6 +153,7 @@ impl Inner {
             }
         }
         if news {
+            self.book_changed.notify_one();
             if let Some(peer) = self.find_peer(peer) {
                 peer.has_new_address();
             }
@@ -363,6 +366,7 @@ impl Inner {
             // Members dial from their listening UDP port, so the peer's source address can be dialled too.
             book.succeeded(peer.id, remote, now_ms);
         }
+        self.book_changed.notify_one();
         let link = Link::new(
             peer.id,
             LinkOrigin {

@@ -108,6 +108,7 @@ impl QuicMesh {
             handshakes: Arc::new(Semaphore::new(limits.handshakes_max)),
             join_permits: Arc::new(Semaphore::new(limits.joins_max)),
             maintain: Notify::new(),
+            book_changed: Notify::new(),
             beacon_wanted: Notify::new(),
             tasks: TaskTracker::new(),
             stop: CancellationToken::new(),
@@ -173,6 +174,11 @@ impl QuicMesh {
     /// Returns a copy of the address book, for storing.
     pub fn address_book(&self) -> AddressBook {
         self.inner.book.lock().clone()
+    }
+
+    /// Completes once the address book may have gained an address since the last call. It supports one caller.
+    pub async fn address_book_changed(&self) {
+        self.inner.book_changed.notified().await;
     }
 
     /// Adds one address hint.
