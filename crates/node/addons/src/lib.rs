@@ -20,7 +20,7 @@ use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use kube::runtime::{WatchStreamExt, watcher};
 use revoada::Member;
-use tokio::time::{Instant, MissedTickBehavior};
+use tokio::time::Instant;
 
 use self::folder::Folder;
 
@@ -39,12 +39,11 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
         // The watch is only a trigger: each reconcile reads the current state.
         let changes = watcher(secrets.clone(), watcher::Config::default().labels(secret::LABEL));
         let mut changes = changes.default_backoff().boxed();
-        let mut ticks = tokio::time::interval(INTERVAL);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut tick = Box::pin(member.tick(Duration::ZERO));
         let (mut seen, mut due, mut pause, mut is_used) = (None, None, INTERVAL, false);
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                () = &mut tick => tick.set(member.tick(INTERVAL)),
                 change = changes.next(), if is_used => {
                     if matches!(change, Some(Ok(_))) {
                         due = Some(Instant::now());

@@ -307,7 +307,7 @@ impl Snapshots {
         let mut due = Instant::now() + pause;
         let mut written_for = None;
         loop {
-            tokio::time::sleep(TICK).await;
+            self.member.tick(TICK).await;
             let version = self.key_store.version().filter(|_| self.is_possible());
             if version.is_none() || (version != written_for && self.passphrase().is_ok()) {
                 written_for = version;

@@ -8,8 +8,9 @@ use revoada_log::OsDisk;
 use revoada_mesh::{AddressBook, QuicMesh};
 use tokio_util::sync::CancellationToken;
 
-/// Interval between checks for changed addresses, and between writes while they are unchanged.
-const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Delay between a change and the write, which then covers further changes.
+const WRITE_DELAY: Duration = Duration::from_millis(400);
+/// Interval between writes while the addresses are unchanged.
 const WRITE_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Reads the address book. A missing or corrupt file yields an empty one.
@@ -34,9 +35,12 @@ pub fn remember_peers(
         let mut last = Vec::new();
         let mut written_at = Instant::now();
         loop {
-            tokio::select! {
-                () = tokio::time::sleep(CHECK_INTERVAL) => {}
-                () = stop.cancelled() => return,
+            let due = async {
+                let _ = tokio::time::timeout(WRITE_INTERVAL, mesh.address_book_changed()).await;
+                tokio::time::sleep(WRITE_DELAY).await;
+            };
+            if stop.run_until_cancelled(due).await.is_none() {
+                return;
             }
             let book = mesh.address_book();
             let mut addresses: Vec<_> = book

@@ -238,8 +238,10 @@ pub async fn run_local(
     let mut opening_since = None;
     let quota = StoreQuota::default();
     loop {
-        quota.set(config.store_quota.unwrap_or_else(|| default_quota(&member)));
         let now = *phase.borrow_and_update();
+        if now != ReplicaPhase::None {
+            quota.set(config.store_quota.unwrap_or_else(|| default_quota(&member)));
+        }
         let opening = now == ReplicaPhase::Opening;
         let since = *opening_since.get_or_insert_with(tokio::time::Instant::now);
         if !opening {
@@ -271,7 +273,7 @@ pub async fn run_local(
         tokio::select! {
             changed = phase.changed() => if changed.is_err() { break },
             changed = leadership.changed() => if changed.is_err() { break },
-            () = tokio::time::sleep(Duration::from_millis(500)) => {}
+            () = member.tick(Duration::from_millis(if local.server().is_some() { 1_000 } else { 400 })) => {}
             () = stop.cancelled() => break,
         }
     }

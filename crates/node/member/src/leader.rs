@@ -113,7 +113,7 @@ async fn record_alarms(member: &Member, controllers: &Controllers) {
     let (mut raised, mut peer_states) = (Vec::new(), member.watch_peer_states());
     loop {
         tokio::select! {
-            () = tokio::time::sleep(ALARM_CHECK) => {}
+            () = member.tick(ALARM_CHECK) => {}
             Ok(()) = peer_states.changed() => {}
         }
         let alarms = member.alarms();

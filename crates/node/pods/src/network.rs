@@ -37,7 +37,7 @@ pub async fn follow_members(member: Member, network: Network) {
             );
         }
         network.set_member_addresses(addresses);
-        tokio::time::sleep(MEMBERS_INTERVAL).await;
+        member.tick(MEMBERS_INTERVAL).await;
     }
 }
 

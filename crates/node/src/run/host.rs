@@ -132,7 +132,7 @@ impl HostMonitor {
         let (mut clock, mut huge_pages) = ((Instant::now(), OsClock.unix_ms()), engenho_pods::huge_pages());
         let mut rounds = 0_u32;
         loop {
-            tokio::time::sleep(INTERVAL).await;
+            member.tick(INTERVAL).await;
             rounds = rounds.wrapping_add(1);
             let (then, then_ms) = std::mem::replace(&mut clock, (Instant::now(), OsClock.unix_ms()));
             let expected_ms = u128::from(then_ms) + (clock.0 - then).as_millis();

@@ -89,6 +89,12 @@ impl Upgrades {
             .filter(|rollout| rollout.end.is_none())
     }
 
+    /// Waits until a rollout is running.
+    async fn started(&self) {
+        let mut views = self.member.watch_membership_view();
+        while self.running().is_none() && views.changed().await.is_ok() {}
+    }
+
     fn candidates(&self) -> Vec<Candidate> {
         let (view, peer_states) = (
             self.member.membership_view(),
@@ -242,6 +248,7 @@ impl Upgrades {
                     .filter(|_| self.member.watch_leadership().borrow().is_some())
                 else {
                     progress = None;
+                    self.started().await;
                     continue;
                 };
                 progress = progress.filter(|(seen, _)| *seen == rollout);
@@ -290,6 +297,10 @@ impl Upgrades {
                     if has_staged && let Ok(_starting) = self.starting.try_lock() {
                         self.clean_up();
                         has_staged = false;
+                    }
+                    if !has_staged {
+                        self.started().await;
+                        has_staged = true;
                     }
                     continue;
                 };

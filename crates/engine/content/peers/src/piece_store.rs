@@ -8,7 +8,6 @@ use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bao_tree::io::fsm::{ResponseDecoder, ResponseDecoderNext};
@@ -22,12 +21,13 @@ use iroh_blobs::store::fs::FsStore;
 use iroh_blobs::store::fs::options::{Options, PathOptions};
 use iroh_blobs::store::{GcConfig, IROH_BLOCK_SIZE, ProtectOutcome};
 use iroh_blobs::{BlobFormat, Hash};
+use tokio::sync::Notify;
 
 use crate::plan::Blake3;
 use crate::wire::{FRAME_BYTES_MAX, PIECE_BYTES};
 
-/// Interval of iroh-blobs' garbage collection of untagged entries.
-const COLLECT_INTERVAL: Duration = Duration::from_secs(1);
+/// Delay of iroh-blobs' garbage collection of untagged entries.
+const COLLECT_DELAY: Duration = Duration::from_secs(1);
 /// Maximum wait for an untagged entry to be collected.
 const COLLECT_DEADLINE: Duration = Duration::from_secs(10);
 /// Retention of the pieces of an interrupted pull.
@@ -48,7 +48,7 @@ pub(crate) enum PieceError {
 pub(crate) struct PieceStore {
     store: FsStore,
     paths: PathOptions,
-    has_garbage: Arc<AtomicBool>,
+    has_garbage: Arc<Notify>,
 }
 
 pub(crate) fn chunks(piece: u64) -> ChunkRanges {
@@ -97,20 +97,22 @@ impl PieceStore {
     /// Opens the store, or recreates it if it is unreadable.
     pub async fn open(dir: &Path) -> io::Result<Self> {
         let dir = std::path::absolute(dir)?;
-        let has_garbage = Arc::new(AtomicBool::new(true));
+        let has_garbage = Arc::new(Notify::new());
+        has_garbage.notify_one();
         let mut options = Options::new(&dir);
         // Disable inlining: every blob must be a file.
         options.inline.max_data_inlined = 0;
         let asked = Arc::clone(&has_garbage);
         options.gc = Some(GcConfig {
-            interval: COLLECT_INTERVAL,
+            // The callback waits instead, so that an idle store has no timer.
+            interval: Duration::ZERO,
             add_protected: Some(Arc::new(move |_| {
-                let outcome = if asked.swap(false, Ordering::AcqRel) {
+                let asked = Arc::clone(&asked);
+                Box::pin(async move {
+                    asked.notified().await;
+                    tokio::time::sleep(COLLECT_DELAY).await;
                     ProtectOutcome::Continue
-                } else {
-                    ProtectOutcome::Abort
-                };
-                Box::pin(std::future::ready(outcome))
+                })
             })),
         });
         let load = || FsStore::load_with_opts(dir.join("blobs.db"), options.clone());
@@ -194,7 +196,7 @@ impl PieceStore {
             self.forget(digest).await?;
             let collected = async {
                 while is_known().await? {
-                    tokio::time::sleep(COLLECT_INTERVAL / 10).await;
+                    tokio::time::sleep(COLLECT_DELAY / 10).await;
                 }
                 io::Result::Ok(())
             };
@@ -262,7 +264,7 @@ impl PieceStore {
 
     async fn untag(&self, name: &[u8]) -> io::Result<()> {
         self.store.tags().delete(name).await.map_err(io::Error::other)?;
-        self.has_garbage.store(true, Ordering::Release);
+        self.has_garbage.notify_one();
         Ok(())
     }
 

@@ -76,7 +76,7 @@ async fn follow_readiness(member: Member, router: Arc<ApiRouter>, stop: Cancella
         // The local API server opens and closes without a notification, so this also polls.
         let pause = Duration::from_millis(if ready { 1_000 } else { 300 });
         tokio::select! {
-            () = tokio::time::sleep(pause) => {}
+            () = member.tick(pause) => {}
             Ok(()) = peer_states.changed() => {}
             Ok(()) = phase.changed() => {}
             () = stop.cancelled() => return,
