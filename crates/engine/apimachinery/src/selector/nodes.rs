@@ -78,7 +78,14 @@ impl RequiredNodes {
     }
 
     /// Returns whether a node with this name and these labels meets the constraints.
+    #[inline]
     pub fn matches(&self, name: &str, labels: &Labels) -> bool {
+        self.is_any() || self.matches_constraints(name, labels)
+    }
+
+    // Not inlined, so that a node's labels are not loaded when there is no constraint.
+    #[inline(never)]
+    fn matches_constraints(&self, name: &str, labels: &Labels) -> bool {
         self.labels.iter().all(|(key, value)| labels.get(key) == Some(value))
             && self
                 .terms

@@ -7,12 +7,13 @@ mod policies;
 mod webhooks;
 
 pub(crate) use plugins::{Admission, connect};
-use serde_json::Value;
+use std::sync::LazyLock;
 pub(crate) use webhooks::may_call_webhooks;
 
+use crate::base::projection::Projection;
 use crate::context::Context;
 use crate::protocol::status::{Cause, GroupResource, Status};
-use crate::storage::{TxnExtras, parse_stored};
+use crate::storage::{TxnExtras, undecodable};
 
 const NAMESPACES: GroupResource<'static> = GroupResource {
     group: "",
@@ -31,8 +32,8 @@ pub(crate) fn create(context: &Context, name: &str) -> Result<TxnExtras, Status>
     let Some(stored) = context.storage().get(&key)? else {
         return Err(Status::not_found(NAMESPACES, namespace));
     };
-    let object: Value = parse_stored(&stored.bytes)?;
-    if crate::base::object::is_terminating(&object) {
+    static DELETION: LazyLock<Projection> = LazyLock::new(|| Projection::of(["metadata.deletionTimestamp"]));
+    if crate::base::object::is_terminating(&DELETION.decode(&stored.bytes).map_err(undecodable)?) {
         let text = format!("unable to create new content in namespace {namespace} because it is being terminated");
         let cause = Cause {
             reason: "NamespaceTerminating".into(),

@@ -93,7 +93,7 @@ impl StoreAuthorizer {
                 Some("clusterrolebindings") => 3,
                 _ => continue,
             };
-            match serde_json::from_slice(&kv.value) {
+            match serde_json::from_slice(&crate::base::object::without_managed_fields(&kv.value)) {
                 Ok(value) => kinds[slot].push(value),
                 Err(error) => tracing::warn!(key, %error, "failed to decode RBAC object; ignoring it"),
             }

@@ -4,9 +4,9 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 use serde_json::{Map, Value};
+
+use super::projection::locate;
 
 /// Fields of `metadata` that are encoded before `resourceVersion`, in order.
 const BEFORE_REVISION: [&str; 4] = ["name", "generateName", "namespace", "uid"];
@@ -79,36 +79,15 @@ pub fn splice(bytes: &[u8], offset: u32, revision: u64) -> Bytes {
 /// Replaces `metadata.managedFields` with `null`. Managed fields are about half of an object's bytes and more than half
 /// of its decoding time.
 pub fn without_managed_fields(json: &[u8]) -> Cow<'_, [u8]> {
-    #[derive(Deserialize)]
-    struct Object<'a> {
-        #[serde(borrow)]
-        metadata: Metadata<'a>,
+    match locate(json, &["metadata", "managedFields"]) {
+        Some(managed) => [&json[..managed.start], b"null", &json[managed.end..]].concat().into(),
+        None => json.into(),
     }
-    #[derive(Deserialize)]
-    struct Metadata<'a> {
-        #[serde(borrow, rename = "managedFields")]
-        managed: &'a RawValue,
-    }
-    let Ok(object) = serde_json::from_slice::<Object<'_>>(json) else {
-        return json.into();
-    };
-    let managed = object.metadata.managed.get();
-    let begin = managed.as_ptr().addr() - json.as_ptr().addr();
-    [&json[..begin], b"null", &json[begin + managed.len()..]]
-        .concat()
-        .into()
 }
 
 /// Returns the position of the value of `metadata` in an encoded object.
-pub(crate) fn metadata_range(json: &[u8]) -> serde_json::Result<Range<usize>> {
-    #[derive(Deserialize)]
-    struct Object<'a> {
-        #[serde(borrow)]
-        metadata: &'a RawValue,
-    }
-    let metadata = serde_json::from_slice::<Object<'_>>(json)?.metadata.get();
-    let begin = metadata.as_ptr().addr() - json.as_ptr().addr();
-    Ok(begin..begin + metadata.len())
+pub fn metadata_range(json: &[u8]) -> serde_json::Result<Range<usize>> {
+    locate(json, &["metadata"]).ok_or_else(|| serde::de::Error::missing_field("metadata"))
 }
 
 /// Replaces the resourceVersion `from` of a stored object. Returns `None` if [`encode`] did not write the object.

@@ -9,7 +9,9 @@ use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use engenho_store::{EventKind, KeyRange, RangeRequest, RangeResponse, Watcher};
+use memchr::memmem::Finder;
 use parking_lot::Mutex;
+use serde::Deserialize;
 
 use crate::base::object;
 use crate::base::projection::Projection;
@@ -25,13 +27,25 @@ const INDEXES_MAX: usize = 32;
 /// The key of the node name among the terms. No label can have it.
 const NODE_NAME: &str = "";
 
-static INDEXED_FIELDS: LazyLock<Projection> = LazyLock::new(|| Projection::of(["metadata.labels", "spec.nodeName"]));
+static LABELS: LazyLock<Projection> = LazyLock::new(|| Projection::of(["metadata.labels"]));
+static NODE_NAME_KEY: LazyLock<Finder<'static>> = LazyLock::new(|| Finder::new(r#""nodeName""#));
 
 /// The hash of a key and its value.
 type Term = u32;
 
 fn term(key: &str, value: &str) -> Term {
     BuildHasherDefault::<DefaultHasher>::new().hash_one((key, value)) as Term
+}
+
+/// Returns the value of every field called `nodeName`, at any depth. A search is much faster than parsing up to the
+/// spec, and a surplus term only adds a candidate.
+fn node_names(json: &[u8]) -> impl Iterator<Item = String> {
+    NODE_NAME_KEY.find_iter(json).filter_map(|at| {
+        let value = json[at + NODE_NAME_KEY.needle().len()..]
+            .trim_ascii_start()
+            .strip_prefix(b":")?;
+        String::deserialize(&mut serde_json::Deserializer::from_slice(value)).ok()
+    })
 }
 
 /// The requirements of a selector that an index can answer. A matching object has one term of each.
@@ -167,19 +181,25 @@ impl Index {
 
     /// Indexes a version of an object. Returns `None` if it cannot be decoded, which a scan then reports.
     fn put(&mut self, storage: &Storage, key: &Bytes, value: &Bytes, revision: u64) -> Option<()> {
-        let known = self.slots.get(key).map(|slot| &self.entries[*slot as usize]);
-        if known.is_some_and(|entry| entry.revision == revision) {
+        let known = self.slots.get(key).map(|slot| &mut self.entries[*slot as usize]);
+        if known.as_ref().is_some_and(|entry| entry.revision == revision) {
             return Some(());
         }
-        let fields = INDEXED_FIELDS
-            .decode(&storage.open_value(key, value, revision).ok()?)
-            .ok()?;
+        let json = storage.open_value(key, value, revision).ok()?;
+        let fields = LABELS.decode(&json).ok()?;
         let labels = fields["metadata"]["labels"].as_object().into_iter().flatten();
         let labels = labels.filter_map(|(key, _)| Some(term(key, object::label(&fields, key)?)));
-        let node = fields["spec"]["nodeName"].as_str().map(|node| term(NODE_NAME, node));
+        let node = node_names(&json).map(|node| term(NODE_NAME, &node));
         let terms: Box<[Term]> = labels.chain(node).collect();
 
-        self.remove(key);
+        match known {
+            Some(entry) if entry.terms == terms => {
+                entry.revision = revision;
+                return Some(());
+            }
+            Some(_) => self.remove(key),
+            None => {}
+        }
         let slot = self.free.pop().unwrap_or_else(|| {
             self.entries.push(Entry::default());
             self.entries.len() as u32 - 1
@@ -217,5 +237,17 @@ impl Index {
             let entries = entries.filter(|entry| range.contains(&entry.key));
             entries.map(|entry| (entry.key.clone(), entry.revision)).collect()
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_name_is_found_after_lookalikes() {
+        let json =
+            br#"{"a":"{\"nodeName\":\"x\"}","b":"nodeName","c":{"nodeName":{}},"spec":{"nodeName" : "n\u0031"}}"#;
+        assert_eq!(Vec::from_iter(node_names(json)), ["n1"]);
     }
 }

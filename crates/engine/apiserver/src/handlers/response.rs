@@ -3,17 +3,51 @@
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
+use super::item::Item;
 use super::table;
 use crate::context::Context;
 use crate::protocol::body::Body;
+use crate::protocol::negotiate::{Media, Shape};
 use crate::protocol::respond;
 use crate::protocol::status::Status;
+use crate::registry::Written;
+use crate::strategy::custom;
 
 impl Context {
     /// Responds with one object in the negotiated shape.
     pub(super) fn object(&self, code: StatusCode, object: &Value) -> Result<Response<Body>, Status> {
         let shaped = table::shape_object(self, object)?;
         Ok(respond::value(code, shaped.as_ref().unwrap_or(object), &self.output))
+    }
+
+    /// Responds with the result of a create or an update.
+    pub(super) fn written(&self, code: StatusCode, written: Written) -> Result<Response<Body>, Status> {
+        if let Written::Stored(json) = &written {
+            let item = Item {
+                // Like every encoded JSON response, it ends with a newline.
+                bytes: [json, &b"\n"[..]].concat().into(),
+                value: None,
+                version: None,
+            };
+            if let Some(response) = self.as_stored(code, &item) {
+                return Ok(response);
+            }
+        }
+        self.object(code, &written.into_value()?)
+    }
+
+    /// Responds with a stored object without decoding it, if the negotiated form allows that.
+    pub(super) fn as_stored(&self, code: StatusCode, item: &Item) -> Option<Response<Body>> {
+        let (output, resource) = (&self.output, &self.resource);
+        let body = match output.media {
+            _ if output.shape != Shape::Object || custom::is_converted(self) => return None,
+            Media::Json if !output.pretty => item.bytes.clone(),
+            Media::Protobuf => {
+                engenho_protobuf::frame_object(&resource.api_version(), &resource.kind, &item.protobuf(self)?).into()
+            }
+            _ => return None,
+        };
+        Some(respond::bytes(code, output.media.content_type(), body))
     }
 
     /// Responds with a Scale in the negotiated shape.

@@ -132,7 +132,7 @@ async fn change(
         Ok(new)
     })
     .await?;
-    context.scale(StatusCode::OK, &scale::view(context, &stored)?)
+    context.scale(StatusCode::OK, &scale::view(context, &stored.into_value()?)?)
 }
 
 /// Returns the object's managed fields after an apply of the replica count in the Scale `config`.

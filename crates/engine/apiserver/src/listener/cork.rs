@@ -102,6 +102,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Corked<S> {
             return Poll::Pending;
         }
         let taken = buf.len().min(BUFFER_BYTES_MAX - inner.buffer.len());
+        if inner.buffer.capacity() == 0 {
+            // Growing in steps would copy the data several times.
+            inner.buffer.reserve(BUFFER_BYTES_MAX);
+        }
         inner.buffer.extend_from_slice(&buf[..taken]);
         inner.is_flushed = false;
         Poll::Ready(Ok(taken))

@@ -6,14 +6,15 @@ use engenho_sync::KeyGuard;
 use serde_json::Value;
 
 use super::validate::meta;
-use super::{as_read, check_namespace, validate_against_namespace};
+use super::written::{Pending, Written};
+use super::{Original, check_namespace, validate_against_namespace};
 use crate::admission::{self, Admission};
 use crate::base::{object, random};
 use crate::context::Context;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::storage::{Stored, TxnExtras, WriteFailure, parse_stored};
-use crate::strategy::{self, custom};
+use crate::strategy;
 
 /// Maximum number of attempts after a generated name collides or a precondition fails.
 const GENERATE_MAX: usize = 8;
@@ -24,7 +25,7 @@ pub(crate) async fn store(
     mut object: Value,
     options: &WriteOptions,
     checks_revision: bool,
-) -> Result<Value, Status> {
+) -> Result<Written, Status> {
     let resource = &context.resource;
     context.strategy("").canonicalize(&mut object);
     check_namespace(context, &object)?;
@@ -50,7 +51,7 @@ pub(crate) async fn store(
     object::set_meta(&mut object, "creationTimestamp", context.now());
     strategy::hooks(resource).wait_for_dependencies(context, &object).await;
     let _quota_lock = lock_quotas(context).await?;
-    let base = object;
+    let mut base = Original::new(object);
     let mut linearized = admission::may_call_webhooks(context)?;
     if linearized {
         context.linearize().await?;
@@ -58,7 +59,7 @@ pub(crate) async fn store(
     let mut tries = 0;
     loop {
         tries += 1;
-        let mut object = base.clone();
+        let mut object = base.get()?;
         if generated {
             object::set_meta(&mut object, "name", random::name(entropy, &prefix));
         }
@@ -77,7 +78,7 @@ pub(crate) async fn store(
             context.linearize().await?;
             return match context.storage().get(&key)? {
                 Some(existing) => Err(already_exists(context, &object, Some(&existing))),
-                None => Ok(as_read(context, object)),
+                None => Ok(Written::decoded(context, object)),
             };
         }
         if has_revision {
@@ -85,14 +86,18 @@ pub(crate) async fn store(
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        let encoded = custom::encode(context, &object).await?;
-        match context.storage().write(resource, &key, &encoded, 0, extras).await {
-            Ok(revision) => {
-                object::set_meta(&mut object, "resourceVersion", revision.to_string());
-                return Ok(as_read(context, object));
-            }
+        let pending = Pending::new(context, object).await?;
+        match context
+            .storage()
+            .write(resource, &key, &pending.encoded, 0, extras)
+            .await
+        {
+            Ok(revision) => return Ok(pending.committed(context, revision)),
             Err(WriteFailure::Conflict(_)) if generated && tries < GENERATE_MAX => {}
-            Err(WriteFailure::Conflict(existing)) => return Err(already_exists(context, &object, existing.as_ref())),
+            Err(WriteFailure::Conflict(existing)) => {
+                let object = parse_stored(&pending.encoded.bytes)?;
+                return Err(already_exists(context, &object, existing.as_ref()));
+            }
             // A precondition on another object failed. Try again.
             Err(WriteFailure::Guarded) if tries < GENERATE_MAX => linearized = false,
             Err(WriteFailure::Guarded) => {

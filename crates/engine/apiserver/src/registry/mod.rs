@@ -10,9 +10,11 @@ mod eviction;
 pub(crate) mod scale;
 pub(crate) mod update;
 pub mod validate;
+mod written;
 
 use serde_json::Value;
 
+pub(crate) use self::written::Written;
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::status::{FieldError, Status};
@@ -71,10 +73,22 @@ fn validate_against_namespace(
     })
 }
 
-/// Applies read-time defaults to a written custom resource, so that the response equals a later GET.
-fn as_read(context: &Context, mut object: Value) -> Value {
-    if let Some((_, version)) = context.custom_version() {
-        version.default(&mut object);
+/// A request's object, of which each attempt needs a copy. Retries are rare, so their copy is kept as JSON, which is
+/// cheaper to make than a clone and a tenth of its size.
+pub(crate) struct Original {
+    first: Option<Value>,
+    json: Vec<u8>,
+}
+
+impl Original {
+    pub fn new(object: Value) -> Self {
+        Self {
+            json: serde_json::to_vec(&object).expect("a value has a JSON form"),
+            first: Some(object),
+        }
     }
-    object
+
+    pub fn get(&mut self) -> Result<Value, Status> {
+        self.first.take().map_or_else(|| parse_stored(&self.json), Ok)
+    }
 }

@@ -6,14 +6,15 @@ use http::StatusCode;
 use serde_json::Value;
 
 use super::validate::meta;
-use super::{as_read, check_name, check_namespace, create, newest, read_live, scale, validate_against_namespace};
+use super::written::{Pending, Written};
+use super::{check_name, check_namespace, create, newest, read_live, scale, validate_against_namespace};
 use crate::admission::{self, Admission};
 use crate::base::object;
 use crate::context::Context;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::{FieldError, Status};
 use crate::storage::{Stored, TxnExtras, WriteFailure};
-use crate::strategy::{self, custom};
+use crate::strategy;
 
 /// Maximum number of retries after a write conflict.
 const CONFLICTS_MAX: usize = 32;
@@ -48,7 +49,7 @@ pub(crate) enum Input {
 }
 
 enum Attempt {
-    Done(StatusCode, Value),
+    Done(StatusCode, Written),
     Conflict(Option<Stored>),
     /// A precondition on another object failed.
     Overtaken,
@@ -61,7 +62,7 @@ pub(crate) async fn run(
     context: &Context,
     plan: &Plan<'_>,
     mut make: impl FnMut(Option<&Value>) -> Result<Value, Status>,
-) -> Result<(StatusCode, Value), Status> {
+) -> Result<(StatusCode, Written), Status> {
     let key = context.key(plan.name);
     let mut fresh = admission::may_call_webhooks(context)?;
     let mut current = if fresh {
@@ -72,7 +73,7 @@ pub(crate) async fn run(
     let (mut conflicts, mut lock) = (0, None);
     loop {
         match attempt(context, plan, &key, current.as_ref(), &mut make).await {
-            Ok(Attempt::Done(code, value)) => return Ok((code, as_read(context, value))),
+            Ok(Attempt::Done(code, written)) => return Ok((code, written)),
             Ok(Attempt::Conflict(now)) => {
                 conflicts += 1;
                 if conflicts > CONFLICTS_MAX {
@@ -136,28 +137,25 @@ async fn attempt(
     engenho_patch::managed::ignore_timestamps(&old, &mut new);
     let is_finalized = is_finalized(context, &new, &old);
     if plan.options.dry_run || (new == old && !is_finalized) {
-        return Ok(Attempt::Done(StatusCode::OK, new));
+        return Ok(Attempt::Done(StatusCode::OK, Written::decoded(context, new)));
     }
     let storage = context.storage();
     if is_finalized {
         // Discard the update's own allocations and releases: a transaction can change a key only once.
         let extras = strategy::hooks(&context.resource).release(context, &old)?;
         return match storage.delete(key, current.revision, extras).await {
-            Ok(_) => Ok(Attempt::Done(StatusCode::OK, new)),
+            Ok(_) => Ok(Attempt::Done(StatusCode::OK, Written::decoded(context, new))),
             Err(failure) => failed(failure),
         };
     }
     // Free the memory early: hundreds of writes may be waiting for the Raft log.
     drop(old);
-    let encoded = custom::encode(context, &new).await?;
+    let pending = Pending::new(context, new).await?;
     match storage
-        .write(&context.resource, key, &encoded, current.revision, extras)
+        .write(&context.resource, key, &pending.encoded, current.revision, extras)
         .await
     {
-        Ok(revision) => {
-            object::set_meta(&mut new, "resourceVersion", revision.to_string());
-            Ok(Attempt::Done(StatusCode::OK, new))
-        }
+        Ok(revision) => Ok(Attempt::Done(StatusCode::OK, pending.committed(context, revision))),
         Err(failure) => failed(failure),
     }
 }

@@ -257,3 +257,26 @@ async fn watch_sends_protobuf_frames() {
     let event = |kind: &str| (kind.to_owned(), json!("a"), json!("ConfigMap"));
     assert_eq!(seen, [event("ADDED"), event("DELETED")]);
 }
+
+#[tokio::test]
+async fn responses_to_writes_equal_a_later_get() {
+    let w = World::new().await;
+    for (name, accept) in [
+        ("binary", ACCEPT),
+        ("json", "application/json"),
+        ("yaml", "application/yaml"),
+    ] {
+        let (path, mut object) = (format!("{CMS}/{name}"), config_map(name));
+        for (method, target, code) in [("POST", CMS, 201), ("PUT", path.as_str(), 200)] {
+            object["data"] = json!({"method": method});
+            let written = send(&w, method, target, accept, encode(&object).unwrap()).await;
+            let read = send(&w, "GET", &path, accept, Vec::new()).await;
+            assert_eq!((written.code, written.content_type), (code, read.content_type));
+            assert_eq!(
+                written.body.trim_ascii_end(),
+                read.body.trim_ascii_end(),
+                "{method} {name}"
+            );
+        }
+    }
+}

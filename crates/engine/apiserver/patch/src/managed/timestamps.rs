@@ -14,10 +14,9 @@ pub fn ignore_timestamps(old: &Value, new: &mut Value) {
     }
     let same_entries = !after.is_empty()
         && before.len() == after.len()
-        && before
-            .iter()
-            .zip(after)
-            .all(|(before, after)| without_time(before) == without_time(after));
+        && before.iter().zip(after).all(|(before, after)| {
+            before == after || (before.is_object() && after.is_object() && without_time(before).eq(without_time(after)))
+        });
     if !same_entries {
         return;
     }
@@ -35,12 +34,9 @@ pub fn ignore_timestamps(old: &Value, new: &mut Value) {
     }
 }
 
-fn without_time(entry: &Value) -> Value {
-    let mut entry = entry.clone();
-    if let Some(object) = entry.as_object_mut() {
-        object.remove("time");
-    }
-    entry
+fn without_time(entry: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let fields = entry.as_object().into_iter().flatten();
+    fields.filter(|(name, _)| *name != "time")
 }
 
 #[cfg(test)]

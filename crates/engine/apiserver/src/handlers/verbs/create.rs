@@ -22,5 +22,5 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
     }
     let object = fields::update(context, "", None, object, &options.manager, &context.now());
     let created = create::store(context, object, &options, true).await?;
-    context.object(StatusCode::CREATED, &created)
+    context.written(StatusCode::CREATED, created)
 }

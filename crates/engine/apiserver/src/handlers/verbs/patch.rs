@@ -319,7 +319,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         ))
     })
     .await?;
-    context.object(code, &stored)
+    context.written(code, stored)
 }
 
 fn wrong_kind(object: &Value) -> Status {

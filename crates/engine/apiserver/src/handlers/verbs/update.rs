@@ -8,7 +8,7 @@ use crate::protocol::body::Body;
 use crate::protocol::options::WriteOptions;
 use crate::protocol::status::Status;
 use crate::registry::update::{self, Input, Plan};
-use crate::registry::{check_name, check_namespace};
+use crate::registry::{Original, check_name, check_namespace};
 use crate::strategy::{fields, hooks};
 
 /// Updates an object, or one of its subresources that has the object's own kind.
@@ -28,17 +28,17 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         create: context.strategy(subresource).allow_create_on_update(),
         input: Input::Object,
     };
-    let now = context.now();
+    let (now, mut object) = (context.now(), Original::new(object));
     let (code, stored) = update::run(context, &plan, |live| {
         Ok(fields::update(
             context,
             subresource,
             live,
-            object.clone(),
+            object.get()?,
             &options.manager,
             &now,
         ))
     })
     .await?;
-    context.object(code, &stored)
+    context.written(code, stored)
 }

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use http::{Method, Response, StatusCode};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use serde_json::{Value, json};
-use tokio::time::{Instant, Interval, MissedTickBehavior};
+use tokio::time::{Instant, Interval, MissedTickBehavior, Sleep};
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use crate::base::object;
 use crate::base::selector::Selector;
@@ -43,8 +45,8 @@ const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 /// With thousands, where each change wakes all of them, one wake-up and write covers several changes.
 const GATHER_PER_WATCH: Duration = Duration::from_micros(20);
 const GATHER_MAX: Duration = Duration::from_millis(20);
-/// Shorter delays are below the timer resolution and are skipped.
-const GATHER_MIN: Duration = Duration::from_millis(1);
+/// Shorter delays are skipped: with a few hundred watches, they add more latency than the writes that they save.
+const GATHER_MIN: Duration = Duration::from_millis(8);
 
 const CHUNK_BYTES: usize = 256 * 1024;
 
@@ -93,7 +95,8 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         columns_sent: false,
         ended: false,
         bookmarks: options.bookmarks,
-        deadline: Instant::now() + timeout(context, options.timeout),
+        deadline: Box::pin(tokio::time::sleep(timeout(context, options.timeout))),
+        drained: Box::pin(server.drain.clone().cancelled_owned()),
         bookmark_tick: ticks(BOOKMARK_INTERVAL),
         lease_tick: ticks(leases::WATCH_INTERVAL),
         leases: hooks(&context.resource).virtual_objects(context),
@@ -161,7 +164,9 @@ struct Watch {
     columns_sent: bool,
     ended: bool,
     bookmarks: bool,
-    deadline: Instant,
+    /// These two stay registered between events, because registering takes locks that all watches share.
+    deadline: Pin<Box<Sleep>>,
+    drained: Pin<Box<WaitForCancellationFutureOwned>>,
     bookmark_tick: Interval,
     lease_tick: Interval,
     /// The virtual Leases as they were last sent.
@@ -258,17 +263,16 @@ impl Watch {
             if self.ended {
                 return None;
             }
-            let drain = &self.context.server.drain;
             let Some(watcher) = &mut self.watcher else { return None };
             let polled = tokio::select! {
                 biased;
-                () = drain.cancelled() => Polled::End,
+                () = &mut self.drained => Polled::End,
                 changed = next_of(&mut self.definition) => match changed {
                     Ok(_) => Polled::Definition,
                     Err(_) => Polled::End,
                 },
                 batch = watcher.next() => Polled::Batch(batch),
-                () = tokio::time::sleep_until(self.deadline) => Polled::Deadline,
+                () = &mut self.deadline => Polled::Deadline,
                 _ = self.bookmark_tick.tick() => Polled::Bookmark,
                 _ = self.lease_tick.tick() => Polled::Leases,
             };
@@ -533,9 +537,9 @@ mod tests {
 
     #[test]
     fn batching_delay_grows_with_open_watches() {
-        let gathered: Vec<u128> = [1, 49, 50, 500, 1000, usize::MAX]
+        let gathered: Vec<u128> = [1, 399, 400, 500, 1000, usize::MAX]
             .map(|n| gathering(n).as_millis())
             .into();
-        assert_eq!(gathered, [0, 0, 1, 10, 20, 20]);
+        assert_eq!(gathered, [0, 0, 8, 10, 20, 20]);
     }
 }
