@@ -118,6 +118,11 @@ impl CycleState {
         }
         check_all(&self.filters, cluster, node)
     }
+
+    /// Returns whether a filter [excludes](Filter::excludes) the node.
+    pub fn excludes(&self, node: &NodeInfo) -> bool {
+        self.filters.iter().any(|(_, filter)| filter.excludes(node))
+    }
 }
 
 fn check_all(

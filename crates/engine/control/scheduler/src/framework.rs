@@ -205,6 +205,12 @@ pub trait Filter {
     /// The reasons that the node is infeasible.
     fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection>;
 
+    /// Returns true if [`Filter::check`] rejects the node whatever pods it has. Filters that commonly reject whole node
+    /// pools implement it, because their reasons are then built only if no node fits.
+    fn excludes(&self, _node: &NodeInfo) -> bool {
+        false
+    }
+
     /// Updates the plugin's state for a pod added to a node (`by` is 1) or removed from it (-1), like upstream's
     /// `AddPod` and `RemovePod`.
     fn changed(&mut self, _cluster: &Cluster, _guest: OtherPod<'_>, _node: &NodeInfo, _by: i64) {}

@@ -129,6 +129,14 @@ fn feasible_nodes_to_find(profile: &Profile, nodes: usize) -> usize {
 struct FilterResults {
     feasible: Vec<NodeId>,
     rejected: Vec<(NodeId, Plugin, Rejection)>,
+    /// Rejected nodes whose reasons have not been built.
+    excluded: Vec<NodeId>,
+}
+
+impl FilterResults {
+    fn evaluated(&self) -> usize {
+        self.feasible.len() + self.rejected.len() + self.excluded.len()
+    }
 }
 
 /// Refreshes the snapshot's lazily built indexes for this pod.
@@ -172,7 +180,7 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
     if results.feasible.is_empty() {
         return refuse(cluster, profile, &pod, &state, results, seed);
     }
-    let evaluated = results.feasible.len() + results.rejected.len();
+    let evaluated = results.evaluated();
     let feasible = results.feasible.len();
     let node = select_host(cluster, profile, &pod, &mut results.feasible, seed);
     let claims = state.device_claims.as_deref();
@@ -218,6 +226,10 @@ fn find_feasible_nodes(
         let Some(node) = cluster.node(*id) else {
             continue;
         };
+        if state.excludes(node) {
+            results.excluded.push(*id);
+            continue;
+        }
         match state.check(cluster, node) {
             Ok(()) => results.feasible.push(*id),
             Err((plugin, rejection)) => {
@@ -232,7 +244,14 @@ fn find_feasible_nodes(
             break;
         }
     }
-    let next = cluster.next_start + results.feasible.len() + results.rejected.len();
+    if results.feasible.is_empty() {
+        let explained = results.excluded.drain(..).filter_map(|id| {
+            let (plugin, rejection) = state.check(cluster, cluster.node(id)?).err()?;
+            Some((id, plugin, rejection))
+        });
+        results.rejected.extend(explained);
+    }
+    let next = cluster.next_start + results.evaluated();
     cluster.next_start = next % total.max(1);
     results
 }

@@ -28,7 +28,7 @@ const NAME: &str = "default-scheduler";
 const USER: &str = "system:kube-scheduler";
 /// Maximum number of concurrent bindings and failure handlers. More would only queue behind the Raft log.
 const IN_FLIGHT_MAX: usize = 256;
-/// Number of scheduling cycles after which the loop yields to other tasks.
+/// Number of scheduling cycles after which the loop yields to other tasks. Each step of every write may wait for them.
 const YIELD_AFTER_CYCLES: usize = 32;
 /// Longest sleep while the queue is empty.
 const IDLE: Duration = Duration::from_secs(3600);

@@ -37,6 +37,7 @@ pub struct Cluster {
     /// Node evaluation order: round-robin across zones.
     order: Vec<NodeId>,
     order_is_old: bool,
+    taint_lists: node::TaintLists,
     /// Index in `order` at which the next cycle starts.
     pub(crate) next_start: usize,
     pub(crate) classes: Classes,
@@ -67,6 +68,7 @@ impl Cluster {
         if !row.describe(node) {
             return;
         }
+        self.taint_lists.share(&mut row.taints);
         if !was_there || labels != row.labels {
             self.topologies.update(id, Some(row));
             self.order_is_old = true;

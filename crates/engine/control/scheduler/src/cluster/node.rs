@@ -34,6 +34,23 @@ impl Taint {
     }
 }
 
+/// The latest distinct lists of taints. The nodes of a pool share one list, which then stays in the CPU's cache.
+#[derive(Debug, Clone, Default)]
+pub(super) struct TaintLists(Vec<Arc<[Taint]>>);
+
+impl TaintLists {
+    const LISTS_MAX: usize = 32;
+
+    /// Replaces `taints` with an equal list that another node has.
+    pub fn share(&mut self, taints: &mut Arc<[Taint]>) {
+        if let Some(at) = self.0.iter().position(|known| known == taints) {
+            *taints = self.0.remove(at);
+        }
+        self.0.insert(0, Arc::clone(taints));
+        self.0.truncate(Self::LISTS_MAX);
+    }
+}
+
 /// A node with the totals of its pods. Cheap to clone, for preemption dry runs.
 #[derive(Debug, Clone)]
 pub struct NodeInfo {

@@ -50,10 +50,18 @@ impl Selection {
     }
 
     pub fn has(&self, node: &NodeInfo) -> bool {
+        self.has_domains(node.id) && self.rest.matches(&node.name, &node.labels)
+    }
+
+    /// Like [`Selection::has`], but reads the node only if the indexes do not suffice.
+    pub fn has_id(&self, cluster: &Cluster, id: NodeId) -> bool {
+        self.has_domains(id) && (self.rest.is_any() || cluster.node(id).is_some_and(|node| self.has(node)))
+    }
+
+    fn has_domains(&self, node: NodeId) -> bool {
         self.domains
             .iter()
-            .all(|(domain, topology)| domain.is_some() && topology.domain(node.id) == *domain)
-            && self.rest.matches(&node.name, &node.labels)
+            .all(|(domain, topology)| domain.is_some() && topology.domain(node) == *domain)
     }
 }
 
@@ -91,6 +99,10 @@ impl Filter for Required {
             ));
         }
         Ok(())
+    }
+
+    fn excludes(&self, node: &NodeInfo) -> bool {
+        !self.own.has_domains(node.id)
     }
 
     fn copy(&self) -> Box<dyn Filter> {

@@ -98,15 +98,9 @@ impl Eligible {
     }
 
     fn has(&self, cluster: &Cluster, node: NodeId, constraint: &Constraint) -> bool {
-        let honors_affinity = constraint.honors_affinity && !self.required.is_any();
-        if !honors_affinity && !constraint.honors_taints {
-            return true;
-        }
-        let Some(node) = cluster.node(node) else {
-            return false;
-        };
-        let affinity = !honors_affinity || self.required.has(node);
-        affinity && (!constraint.honors_taints || self.tolerations.kept_off(node).is_none())
+        let is_tolerated = |node| self.tolerations.kept_off(node).is_none();
+        (!constraint.honors_affinity || self.required.has_id(cluster, node))
+            && (!constraint.honors_taints || cluster.node(node).is_some_and(is_tolerated))
     }
 }
 
@@ -265,6 +259,10 @@ pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], arg
     let mut soft_constraints = Vec::with_capacity(constraints.len());
     let mut known: Option<(&Selector, Vec<u32>)> = None;
     for (constraint, topology) in constraints.iter().zip(&domains) {
+        // Nodes without the label get no score from this constraint, and many clusters have no zones.
+        if counted.iter().all(|node| topology.domain(*node).is_none()) {
+            continue;
+        }
         let matching = match known.take() {
             Some((selector, matching)) if *selector == constraint.selector => matching,
             _ => matching(cluster, &pod.class.namespace, &constraint.selector),

@@ -68,6 +68,10 @@ impl Filter for Taints {
         })
     }
 
+    fn excludes(&self, node: &NodeInfo) -> bool {
+        self.0.kept_off(node).is_some()
+    }
+
     fn copy(&self) -> Box<dyn Filter> {
         Box::new(self.clone())
     }

@@ -313,3 +313,18 @@ fn node_name_rejects_other_nodes() {
         "{node_or_message}"
     );
 }
+
+#[test]
+fn excluded_node_pools_count_as_evaluated_and_keep_their_own_taints() {
+    // More pools than the snapshot shares taints for, with two nodes each.
+    let tainted = (0..100).map(|number| {
+        let taint = json!({"key": "pool", "value": (number / 2).to_string(), "effect": "NoSchedule"});
+        node(&format!("n{number:02}"), json!({"spec": {"taints": [taint]}}))
+    });
+    let pod = pod("p", json!({"tolerations": [{"key": "pool", "value": "21"}]}));
+    let engenho_scheduler::Decision::Placed(placed) = World::new(tainted).decide(&pod) else {
+        panic!("the pod was not placed");
+    };
+    assert_eq!((placed.evaluated, placed.feasible), (100, 2));
+    assert!(["n42", "n43"].contains(&placed.node.as_str()), "{}", placed.node);
+}
