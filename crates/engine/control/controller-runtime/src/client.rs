@@ -211,7 +211,11 @@ impl Client {
     }
 
     /// Like [`stored`](Self::stored), but decodes only the entries for which `filter` returns `true`.
-    pub fn stored_where(&self, prefix: &str, filter: impl Fn(&KeyValue) -> bool) -> Result<Vec<Value>, ControlError> {
+    pub fn stored_where(
+        &self,
+        prefix: &str,
+        mut filter: impl FnMut(&KeyValue) -> bool,
+    ) -> Result<Vec<Value>, ControlError> {
         let storage = self.api.storage();
         let read = storage.list(prefix).map_err(|source| ControlError::Storage {
             what: "list stored objects",

@@ -1,9 +1,11 @@
 //! The object store of an informer, with two secondary indexes.
 //!
 //! It holds each object as the JSON that the store already has, so that a large cluster is in memory only once. Decoded
-//! objects are several times larger, and are kept in a bounded cache.
+//! objects are several times larger, and are kept in two bounded caches: those that controllers read, and those that
+//! changed recently.
 
 use std::any::Any;
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -66,14 +68,45 @@ struct Entries {
     /// Keyed by the UID of the controlling owner, or by [`orphan_key`] for objects without one.
     by_owner: Index,
     by_value: Index,
+    /// Number of objects in each namespace.
+    namespaces: BTreeMap<Arc<str>, usize>,
 }
 
 impl Entries {
+    /// Stores a version, and returns the one that it replaces.
+    fn insert(&mut self, key: &Key, version: Version, indexes: &Indexes<'_>) -> Option<Version> {
+        let owner = indexes
+            .owner
+            .map_or_else(|| orphan_key(&key.namespace).into(), Cow::from);
+        let Some(entry) = self.by_key.get_mut(key) else {
+            let owner = self.by_owner.link(&owner, key);
+            let value = indexes.value.map(|value| self.by_value.link(value, key));
+            self.by_key.insert(key.clone(), Entry { version, owner, value });
+            *self.namespaces.entry(Arc::clone(&key.namespace)).or_default() += 1;
+            return None;
+        };
+        if *entry.owner != *owner {
+            self.by_owner.unlink(&entry.owner, key);
+            entry.owner = self.by_owner.link(&owner, key);
+        }
+        if entry.value.as_deref() != indexes.value {
+            if let Some(value) = &entry.value {
+                self.by_value.unlink(value, key);
+            }
+            entry.value = indexes.value.map(|value| self.by_value.link(value, key));
+        }
+        Some(std::mem::replace(&mut entry.version, version))
+    }
+
     fn remove(&mut self, key: &Key) -> Option<Version> {
         let entry = self.by_key.remove(key)?;
         self.by_owner.unlink(&entry.owner, key);
         if let Some(value) = &entry.value {
             self.by_value.unlink(value, key);
+        }
+        match self.namespaces.get_mut(&key.namespace) {
+            Some(count @ 2..) => *count -= 1,
+            _ => drop(self.namespaces.remove(&key.namespace)),
         }
         Some(entry.version)
     }
@@ -95,32 +128,42 @@ fn orphan_key(namespace: &str) -> String {
     format!("{namespace}/")
 }
 
+/// Decoded objects with their revisions. The hasher has no random seed, which keeps the simulation deterministic.
+type Decoded = Cache<Key, (u64, Object), UnitWeighter, BuildHasherDefault<DefaultHasher>>;
+
+fn decoded(capacity: usize, hot_share: f64) -> Decoded {
+    let mut options = OptionsBuilder::new();
+    options
+        .shards(1)
+        .hot_allocation(hot_share)
+        .estimated_items_capacity(capacity)
+        .weight_capacity(capacity as u64);
+    let options = options.build().expect("the options are valid for any capacity");
+    Cache::with_options(
+        options,
+        UnitWeighter,
+        BuildHasherDefault::new(),
+        DefaultLifecycle::default(),
+    )
+}
+
 /// The objects of one kind. Lists are sorted by key, and are decoded without holding the lock.
 pub(crate) struct Indexer {
     entries: RwLock<Entries>,
-    /// The hasher has no random seed, which keeps the simulation deterministic.
-    decoded: Cache<Key, (u64, Object), UnitWeighter, BuildHasherDefault<DefaultHasher>>,
+    /// Objects that a controller has read.
+    read: Decoded,
+    /// Other objects that changed recently. A new Pod changes several times within seconds, and each event needs the
+    /// previous version. Most Pods are never read after that.
+    changed: Decoded,
     decode: fn(&[u8]) -> serde_json::Result<Object>,
 }
 
 impl Indexer {
-    pub fn new(decode: fn(&[u8]) -> serde_json::Result<Object>, decoded_max: usize) -> Self {
-        let mut options = OptionsBuilder::new();
-        // A new Pod changes several times within seconds, so half of the room is for objects that were used only once.
-        options
-            .shards(1)
-            .hot_allocation(0.5)
-            .estimated_items_capacity(decoded_max)
-            .weight_capacity(decoded_max as u64);
-        let options = options.build().expect("the options are valid for any capacity");
+    pub fn new(decode: fn(&[u8]) -> serde_json::Result<Object>, read_max: usize, changed_max: usize) -> Self {
         Self {
             entries: RwLock::default(),
-            decoded: Cache::with_options(
-                options,
-                UnitWeighter,
-                BuildHasherDefault::new(),
-                DefaultLifecycle::default(),
-            ),
+            read: decoded(read_max, 0.5),
+            changed: decoded(changed_max, 0.1),
             decode,
         }
     }
@@ -131,6 +174,14 @@ impl Indexer {
 
     pub fn revision(&self, key: &Key) -> Option<u64> {
         Some(self.entries.read().by_key.get(key)?.version.revision)
+    }
+
+    /// Makes a key share its namespace with the stored keys. Comparing two keys then costs one CPU cache miss less.
+    pub fn intern(&self, mut key: Key) -> Key {
+        if let Some((namespace, _)) = self.entries.read().namespaces.get_key_value(&key.namespace) {
+            key.namespace = Arc::clone(namespace);
+        }
+        key
     }
 
     pub fn keys(&self) -> Vec<Key> {
@@ -176,28 +227,30 @@ impl Indexer {
         object: Object,
     ) -> Option<Object> {
         let mut entries = self.entries.write();
-        let before = entries.remove(key);
-        let owner = match indexes.owner {
-            Some(uid) => entries.by_owner.link(uid, key),
-            None => entries.by_owner.link(&orphan_key(&key.namespace), key),
-        };
-        let value = indexes.value.map(|value| entries.by_value.link(value, key));
         let version = Version {
             json: json.clone(),
             revision,
         };
-        entries.by_key.insert(key.clone(), Entry { version, owner, value });
-        let cached = before.as_ref().and_then(|before| self.cached(key, before));
-        self.decoded.insert(key.clone(), (revision, object));
+        let before = entries.insert(key, version, &indexes);
+        let cached = match self.read.get(key) {
+            Some(cached) => {
+                self.read.insert(key.clone(), (revision, object));
+                Some(cached)
+            }
+            None => {
+                let cached = self.changed.remove(key).map(|(_, cached)| cached);
+                self.changed.insert(key.clone(), (revision, object));
+                cached
+            }
+        };
         drop(entries);
-        cached.or_else(|| Some(self.decode(&before?)))
+        Some(self.cached_or_decoded(cached, &before?))
     }
 
     pub fn remove(&self, key: &Key) -> Option<Object> {
         let version = self.entries.write().remove(key)?;
-        let cached = self.cached(key, &version);
-        self.decoded.remove(key);
-        Some(cached.unwrap_or_else(|| self.decode(&version)))
+        let cached = self.read.remove(key).or_else(|| self.changed.remove(key));
+        Some(self.cached_or_decoded(cached.map(|(_, cached)| cached), &version))
     }
 
     fn list(&self, select: impl FnOnce(&Entries) -> Vec<(Key, Version)>) -> Vec<Object> {
@@ -209,29 +262,28 @@ impl Indexer {
     }
 
     fn object(&self, key: &Key, version: &Version) -> Object {
-        self.cached(key, version).unwrap_or_else(|| {
-            let object = self.decode(version);
-            // The lock keeps a concurrent change from being overwritten with this version.
-            let entries = self.entries.read();
-            if entries
-                .by_key
-                .get(key)
-                .is_some_and(|entry| entry.version.revision == version.revision)
-            {
-                self.decoded
-                    .insert(key.clone(), (version.revision, Arc::clone(&object)));
-            }
-            object
-        })
+        if let Some((_, object)) = self.read.get(key).filter(|(revision, _)| *revision == version.revision) {
+            return object;
+        }
+        let object = self.cached_or_decoded(self.changed.peek(key), version);
+        // The lock keeps a concurrent change from being overwritten with this version.
+        let entries = self.entries.read();
+        if entries
+            .by_key
+            .get(key)
+            .is_some_and(|entry| entry.version.revision == version.revision)
+        {
+            self.read.insert(key.clone(), (version.revision, Arc::clone(&object)));
+            self.changed.remove(key);
+        }
+        object
     }
 
-    fn cached(&self, key: &Key, version: &Version) -> Option<Object> {
-        let (revision, object) = self.decoded.get(key)?;
-        (revision == version.revision).then_some(object)
-    }
-
-    fn decode(&self, version: &Version) -> Object {
-        (self.decode)(&version.json).expect("the same bytes were decoded before they were stored")
+    fn cached_or_decoded(&self, cached: Option<(u64, Object)>, version: &Version) -> Object {
+        match cached {
+            Some((revision, object)) if revision == version.revision => object,
+            _ => (self.decode)(&version.json).expect("the same bytes were decoded before they were stored"),
+        }
     }
 }
 
@@ -249,7 +301,7 @@ mod tests {
 
     #[test]
     fn objects_beyond_the_cache_are_decoded_again() {
-        let indexer = Indexer::new(decode, 4);
+        let indexer = Indexer::new(decode, 4, 2);
         let key = |number: u64| Key::new("ns", &format!("{number:03}"));
         let put = |number: u64, revision: u64, owner| {
             let (json, indexes) = (Bytes::from(revision.to_string()), Indexes { owner, value: owner });
@@ -258,8 +310,11 @@ mod tests {
         for number in 0..100 {
             assert!(put(number, number, (number < 3).then_some("a")).is_empty());
         }
+        assert!(indexer.read.is_empty() && indexer.changed.len() <= 2);
         assert_eq!(numbers(indexer.in_namespace("ns")), Vec::from_iter(0..100));
-        assert!(indexer.decoded.len() <= 4);
+        assert!((1..=4).contains(&indexer.read.len()));
+        assert_eq!(put(99, 100, None), [99]);
+        assert_eq!(numbers(indexer.get(&key(99))), [100]);
 
         assert_eq!(put(1, 101, Some("b")), [1]);
         assert_eq!(put(50, 102, Some("a")), [50]);

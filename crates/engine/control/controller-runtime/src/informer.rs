@@ -13,8 +13,10 @@ use crate::cache::Cache;
 use crate::indexer::{Indexer, Indexes, Object};
 use crate::kinds::{Key, Kind, controller_of};
 
-/// Number of decoded objects that are kept for each kind. A decoded Pod takes about 14 kB.
-const DECODED_MAX: usize = 12_000;
+/// Numbers of decoded objects that are kept for each kind: those that controllers read, and others that changed
+/// recently. A decoded Pod takes about 14 kB.
+const READ_MAX: usize = 12_000;
+const CHANGED_MAX: usize = 1_000;
 
 /// An add, update or delete event of an informer. At least one of `before` and `after` is set.
 #[derive(Debug, Clone)]
@@ -52,7 +54,7 @@ pub struct Informer<T> {
 impl<T: Kind> Default for Informer<T> {
     fn default() -> Self {
         Self {
-            indexer: Indexer::new(decode::<T>, DECODED_MAX),
+            indexer: Indexer::new(decode::<T>, READ_MAX, CHANGED_MAX),
             handlers: RwLock::default(),
         }
     }
@@ -147,6 +149,7 @@ impl<T: Kind> AnyInformer for Informer<T> {
                 return None;
             }
         };
+        let key = self.indexer.intern(key);
         let indexes = Indexes {
             owner: controller_of(object.metadata()).map(|owner| owner.uid.as_str()),
             value: object.index_value(),

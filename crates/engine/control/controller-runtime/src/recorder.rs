@@ -13,7 +13,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 
-use crate::client::{Client, MERGE_PATCH, segment};
+use crate::client::{Client, JSON, MERGE_PATCH, segment};
 use crate::error::ControlError;
 use crate::kinds::Kind;
 use crate::manager::ControlDeps;
@@ -174,16 +174,21 @@ async fn write(
                 // The Event expired or was deleted.
                 Err(error) if error.is_not_found() => {
                     let event = event(pending, namespace, &name, &message, count, now);
-                    client.create(&collection, &event).await.map(drop)
+                    create(client, &collection, &event).await
                 }
                 other => other.map(drop),
             }
         }
         Action::Create { name, message } => {
             let event = event(pending, namespace, &name, &message, 1, now);
-            client.create(&collection, &event).await.map(drop)
+            create(client, &collection, &event).await
         }
     }
+}
+
+async fn create(client: &Client, collection: &str, event: &Value) -> Result<(), ControlError> {
+    let sent = client.exchange(http::Method::POST, collection, JSON, Some(event.to_string()));
+    sent.await.map(drop)
 }
 
 fn event(pending: &PendingEvent, namespace: &str, name: &str, message: &str, count: i32, now_unix_ms: u64) -> Value {

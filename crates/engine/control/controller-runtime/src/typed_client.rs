@@ -1,5 +1,6 @@
 //! Typed API client. It acts as one of upstream's controllers and is fenced by the leader term.
 
+use engenho_apiserver::object;
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
@@ -72,6 +73,16 @@ impl TypedClient {
     pub async fn create<T: Kind>(&self, object: &T) -> Result<T, ControlError> {
         let path = collection::<T>(object.metadata());
         self.exchange(Method::POST, &path, JSON, text(object)?).await
+    }
+
+    /// Like [`create`](Self::create), but decodes only the metadata of the response.
+    pub async fn create_for_metadata<T: Kind>(&self, object: &T) -> Result<ObjectMeta, ControlError> {
+        let path = collection::<T>(object.metadata());
+        let response = self
+            .client
+            .exchange(Method::POST, &path, JSON, Some(text(object)?))
+            .await?;
+        read_metadata(&response).map_err(|source| ControlError::Unreadable { key: path, source })
     }
 
     /// Replaces an object. Its resourceVersion, if set, is a precondition.
@@ -147,6 +158,11 @@ fn read<T: Kind>(path: &str, response: &[u8]) -> Result<T, ControlError> {
         key: path.to_owned(),
         source,
     })
+}
+
+fn read_metadata(response: &[u8]) -> serde_json::Result<ObjectMeta> {
+    let json = object::without_managed_fields(response);
+    serde_json::from_slice(&json[object::metadata_range(&json)?])
 }
 
 fn text<T: Kind>(object: &T) -> Result<String, ControlError> {

@@ -8,8 +8,9 @@ use k8s_openapi::api::core::v1::Pod;
 
 use crate::adoption;
 
-/// Maximum number of concurrent requests for one workload.
-const CONCURRENCY_MAX: usize = 32;
+/// Maximum number of concurrent requests for one workload. The API server handles a batch on the controller's own task,
+/// so a larger one delays all other writes, and creates Pods faster than they can be scheduled.
+const CONCURRENCY_MAX: usize = 8;
 
 /// The API client and event recorder of one controller.
 #[derive(Clone)]
@@ -29,10 +30,14 @@ impl PodControl {
         }
     }
 
-    /// Creates Pods with slow start. Returns the created Pods and the first error. No further batch is tried after a
-    /// failure, because its cause usually affects all Pods.
+    /// Creates Pods with slow start. Returns the created Pods, with the stored metadata and the requested spec, and
+    /// the first error. No further batch is tried after a failure, because its cause usually affects all Pods.
     pub async fn create<O: Kind>(&self, owner: &O, pods: Vec<Pod>) -> (Vec<Arc<Pod>>, Option<ControlError>) {
-        let outcomes = slow_start(pods, |pod| async move { self.objects.create(&pod).await }).await;
+        let outcomes = slow_start(pods, |pod| async move {
+            let metadata = self.objects.create_for_metadata(&pod).await?;
+            Ok(Arc::new(Pod { metadata, ..pod }))
+        })
+        .await;
         let (mut created, mut failure) = (Vec::with_capacity(outcomes.len()), None);
         for outcome in outcomes {
             match outcome {
@@ -40,7 +45,7 @@ impl PodControl {
                     let name = pod.metadata.name.as_deref().unwrap_or_default();
                     self.recorder
                         .normal(owner, "SuccessfulCreate", format!("Created pod: {name}"));
-                    created.push(Arc::new(pod));
+                    created.push(pod);
                 }
                 // Ignore the error: the namespace is terminating, and the workload with it.
                 Err(error) if error.is_namespace_terminating() => {}

@@ -80,11 +80,11 @@ impl Graph {
             owner.uid = Some(meta.uid.as_str().into());
             owner.is_waiting = meta.is_waiting();
         }
-        let before = self.dependents.remove(id);
+        let before = self.dependents.get(id);
         if before.is_none() && meta.owner_references.is_empty() {
             return requeue;
         }
-        let known = before.as_ref().map_or(&[][..], |before| &before.references);
+        let known = before.map_or(&[][..], |before| &before.references);
         let references: Vec<Reference> = meta
             .owner_references
             .iter()
@@ -105,6 +105,10 @@ impl Graph {
                 }
             })
             .collect();
+        let is_same = |before: &Dependent| *before.uid == *meta.uid && before.is_waiting == meta.is_waiting();
+        if known == references && before.is_some_and(is_same) {
+            return requeue;
+        }
         if known != references {
             for old in known.iter().filter(|old| old.is_blocking) {
                 let still = references.iter().any(|new| new.is_blocking && new.uid == old.uid);
@@ -125,7 +129,9 @@ impl Graph {
         self.unserved.remove(id);
         self.link(id, &references);
         self.unlink(id, &stale);
-        if !references.is_empty() {
+        if references.is_empty() {
+            self.dependents.remove(id);
+        } else {
             self.dependents.insert(
                 id.clone(),
                 Dependent {

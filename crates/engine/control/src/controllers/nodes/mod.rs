@@ -9,6 +9,7 @@ mod taints;
 use engenho_controller_runtime::{
     Client, ControlDeps, ControlError, Controller, MemberInfo, Members, Requeue, segment,
 };
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engenho_apiserver::{bootstrap_node_controller, roles};
@@ -34,6 +35,9 @@ pub(crate) struct Nodes {
     term: u64,
     /// Set once the controller's RBAC role has been created or restored in this term.
     has_role: bool,
+    /// The revision up to which Nodes were searched for a member id, and the revisions of those that have one.
+    searched: u64,
+    marked: BTreeSet<u64>,
 }
 
 impl Nodes {
@@ -44,7 +48,27 @@ impl Nodes {
             clock: deps.clock.clone(),
             term: deps.term,
             has_role: false,
+            searched: 0,
+            marked: BTreeSet::new(),
         }
+    }
+
+    /// Returns the Nodes that are or were a member's. There may be thousands of other Nodes, and every change to one
+    /// triggers a reconcile, so each of their versions is searched only once.
+    fn member_nodes(&mut self, members: &[MemberInfo]) -> Result<Vec<Value>, ControlError> {
+        let names: BTreeSet<&[u8]> = members.iter().map(|member| member.name.as_bytes()).collect();
+        let (mut newest, mut marked) = (self.searched, BTreeSet::new());
+        let nodes = self.client.stored_where(PREFIX, |kv| {
+            newest = newest.max(kv.mod_revision);
+            let is_marked = match kv.mod_revision > self.searched {
+                true => str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER)),
+                false => self.marked.contains(&kv.mod_revision),
+            };
+            marked.extend(is_marked.then_some(kv.mod_revision));
+            is_marked || names.contains(&kv.key[PREFIX.len()..])
+        })?;
+        (self.searched, self.marked) = (newest, marked);
+        Ok(nodes)
     }
 
     /// Reconciles the Node of one member.
@@ -101,12 +125,7 @@ impl Controller for Nodes {
             self.has_role = true;
         }
         let members = self.members.nodes();
-        // There may be thousands of Nodes that are not members, and every change to one triggers a reconcile. Skip
-        // decoding them.
-        let existing = self.client.stored_where(PREFIX, |kv| {
-            members.iter().any(|member| kv.key.ends_with(member.name.as_bytes()))
-                || std::str::from_utf8(&kv.value).is_ok_and(|json| json.contains(metadata::MEMBER))
-        })?;
+        let existing = self.member_nodes(&members)?;
         let (wanted, duplicates) = plan::wanted(&members);
         for duplicate in duplicates {
             tracing::warn!(node = duplicate.name, member = %duplicate.member_id, "node name is already used by another member; not registering a Node");
