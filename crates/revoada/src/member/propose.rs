@@ -153,7 +153,8 @@ impl Shared {
             if left.is_zero() || (waited >= QUORUM_WAIT && self.quorum_lost().is_some()) {
                 return Err(self.no_answer(started, in_doubt));
             }
-            let leader = hint.take().or_else(|| self.leader_hint());
+            let presumed = self.leader_hint();
+            let leader = hint.take().or(presumed);
             let attempt = match leader {
                 Some(leader) if leader == self.me => match self.replica_of(epoch) {
                     Some(replica) => self.propose_local(&replica, command.clone(), left).await,
@@ -179,7 +180,7 @@ impl Shared {
                     tracing::debug!(%reason, "retrying a proposal");
                 }
             }
-            if hint.is_none() {
+            if hint.is_none() && self.leader_hint() == presumed {
                 // Fail early if there is no leader and a majority of the voters is dead.
                 if self.leader_hint().is_none()
                     && started.elapsed() > Duration::from_millis(1_000)
@@ -187,7 +188,8 @@ impl Shared {
                 {
                     return Err(if in_doubt { unknown(started) } else { error });
                 }
-                tokio::time::sleep(PAUSE.min(deadline.saturating_sub(started.elapsed()))).await;
+                let pause = PAUSE.min(deadline.saturating_sub(started.elapsed()));
+                let _ = tokio::time::timeout(pause, self.next_election()).await;
             }
         }
     }
@@ -228,7 +230,7 @@ impl Shared {
             deadline_ms: deadline.as_millis() as u32,
             epoch,
         };
-        let moved = self.leader_moved(leader);
+        let moved = self.leader_moved(Some(leader));
         tokio::select! {
             reply = call(leader, deadline, client.propose(request)) => match reply {
                 Ok(reply) => attempt_of(reply),
@@ -243,14 +245,20 @@ impl Shared {
         }
     }
 
+    /// Completes when this member's replica learns of a new leader.
+    pub(super) async fn next_election(&self) {
+        self.leader_moved(self.running().and_then(|replica| replica.watch_server_state().leader()))
+            .await;
+    }
+
     /// Completes when this member learns of a leader other than `leader`.
-    pub(super) async fn leader_moved(&self, leader: MemberId) {
+    pub(super) async fn leader_moved(&self, leader: Option<MemberId>) {
         let Some(replica) = self.running() else {
             return std::future::pending().await;
         };
         let mut server_state = replica.watch_server_state();
         loop {
-            if server_state.leader().is_some_and(|now| now != leader) {
+            if server_state.leader().is_some_and(|now| Some(now) != leader) {
                 return;
             }
             if server_state.changed().await.is_err() {

@@ -85,7 +85,8 @@ async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
     let deadlines = &shared.deadlines;
     let mut hint = None;
     loop {
-        let leader = hint.take().or_else(|| shared.leader_hint());
+        let presumed = shared.leader_hint();
+        let leader = hint.take().or(presumed);
         // The index belongs to the current replica's epoch. The reader later checks that the replica has not changed.
         let attempt = match (leader, shared.running()) {
             (Some(leader), Some(replica)) if leader == shared.me => {
@@ -114,8 +115,8 @@ async fn round(shared: &Arc<Shared>) -> Result<u64, ReadError> {
                 waited_ms: started.elapsed().as_millis() as u64,
             });
         }
-        if hint.is_none() {
-            tokio::time::sleep(PAUSE).await;
+        if hint.is_none() && shared.leader_hint() == presumed {
+            let _ = tokio::time::timeout(PAUSE, shared.next_election()).await;
         }
     }
 }
@@ -130,7 +131,7 @@ async fn ask(shared: &Shared, leader: revoada_core::MemberId, epoch: u64) -> Res
     };
     let reply = tokio::select! {
         reply = call(leader, attempt, client.read_index(request)) => reply.map_err(|error| Attempt::Retry(error.to_string()))?,
-        () = shared.leader_moved(leader) => return Err(Attempt::NotLeader(None)),
+        () = shared.leader_moved(Some(leader)) => return Err(Attempt::NotLeader(None)),
     };
     match reply.result {
         Some(R::Index(index)) => Ok(index),

@@ -172,7 +172,16 @@ impl Replica {
     /// Returns the index that must be applied before a read that starts now. After this call starts, a quorum confirms
     /// that it has seen no later term (Ongaro's thesis, 6.4), unless a [`ReadLease`] covers the read.
     pub async fn confirmed_index(&self, deadline: Duration) -> Result<u64, ReadIndexError> {
-        tokio::time::timeout(deadline, self.confirm())
+        let confirming = async {
+            let mut applied = self.machine.applied();
+            applied.mark_unchanged();
+            match self.confirm().await {
+                // The first entry of the term is about to be committed.
+                Err(ReadIndexError::Early) if applied.changed().await.is_ok() => self.confirm().await,
+                result => result,
+            }
+        };
+        tokio::time::timeout(deadline, confirming)
             .await
             .unwrap_or(Err(ReadIndexError::NoMajority))
     }
