@@ -16,7 +16,8 @@ pub(super) const SCENARIO: Scenario = Scenario {
 fn plan(seed: u64) -> Plan {
     let machines = if seed.is_multiple_of(2) { 3 } else { 5 };
     let mut s = Script::of(SCENARIO.name, seed, machines).workload(|workload| {
-        (workload.clients, workload.keys) = (16, 16);
+        // With few keys, every write before the deadline can end in a conflict.
+        (workload.clients, workload.keys) = (16, 2_000);
         (workload.pause_ms, workload.reads_percent) = (100, 20);
         workload.lease_reads = true;
     });
