@@ -129,6 +129,9 @@ pub struct HeartbeatPayload {
     /// Height of the member's copy of the chain. Zero without a replica: otherwise each block would make every member
     /// verify a new value of every other member.
     pub height: u64,
+    /// Index and hash of the latest sealed block. Like the height, only a replica gossips it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sealed_head: Option<(u64, revoada_core::Hash32)>,
     /// Format levels that the member's binary supports.
     pub levels: Levels,
     /// The member's recovery epoch. Zero from engenho 0.1.0.

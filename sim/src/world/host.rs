@@ -588,6 +588,8 @@ async fn serve(
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
     let shared = api::ApiServerConfig {
+        extensions: Default::default(),
+        without_token_extension: false,
         version: VersionInfo::new("v1.34.0".into(), String::new(), "clean", String::new(), String::new()),
         address: SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT),
         tokens: Arc::new(SimTokenAuthenticator),

@@ -5,7 +5,9 @@ use std::path::Path;
 use super::{File, Violation};
 
 /// Crates that use no async runtime, clock, socket, disk or thread.
-const PURE: [&str; 18] = [
+const PURE: [&str; 20] = [
+    "engenho-kensa",
+    "engenho-tameshi",
     "revoada-core",
     "engenho-apimachinery",
     "engenho-audit",

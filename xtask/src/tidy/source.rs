@@ -12,7 +12,9 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Directories of pure code, whose results depend only on its arguments.
-const PURE: [&str; 18] = [
+const PURE: [&str; 20] = [
+    "crates/engine/kensa/src",
+    "crates/engine/tameshi/src",
     "crates/revoada/core/src",
     "crates/engine/apimachinery/src",
     "crates/engine/catalog/src",

@@ -12,5 +12,6 @@ pub mod json_selector;
 pub mod names;
 pub mod quantity;
 pub mod quote;
+pub mod secret_references;
 pub mod selector;
 pub mod time;

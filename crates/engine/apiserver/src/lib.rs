@@ -69,9 +69,9 @@ pub use bootstrap::{bootstrap, bootstrap_node_controller, roles};
 pub use compat::{
     Door, DoorDeps, DoorMetrics, DoorOptions, FilesError, SealError, SealPolicy, Sealer, behind, door, repeat, seal,
 };
-pub use context::heartbeat;
 pub use context::heartbeat::{Heartbeat, Heartbeats, NoHeartbeats};
 pub use context::observers::Observers;
+pub use context::{extension, heartbeat};
 pub use engenho_admission::is_restricted_node_label;
 pub use engenho_audit::{Policy as AuditPolicy, chain as audit_chain};
 pub use engenho_podsecurity as pod_security;

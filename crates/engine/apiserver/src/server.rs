@@ -53,6 +53,11 @@ impl ApiServer {
         self.inner.catalog()
     }
 
+    /// Returns the handle that extensions use.
+    pub fn loopback(&self) -> crate::context::extension::Loopback {
+        crate::context::extension::Loopback(Arc::clone(&self.inner))
+    }
+
     /// Returns the object storage, for in-process callers that read stored bytes (bootstrap, controller caches).
     pub fn storage(&self) -> &Storage {
         &self.inner.storage

@@ -48,6 +48,8 @@ pub(crate) struct Inner {
     /// Single-flight locks of the layers that are being unpacked. Separate from `downloading`, because an unpack may
     /// wait for a blob whose digest equals its chain ID.
     unpacking: KeyedMutex<Digest>,
+    /// Locks of the files in the `signatures` directory.
+    pub(crate) signing: KeyedMutex<Digest>,
     unpacks: Semaphore,
     pinned: BTreeSet<String>,
     userxattr: bool,
@@ -76,6 +78,7 @@ impl Images {
             downloads: Semaphore::new(options.downloads_max.max(1)),
             downloading: KeyedMutex::default(),
             unpacking: KeyedMutex::default(),
+            signing: KeyedMutex::default(),
             unpacks: Semaphore::new(options.unpacks_max.max(1)),
             pinned,
             registries: options.registries.clone().into(),
@@ -120,7 +123,17 @@ impl Images {
         path: &'a Path,
         progress: watch::Sender<Progress>,
     ) -> BoxFuture<'a, Result<Vec<Arc<Image>>, ContentError>> {
-        Box::pin(import::import(&self.0, path, ProgressMeter(progress)))
+        self.import_as(path, None, progress)
+    }
+
+    /// Like [`Images::import_with_progress`], and gives the only image in `path` a further name.
+    pub fn import_as<'a>(
+        &'a self,
+        path: &'a Path,
+        name: Option<Reference>,
+        progress: watch::Sender<Progress>,
+    ) -> BoxFuture<'a, Result<Vec<Arc<Image>>, ContentError>> {
+        Box::pin(import::import(&self.0, path, name, ProgressMeter(progress)))
     }
 
     /// Exports an image to an archive that engenho, Docker, containerd and other OCI tools can import.
@@ -243,6 +256,7 @@ impl Images {
         let store = self.0.store.clone();
         blocking(move |_| {
             store.remove_orphans()?;
+            crate::signatures::remove_unused(&store);
             store.sent.lock().retain(|digest, _| store.blobs.has(digest));
             store.sync()
         })

@@ -17,12 +17,13 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking::blocking;
 use crate::digest::Digest;
 use crate::error::ContentError;
-use crate::images::Inner;
+use crate::images::{Images, Inner};
 use crate::manifest::{self, CONFIG_BYTES_MAX, Layer, MANIFEST_BYTES_MAX, Manifest};
 use crate::meter::ProgressMeter;
 use crate::platform::Platform;
 use crate::pull::{UnvalidatedImage, content_digests, no_matching_platform};
 use crate::reference::{Reference, Version};
+use crate::signatures::layout::LayoutSignatures;
 use crate::store::records::Image;
 use crate::store::{Store, WorkDir, files};
 use crate::unpack::decode::CompressionFormat;
@@ -40,6 +41,7 @@ const REF_NAME: &str = "org.opencontainers.image.ref.name";
 pub(crate) async fn import(
     inner: &Arc<Inner>,
     path: &Path,
+    name: Option<Reference>,
     meter: ProgressMeter,
 ) -> Result<Vec<Arc<Image>>, ContentError> {
     let options = &inner.options;
@@ -49,10 +51,21 @@ pub(crate) async fn import(
         reserve_bytes: options.reserve_bytes,
     };
     let (store, path, host) = (inner.store.clone(), path.to_owned(), options.platform.clone());
-    let (staged, work, meter) = blocking(move |stop| {
+    let (staged, signatures, work, meter) = blocking(move |stop| {
         let bundle = ImportSource::open(&store, &path, limits, host, meter, stop)?;
-        let staged = bundle.images()?;
-        Ok((staged, bundle.work, bundle.meter))
+        let signatures = bundle.signatures();
+        let mut staged = bundle.images(&signatures.documents)?;
+        match (name, &mut staged[..]) {
+            (None, _) => {}
+            (Some(name), [only]) => only.add_name(&name),
+            (Some(name), all) => {
+                let (path, count) = (path.display(), all.len());
+                return Err(ContentError::Invalid(format!(
+                    "{path} has {count} images, but only one can be named {name}"
+                )));
+            }
+        }
+        Ok((staged, signatures.by_subject, bundle.work, bundle.meter))
     })
     .await
     .map_err(|error| match error {
@@ -63,6 +76,9 @@ pub(crate) async fn import(
         },
         error => error,
     })?;
+    for (subject, signatures) in signatures {
+        Images(inner.clone()).keep_signatures(&subject, signatures).await?;
+    }
     let mut images = BTreeMap::new();
     for StagedImage { image, content, layers } in staged {
         let claim = inner.store.claim(content_digests(&image));
@@ -100,6 +116,17 @@ struct StagedImage {
     /// Manifests, indexes and config.
     content: Vec<(Digest, Vec<u8>)>,
     layers: Vec<StagedFile>,
+}
+
+impl StagedImage {
+    fn add_name(&mut self, name: &Reference) {
+        if let Version::Tag(_) = name.version() {
+            self.image.names.insert(name.to_string());
+        }
+        self.image
+            .digests
+            .extend(self.content.first().map(|(top, _)| name.at(top).to_string()));
+    }
 }
 
 /// A file in the work directory, ready to be moved into the blob store.
@@ -186,11 +213,16 @@ impl<'a> ImportSource<'a> {
         })
     }
 
-    fn images(&self) -> Result<Vec<StagedImage>, ContentError> {
+    fn images(&self, signatures: &BTreeSet<Digest>) -> Result<Vec<StagedImage>, ContentError> {
         if let Some(index) = self.read("index.json")? {
-            let index =
+            let mut index: ImageIndex =
                 serde_json::from_slice(&index).map_err(|error| self.invalid_image(format!("index.json: {error}")))?;
-            return self.layout(&index);
+            let mut entries = index.manifests().clone();
+            entries.retain(|entry| !manifest::digest_of(entry).is_ok_and(|digest| signatures.contains(&digest)));
+            if entries.is_empty() && !signatures.is_empty() {
+                return Ok(Vec::new());
+            }
+            return self.layout(index.set_manifests(entries));
         }
         if let Some(saved) = self.read("manifest.json")? {
             let saved: Vec<DockerSaveEntry> = serde_json::from_slice(&saved)
@@ -198,6 +230,13 @@ impl<'a> ImportSource<'a> {
             return saved.into_iter().map(|saved| self.saved(saved)).collect();
         }
         Err(self.invalid_image("found neither index.json (OCI layout) nor manifest.json (`docker save`)".to_owned()))
+    }
+
+    fn signatures(&self) -> LayoutSignatures {
+        let listing = fs::read_dir(format!("/proc/self/fd/{}/blobs/sha256", self.root.as_raw_fd()));
+        let names = listing.into_iter().flatten().flatten().map(|entry| entry.file_name());
+        let blobs = names.filter_map(|name| format!("sha256:{}", name.to_str()?).parse().ok());
+        LayoutSignatures::find(blobs, |digest, bytes_max| self.document(digest, bytes_max).ok())
     }
 
     fn invalid_image(&self, reason: String) -> ContentError {

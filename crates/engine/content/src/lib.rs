@@ -27,6 +27,7 @@
 //! | `window` | limit on the bytes in flight during a layer transfer |
 //! | `unpack` | unpacking of layers into overlayfs lower directories |
 //! | `import`, `export` | image archives and OCI layouts |
+//! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `gc` | image garbage collection |
 
 mod blocking;
@@ -47,6 +48,7 @@ mod platform;
 mod pull;
 mod reference;
 mod registry;
+mod signatures;
 mod source;
 mod store;
 #[cfg(feature = "testing")]
@@ -69,5 +71,6 @@ pub use reference::{InvalidReference, Reference, Version};
 pub use registry::credentials::Credentials;
 pub use registry::endpoints::{Registries, RegistryOptions};
 pub use registry::file::read_registries;
+pub use signatures::{Signature, SignatureFormat};
 pub use store::records::Image;
 pub use window::window_bytes;

@@ -29,6 +29,9 @@ pub trait Peers: Send + Sync {
     /// Resolves a reference to a manifest or index digest among the peers. See [`Images::offer`].
     async fn resolve(&self, reference: &Reference) -> Option<Digest>;
 
+    /// Returns each peer's [answer](Images::answer) to a question about signatures or a tag.
+    async fn ask(&self, question: &str) -> Vec<Vec<u8>>;
+
     /// Advertises to peers that this member is downloading a blob, until the returned guard is dropped.
     fn want(&self, digest: &Digest) -> Box<dyn Send + Sync>;
 

@@ -17,7 +17,7 @@ use crate::blocking::blocking;
 use crate::digest::Digest;
 use crate::download::{DownloadError, download};
 use crate::error::ContentError;
-use crate::images::Inner;
+use crate::images::{Images, Inner};
 use crate::manifest::{self, Layer, Manifest};
 use crate::meter::ProgressMeter;
 use crate::peers::{PeerSource, Peers};
@@ -40,7 +40,7 @@ const STREAMING_UNPACK_BYTES_MIN: u64 = 1 << 20;
 const INDEXES_MAX: usize = 4;
 
 /// Time that the registry gets to resolve a tag before the peers' result is used.
-const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
+pub(crate) const REGISTRY_HEAD_START: Duration = Duration::from_secs(3);
 
 /// If peers deliver less than `PEERS_BYTES_MIN` of a layer in this time, a download from the registry races them.
 const PEERS_HEAD_START: Duration = Duration::from_secs(5);
@@ -162,7 +162,7 @@ pub(crate) async fn document(inner: Arc<Inner>, reference: Reference) -> Result<
 }
 
 /// Returns the mirrors and the registry, in the order in which they are tried.
-async fn sources(
+pub(crate) async fn sources(
     inner: &Inner,
     reference: &Reference,
     credentials: Option<Credentials>,
@@ -275,6 +275,7 @@ impl Pull {
             return Ok(image);
         }
         let found = self.find().await?;
+        Images(self.inner.clone()).copy_signatures(found.first.clone());
         let (config, config_size) = manifest::config_of(&found.image).map_err(|reason| self.invalid_image(reason))?;
         // Never read the config from the store: fetching it proves access to the image, whose other blobs may be stored
         // already.
@@ -700,7 +701,7 @@ pub(crate) fn no_matching_platform(host: &Platform, name: String, offered: &[Str
 }
 
 /// Combines the errors of all sources into one. The most severe error determines the variant.
-fn pull_error(reference: &Reference, errors: Vec<SourceError>) -> ContentError {
+pub(crate) fn pull_error(reference: &Reference, errors: Vec<SourceError>) -> ContentError {
     let reference = reference.to_string();
     let mut responses: Vec<String> = errors.iter().map(SourceError::to_string).collect();
     responses.dedup();

@@ -25,6 +25,11 @@ pub(crate) trait Source: Send + Sync {
     /// Fetches a manifest or index of at most [`MANIFEST_BYTES_MAX`](crate::manifest::MANIFEST_BYTES_MAX) bytes.
     async fn manifest(&self, version: &Version) -> Result<Vec<u8>, SourceError>;
 
+    /// Fetches the index of the manifests that refer to `subject`. The result is empty if the source keeps none.
+    async fn referrers(&self, _subject: &Digest) -> Result<Vec<u8>, SourceError> {
+        Ok(Vec::new())
+    }
+
     /// Streams a blob from `offset`, or from its start if the source does not support ranges.
     async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobStream, SourceError>;
 }

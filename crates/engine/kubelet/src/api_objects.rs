@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_mounts::secret_references;
 use engenho_podspec::References;
 use futures_util::StreamExt;
 use futures_util::future::try_join_all;
@@ -53,6 +54,8 @@ pub(crate) struct ApiObjects {
     client: kube::Client,
     config_maps: FallbackCache<ConfigMap>,
     secrets: FallbackCache<Secret>,
+    /// Secrets with their references resolved, by pod UID and name.
+    resolved: FallbackCache<Secret>,
     classes: FallbackCache<RuntimeClass>,
     services: Store<Service>,
     node: watch::Receiver<Option<Arc<Node>>>,
@@ -71,6 +74,7 @@ impl ApiObjects {
             client: client.clone(),
             config_maps: FallbackCache::new("configmap"),
             secrets: FallbackCache::new("secret"),
+            resolved: FallbackCache::new("secret"),
             classes: FallbackCache::new("runtimeclass"),
             services: writer.as_reader(),
             node,
@@ -113,13 +117,23 @@ impl ApiObjects {
 
     /// Fetches the ConfigMaps and Secrets that a container's environment references, concurrently. Missing ones are
     /// omitted.
-    pub async fn env_sources(&self, namespace: &str, references: &References) -> Result<EnvSources, ReadError> {
+    pub async fn env_sources(
+        &self,
+        namespace: &str,
+        pod_uid: &str,
+        references: &References,
+    ) -> Result<EnvSources, ReadError> {
         let maps = references.config_maps.iter().map(|name| async move {
             let found = self.config_maps.read(&self.client, namespace, name).await?;
             Ok::<_, ReadError>(found.map(|found| (name.clone(), found)))
         });
         let secrets = references.secrets.iter().map(|name| async move {
-            let found = self.secret(namespace, name).await?;
+            let found = match self.secret(namespace, name).await? {
+                Some(secret) if secret_references::has_references(&secret) => {
+                    Some(self.resolve(pod_uid, name, secret).await?)
+                }
+                other => other,
+            };
             Ok::<_, ReadError>(found.map(|found| (name.clone(), found)))
         });
         let (config_maps, secrets) = tokio::try_join!(try_join_all(maps), try_join_all(secrets))?;
@@ -127,6 +141,24 @@ impl ApiObjects {
             config_maps: config_maps.into_iter().flatten().collect(),
             secrets: secrets.into_iter().flatten().collect(),
         })
+    }
+
+    /// Resolves a Secret's references. While a source fails, only a pod that has had the values gets them again, so
+    /// that its containers can restart.
+    async fn resolve(&self, pod_uid: &str, name: &str, secret: Arc<Secret>) -> Result<Arc<Secret>, ReadError> {
+        let key = (pod_uid.to_owned(), name.to_owned());
+        let resolved = secret_references::resolve(&self.client, secret)
+            .await
+            .or_else(|error| {
+                let earlier = self.resolved.objects.lock().get(&key).map(|(secret, _)| secret.clone());
+                earlier.ok_or_else(|| ReadError {
+                    kind: self.resolved.kind,
+                    name: name.to_owned(),
+                    problem: error.to_string(),
+                })
+            })?;
+        self.resolved.insert(key, resolved.clone());
+        Ok(resolved)
     }
 
     /// Reads a Secret.

@@ -72,6 +72,7 @@ pub use devices::DeviceCount;
 pub use eviction::{Pressure, Signal, SoftThreshold, ThresholdValue, Thresholds};
 pub use handle::{ContainerView, KubeletHandle, LookupError, PodView};
 pub use images::gc_policy::ImageGcPolicy;
+pub use images::keyring::Keyring;
 pub use images::providers::CredentialProvider;
 pub use kubelet::{Kubelet, KubeletError};
 pub use logs::LogRotation;

@@ -278,6 +278,8 @@ pub struct BlobPeers {
 pub enum ImageRequest {
     /// Import all images from an archive or OCI layout on this host.
     Import(PathBuf),
+    /// Import the only image of an archive or OCI layout, and give it a name.
+    ImportAs(PathBuf, String),
     /// Pull an image.
     Pull(String),
     /// Remove an image, by name or ID.
@@ -376,6 +378,12 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Returns the chain with its seals and a signed checkpoint.
     fn chain(&self) -> Result<Bundle, Failure>;
+
+    /// Returns the evidence to attach to the chain, with the selected receipts.
+    async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure>;
+
+    /// Runs a compliance scan.
+    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure>;
 
     /// Issues a kubeconfig and returns it as YAML.
     async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure>;

@@ -1,4 +1,4 @@
-//! The Unix user behind an admin API request, which is recorded in the reason of chain blocks.
+//! The user behind an admin API request, which is recorded in the reason of chain blocks.
 
 use http::{HeaderMap, HeaderValue};
 
@@ -24,6 +24,13 @@ pub(super) async fn scope<T>(uid: u32, headers: &HeaderMap, answer: impl Future<
     let passwd = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
     let sudo_user = headers.get(SUDO_USER_HEADER).and_then(|value| value.to_str().ok());
     CALLER.scope(describe(uid, &passwd, sudo_user), answer).await
+}
+
+/// Runs `answer` with an authenticated user of the Kubernetes API as the [`caller`].
+pub(super) async fn scope_of_api_user<T>(user: &str, answer: impl Future<Output = T>) -> T {
+    CALLER
+        .scope(format!("API user {:?}", format!("{user:.256}")), answer)
+        .await
 }
 
 /// Returns the client's `SUDO_USER` as a header value.

@@ -23,6 +23,7 @@ use super::api::{
 };
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
+use super::remote::{self, KubeContext};
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
 
@@ -60,19 +61,60 @@ pub enum ClientError {
         /// The cause.
         reason: String,
     },
+    /// The kubeconfig is unusable, or the request to its server failed.
+    #[error("{0}")]
+    Remote(String),
     /// The member responded with an error.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
 
-/// Client of the member that runs with one data directory. Each request opens a new connection, so a client remains
-/// usable across restarts of the member.
+/// The receiver of a command.
 #[derive(Debug, Clone)]
-pub struct Client {
-    data_dir: PathBuf,
+pub enum Target {
+    /// The member that runs with this data directory.
+    Member(PathBuf),
+    /// Any replica of a cluster.
+    Cluster(KubeContext),
+}
+
+/// Client of the admin API. It remains usable across restarts of the member.
+#[derive(Clone)]
+pub struct Client(Transport);
+
+#[derive(Clone)]
+enum Transport {
+    /// The socket in a data directory. Each request opens a new connection.
+    Socket(PathBuf),
+    Api(kube::Client, http::Uri),
+}
+
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match &self.0 {
+            Transport::Socket(data_dir) => data_dir.fmt(f),
+            Transport::Api(_, server) => server.fmt(f),
+        }
+    }
 }
 
 impl Client {
+    /// Returns a client of the local member or of a cluster.
+    pub fn open(target: &Target) -> LocalBoxFuture<'_, Result<Self, ClientError>> {
+        match target {
+            Target::Member(data_dir) => Self::connect(data_dir),
+            Target::Cluster(context) => Box::pin(async {
+                let connect =
+                    |config: kube::Config| Ok(Self(Transport::Api(config.clone().try_into()?, config.cluster_url)));
+                context
+                    .load()
+                    .await
+                    .and_then(connect)
+                    .map_err(|error| ClientError::Remote(format!("{error:#}")))
+            }),
+        }
+    }
+
     /// Returns a client after checking that a member accepts connections.
     pub fn connect(data_dir: &Path) -> LocalBoxFuture<'_, Result<Self, ClientError>> {
         Box::pin(async move {
@@ -84,21 +126,21 @@ impl Client {
 
     /// Returns a client without connecting.
     pub fn new(data_dir: &Path) -> Self {
-        Self {
-            data_dir: data_dir.to_path_buf(),
-        }
+        Self(Transport::Socket(data_dir.to_path_buf()))
     }
 
     async fn stream(&self) -> Result<UnixStream, ClientError> {
-        let data_dir = self.data_dir.clone();
-        let connected = async { UnixStream::connect(ShortPath::new(&self.data_dir, SOCKET_NAME)?.path()).await };
+        let Transport::Socket(data_dir) = self.0.clone() else {
+            return Err(remote::local_only().into());
+        };
+        let connected = async { UnixStream::connect(ShortPath::new(&data_dir, SOCKET_NAME)?.path()).await };
         let error = match tokio::time::timeout(READ_DEADLINE, connected).await {
             Ok(Ok(stream)) => return Ok(stream),
             Ok(Err(error)) => error,
             Err(_) => return Err(self.broken("timed out connecting to the admin socket".into())),
         };
         Err(match error.kind() {
-            io::ErrorKind::NotFound if !self.data_dir.exists() => ClientError::NoDataDir { data_dir },
+            io::ErrorKind::NotFound if !data_dir.exists() => ClientError::NoDataDir { data_dir },
             io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => ClientError::NotRunning { data_dir },
             io::ErrorKind::PermissionDenied => ClientError::NoPermission { data_dir },
             _ => self.broken(error.to_string()),
@@ -106,13 +148,21 @@ impl Client {
     }
 
     fn broken(&self, reason: String) -> ClientError {
-        ClientError::Broken {
-            data_dir: self.data_dir.clone(),
-            reason,
+        match &self.0 {
+            Transport::Socket(data_dir) => ClientError::Broken {
+                data_dir: data_dir.clone(),
+                reason,
+            },
+            Transport::Api(_, server) => ClientError::Remote(format!("request to {server} failed: {reason}")),
         }
     }
 
-    async fn call(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<Bytes, ClientError> {
+    async fn exchange(&self, method: Method, path: &str, body: Bytes) -> Result<(StatusCode, Bytes), ClientError> {
+        if let Transport::Api(client, _) = &self.0 {
+            return remote::exchange(client, method, path, body)
+                .await
+                .map_err(|error| self.broken(error.root_cause().to_string()));
+        }
         let stream = self.stream().await?;
         let exchange = async {
             let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
@@ -139,11 +189,13 @@ impl Client {
                 _ = connection => answer.await,
             }
         };
-        let (status, body) = match tokio::time::timeout(deadline, exchange).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => return Err(self.broken(error.to_string())),
-            Err(_) => return Err(self.broken(format!("no answer within {} s", deadline.as_secs()))),
-        };
+        exchange.await.map_err(|error| self.broken(error.to_string()))
+    }
+
+    async fn call(&self, method: Method, path: &str, body: Bytes, deadline: Duration) -> Result<Bytes, ClientError> {
+        let answer = tokio::time::timeout(deadline, self.exchange(method, path, body)).await;
+        let (status, body) =
+            answer.map_err(|_| self.broken(format!("no answer within {} s", deadline.as_secs())))??;
         if status == StatusCode::OK {
             return Ok(body);
         }
@@ -338,6 +390,36 @@ impl Client {
         Box::pin(async move {
             let body = self.call(Method::GET, wire::CHAIN, Bytes::new(), READ_DEADLINE).await?;
             Bundle::from_json(&body).map_err(|error| self.broken(format!("failed to decode the chain: {error}")))
+        })
+    }
+
+    /// See [`super::api::AdminApi::attachments`].
+    pub fn attachments(
+        &self,
+        receipts: Option<String>,
+    ) -> LocalBoxFuture<'_, Result<engenho_tameshi::Attachments, ClientError>> {
+        Box::pin(async move {
+            match receipts {
+                Some(wanted) => self.post(wire::RECEIPTS, &wanted).await,
+                None => match self.get(wire::ATTACHMENTS).await {
+                    // An older member has no such route, and no attachments.
+                    Err(ClientError::Failed(failure)) if failure.kind == super::api::FailureKind::Usage => {
+                        Ok(Default::default())
+                    }
+                    answer => answer,
+                },
+            }
+        })
+    }
+
+    /// See [`super::api::AdminApi::compliance`].
+    pub fn compliance(&self) -> LocalBoxFuture<'_, Result<engenho_kensa::Report, ClientError>> {
+        Box::pin(async move {
+            self.decode(
+                &self
+                    .call(Method::GET, wire::COMPLIANCE, Bytes::new(), CHANGE_DEADLINE)
+                    .await?,
+            )
         })
     }
 

@@ -1,18 +1,19 @@
 //! The admin API, through which the CLI talks to the member on the same host: types, client and server.
 //!
 //! The protocol is HTTP/1.1 with JSON over the Unix socket `DATA_DIR/engenho.sock` (mode 0600, in a directory of mode
-//! 0700). Only root and the user that runs the member may connect.
+//! 0700). Only root and the user that runs the member may connect. [`remote`] offers most of it under RBAC.
 
 pub mod access;
 pub mod api;
 mod caller;
 mod client;
 pub mod keys;
+pub mod remote;
 mod server;
 mod socket;
 mod wire;
 
 pub use caller::caller;
-pub use client::{Client, ClientError};
+pub use client::{Client, ClientError, Target};
 pub use server::{ServeError, open as open_socket, serve};
 pub use socket::{SOCKET_NAME, is_answered};

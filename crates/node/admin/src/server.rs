@@ -217,18 +217,20 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
     match answer.await {
         Ok(body) => reply(StatusCode::OK, body),
         Err(failure) => {
-            let status = match failure.kind {
-                FailureKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
-                FailureKind::Usage => StatusCode::BAD_REQUEST,
-                FailureKind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
-                FailureKind::Refused => StatusCode::FORBIDDEN,
-            };
-            reply(
-                status,
-                full_body(serde_json::to_vec(&failure).unwrap_or_default().into()),
-            )
+            let (status, body) = encode_failure(&failure);
+            reply(status, full_body(body))
         }
     }
+}
+
+pub(crate) fn encode_failure(failure: &Failure) -> (StatusCode, Bytes) {
+    let status = match failure.kind {
+        FailureKind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
+        FailureKind::Usage => StatusCode::BAD_REQUEST,
+        FailureKind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
+        FailureKind::Refused => StatusCode::FORBIDDEN,
+    };
+    (status, serde_json::to_vec(failure).unwrap_or_default().into())
 }
 
 fn full_body(body: Bytes) -> ResponseBody {
@@ -275,7 +277,7 @@ fn write<T: Serialize>(value: &T) -> Result<Bytes, Failure> {
     })
 }
 
-async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> Result<Bytes, Failure> {
+pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> Result<Bytes, Failure> {
     match (method.as_str(), path) {
         ("GET", wire::STATUS) => write(&api.status().await),
         ("POST", wire::EXPLAIN) => {
@@ -307,6 +309,9 @@ async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> 
             kind: FailureKind::Failed,
             message: error.to_string(),
         }),
+        ("GET", wire::ATTACHMENTS) => write(&api.attachments(None).await?),
+        ("POST", wire::RECEIPTS) => write(&api.attachments(Some(read(body)?)).await?),
+        ("GET", wire::COMPLIANCE) => write(&api.compliance().await?),
         ("POST", wire::KUBECONFIG) => {
             let kubeconfig = api.kubeconfig(read(body)?).await?;
             write(&KubeconfigBody { kubeconfig })

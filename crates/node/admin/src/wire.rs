@@ -41,6 +41,12 @@ pub const LEAVE: &str = "/v1/leave";
 pub const EXPEL: &str = "/v1/expel";
 /// `GET`: the chain bundle as it is exported.
 pub const CHAIN: &str = "/v1/chain";
+/// `GET`: the attachments of an exported chain, without receipts.
+pub const ATTACHMENTS: &str = "/v1/chain/attachments";
+/// `POST` a selector of receipts: the attachments with those receipts. It may append a block.
+pub const RECEIPTS: &str = "/v1/receipts";
+/// `GET`: the report of a compliance scan.
+pub const COMPLIANCE: &str = "/v1/compliance";
 /// `POST` [`super::api::KubeconfigRequest`]: [`KubeconfigBody`].
 pub const KUBECONFIG: &str = "/v1/kubeconfig";
 /// `POST` [`RecoverBody`]: [`super::api::RecoverReply`]. A dry run.

@@ -77,6 +77,17 @@ pub fn read(path: Option<&Path>) -> Result<Admission> {
     read_file(path).map_err(|error| file::load_error("admission configuration", path, FLAG, &error))
 }
 
+/// Like [`read`], but without a file, the profile decides.
+pub fn read_for_profile(path: Option<&Path>, is_hardened: bool) -> Result<Admission> {
+    match path {
+        None if is_hardened => Ok(Admission {
+            pod_security: crate::hardened::pod_security(),
+            included: None,
+        }),
+        path => read(path),
+    }
+}
+
 fn read_file(path: &Path) -> Result<Admission> {
     let (document, included) = match document(path)? {
         Some(Document::AdmissionConfiguration { api_version, plugins }) => {

@@ -38,6 +38,8 @@ pub struct AuthenticationFiles {
     pub front_proxy_ca: Option<PathBuf>,
     /// Allowed common names of front proxies; empty allows any.
     pub front_proxy_names: Vec<String>,
+    /// Limits anonymous requests unless `config` has a setting for them. It is read only at startup.
+    pub is_hardened: bool,
 }
 
 /// A chain of token authenticators that can be replaced while requests are being served.
@@ -45,6 +47,11 @@ pub struct AuthenticationFiles {
 pub struct Authenticators(RwLock<Vec<Arc<dyn TokenAuthenticator>>>);
 
 impl Authenticators {
+    /// Returns true if none is configured.
+    pub fn is_empty(&self) -> bool {
+        self.0.read().is_empty()
+    }
+
     fn replace(&self, all: Vec<Arc<dyn TokenAuthenticator>>) {
         *self.0.write() = all;
     }
@@ -76,6 +83,7 @@ pub struct Authentication {
     /// The paths that allow anonymous requests.
     pub anonymous: watch::Sender<Anonymous>,
     outbound: Arc<dyn Outbound>,
+    is_hardened: bool,
 }
 
 impl Authentication {
@@ -88,6 +96,7 @@ impl Authentication {
             front_proxy: front_proxy(files)?,
             anonymous: watch::Sender::new(Anonymous::Everywhere),
             outbound: Arc::clone(outbound),
+            is_hardened: files.is_hardened,
         };
         all.load_providers(files)?;
         all.load_webhook(files)?;
@@ -102,7 +111,9 @@ impl Authentication {
 
     /// Loads the static tokens.
     pub fn load_tokens(&self, files: &AuthenticationFiles) -> Result<()> {
-        self.tokens.replace(vec![Arc::new(StaticTokens::read(files)?)]);
+        let tokens = files.tokens.as_deref().map(StaticTokens::read).transpose()?;
+        self.tokens
+            .replace(Vec::from_iter(tokens.map(|tokens| Arc::new(tokens) as _)));
         Ok(())
     }
 
@@ -121,6 +132,7 @@ impl Authentication {
         let provider = |jwt| Arc::new(OidcTokens::new(jwt, Arc::clone(&self.outbound), Arc::new(OsClock))) as _;
         self.providers.replace(jwt.into_iter().map(provider).collect());
         self.anonymous.send_replace(match anonymous {
+            None if self.is_hardened => crate::hardened::anonymous(),
             None => Anonymous::Everywhere,
             Some(settings) if !settings.enabled => Anonymous::Nowhere,
             Some(settings) if settings.conditions.is_empty() => Anonymous::Everywhere,
@@ -179,10 +191,7 @@ fn front_proxy_roots(path: &Path) -> Result<ClientRoots> {
 struct StaticTokens(TokenTable);
 
 impl StaticTokens {
-    fn read(files: &AuthenticationFiles) -> Result<Self> {
-        let Some(path) = &files.tokens else {
-            return Ok(Self(TokenTable::parse("")?));
-        };
+    fn read(path: &Path) -> Result<Self> {
         let failed = |error: anyhow::Error| file::load_error("token file", path, "--token-auth-file", &error);
         let text = std::fs::read_to_string(path).map_err(|error| failed(error.into()))?;
         Ok(Self(TokenTable::parse(&text).map_err(|error| failed(error.into()))?))

@@ -7,4 +7,5 @@ pub mod audit;
 pub mod authentication;
 pub mod authorization;
 pub mod file;
+pub mod hardened;
 mod kubeconfig;

@@ -197,16 +197,9 @@ async fn perform(
             })?;
             Ok(vec![to.display().to_string()])
         }
-        (ImageRequest::Import(path), _) => {
-            let taken = images.import_with_progress(&path, tell).await.map_err(refused)?;
-            if let Ok(exchange) = exchange(&content).await {
-                for image in &taken {
-                    let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
-                    prepared.await.map_err(failed)?;
-                }
-            }
-            let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
-            Ok(taken.iter().map(name).collect())
+        (ImageRequest::Import(path), _) => import(&content, &path, None, tell).await,
+        (ImageRequest::ImportAs(path, name), _) => {
+            import(&content, &path, Some(name.parse().map_err(failed)?), tell).await
         }
         (ImageRequest::Pull(name), None) => {
             images.pull(&name, None, Some(tell)).await.map_err(refused)?;
@@ -234,4 +227,27 @@ async fn perform(
             Ok(vec![name])
         }
     }
+}
+
+async fn import(
+    content: &ImageService,
+    path: &std::path::Path,
+    name: Option<engenho_content::Reference>,
+    tell: watch::Sender<Progress>,
+) -> Result<Vec<String>, Failure> {
+    let taken = content
+        .images()
+        .await
+        .map_err(failed)?
+        .import_as(path, name, tell)
+        .await
+        .map_err(refused)?;
+    if let Ok(exchange) = exchange(content).await {
+        for image in &taken {
+            let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
+            prepared.await.map_err(failed)?;
+        }
+    }
+    let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());
+    Ok(taken.iter().map(name).collect())
 }

@@ -220,6 +220,10 @@ pub struct ApiServerConfig {
     pub store_quota: Option<u64>,
     /// Disables the built-in `metrics.k8s.io`, so that metrics-server can serve it.
     pub without_metrics_api: bool,
+    /// Gives projected tokens only their requested lifetime.
+    pub without_token_extension: bool,
+    /// engenho's own APIs.
+    pub extensions: engenho_apiserver::extension::Extensions,
     /// Resources that are encrypted at rest in addition to Secrets, as `resource` or `resource.group`.
     pub encrypted_resources: Vec<String>,
 }
@@ -366,6 +370,8 @@ fn deps(
             service_cidr: opened.stored.info.service_cidr.clone(),
             advertised_port: config.address.port(),
             without_metrics_api: config.without_metrics_api,
+            without_token_extension: config.without_token_extension,
+            extensions: config.extensions,
             pod_security: config.pod_security,
             addresses: vec![ServerAddress {
                 client_cidr: "0.0.0.0/0".to_owned(),

@@ -66,17 +66,6 @@ fn loopback(text: &str) -> Result<std::net::SocketAddr, String> {
         .ok_or_else(|| "expected 127.0.0.1:PORT or [::1]:PORT".to_owned())
 }
 
-/// Arguments of `forward`.
-#[derive(Debug, Args)]
-pub struct ForwardArgs {
-    /// Kubeconfig that was written with `engenho kubeconfig --forwarded` [default: $KUBECONFIG or ~/.kube/config]
-    #[arg(long, value_name = "FILE")]
-    pub kubeconfig: Option<PathBuf>,
-    /// Context in that file [default: the current one]
-    #[arg(long, value_name = "NAME")]
-    pub context: Option<String>,
-}
-
 /// Subcommands of `ticket` and `kubeconfig`.
 #[derive(Debug, Subcommand)]
 pub enum CredentialCommand {

@@ -23,7 +23,7 @@ const LIVE: [&str; 10] = [
 ];
 
 /// Keys that must be equal on all members. Members gossip a digest of each, and `engenho status` warns about differences.
-const SHARED: [&str; 15] = [
+const SHARED: [&str; 16] = [
     "admission-control-config-file",
     "authentication-config",
     "authentication-token-webhook-config-file",
@@ -36,6 +36,7 @@ const SHARED: [&str; 15] = [
     "etcd-registry-writes",
     "node-monitor-grace-period",
     "pod-encryption",
+    "profile",
     "scheduler-config",
     "store-quota",
     "store-retention",
@@ -83,7 +84,7 @@ pub fn member_keys() -> Vec<ConfigKey> {
     let key = |arg: &clap::Arg| {
         let name = arg
             .get_long()
-            .filter(|name| !arg.is_hide_set() && !["config", "help"].contains(name))?;
+            .filter(|name| !arg.is_hide_set() && !["config", "help", "kubeconfig", "context"].contains(name))?;
         let is_switch = matches!(arg.get_action(), ArgAction::SetTrue);
         let choices = arg
             .get_possible_values()

@@ -5,10 +5,12 @@
 //! docs/reference is generated.
 
 mod access;
+mod chain;
 mod config_file;
 mod data_flags;
 mod effective;
 mod host;
+mod inspect;
 mod keys;
 mod lifecycle;
 mod node_flags;
@@ -19,12 +21,14 @@ pub mod values;
 
 use std::path::PathBuf;
 
-pub use access::{ClassArgs, CredentialCommand, ForwardArgs, KubeconfigArgs, NewClass, TicketArgs};
+pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
+pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
 pub use data_flags::registries;
 pub use effective::{ConfigKey, EffectiveConfig, Origin, member_keys};
 pub use host::{ConfigCommand, DevArgs, DoctorArgs, Init, InstallArgs, ResetArgs, SupportBundleArgs, UninstallArgs};
+pub use inspect::{ComplianceCommand, ReportFormat, UiArgs};
 pub use keys::{KeyKind, KeysCommand, RotateArgs};
 pub use lifecycle::{SnapshotCommand, SnapshotFileArgs, UpgradeArgs, UpgradeCommand};
 pub use node_flags::{Component, FakeFlags, LogFlags, LogFormat, NodeFlags, hostname_label};
@@ -77,6 +81,14 @@ pub struct Common {
     /// Configuration file in TOML [default: /etc/engenho/config.toml, if run as root without --data-dir]
     #[arg(long, global = true, value_name = "FILE")]
     pub config: Option<PathBuf>,
+
+    /// Send the command to the cluster in this kubeconfig, under RBAC, instead of to the local member
+    #[arg(long, global = true, value_name = "FILE")]
+    pub kubeconfig: Option<PathBuf>,
+
+    /// Context in --kubeconfig, or else in $KUBECONFIG or ~/.kube/config
+    #[arg(long, global = true, value_name = "NAME")]
+    pub context: Option<String>,
 }
 
 /// Output format.
@@ -162,6 +174,20 @@ pub enum Command {
         engenho status --watch\n  \
         engenho status -o json | jq -r .leader")]
     Status(StatusArgs),
+    /// Open the web console
+    #[command(after_help = "Examples:\n  \
+        engenho ui --kubeconfig ana.kubeconfig\n  \
+        engenho ui --listen 127.0.0.1:8001 --no-open\n\n\
+        The console only reads. Without --kubeconfig, it uses the local member's admin.kubeconfig, or else kubectl's.")]
+    Ui(UiArgs),
+
+    /// Check the cluster against the CIS Kubernetes Benchmark and the Pod Security Standards
+    #[command(after_help = "Examples:\n  engenho compliance scan")]
+    Compliance {
+        #[command(subcommand)]
+        command: ComplianceCommand,
+    },
+
     /// Explain the scheduler's decision for a pod
     #[command(after_help = "Examples:\n  \
         engenho explain pod web-0\n  \
@@ -271,7 +297,7 @@ pub enum Command {
         engenho kubeconfig --forwarded --out admin.kubeconfig    (on a member)\n  \
         engenho forward --kubeconfig admin.kubeconfig            (where kubectl runs)\n\n\
         Use it on networks where --api-vip cannot work. It needs no root, and runs until it is stopped.")]
-    Forward(ForwardArgs),
+    Forward,
     /// Force a new quorum from this member's replica after a permanent loss of quorum
     #[command(after_help = "Examples:\n  \
         engenho recover\n  \
@@ -369,7 +395,7 @@ pub enum BinaryCommand {
 /// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Import images from a `docker save` archive or an OCI image layout
+    /// Import images and their signatures from a `docker save` archive or an OCI image layout
     #[command(after_help = "Examples:\n  \
         engenho image import app.tar\n  \
         engenho image import ./oci-layout tools.tar.zst")]
@@ -407,6 +433,10 @@ pub struct ImageImportArgs {
     /// Image archives or OCI layout directories
     #[arg(value_name = "FILE|DIR", required = true)]
     pub paths: Vec<PathBuf>,
+
+    /// Name to give the image, for a layout without one, such as that of `cosign save`
+    #[arg(long, value_name = "REF")]
+    pub tag: Option<engenho_engine::content::Reference>,
     #[command(flatten)]
     pub output: OutputFlag,
 }
@@ -545,78 +575,6 @@ pub struct ExpelArgs {
     pub reason: String,
     #[command(flatten)]
     pub output: OutputFlag,
-}
-
-/// Subcommands of `chain`.
-#[derive(Debug, Subcommand)]
-pub enum ChainCommand {
-    /// List all entries (blocks) of the membership history
-    #[command(after_help = "Examples:\n  engenho chain log\n  engenho chain log --bundle chain.json")]
-    Log(ChainLogArgs),
-    /// Show one entry (block) of the membership history with its signatures
-    #[command(after_help = "Examples:\n  engenho chain show 3\n  engenho chain show 3 -o json")]
-    Show(ChainShowArgs),
-    /// Verify the chain's hash links, membership rules and signatures
-    #[command(after_help = "Examples:\n  \
-        engenho chain verify\n  \
-        engenho chain verify --bundle chain.json --cluster 3f2a...\n\n\
-        With --bundle, neither a running member nor a data directory is needed. Without --cluster, the command proves\n\
-        only that the chain is internally consistent.")]
-    Verify(ChainVerifyArgs),
-    /// Export the chain to a bundle file for offline verification
-    #[command(
-        after_help = "Examples:\n  engenho chain export --out chain.json\n  engenho chain export --out - | gzip > chain.json.gz"
-    )]
-    Export(ChainExportArgs),
-}
-
-/// The `--bundle` flag.
-#[derive(Debug, Args)]
-pub struct BundleFlag {
-    /// Read the chain from this exported bundle instead of the running member
-    #[arg(long, value_name = "FILE")]
-    pub bundle: Option<PathBuf>,
-}
-
-/// Arguments of `chain log`.
-#[derive(Debug, Args)]
-pub struct ChainLogArgs {
-    #[command(flatten)]
-    pub bundle: BundleFlag,
-    #[command(flatten)]
-    pub output: OutputFlag,
-}
-
-/// Arguments of `chain show`.
-#[derive(Debug, Args)]
-pub struct ChainShowArgs {
-    /// Block index; 0 is the genesis block
-    #[arg(value_name = "N")]
-    pub index: u64,
-    #[command(flatten)]
-    pub bundle: BundleFlag,
-    #[command(flatten)]
-    pub output: OutputFlag,
-}
-
-/// Arguments of `chain verify`.
-#[derive(Debug, Args)]
-pub struct ChainVerifyArgs {
-    #[command(flatten)]
-    pub bundle: BundleFlag,
-    /// Expected cluster ID
-    #[arg(long, value_name = "ID")]
-    pub cluster: Option<revoada_core::ClusterId>,
-    #[command(flatten)]
-    pub output: OutputFlag,
-}
-
-/// Arguments of `chain export`.
-#[derive(Debug, Args)]
-pub struct ChainExportArgs {
-    /// File to write, or `-` for standard output
-    #[arg(long, value_name = "FILE", required = true)]
-    pub out: PathBuf,
 }
 
 /// Arguments of `recover`.

@@ -41,6 +41,18 @@ pub enum LogFormat {
     Text,
 }
 
+/// The value of `--profile`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Profile {
+    /// Upstream's defaults
+    Default,
+    /// Restricted pods, an audit log, and the other settings that `engenho compliance scan` asks for
+    Hardened,
+}
+
+/// `podPidsLimit` under the hardened profile.
+const HARDENED_POD_PIDS_MAX: i64 = 4096;
+
 /// A built-in component that `--disable` turns off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Component {
@@ -203,6 +215,10 @@ pub struct NodeFlags {
     #[arg(long, value_name = "CIDR", value_parser = values::service_cidr, value_delimiter = ',', default_value = "10.96.0.0/12", help_heading = NETWORK)]
     pub service_cidr: Vec<IpNet>,
 
+    /// Security defaults; `hardened` passes the automated controls of the CIS benchmark [must match on all members]
+    #[arg(long, value_name = "PROFILE", value_enum, default_value = "default", help_heading = SECURITY)]
+    pub profile: Profile,
+
     /// CSV file of static bearer tokens, with one `token,user,uid,"group,..."` per line
     #[arg(long, value_name = "FILE", help_heading = SECURITY)]
     pub token_auth_file: Option<PathBuf>,
@@ -306,6 +322,7 @@ impl NodeFlags {
                 config: self.authentication_config.clone(),
                 webhook: self.authentication_token_webhook_config_file.clone(),
                 webhook_version: self.authentication_token_webhook_version.clone(),
+                is_hardened: self.profile == Profile::Hardened,
                 front_proxy_ca: self.requestheader_client_ca_file.clone(),
                 front_proxy_names: self.requestheader_allowed_names.clone(),
             },
@@ -325,6 +342,11 @@ impl NodeFlags {
             |value| CredentialProvider::read_all(value, &self.image_credential_provider_bin_dir),
         )?;
         Arc::make_mut(&mut config).tuning.credential_providers = Arc::unwrap_or_clone(providers);
+        if self.profile == Profile::Hardened {
+            let config = Arc::make_mut(&mut config);
+            config.seccomp_default = true;
+            config.pod_pids_max.get_or_insert(HARDENED_POD_PIDS_MAX);
+        }
         Ok(config)
     }
 
@@ -429,6 +451,7 @@ impl NodeFlags {
                 extension: Default::default(),
             },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),
+            is_hardened: self.profile == Profile::Hardened,
             live,
             metrics: self.metrics.0,
             certificate_lifetime_s: self.certificate_lifetime.0,

@@ -1,10 +1,9 @@
 //! `engenho class`, and the `list` and `revoke` subcommands of `ticket` and `kubeconfig`.
 
 use std::io::Write;
-use std::path::Path;
 
-use engenho_admin::Client;
 use engenho_admin::access::{AccessRequest, KubeconfigRow, TicketRow};
+use engenho_admin::{Client, Target};
 use revoada_core::Class;
 use serde_json::json;
 
@@ -27,7 +26,7 @@ pub fn note_level(was_raised: bool) {
 }
 
 /// Changes a member's class.
-pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn class(args: ClassArgs, target: &Target) -> Result<(), CommandError> {
     let (class, words) = match args.class {
         NewClass::Control => (Class::Control, "is now a control member"),
         NewClass::Node => (
@@ -38,7 +37,7 @@ pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError>
     let words = format!("{} {words}", clean(&args.member));
     let json = json!({"member": args.member, "class": class});
     change(
-        data_dir,
+        target,
         AccessRequest::Class {
             member: args.member,
             class,
@@ -49,14 +48,14 @@ pub async fn class(args: ClassArgs, data_dir: &Path) -> Result<(), CommandError>
 }
 
 /// Lists or revokes tickets.
-pub async fn tickets(command: CredentialCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn tickets(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
     let output = match command {
         CredentialCommand::List(output) => output.output,
         CredentialCommand::Revoke { id, output } => {
-            return revoke(data_dir, AccessRequest::RevokeTicket, id, output.output).await;
+            return revoke(target, AccessRequest::RevokeTicket, id, output.output).await;
         }
     };
-    let tickets = Client::connect(data_dir).await?.access().await?.tickets;
+    let tickets = Client::open(target).await?.access().await?.tickets;
     let row = |ticket: &TicketRow| {
         let issuer = ticket.issuer.clone().unwrap_or_else(|| "-".to_owned());
         vec![
@@ -77,14 +76,14 @@ pub async fn tickets(command: CredentialCommand, data_dir: &Path) -> Result<(), 
 }
 
 /// Lists or revokes kubeconfigs.
-pub async fn kubeconfigs(command: CredentialCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn kubeconfigs(command: CredentialCommand, target: &Target) -> Result<(), CommandError> {
     let output = match command {
         CredentialCommand::List(output) => output.output,
         CredentialCommand::Revoke { id, output } => {
-            return revoke(data_dir, AccessRequest::RevokeKubeconfig, id, output.output).await;
+            return revoke(target, AccessRequest::RevokeKubeconfig, id, output.output).await;
         }
     };
-    let lists = Client::connect(data_dir).await?.access().await?;
+    let lists = Client::open(target).await?.access().await?;
     if !lists.recorded {
         let _ = writeln!(
             std::io::stderr(),
@@ -112,23 +111,17 @@ pub async fn kubeconfigs(command: CredentialCommand, data_dir: &Path) -> Result<
 }
 
 async fn revoke(
-    data_dir: &Path,
+    target: &Target,
     request: fn(String) -> AccessRequest,
     id: String,
     output: Output,
 ) -> Result<(), CommandError> {
-    change(data_dir, request(id.clone())).await?;
+    change(target, request(id.clone())).await?;
     super::role::print_result(output, &json!({"revoked": id}), &format!("{} is revoked", clean(&id)))
 }
 
-async fn change(data_dir: &Path, request: AccessRequest) -> Result<(), CommandError> {
-    note_level(
-        Client::connect(data_dir)
-            .await?
-            .change_access(&request)
-            .await?
-            .raised_level,
-    );
+async fn change(target: &Target, request: AccessRequest) -> Result<(), CommandError> {
+    note_level(Client::open(target).await?.change_access(&request).await?.raised_level);
     Ok(())
 }
 

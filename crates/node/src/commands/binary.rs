@@ -1,9 +1,7 @@
 //! `engenho binary`: listing and download of the binaries that members run.
 
-use std::path::Path;
-
-use engenho_admin::Client;
 use engenho_admin::api::{BinaryRow, ImageRequest};
+use engenho_admin::{Client, Target};
 use serde_json::json;
 
 use super::image::with_progress;
@@ -12,8 +10,8 @@ use crate::cli::{BinaryCommand, Output};
 use crate::output::{CommandError, bytes, clean, print, table};
 
 /// Runs a subcommand of `binary`.
-pub async fn binary(command: BinaryCommand, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn binary(command: BinaryCommand, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     match command {
         BinaryCommand::List(output) => {
             let all = client.binaries().await?;

@@ -3,32 +3,44 @@
 use std::io::Read;
 use std::path::Path;
 
-use engenho_admin::Client;
-use revoada_core::chain::{BUNDLE_BYTES_MAX, Bundle, BundleError, Event, verify_bundle};
+use engenho_admin::{Client, Target};
+use engenho_tameshi::Export;
+use revoada_core::chain::{BUNDLE_BYTES_MAX, Bundle, BundleError, ChainState, Event, verify_bundle};
 use serde_json::{Value, json};
 
+use super::chain_evidence::Verification;
 use super::print_json;
 use crate::cli::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs, Output};
 use crate::output::{ChainNames, CommandError, block_view, clean, log_table, print, show_block, show_genesis};
 
 /// Runs a subcommand of `chain`.
-pub async fn chain(command: ChainCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn chain(command: ChainCommand, target: &Target) -> Result<(), CommandError> {
     match command {
-        ChainCommand::Log(args) => log(args, data_dir).await,
-        ChainCommand::Show(args) => show(args, data_dir).await,
-        ChainCommand::Verify(args) => verify(args, data_dir).await,
-        ChainCommand::Export(args) => export(args, data_dir).await,
+        ChainCommand::Log(args) => log(args, target).await,
+        ChainCommand::Show(args) => show(args, target).await,
+        ChainCommand::Verify(args) => verify(args, target).await,
+        ChainCommand::Export(args) => export(args, target).await,
     }
 }
 
-async fn read(flag: &BundleFlag, data_dir: &Path) -> Result<Bundle, CommandError> {
+async fn read(flag: &BundleFlag, target: &Target) -> Result<Bundle, CommandError> {
     match &flag.bundle {
-        Some(path) => read_file(path),
-        None => Ok(Client::connect(data_dir).await?.chain().await?),
+        Some(path) => Ok(read_file(path)?.bundle),
+        None => Ok(Client::open(target).await?.chain().await?),
     }
 }
 
-fn read_file(path: &Path) -> Result<Bundle, CommandError> {
+/// The attachments are fetched first, because receipts may add a block.
+async fn fetch(target: &Target, receipts: Option<String>) -> Result<Export, CommandError> {
+    let client = Client::open(target).await?;
+    let attachments = client.attachments(receipts).await?;
+    Ok(Export {
+        bundle: client.chain().await?,
+        attachments,
+    })
+}
+
+fn read_file(path: &Path) -> Result<Export, CommandError> {
     let mut raw = Vec::new();
     let limit = BUNDLE_BYTES_MAX as u64 + 1;
     std::fs::File::open(path)
@@ -39,7 +51,7 @@ fn read_file(path: &Path) -> Result<Bundle, CommandError> {
                 "set --bundle to a file written by `engenho chain export`",
             )
         })?;
-    Bundle::from_json(&raw).map_err(|error| broken(&error))
+    Export::from_json(raw.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&raw)).map_err(|error| broken(&error))
 }
 
 /// Returns the error for a chain that fails verification, with the first failure and its causes.
@@ -63,8 +75,8 @@ fn why(error: &BundleError) -> String {
     text
 }
 
-async fn log(args: ChainLogArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let bundle = read(&args.bundle, data_dir).await?;
+async fn log(args: ChainLogArgs, target: &Target) -> Result<(), CommandError> {
+    let bundle = read(&args.bundle, target).await?;
     if args.output.output == Output::Json {
         let names = ChainNames::of(&bundle);
         let blocks: Vec<Value> = bundle
@@ -79,8 +91,8 @@ async fn log(args: ChainLogArgs, data_dir: &Path) -> Result<(), CommandError> {
     print(&log_table(&bundle))
 }
 
-async fn show(args: ChainShowArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let bundle = read(&args.bundle, data_dir).await?;
+async fn show(args: ChainShowArgs, target: &Target) -> Result<(), CommandError> {
+    let bundle = read(&args.bundle, target).await?;
     let json = args.output.output == Output::Json;
     if args.index == 0 {
         return match json {
@@ -104,11 +116,16 @@ async fn show(args: ChainShowArgs, data_dir: &Path) -> Result<(), CommandError> 
     }
 }
 
-async fn verify(args: ChainVerifyArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let (text, value, error) = match read(&args.bundle, data_dir).await {
-        Ok(bundle) => verdict(&bundle, args.cluster),
-        Err(error) if args.bundle.bundle.is_some() => (String::new(), refusal(None, &error), Some(error)),
-        Err(error) => return Err(error),
+async fn verify(args: ChainVerifyArgs, target: &Target) -> Result<(), CommandError> {
+    let export = match &args.bundle.bundle {
+        Some(path) => read_file(path),
+        None => Ok(fetch(target, None).await?),
+    };
+    let (text, value, error) = match export {
+        Ok(export) => verdict(&export.bundle, args.cluster, |output, chain| {
+            output.extend(&export, chain, &args)
+        }),
+        Err(error) => (String::new(), refusal(None, &error), Some(error)),
     };
     match args.output.output {
         Output::Json => print_json(&value)?,
@@ -118,8 +135,12 @@ async fn verify(args: ChainVerifyArgs, data_dir: &Path) -> Result<(), CommandErr
     error.map_or(Ok(()), Err)
 }
 
-/// Verifies a bundle. Returns the text output, the JSON output, and the error if verification fails.
-fn verdict(bundle: &Bundle, cluster: Option<revoada_core::ClusterId>) -> (String, Value, Option<CommandError>) {
+/// Verifies a bundle, and then runs `further` checks. Returns the text output, the JSON output, and any error.
+fn verdict(
+    bundle: &Bundle,
+    cluster: Option<revoada_core::ClusterId>,
+    further: impl FnOnce(&mut Verification, &ChainState) -> Result<(), CommandError>,
+) -> (String, Value, Option<CommandError>) {
     match verify_bundle(bundle, cluster) {
         Ok(verified) => {
             let value = json!({
@@ -134,7 +155,14 @@ fn verdict(bundle: &Bundle, cluster: Option<revoada_core::ClusterId>) -> (String
                 "recoveries": bundle.blocks.iter().filter(|block| matches!(block.event, Event::Recover { .. })).count(),
                 "signers": verified.signers,
             });
-            (verified.to_string(), value, None)
+            let mut output = Verification {
+                text: verified.to_string(),
+                json: value,
+            };
+            match further(&mut output, &verified.state) {
+                Ok(()) => (output.text, output.json, None),
+                Err(error) => (String::new(), refusal(None, &error), Some(error)),
+            }
         }
         Err(error) => {
             let command = broken(&error);
@@ -147,9 +175,9 @@ fn refusal(block: Option<u64>, error: &CommandError) -> Value {
     json!({ "ok": false, "block": block, "error": error.message })
 }
 
-async fn export(args: ChainExportArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let bundle = Client::connect(data_dir).await?.chain().await?;
-    let json = bundle.to_json().map_err(|error| broken(&error))?;
+async fn export(args: ChainExportArgs, target: &Target) -> Result<(), CommandError> {
+    let export = fetch(target, args.receipts).await?;
+    let (bundle, json) = (&export.bundle, export.to_json().map_err(|error| broken(&error))?);
     if args.out.as_os_str() == "-" {
         return print(&json);
     }
@@ -196,7 +224,7 @@ mod tests {
         let json = bundle.to_json().unwrap();
         verify_file(&json, None).unwrap();
         verify_file(&json, Some(bundle.genesis.cluster_id())).unwrap();
-        let (text, value, error) = verdict(&bundle, None);
+        let (text, value, error) = verdict(&bundle, None, |_, _| Ok(()));
         assert_eq!(
             text,
             format!("ok: 4 blocks, 3 sealed, head {}", bundle.blocks[3].hash())
@@ -235,7 +263,7 @@ mod tests {
             cut.contains("the checkpoint covers genesis and 4 blocks, the bundle has 3"),
             "{cut}"
         );
-        let (_, value, error) = verdict(&good, Some(ClusterId([9; 32])));
+        let (_, value, error) = verdict(&good, Some(ClusterId([9; 32])), |_, _| Ok(()));
         assert_eq!((value["ok"].clone(), error.unwrap().exit_code()), (json!(false), 1));
     }
 

@@ -1,8 +1,6 @@
 //! `engenho explain pod`: the scheduler's filter and score results for each node.
 
-use std::path::Path;
-
-use engenho_admin::Client;
+use engenho_admin::{Client, Target};
 use serde_json::Value;
 
 use super::print_json;
@@ -10,14 +8,14 @@ use crate::cli::{ExplainCommand, ExplainPodArgs, Output};
 use crate::output::{CommandError, clean, print, table};
 
 /// Prints each node's score for a pod, or the plugin that rejects the node.
-pub async fn explain(command: ExplainCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn explain(command: ExplainCommand, target: &Target) -> Result<(), CommandError> {
     let ExplainCommand::Pod(ExplainPodArgs { pod, output }) = command;
     let pod = if pod.contains('/') {
         pod
     } else {
         format!("default/{pod}")
     };
-    let nodes = Client::connect(data_dir).await?.explain(&pod).await?;
+    let nodes = Client::open(target).await?.explain(&pod).await?;
     match output.output {
         Output::Json => print_json(&nodes),
         form => print(&verdicts(&nodes, form == Output::Wide)),

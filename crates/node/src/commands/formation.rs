@@ -1,8 +1,6 @@
 //! `engenho formation`: the desired number of voters and standbys.
 
-use std::path::Path;
-
-use engenho_admin::Client;
+use engenho_admin::{Client, Target};
 use revoada_core::formation::{Formation, Spread};
 use serde_json::json;
 
@@ -11,10 +9,10 @@ use crate::cli::{FormationCommand, FormationSetArgs, Output, SpreadValue};
 use crate::output::{CommandError, formation_words, plural, print};
 
 /// Prints the formation, after changing it for `set`.
-pub async fn formation(command: FormationCommand, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn formation(command: FormationCommand, target: &Target) -> Result<(), CommandError> {
     match command {
         FormationCommand::Get(flag) => {
-            let client = Client::connect(data_dir).await?;
+            let client = Client::open(target).await?;
             let formation = client.formation().await?;
             show(&client, &formation, flag.output).await
         }
@@ -25,7 +23,7 @@ pub async fn formation(command: FormationCommand, data_dir: &Path) -> Result<(),
                     "pass --voters, --standbys or --spread",
                 ));
             }
-            let client = Client::connect(data_dir).await?;
+            let client = Client::open(target).await?;
             let formation = changed(client.formation().await?, &args);
             client.set_formation(&formation).await?;
             show(&client, &formation, args.output.output).await

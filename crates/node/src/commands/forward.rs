@@ -7,6 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use engenho_admin::Target;
+use engenho_admin::remote::KubeContext;
 use engenho_engine::pki::Kubeconfig;
 use futures_util::future::select_ok;
 use rustls::pki_types::pem::PemObject;
@@ -17,7 +19,6 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 use super::kubeconfig_file::Document;
-use crate::cli::ForwardArgs;
 use crate::output::{CommandError, print};
 
 const FILE_BYTES_MAX: u64 = 16 << 20;
@@ -73,10 +74,12 @@ fn client(access: &Kubeconfig) -> Result<reqwest::Client> {
 }
 
 /// Runs the command until the process is stopped.
-pub async fn forward(args: ForwardArgs) -> Result<(), CommandError> {
-    let default = || super::kubeconfig::merge_target(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"));
-    let path = args.kubeconfig.map_or_else(default, Ok)?;
-    let (local, members, client) = read(&path, args.context.as_deref()).map_err(|error| {
+pub async fn forward(target: &Target) -> Result<(), CommandError> {
+    let KubeContext { path, name } = match target {
+        Target::Cluster(context) => context.clone(),
+        Target::Member(_) => super::target::default_context(None)?,
+    };
+    let (local, members, client) = read(&path, name.as_deref()).map_err(|error| {
         let message = format!("failed to use {}: {error:#}", path.display());
         CommandError::failed(
             message,

@@ -11,6 +11,7 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         Command::Install(_) => "fix the cause and run `engenho install` again",
         Command::Uninstall(_) => "fix the cause and run `engenho uninstall` again",
         Command::Reset(_) => "fix the cause and run `engenho reset` again",
+        Command::Ui(_) => "pass --kubeconfig with a file from `engenho kubeconfig`, whose member is running",
         Command::Dev(_) => "run again with --logs to see the members' logs",
         Command::Explain { .. } => "check the pod with `kubectl get pods -A`, and the leader with `engenho status`",
         Command::Binary { .. } => "run `engenho binary list` to see which members have which binary",
@@ -38,11 +39,13 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         | Command::Leave(_)
         | Command::Expel(_)
         | Command::Recover(_) => "run `engenho status` to see the members' current roles and states",
-        Command::Status(_) | Command::Ticket(_) | Command::Kubeconfig(_) | Command::Chain { .. } => {
-            "see the member's log for details"
-        }
+        Command::Status(_)
+        | Command::Ticket(_)
+        | Command::Kubeconfig(_)
+        | Command::Chain { .. }
+        | Command::Compliance { .. } => "see the member's log for details",
         Command::Config { .. }
-        | Command::Forward(_)
+        | Command::Forward
         | Command::SupportBundle(_)
         | Command::Man { .. }
         | Command::Audit { .. }

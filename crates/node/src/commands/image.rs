@@ -1,10 +1,9 @@
 //! `engenho image`: import, pull, listing and removal of container images on this member.
 
 use std::io::{IsTerminal, Write};
-use std::path::Path;
 
-use engenho_admin::Client;
 use engenho_admin::api::{BlobPeers, ImagePeers, ImageRequest, ImageRow};
+use engenho_admin::{Client, Target};
 use serde_json::json;
 
 use super::print_json;
@@ -17,8 +16,8 @@ const ID_DIGITS: usize = 12;
 const BAR_WIDTH: usize = 20;
 
 /// Runs a subcommand of `image`.
-pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn image(command: ImageCommand, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     match command {
         ImageCommand::List(output) => list(&client.images().await?, output),
         ImageCommand::Import(args) => {
@@ -31,7 +30,17 @@ pub async fn image(command: ImageCommand, data_dir: &Path) -> Result<(), Command
                         "pass the path of a `docker save` archive or an OCI image layout",
                     )
                 })?;
-                requests.push((path.display().to_string(), ImageRequest::Import(whole)));
+                let request = match &args.tag {
+                    Some(_) if args.paths.len() > 1 => {
+                        return Err(CommandError::usage(
+                            "--tag names one image",
+                            "import one path at a time",
+                        ));
+                    }
+                    Some(name) => ImageRequest::ImportAs(whole, name.to_string()),
+                    None => ImageRequest::Import(whole),
+                };
+                requests.push((path.display().to_string(), request));
             }
             run_requests(&client, requests, args.output).await
         }

@@ -1,11 +1,10 @@
 //! `engenho keys` and `engenho rotate`: status and rotation of the cluster's keys.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
-use engenho_admin::Client;
 use engenho_admin::keys::{KeysRequest, KeysStatus};
+use engenho_admin::{Client, Target};
 use revoada_core::rotation::{KeyKinds, Phase};
 use serde_json::json;
 
@@ -20,8 +19,8 @@ const END_DEADLINE: Duration = Duration::from_secs(120);
 const POLL: Duration = Duration::from_millis(250);
 
 /// Runs a subcommand of `keys`.
-pub async fn keys(command: KeysCommand, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn keys(command: KeysCommand, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     match command {
         KeysCommand::Status(output) => show(&client.keys().await?, output.output, &[]),
         KeysCommand::Finish(output) => show(&finish(&client).await?, output.output, &[]),
@@ -30,8 +29,8 @@ pub async fn keys(command: KeysCommand, data_dir: &Path) -> Result<(), CommandEr
 }
 
 /// Starts a rotation. Without a grace period, also waits for it to complete.
-pub async fn rotate(args: RotateArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let client = &Client::connect(data_dir).await?;
+pub async fn rotate(args: RotateArgs, target: &Target) -> Result<(), CommandError> {
+    let client = &Client::open(target).await?;
     let has = |kind| args.keys.contains(&KeyKind::All) || args.keys.contains(&kind);
     let keys = KeyKinds {
         ca: has(KeyKind::Ca),

@@ -3,8 +3,8 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-use engenho_admin::Client;
 use engenho_admin::api::KubeconfigRequest;
+use engenho_admin::{Client, Target};
 use engenho_engine::pki::{Kubeconfig, write_private};
 use serde_json::json;
 
@@ -14,14 +14,14 @@ use crate::cli::{KubeconfigArgs, Output};
 use crate::output::{CommandError, print};
 
 /// Runs the command or one of its subcommands.
-pub async fn kubeconfig(args: KubeconfigArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn kubeconfig(args: KubeconfigArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
-        return super::access::kubeconfigs(command, data_dir).await;
+        return super::access::kubeconfigs(command, target).await;
     }
     if let Some(server) = &args.server {
         check_server(server)?;
     }
-    let client = Client::connect(data_dir).await?;
+    let client = Client::open(target).await?;
     let request = KubeconfigRequest {
         server: args.server.or(args.forwarded.map(|local| format!("https://{local}"))),
         user: args.user,

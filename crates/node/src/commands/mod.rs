@@ -4,6 +4,8 @@ mod access;
 mod audit;
 mod binary;
 mod chain;
+mod chain_evidence;
+mod compliance;
 mod config;
 mod dev;
 mod doctor;
@@ -23,7 +25,9 @@ mod role;
 mod snapshot;
 mod status;
 mod support_bundle;
+mod target;
 mod ticket;
+mod ui;
 mod upgrade;
 
 use std::future::Future;
@@ -33,7 +37,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use engenho_host::failure::FailureKind;
 use serde_json::{Value, json};
 
-use crate::cli::{Cli, Command, Output, VersionArgs, command};
+use crate::cli::{Cli, Command, Origin, Output, VersionArgs, command};
 use crate::output::{CommandError, print};
 
 /// Runs the command. An error that has no hint of its own gets one that fits the command.
@@ -46,7 +50,7 @@ pub fn execute(cli: Cli) -> Result<(), CommandError> {
 }
 
 fn dispatch(cli: Cli) -> Result<(), CommandError> {
-    let data_dir = cli.common.data_dir.as_path();
+    let (data_dir, target) = (cli.common.data_dir.as_path(), &target::of(&cli)?);
     match cli.command {
         Command::Up(args) => member::up(args, data_dir, cli.effective),
         Command::Join(args) => member::join(args, data_dir, cli.effective),
@@ -60,28 +64,34 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
                 "pass an existing, writable directory",
             )
         }),
-        Command::Ticket(args) => block_on(ticket::ticket(args, data_dir)),
-        Command::Status(args) => block_on(status::status(args, data_dir)),
-        Command::Explain { command } => block_on(explain::explain(command, data_dir)),
-        Command::Binary { command } => block_on(binary::binary(command, data_dir)),
-        Command::Image { command } => block_on(image::image(command, data_dir)),
-        Command::Formation { command } => block_on(formation::formation(command, data_dir)),
-        Command::Promote(args) => block_on(role::promote(args, data_dir)),
-        Command::Demote(args) => block_on(role::demote(args, data_dir)),
-        Command::Drain(args) => block_on(role::drain(args, data_dir)),
-        Command::Release(args) => block_on(role::release(args, data_dir)),
-        Command::Class(args) => block_on(access::class(args, data_dir)),
-        Command::Keys { command } => block_on(keys::keys(command, data_dir)),
-        Command::Rotate(args) => block_on(keys::rotate(args, data_dir)),
-        Command::Leave(args) => block_on(role::leave(args, data_dir)),
-        Command::Expel(args) => block_on(role::expel(args, data_dir)),
+        Command::Ticket(args) => block_on(ticket::ticket(args, target)),
+        Command::Status(args) => block_on(status::status(args, target)),
+        Command::Explain { command } => block_on(explain::explain(command, target)),
+        Command::Binary { command } => block_on(binary::binary(command, target)),
+        Command::Image { command } => block_on(image::image(command, target)),
+        Command::Formation { command } => block_on(formation::formation(command, target)),
+        Command::Promote(args) => block_on(role::promote(args, target)),
+        Command::Demote(args) => block_on(role::demote(args, target)),
+        Command::Drain(args) => block_on(role::drain(args, target)),
+        Command::Release(args) => block_on(role::release(args, target)),
+        Command::Class(args) => block_on(access::class(args, target)),
+        Command::Keys { command } => block_on(keys::keys(command, target)),
+        Command::Rotate(args) => block_on(keys::rotate(args, target)),
+        Command::Leave(args) => block_on(role::leave(args, target)),
+        Command::Expel(args) => block_on(role::expel(args, target)),
         Command::Audit { command } => audit::audit(command),
-        Command::Chain { command } => block_on(chain::chain(command, data_dir)),
-        Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, data_dir)),
-        Command::Forward(args) => block_on(forward::forward(args)),
+        Command::Chain { command } => block_on(chain::chain(command, target)),
+        Command::Kubeconfig(args) => block_on(kubeconfig::kubeconfig(args, target)),
+        Command::Forward => block_on(forward::forward(target)),
+        Command::Ui(args) => block_on(ui::ui(
+            args,
+            target,
+            cli.effective.origin("data-dir") == Origin::Default,
+        )),
+        Command::Compliance { command } => block_on(compliance::compliance(command, target)),
         Command::Recover(args) => block_on(recover::recover(args, data_dir)),
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
-        Command::Upgrade(args) => block_on(upgrade::upgrade(args, data_dir)),
+        Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
         Command::Doctor(args) => doctor::doctor(&args, data_dir),
         Command::Reset(args) => reset::reset(&args, data_dir),
         Command::Dev(args) => block_on(dev::dev(args)),

@@ -1,9 +1,7 @@
 //! Commands that change one member's role or membership: `promote`, `demote`, `drain`, `release`, `leave` and `expel`.
 
-use std::path::Path;
-
-use engenho_admin::Client;
 use engenho_admin::api::RoleRequest;
+use engenho_admin::{Client, Target};
 use revoada_core::Role;
 use revoada_core::chain::{Bundle, Event};
 use serde_json::{Value, json};
@@ -13,28 +11,28 @@ use crate::cli::{ExpelArgs, LeaveArgs, MemberArgs, Output};
 use crate::output::{ChainNames, CommandError, clean, print};
 
 /// Prefers a member as a voter.
-pub async fn promote(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Promote, "is now preferred as a voter", data_dir).await
+pub async fn promote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+    request_role(args, RoleRequest::Promote, "is now preferred as a voter", target).await
 }
 
 /// Demotes a voter to standby, or a standby to worker.
-pub async fn demote(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Demote, "is being demoted by one role", data_dir).await
+pub async fn demote(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+    request_role(args, RoleRequest::Demote, "is being demoted by one role", target).await
 }
 
 /// Removes a member's replica role. Its pods are not evicted.
-pub async fn drain(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn drain(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
     let done = "is drained of its replica role, but its pods are not evicted (`kubectl drain` does that)";
-    request_role(args, RoleRequest::Drain, done, data_dir).await
+    request_role(args, RoleRequest::Drain, done, target).await
 }
 
 /// Removes the hold that `promote`, `demote` or `drain` set.
-pub async fn release(args: MemberArgs, data_dir: &Path) -> Result<(), CommandError> {
-    request_role(args, RoleRequest::Release, "can take any role again", data_dir).await
+pub async fn release(args: MemberArgs, target: &Target) -> Result<(), CommandError> {
+    request_role(args, RoleRequest::Release, "can take any role again", target).await
 }
 
-async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     client.role(&args.member, request).await?;
     let words = format!(
         "{} {done}; `engenho status --watch` shows role changes",
@@ -48,8 +46,8 @@ async fn request_role(args: MemberArgs, request: RoleRequest, done: &str, data_d
 }
 
 /// Removes this member from the cluster.
-pub async fn leave(args: LeaveArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn leave(args: LeaveArgs, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     client.leave().await?;
     print_result(
         args.output.output,
@@ -59,8 +57,8 @@ pub async fn leave(args: LeaveArgs, data_dir: &Path) -> Result<(), CommandError>
 }
 
 /// Bans a member's key permanently.
-pub async fn expel(args: ExpelArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn expel(args: ExpelArgs, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     let before = client.chain().await?;
     client.expel(&args.member, &args.reason).await?;
     let had_keys = had_keys(&before, &args.member);

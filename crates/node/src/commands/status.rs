@@ -1,11 +1,10 @@
 //! `engenho status`: members, roles and transitions, printed once or watched.
 
 use std::io::IsTerminal;
-use std::path::Path;
 use std::time::Duration;
 
-use engenho_admin::Client;
 use engenho_admin::api::FullStatus;
+use engenho_admin::{Client, Target};
 
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
@@ -15,8 +14,8 @@ use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_
 const PERIOD: Duration = Duration::from_millis(500);
 
 /// Prints the status, once or until interrupted.
-pub async fn status(args: StatusArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     let form = args.output.output;
     let first = client.status().await?;
     if !args.watch {

@@ -1,10 +1,9 @@
 //! `engenho ticket`: creates the token with which another machine joins.
 
 use std::io::{IsTerminal, Write};
-use std::path::Path;
 
-use engenho_admin::Client;
 use engenho_admin::api::TicketRequest;
+use engenho_admin::{Client, Target};
 use revoada_core::Class;
 use revoada_core::ticket::Ticket;
 use serde_json::json;
@@ -14,11 +13,11 @@ use crate::cli::{Output, TicketArgs};
 use crate::output::{CommandError, plural, print, rfc3339};
 
 /// Creates a ticket and prints it, or runs a subcommand.
-pub async fn ticket(args: TicketArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub async fn ticket(args: TicketArgs, target: &Target) -> Result<(), CommandError> {
     if let Some(command) = args.command {
-        return super::access::tickets(command, data_dir).await;
+        return super::access::tickets(command, target).await;
     }
-    let client = Client::connect(data_dir).await?;
+    let client = Client::open(target).await?;
     let request = TicketRequest {
         expires_s: args.expires.0,
         uses: args.uses,

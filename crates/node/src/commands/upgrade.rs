@@ -1,11 +1,10 @@
 //! `engenho upgrade`: starts, follows, shows or aborts a rolling upgrade, or raises the format level.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_admin::Client;
 use engenho_admin::api::{FullStatus, UpgradeRequest};
+use engenho_admin::{Client, Target};
 use serde_json::json;
 
 use super::{confirm, print_json};
@@ -18,8 +17,8 @@ const POLL: Duration = Duration::from_millis(500);
 const UNREACHABLE_MAX: Duration = Duration::from_secs(10 * 60);
 
 /// Runs the command.
-pub async fn upgrade(args: UpgradeArgs, data_dir: &Path) -> Result<(), CommandError> {
-    let client = Client::connect(data_dir).await?;
+pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandError> {
+    let client = Client::open(target).await?;
     let output = match args.command {
         None => return roll_out(&client, args).await,
         Some(UpgradeCommand::Status(output)) => output,

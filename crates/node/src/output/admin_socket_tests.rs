@@ -40,6 +40,18 @@ impl Fake {
 
 #[async_trait]
 impl AdminApi for Fake {
+    async fn attachments(&self, _: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
+        Ok(Default::default())
+    }
+
+    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure> {
+        Ok(engenho_kensa::Report::new(
+            &Default::default(),
+            String::new(),
+            String::new(),
+        ))
+    }
+
     async fn status(&self) -> FullStatus {
         example_status()
     }

@@ -168,6 +168,10 @@ impl From<ClientError> for CommandError {
             ClientError::Broken { .. } => {
                 Self::failed(message, "try again; if the error persists, see the member's log")
             }
+            ClientError::Remote(_) => Self::failed(
+                message,
+                "check the kubeconfig, for example with `kubectl --kubeconfig FILE get members`",
+            ),
             ClientError::Failed(failure) => failure.into(),
         }
     }

@@ -18,6 +18,7 @@ pub struct MeshCallHandler {
     pub member: OnceLock<Member>,
     pub local: OnceLock<Arc<LocalApi>>,
     pub key_store: Arc<KeyStore>,
+    pub attestation: OnceLock<Arc<engenho_attest::Attestation>>,
     pub data_dir: PathBuf,
     pub traffic: Arc<engenho_traffic::Leader>,
 }
@@ -47,6 +48,13 @@ impl CallHandler for MeshCallHandler {
                 controllers::answer_explain(local, &payload)?
             }
             engenho_traffic::METHOD_POLL => self.traffic.answer(member, peer, &payload).await?,
+            engenho_attest::METHOD => {
+                let attestation = self.attestation.get().ok_or("this member is still starting")?;
+                attestation
+                    .answer(&payload)
+                    .await
+                    .map_err(|error| format!("{error:#}"))?
+            }
             rotation::METHOD_KEY_VERSION => rotation::answer_version(&self.key_store)?,
             certificates::METHOD_SIGN => certificates::answer_sign(&self.key_store, member, peer, &payload)?,
             engenho_upgrade::METHOD_PART => engenho_upgrade::answer_part(&self.data_dir, &payload)

@@ -102,6 +102,8 @@ pub struct RunConfig {
     pub control: engenho_engine::control::Settings,
     /// Leaves `metrics.k8s.io` to metrics-server.
     pub without_metrics_api: bool,
+    /// True with `--profile hardened`.
+    pub is_hardened: bool,
     /// The initial values of the settings that can change.
     pub live: LiveConfig,
     /// Address of the metrics listener, or `None` if it is off.

@@ -14,7 +14,7 @@ use super::ExitReason;
 use super::calls::MeshCallHandler;
 use super::components::{
     AdminSocket, ApiListener, Context, ControlPlane, Credentials, Endpoint, Maintenance, Pods, Readiness, addons,
-    housekeeping, traffic,
+    attestation, housekeeping, traffic,
 };
 use super::exit::ExitSignals;
 use super::metrics::Metrics;
@@ -46,9 +46,10 @@ pub(super) async fn serve(
     let cx = &context;
     // An early return stops every component that has started.
     let _guard = cx.ending.clone().drop_guard();
-    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), calls)?;
-    housekeeping::start(cx, sockets.mesh);
     let pods = Pods::start(cx, sockets.images, sockets.image_threads);
+    let (control_plane, reloadable) = ControlPlane::start(cx, sockets.api.local_addr()?.port(), &pods, calls)?;
+    housekeeping::start(cx, sockets.mesh);
+    attestation::start(cx, &control_plane, &reloadable, &source.effective);
     Reloader::start(cx, source, reloadable, &pods);
     let credentials = Credentials::start(cx, &control_plane);
     let maintenance = Maintenance::start(cx);

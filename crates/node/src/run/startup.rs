@@ -155,6 +155,7 @@ pub async fn run(
         key_store: Arc::clone(&key_store),
         data_dir: config.data_dir.clone(),
         traffic: Arc::default(),
+        attestation: OnceLock::new(),
     });
     let hook = Arc::clone(&mesh);
     let options = MemberOptions {

@@ -4,6 +4,7 @@
 //! docs/TESTING.md lists which guarantee is checked where.
 
 mod access;
+mod attest;
 mod bad_input;
 mod clock;
 mod etcd;

@@ -15,10 +15,13 @@ pub const UPGRADE_BLOCKS: u32 = 2;
 /// First level with the class `node`, blocks for tickets, certificates and holds, and witnesses that never lead.
 pub const CLASSES: u32 = 3;
 
+/// First level with blocks for receipts. Every member enforces image policies and resolves secret references.
+pub const RECEIPTS: u32 = 4;
+
 /// The levels that this build reads and writes.
 pub const SUPPORTED: Levels = Levels {
     min: FIRST,
-    max: CLASSES,
+    max: RECEIPTS,
 };
 
 /// An inclusive range of levels. The default is assumed for a member that announces none.

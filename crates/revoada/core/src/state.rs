@@ -5,6 +5,7 @@
 
 mod access;
 mod blocks;
+mod fork;
 mod outcome;
 mod tickets;
 mod upgrade;

@@ -26,7 +26,7 @@ impl Member {
     /// Appends an access change to the chain, raising the format level first if necessary.
     pub async fn change_access(&self, change: AccessChange, reason: &str) -> Result<(), AdminError> {
         self.require_control()?;
-        if !self.records_access() {
+        if self.membership_view().state().level() < change.level() {
             self.raise_level().await?;
         }
         let (reason, height) = (reason.to_owned(), self.membership_view().chain().height());

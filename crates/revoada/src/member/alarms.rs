@@ -16,7 +16,13 @@ pub struct Alarm {
 
 impl Alarm {
     /// The kinds that [`Member::alarms`] returns.
-    pub const KINDS: [&str; 4] = ["DiskFull", "RecoveryRefused", "ReplicaRebuilding", "StateMismatch"];
+    pub const KINDS: [&str; 5] = [
+        "ChainForked",
+        "DiskFull",
+        "RecoveryRefused",
+        "ReplicaRebuilding",
+        "StateMismatch",
+    ];
 
     /// Creates an alarm.
     pub fn new(kind: &str, message: String) -> Self {
@@ -42,6 +48,20 @@ impl Shared {
                 .map_or_else(|| id.short(), |member| member.name.clone())
         };
         let mut alarms = Vec::new();
+        if let Some(proof) = &*self.fork.borrow() {
+            let (left, right) = (&proof.left.seal, &proof.right.seal);
+            let both: Vec<String> = proof.signed_both().iter().map(name).collect();
+            let message = format!(
+                "block {} was sealed as both {} and {} (signers of both: [{}]), so a data directory was copied or keys \
+                 were stolen: keep the proof, chain-fork.json in the data directory of {}, and save a snapshot on each replica",
+                left.index,
+                left.hash.short(),
+                right.hash.short(),
+                both.join(", "),
+                name(&self.me)
+            );
+            alarms.push(Alarm::new("ChainForked", message));
+        }
         if let Some(mismatch) = self.mismatch() {
             let outvoted: Vec<String> = mismatch.outvoted.iter().map(name).collect();
             let advice = match outvoted.as_slice() {

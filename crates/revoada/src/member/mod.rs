@@ -11,6 +11,7 @@ mod election_timeout;
 mod erase;
 mod failover;
 mod file;
+mod fork;
 mod join;
 mod join_proof;
 mod leader;
@@ -208,6 +209,8 @@ pub(crate) struct Shared {
     /// Set once enough peers have refused this member as no longer admitted.
     pub(crate) refused: watch::Sender<Option<Refusal>>,
     pub(crate) halted: watch::Sender<Option<String>>,
+    /// The proof of a fork in the chain, once there is one.
+    pub(crate) fork: watch::Sender<Option<Arc<revoada_core::chain::SplitBrainProof>>>,
     pub(crate) reads: read::ReadBatcher,
     pub(crate) api_streams:
         Mutex<Option<tokio::sync::mpsc::Receiver<(MemberId, revoada_mesh::StreamClass, revoada_mesh::MeshStream)>>>,

@@ -76,6 +76,7 @@ pub(super) async fn start(
         me,
         cluster,
         started: Instant::now(),
+        fork: Default::default(),
         boot: AtomicU64::new(boot),
         sequence: AtomicU64::new(1),
         proposals: tokio::sync::Semaphore::new(super::propose::IN_FLIGHT_MAX),
@@ -154,6 +155,7 @@ pub(super) async fn start(
     shared.spawn("state hashes", super::divergence::run(Arc::clone(&shared)));
     shared.spawn("election timeout", super::election_timeout::run(Arc::clone(&shared)));
     shared.spawn("witness entries", super::witness::run(Arc::clone(&shared)));
+    shared.spawn("fork detection", super::fork::run(Arc::clone(&shared)));
     shared.spawn("erasure", super::erase::run(Arc::clone(&shared)));
     Ok(Member { shared })
 }
@@ -332,6 +334,12 @@ impl Shared {
         if let Some(replica) = self.running() {
             let status = replica.status();
             heartbeat.replica = true;
+            heartbeat.sealed_head = membership
+                .state()
+                .seals()
+                .values()
+                .next_back()
+                .map(|seal| (seal.index, seal.hash));
             heartbeat.height = membership.chain().height();
             if replica.epoch == heartbeat.epoch {
                 heartbeat.hashes = replica.machine.hashes();

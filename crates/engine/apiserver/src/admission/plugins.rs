@@ -12,6 +12,7 @@ use super::webhooks::Reinvocation;
 use super::{pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
+use crate::context::extension::{Admitter, Write};
 use crate::protocol::status::{GroupResource, Status};
 use crate::storage::TxnExtras;
 use crate::strategy::fields;
@@ -222,7 +223,29 @@ impl<'a> Admission<'a> {
             let options = self.options();
             Box::pin(self.webhooks(object, old, &options, true)).await?;
         }
+        for admitter in self.admitters() {
+            admitter.mutate(&self.write(old), object).await?;
+        }
         Ok(())
+    }
+
+    /// Returns the extensions' plugins that handle this write.
+    fn admitters(&self) -> Vec<&dyn Admitter> {
+        let (resource, all) = (
+            &self.context.resource,
+            &self.context.server.deps.options.extensions.admitters,
+        );
+        let all = all.iter().map(AsRef::as_ref);
+        all.filter(|admitter| admitter.handles(&resource.group, &resource.plural, self.subresource))
+            .collect()
+    }
+
+    fn write<'b>(&'b self, old: Option<&'b Value>) -> Write<'b> {
+        Write {
+            context: self.context,
+            old,
+            dry_run: self.dry_run,
+        }
     }
 
     fn plugins(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
@@ -300,9 +323,12 @@ impl<'a> Admission<'a> {
         self.check(object, old).await?;
         let options = self.options();
         self.validate_dynamic(object, old, &options).await?;
+        let mut extras = TxnExtras::default();
+        for admitter in self.admitters() {
+            extras.and(admitter.validate(&self.write(old), object).await?);
+        }
         self.timed("ResourceQuota", || {
             let (request, lookup) = (self.request(), StoreLookup(self.context));
-            let mut extras = TxnExtras::default();
             let updates = quota::plan(&request, object, old, &lookup);
             for update in updates.map_err(|refusal| self.refused(refusal, object))? {
                 extras.and(self.count(&update)?);

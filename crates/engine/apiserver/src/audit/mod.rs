@@ -95,6 +95,11 @@ impl AuditLog {
         *self.policy.write() = policy;
     }
 
+    /// Returns whether the current policy logs a request.
+    pub fn logs(&self, request: &crate::authorizer::Attributes) -> bool {
+        self.policy.read().decide(request).level != engenho_audit::Level::None
+    }
+
     /// Queues an event, or drops it if the queue is full.
     fn record(&self, event: Vec<u8>) {
         self.counters.events.inc();

@@ -161,6 +161,11 @@ impl AuthorizerChain {
         }
     }
 
+    /// Returns the types of the authorizers, such as `RBAC`, in order.
+    pub fn types(&self) -> Vec<&'static str> {
+        self.links().iter().map(|link| link.kind.name()).collect()
+    }
+
     pub(super) fn links(&self) -> Arc<[Link]> {
         self.links.read().clone()
     }

@@ -40,6 +40,10 @@ pub struct Options {
     pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_podsecurity::Config>>>,
     /// Set to the reason when the member halts. All health endpoints then fail.
     pub halted: Option<tokio::sync::watch::Receiver<Option<String>>>,
+    /// Gives projected tokens their requested lifetime, like `--service-account-extend-token-expiration=false`.
+    pub without_token_extension: bool,
+    /// engenho's own APIs.
+    pub extensions: super::extension::Extensions,
 }
 
 impl Default for Options {
@@ -55,6 +59,8 @@ impl Default for Options {
             without_metrics_api: false,
             pod_security: None,
             halted: None,
+            without_token_extension: false,
+            extensions: Default::default(),
         }
     }
 }

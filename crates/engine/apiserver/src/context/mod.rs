@@ -1,6 +1,7 @@
 //! The context of one resource request, and the server state that it refers to.
 
 pub(crate) mod deps;
+pub mod extension;
 pub mod heartbeat;
 pub(crate) mod observers;
 mod state;

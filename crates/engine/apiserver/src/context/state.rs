@@ -73,6 +73,7 @@ impl ServerState {
         let metrics = Metrics::default();
         let customs = Arc::new(CustomResources::new(
             deps.outbound.is_some() && !deps.options.without_metrics_api,
+            &deps.options.extensions.kinds,
         ));
         let flowcontrol = FlowController::new(
             deps.options.requests_max,

@@ -13,6 +13,7 @@ use engenho_store::{KeyRange, KeyValue, RangeRequest, Store};
 use parking_lot::Mutex;
 use serde_json::Value;
 
+use super::bundled::{self, Access};
 use super::documents::Documents;
 use crate::base::{object, random};
 use crate::outbound::Egress;
@@ -37,6 +38,8 @@ pub(crate) struct CrdVersion {
     /// Revision of the CRD that was compiled, and whether the CRD was terminating then.
     pub revision: u64,
     pub deleted: bool,
+    /// True for engenho's own kinds, which have no stored CRD.
+    pub is_bundled: bool,
     form: blake3::Hash,
     /// The conversion webhook; `None` if the versions differ only in `apiVersion`.
     pub converter: Option<Arc<Converter>>,
@@ -127,7 +130,8 @@ impl ServedApis {
                 continue;
             };
             let converter = Converter::of(definition);
-            for resource in definition.resources() {
+            for mut resource in definition.resources() {
+                compiled.bundled.unwrap_or_default().restrict(&mut resource);
                 let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
                 if builtin.resource(group, version, plural).is_some() {
                     continue;
@@ -138,6 +142,7 @@ impl ServedApis {
                         version: at,
                         revision: compiled.revision,
                         deleted: compiled.deleted,
+                        is_bundled: compiled.bundled.is_some(),
                         form: compiled.form,
                         converter: converter.clone(),
                     };
@@ -202,6 +207,7 @@ struct State {
     served: Option<Arc<ServedApis>>,
     /// Compiled CRDs by storage key.
     compiled: BTreeMap<Bytes, Compiled>,
+    bundled: Vec<Compiled>,
     change_detector: ChangeDetector,
 }
 
@@ -214,6 +220,7 @@ struct Compiled {
     definition: Option<Arc<Definition>>,
     /// Hash of the CRD's spec and accepted names.
     form: blake3::Hash,
+    bundled: Option<Access>,
 }
 
 impl Compiled {
@@ -226,16 +233,36 @@ impl Compiled {
             // A CRD is not served until its names are accepted.
             definition: Definition::compile(&crd).ok().map(Arc::new),
             form: blake3::hash(form.as_bytes()),
+            bundled: None,
+        }
+    }
+
+    fn bundled((definition, access): (Definition, Access)) -> Self {
+        Self {
+            revision: 0,
+            deleted: false,
+            definition: Some(Arc::new(definition)),
+            form: blake3::hash(b""),
+            bundled: Some(access),
         }
     }
 }
 
 impl CustomResources {
     /// Creates an empty cache. `has_usage` enables the built-in `metrics.k8s.io`.
-    pub fn new(has_usage: bool) -> Self {
+    pub fn new(has_usage: bool, kinds: &[&str]) -> Self {
+        let bundled = kinds
+            .iter()
+            .copied()
+            .flat_map(bundled::compile)
+            .map(Compiled::bundled)
+            .collect();
         Self {
             has_usage,
-            state: Mutex::default(),
+            state: Mutex::new(State {
+                bundled,
+                ..State::default()
+            }),
         }
     }
 
@@ -268,7 +295,7 @@ fn compile(state: &mut State, has_usage: bool, store: &Arc<Store>) -> Arc<Served
         state.compiled.insert(kv.key.clone(), compiled);
     }
     let served = Arc::new(ServedApis::of(
-        state.compiled.values(),
+        state.compiled.values().chain(&state.bundled),
         has_usage,
         state.served.as_deref(),
     ));

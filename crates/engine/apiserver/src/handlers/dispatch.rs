@@ -5,7 +5,7 @@ use http::Response;
 
 use super::endpoint::Endpoint;
 use super::{
-    component_statuses, pods, proxy, resource_metrics, reviews, scale, streams, token_request, unserved, verbs,
+    component_statuses, derived, pods, proxy, resource_metrics, reviews, scale, streams, token_request, unserved, verbs,
 };
 use crate::context::Context;
 use crate::protocol::body::Body;
@@ -39,6 +39,7 @@ pub(super) async fn run(context: &Context, endpoint: Option<Endpoint>) -> Result
         (Endpoint::Review(kind), _) => Box::pin(reviews::create(context, kind)).await,
         (Endpoint::Bindings, _) => Box::pin(reviews::create_binding(context)).await,
         (Endpoint::ComponentStatuses, _) => component_statuses::handle(context),
+        (Endpoint::Derived, _) => Box::pin(derived::handle(context)).await,
         (Endpoint::ResourceMetrics, _) => Box::pin(resource_metrics::handle(context)).await,
     }
 }
@@ -60,7 +61,7 @@ fn check(context: &Context, endpoint: Option<Endpoint>) -> Result<Endpoint, Stat
     let is_served = match resource.subresource(&info.subresource) {
         Some(subresource) => verb.is_some_and(|verb| subresource.verbs.contains(verb)),
         // Discovery lists fewer verbs for a terminating CRD. Those are checked later, and not for all objects.
-        None if resource.is_custom() => true,
+        None if resource.is_custom() && context.served.custom(resource).is_none_or(|custom| !custom.is_bundled) => true,
         None => {
             let fits_path = match info.verb.as_str() {
                 "create" => info.path_name.is_empty(),

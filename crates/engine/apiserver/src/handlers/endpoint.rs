@@ -27,6 +27,8 @@ pub(super) enum Endpoint {
     ComponentStatuses,
     /// `metrics.k8s.io`.
     ResourceMetrics,
+    /// Objects that are computed from state outside the store.
+    Derived,
 }
 
 impl Endpoint {
@@ -55,6 +57,7 @@ impl Endpoint {
             ("", "bindings") => Self::Bindings,
             ("", "componentstatuses") => Self::ComponentStatuses,
             (engenho_metrics::GROUP, _) => Self::ResourceMetrics,
+            _ if resource.is_custom() => Self::Derived,
             (_, "selfsubjectaccessreviews") => Self::Review(Review::SelfAccess),
             (_, "subjectaccessreviews" | "localsubjectaccessreviews") => Self::Review(Review::Access),
             (_, "selfsubjectrulesreviews") => Self::Review(Review::SelfRules),
@@ -72,6 +75,7 @@ impl Endpoint {
             | Self::Scale
             | Self::ComponentStatuses
             | Self::ResourceMetrics
+            | Self::Derived
             | Self::Stream
             | Self::Proxy => true,
             Self::Binding | Self::Eviction | Self::Token | Self::Review(_) | Self::Bindings => false,

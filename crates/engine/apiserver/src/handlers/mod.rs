@@ -3,6 +3,7 @@
 pub(crate) mod aggregate;
 mod component_statuses;
 mod decode;
+mod derived;
 mod dispatch;
 mod endpoint;
 mod health;
@@ -36,8 +37,10 @@ use tokio::time::Instant;
 use self::endpoint::Endpoint;
 use crate::audit::AuditContext;
 use crate::authorizer::Identity;
+use crate::context::extension::Loopback;
 use crate::context::{Context, ServerState};
 use crate::discovery::custom::ServedApis;
+use crate::outbound::reverse_proxy::ProxiedResponse;
 use crate::protocol::body::Body;
 use crate::protocol::identity::Peer;
 use crate::protocol::negotiate::{self, Media, Offer, Output};
@@ -64,6 +67,21 @@ pub(crate) async fn handle(authorized: Authorized<'_>, request: Request<Body>) -
     let (server, info) = (authorized.server, authorized.info);
     if unserved::is_ambiguous(info) {
         return Err(Status::no_such_resource());
+    }
+    if let Some(handler) = server
+        .deps
+        .options
+        .extensions
+        .handlers
+        .iter()
+        .find(|handler| handler.handles(info))
+    {
+        let mut response = handler
+            .serve(&Loopback(Arc::clone(server)), info, &authorized.user, request)
+            .await?;
+        // This keeps the body, which may hold credentials, out of the audit log.
+        response.extensions_mut().insert(ProxiedResponse);
+        return Ok(response);
     }
     if let Some(remote) = server.aggregator.remote(&server.storage, &info.path)? {
         let proxied = aggregate::handle(server, &remote, info, &authorized.user, request, authorized.deadline);

@@ -210,7 +210,8 @@ fn issue(context: &Context, request: &Value, account: &Value, issuer: &Issuer) -
     let own = audiences.iter().all(|audience| issuer.audiences.contains(audience));
     // Upstream's extended expiration for clients that never reload a projected token. Use after the requested lifetime
     // is audited.
-    let extended = bound.pod.is_some() && seconds == WARN_ONLY_S && own;
+    let extended =
+        bound.pod.is_some() && seconds == WARN_ONLY_S && own && !context.server.deps.options.without_token_extension;
     let id = random::uuid(&*context.server.deps.entropy);
     let now_s = (context.server.deps.clock.unix_ms() / 1000).cast_signed();
     let token = issuer.issue(&Grant {

@@ -9,6 +9,7 @@ mod https;
 pub mod reverse_proxy;
 pub mod services;
 mod tls;
+pub mod url;
 pub(crate) mod webhook_client;
 
 use std::fmt;

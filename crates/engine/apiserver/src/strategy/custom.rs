@@ -45,7 +45,11 @@ pub(crate) fn definition_key(context: &Context) -> Option<KeyRange> {
 /// The CRD is terminating or gone.
 fn guard(context: &Context, name: &str) -> Result<TxnExtras, Status> {
     let mut extras = TxnExtras::default();
-    let Some(custom) = context.served.custom(&context.resource) else {
+    let Some(custom) = context
+        .served
+        .custom(&context.resource)
+        .filter(|custom| !custom.is_bundled)
+    else {
         return Ok(extras);
     };
     let definition = &custom.definition;

@@ -1,5 +1,6 @@
 //! Client side of peer-to-peer transfer: fetches blobs from other members.
 
+use std::collections::HashSet;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -55,6 +56,14 @@ fn spread(digest: &Digest) -> usize {
 
 #[async_trait::async_trait]
 impl Peers for Exchange {
+    async fn ask(&self, question: &str) -> Vec<Vec<u8>> {
+        let request = Request::Name {
+            reference: format!("{}{question}", wire::QUESTION),
+        };
+        let answers = self.query_all::<Option<Vec<u8>>>(&request, &HashSet::new()).await;
+        answers.into_iter().filter_map(|(_, answer)| answer).collect()
+    }
+
     async fn resolve(&self, reference: &Reference) -> Option<Digest> {
         Some(self.named(reference).await?.manifest)
     }

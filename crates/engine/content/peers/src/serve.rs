@@ -132,6 +132,13 @@ impl Exchange {
         self.admit(requester)?;
         match request {
             Request::Name { reference } => {
+                if let Some(question) = reference.strip_prefix(wire::QUESTION) {
+                    let answer = self
+                        .images
+                        .answer(question, self.members.is_trusted(&requester.id))
+                        .await;
+                    return wire::write(&mut requester.stream, &answer).await;
+                }
                 let image = reference
                     .parse()
                     .ok()

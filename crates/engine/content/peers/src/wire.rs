@@ -25,6 +25,10 @@ const SILENCE_MAX: Duration = Duration::from_secs(4);
 /// Timeout for one frame, including any keepalives before it.
 pub(crate) const FRAME_DEADLINE: Duration = Duration::from_secs(30);
 
+/// Prefix that makes a [`Request::Name`] a question for `Images::answer`. Older builds answer `None`, as for any invalid
+/// reference; an unknown request would make them look silent.
+pub(crate) const QUESTION: &str = "? ";
+
 /// The first frame of a stream, encoded with Postcard.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Request {

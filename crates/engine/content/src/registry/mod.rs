@@ -208,6 +208,15 @@ impl Registry {
         bearer(&answer).ok_or_else(|| self.failed("the token server's response has no valid token".to_owned()))
     }
 
+    /// Fetches a manifest or index.
+    async fn document(&self, path: &str) -> Result<Vec<u8>, SourceError> {
+        let response = self.send(Method::GET, path, accept_manifests()).await?;
+        match response.status() {
+            StatusCode::OK => self.read(response, MANIFEST_BYTES_MAX).await,
+            _ => Err(self.status_error(response).await),
+        }
+    }
+
     /// Reads a response body of at most `bytes_max` bytes.
     async fn read(&self, mut response: Response, bytes_max: u64) -> Result<Vec<u8>, SourceError> {
         let mut content = Vec::new();
@@ -262,13 +271,11 @@ impl Source for Registry {
     }
 
     async fn manifest(&self, version: &Version) -> Result<Vec<u8>, SourceError> {
-        let response = self
-            .send(Method::GET, &manifest_path(version), accept_manifests())
-            .await?;
-        match response.status() {
-            StatusCode::OK => self.read(response, MANIFEST_BYTES_MAX).await,
-            _ => Err(self.status_error(response).await),
-        }
+        self.document(&manifest_path(version)).await
+    }
+
+    async fn referrers(&self, subject: &Digest) -> Result<Vec<u8>, SourceError> {
+        self.document(&format!("referrers/{subject}")).await
     }
 
     async fn blob(&self, digest: &Digest, offset: u64) -> Result<BlobStream, SourceError> {

@@ -16,6 +16,7 @@
 //! | EventRecorder | [`EventRecorder`] |
 //! | expectations | not needed: see [`Cache::wait_for_sync`] |
 
+mod bundled;
 mod cache;
 mod client;
 mod compat;
@@ -38,6 +39,7 @@ mod trace;
 mod typed_client;
 mod work_queue;
 
+pub use bundled::Readiness;
 pub use cache::{Cache, RawChange};
 pub use client::{Client, segment};
 #[allow(deprecated)]

@@ -85,6 +85,11 @@ impl ControllerContext {
         EventRecorder::new(component, account, self.sink.clone())
     }
 
+    /// Returns an event recorder for a controller that uses the privileged client.
+    pub fn privileged_recorder(&self, component: &'static str) -> EventRecorder {
+        self.recorder_as(component, crate::client::CONTROL_USER)
+    }
+
     /// Returns the wall-clock time in Unix milliseconds.
     pub fn now_unix_ms(&self) -> u64 {
         self.deps.clock.unix_ms()

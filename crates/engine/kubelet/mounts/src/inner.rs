@@ -41,6 +41,7 @@ impl Inner {
         let client = options.client;
         let tokens = Arc::new(Tokens::new(client.clone()));
         let origins = SourceCaches {
+            client: client.clone(),
             config_maps: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
             secrets: WatchManager::new(client.clone(), stop.clone(), tasks.clone()),
             tokens: tokens.clone(),

@@ -32,6 +32,7 @@ mod pod_volumes;
 mod pods;
 mod reclaim;
 mod refresh;
+pub mod secret_references;
 mod stats;
 mod sub_path;
 mod teardown;

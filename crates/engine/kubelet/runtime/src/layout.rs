@@ -8,7 +8,7 @@
 //! containers/ID/record                   container record
 //! containers/ID/exit                     exit status, written by the shim
 //! containers/ID/started                  marker: the container was started
-//! containers/ID/{config.json,launch}     OCI bundle and launcher parameters
+//! containers/ID/{config.json,launch}     links to those files under `run_dir`
 //! containers/ID/{upper,work}             overlayfs writable layer
 //! containers/ID/volumes/N                the image's VOLUMEs
 //! ```
@@ -22,6 +22,7 @@
 //! sandboxes/ID/{shm,pause}               the pod's /dev/shm; rootfs of the pause process
 //! sandboxes/ID/state                     libcontainer state
 //! sandboxes/ID/exec/N                    exec processes that are starting
+//! containers/ID/{config.json,launch}     OCI bundle and launcher parameters
 //! containers/ID/{rootfs,images}          rootfs and image volume mounts
 //! ```
 

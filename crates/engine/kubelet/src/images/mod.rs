@@ -3,6 +3,7 @@
 mod credentials;
 pub(crate) mod gc;
 pub(crate) mod gc_policy;
+pub(crate) mod keyring;
 mod name;
 pub(crate) mod providers;
 
@@ -19,7 +20,7 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::providers::Providers;
+use self::keyring::Keyring;
 use crate::clock;
 use crate::events::{Kind, Recorder};
 use crate::pods::backoff::Backoff;
@@ -66,9 +67,7 @@ type PullKey = (String, String, Vec<(String, String)>);
 /// Pulls images in parallel. Concurrent requests for the same image share one pull.
 pub(crate) struct ImageManager {
     runtime: Arc<dyn Runtime>,
-    /// Path of the node's registry credentials, which are tried after the pod's own.
-    config: PathBuf,
-    providers: Providers,
+    keyring: Keyring,
     recorder: Recorder,
     permits: Arc<Semaphore>,
     /// Pulls in progress. A pull is cancelled when its last waiter is dropped.
@@ -90,8 +89,7 @@ impl ImageManager {
     pub fn new(runtime: Arc<dyn Runtime>, recorder: Recorder, config: PathBuf, parallel: usize) -> Self {
         Self {
             runtime,
-            config,
-            providers: Providers::default(),
+            keyring: Keyring::new(config, Vec::new()),
             recorder,
             permits: Arc::new(Semaphore::new(parallel.max(1))),
             pulling: Mutex::default(),
@@ -101,8 +99,8 @@ impl ImageManager {
 
     /// Adds image credential provider plugins.
     pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
-        let providers = Providers::new(providers);
-        Self { providers, ..self }
+        let keyring = Keyring::new(self.keyring.config, providers);
+        Self { keyring, ..self }
     }
 
     /// Resets the image pull back-off of a pod.
@@ -240,8 +238,7 @@ impl ImageManager {
             (text(&metadata.uid), text(&metadata.resource_version))
         });
         let key = (spec.image.clone(), spec.runtime_handler.clone(), versions.collect());
-        let mut of_node = self.providers.provide(&named.registry, &named.repository).await;
-        of_node.insert(0, credentials::of_file(&self.config).await);
+        let auths = self.keyring.lookup(secrets, &named.registry, &named.repository).await;
         let pulling = {
             let mut all = self.pulling.lock();
             let is_in_progress = |pulling: &Shared<_>| pulling.peek().is_none();
@@ -249,10 +246,6 @@ impl ImageManager {
             match all.get(&key).and_then(WeakShared::upgrade) {
                 Some(pulling) => pulling,
                 None => {
-                    let of_pod = secrets.iter().map(|secret| credentials::of_secret(secret));
-                    let find = |all| credentials::lookup(all, &named.registry, &named.repository);
-                    let mut auths = find(of_pod.collect());
-                    auths.extend(find(of_node));
                     let (runtime, permits) = (self.runtime.clone(), self.permits.clone());
                     let pulling = pull(runtime, permits, spec, auths, request.sandbox.clone())
                         .boxed()

@@ -140,7 +140,7 @@ impl ContainerStarter {
         let (pod, container) = (input.context.pod, &*input.spec.container);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
-        let objects = self.objects.env_sources(namespace, &referenced(container)).await;
+        let objects = self.objects.env_sources(namespace, uid, &referenced(container)).await;
         let objects = objects.map_err(StartError::config)?;
         let services = self.objects.services().await;
         let allocations = self.devices.of(uid, &container.name);

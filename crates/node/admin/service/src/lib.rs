@@ -4,6 +4,7 @@ mod access;
 pub mod controllers;
 mod keys;
 mod pod_encryption;
+mod remote;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
 use self::controllers::Explained;
+pub use self::remote::RemoteAdmin;
 
 /// Maximum lifetime of a ticket.
 const TICKET_LIFE_MAX_S: u64 = 365 * 24 * 3600;
@@ -77,6 +79,8 @@ pub struct AdminService {
     pub snapshots: Arc<Snapshots>,
     /// Upgrade service.
     pub upgrades: Arc<Upgrades>,
+    /// Cosignatures, receipts and the compliance scan.
+    pub attestation: Arc<engenho_attest::Attestation>,
     /// Key rotation service.
     pub rotator: Arc<engenho_member::rotation::Rotator>,
 }
@@ -198,6 +202,7 @@ impl AdminApi for AdminService {
         let failed_snapshot =
             |error| revoada::Alarm::new("SnapshotFailed", format!("the latest snapshot failed: {error}"));
         cluster.alarms.extend(snapshot.error.as_ref().map(failed_snapshot));
+        cluster.alarms.extend(self.attestation.alarms());
         let missing = if cluster.quorum {
             Vec::new()
         } else {
@@ -384,6 +389,21 @@ impl AdminApi for AdminService {
 
     fn chain(&self) -> Result<Bundle, Failure> {
         Ok(self.member.bundle())
+    }
+
+    async fn attachments(&self, receipts: Option<String>) -> Result<engenho_tameshi::Attachments, Failure> {
+        if receipts.is_some() {
+            self.require_control()?;
+        }
+        self.attestation
+            .attachments(receipts)
+            .await
+            .map_err(|error| self.failure(error))
+    }
+
+    async fn compliance(&self) -> Result<engenho_kensa::Report, Failure> {
+        self.require_control()?;
+        self.attestation.scan().await.map_err(|error| self.failure(error))
     }
 
     async fn kubeconfig(&self, request: KubeconfigRequest) -> Result<String, Failure> {

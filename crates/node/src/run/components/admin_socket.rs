@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use anyhow::Result;
-use engenho_admin::api::Diagnostics;
+use engenho_admin::api::{AdminApi, Diagnostics};
 use engenho_admin_service::{AdminService, LeaveState};
 
 use super::{Context, ControlPlane, Credentials, Maintenance, Pods};
@@ -36,6 +36,7 @@ impl AdminSocket {
             content: Arc::clone(&pods.images),
             snapshots: Arc::clone(&maintenance.snapshots),
             upgrades: Arc::clone(&maintenance.upgrades),
+            attestation: Arc::clone(&control_plane.attestation),
             rotator: Arc::clone(&credentials.rotator),
             announcer: Arc::clone(&cx.host.announcer),
             warnings: Arc::clone(&cx.warnings),
@@ -45,7 +46,9 @@ impl AdminSocket {
                 metrics: metrics.text(),
             }),
         };
-        let serving = engenho_admin::serve(&cx.config.data_dir, Arc::new(service), cx.ending.clone()).await?;
+        let service: Arc<dyn AdminApi> = Arc::new(service);
+        control_plane.remote_admin.connect(&service);
+        let serving = engenho_admin::serve(&cx.config.data_dir, service, cx.ending.clone()).await?;
         cx.member.supervise("admin socket", serving);
         Ok(Self { leave })
     }

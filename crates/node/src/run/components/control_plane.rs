@@ -6,16 +6,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
+use engenho_admin_service::RemoteAdmin;
 use engenho_apiconfig::authentication::Authentication;
-use engenho_apiconfig::{admission, audit, authorization};
+use engenho_apiconfig::{admission, audit, authorization, hardened};
+use engenho_attest::Attestation;
 use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, VersionInfo, pod_security};
+use engenho_engine::control::Extension;
 use engenho_host::process_metrics::Process;
 use engenho_member::{KUBERNETES_VERSION, api, serve_requests};
 use engenho_pods::EgressDialer;
 use tokio::sync::watch;
 
-use super::Context;
+use super::attestation::MemberImages;
+use super::{Context, Pods};
 use crate::run::calls::MeshCallHandler;
 use crate::run::{COMMIT, VERSION};
 
@@ -30,10 +34,15 @@ pub struct ControlPlane {
     pub authentication: Arc<Authentication>,
     /// API server metrics and the audit log.
     pub observers: Observers,
+    pub attestation: Arc<Attestation>,
+    pub remote_admin: Arc<RemoteAdmin>,
 }
 
 /// The parts of the API server that a configuration reload replaces.
+#[derive(Clone)]
 pub struct ReloadableConfig {
+    /// The profile that the member started with.
+    pub is_hardened: bool,
     pub authentication: Arc<Authentication>,
     pub authorizers: Arc<AuthorizerChain>,
     pub pod_security: watch::Sender<Arc<pod_security::Config>>,
@@ -44,16 +53,32 @@ pub struct ReloadableConfig {
 
 impl ControlPlane {
     /// Reads the API server's configuration files and starts the control plane. A witness gets no API server.
-    pub fn start(cx: &Context<'_>, api_port: u16, calls: &MeshCallHandler) -> Result<(Self, ReloadableConfig)> {
+    pub fn start(
+        cx: &Context<'_>,
+        api_port: u16,
+        pods: &Pods,
+        calls: &MeshCallHandler,
+    ) -> Result<(Self, ReloadableConfig)> {
         let config = cx.config;
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
         let outbound = Arc::clone(&dialer) as Arc<dyn Outbound>;
         let authentication = Arc::new(Authentication::read(&config.live.authentication, &outbound)?);
         let observers = observers(cx)?;
         let authorizers = authorization::read(config.live.authorization.as_deref(), cx.name, &outbound)?;
-        let admission = admission::read(config.live.admission.as_deref())?;
+        let admission = admission::read_for_profile(config.live.admission.as_deref(), config.is_hardened)?;
         let pod_security = watch::Sender::new(Arc::new(admission.pod_security));
+        let attestation = Arc::clone(calls.attestation.get_or_init(|| Attestation::new(cx.member.clone())));
+        let (mut extensions, remote_admin) = (
+            attestation.extensions(MemberImages::new(cx, pods)),
+            Arc::new(RemoteAdmin::default()),
+        );
+        extensions.handlers.push(remote_admin.clone());
+        if config.is_hardened {
+            extensions.admitters.push(Arc::new(hardened::DenyServiceExternalIps));
+        }
         let shared = api::ApiServerConfig {
+            extensions,
+            without_token_extension: config.is_hardened,
             version: version_info(),
             address: SocketAddr::new(cx.host.reached_at().0.api_host, api_port),
             tokens: Arc::clone(&authentication.tokens) as _,
@@ -69,10 +94,14 @@ impl ControlPlane {
         };
         let mut controllers = config.control.clone();
         let has_load_balancer = !controllers.without_load_balancer && !controllers.without_controllers;
-        controllers.extension =
-            calls
-                .traffic
-                .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
+        let traffic = calls
+            .traffic
+            .extension(cx.member.clone(), !config.traffic.without_gateway, has_load_balancer);
+        let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
+        controllers.extension = Extension(Some(Arc::new(move |manager| {
+            traffic.0.iter().for_each(|add| add(manager));
+            own.iter().for_each(|own| own.add_controllers(manager));
+        })));
         let local = serve_requests(
             &cx.member,
             &cx.stores,
@@ -85,6 +114,7 @@ impl ControlPlane {
         // This is the only place that sets it.
         let _ = calls.local.set(Arc::clone(&local));
         let reloadable = ReloadableConfig {
+            is_hardened: config.is_hardened,
             authentication: Arc::clone(&authentication),
             authorizers,
             pod_security,
@@ -96,6 +126,8 @@ impl ControlPlane {
             dialer,
             authentication,
             observers,
+            attestation,
+            remote_admin,
         };
         Ok((control_plane, reloadable))
     }
@@ -127,8 +159,11 @@ fn version_info() -> VersionInfo {
 fn observers(cx: &Context<'_>) -> Result<Observers> {
     let mut observers = Observers::default();
     observers.process.register(Box::new(Process::new()?))?;
-    if let Some(path) = &cx.config.live.audit_policy {
-        let policy = audit::read_policy(path)?;
+    let policy = cx.config.live.audit_policy.as_deref().map(audit::read_policy);
+    if let Some(policy) = policy
+        .or_else(|| cx.config.is_hardened.then(hardened::audit_policy))
+        .transpose()?
+    {
         observers.audit = Some(AuditLog::open(policy, &cx.data_dir.join("audit"), Rotation::default())?);
     }
     Ok(observers)

@@ -3,6 +3,7 @@
 pub mod addons;
 mod admin_socket;
 mod api_listener;
+pub mod attestation;
 mod control_plane;
 mod credentials;
 mod endpoint;

@@ -25,9 +25,11 @@ mod policies;
 mod pressure;
 mod reachability;
 mod restart;
+mod secret_references;
 mod services;
 mod session;
 mod shared_cluster;
+mod signed;
 mod volumes;
 mod world;
 

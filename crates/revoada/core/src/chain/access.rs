@@ -1,4 +1,4 @@
-//! Access changes recorded in blocks: classes, holds, tickets, certificates and key rotations.
+//! Access changes recorded in blocks: classes, holds, tickets, certificates, key rotations and admitted workloads.
 
 use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Serialize};
@@ -70,6 +70,13 @@ pub enum AccessChange {
         /// The step.
         step: crate::rotation::Step,
     },
+    /// Workloads were admitted under image policies. Requires format level 4.
+    Receipts {
+        /// Root of the Merkle tree over their receipts.
+        root: Hash32,
+        /// Number of receipts.
+        count: u32,
+    },
 }
 
 /// Returns whether `text` is a complete serial number as stored in blocks: 16 to 20 bytes in lower-case hexadecimal.
@@ -78,6 +85,14 @@ pub fn is_serial(text: &str) -> bool {
 }
 
 impl AccessChange {
+    /// Returns the lowest format level at which this change may be recorded.
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Receipts { .. } => crate::format::RECEIPTS,
+            _ => crate::format::CLASSES,
+        }
+    }
+
     /// Returns whether the text fields are within their limits.
     pub(super) fn is_well_formed(&self) -> bool {
         match self {
@@ -92,7 +107,8 @@ impl AccessChange {
             | Self::TicketIssued { .. }
             | Self::TicketRevoked { .. }
             | Self::Hold { .. }
-            | Self::KeyRotation { .. } => true,
+            | Self::KeyRotation { .. }
+            | Self::Receipts { .. } => true,
         }
     }
 }

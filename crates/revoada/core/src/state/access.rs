@@ -93,7 +93,7 @@ impl MeshState {
         change: &AccessChange,
         reason: &str,
     ) -> Result<MeshOutcome, MeshRefusal> {
-        let Some(chain) = self.chain.as_ref().filter(|_| self.level() >= format::CLASSES) else {
+        let Some(chain) = self.chain.as_ref().filter(|_| self.level() >= change.level()) else {
             let message = "the cluster's format level is too low for this: run `engenho upgrade finalize`".to_owned();
             return Err(MeshRefusal::Chain { message });
         };
@@ -142,7 +142,8 @@ impl MeshState {
             }
             AccessChange::CertificateIssued { .. }
             | AccessChange::CertificateRevoked { .. }
-            | AccessChange::KeyRotation { .. } => {}
+            | AccessChange::KeyRotation { .. }
+            | AccessChange::Receipts { .. } => {}
         }
         self.append(stamp, event, reason)?;
         Ok(MeshOutcome::Recorded)

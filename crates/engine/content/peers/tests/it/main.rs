@@ -447,6 +447,10 @@ impl engenho_content::Peers for Slow {
         None
     }
 
+    async fn ask(&self, _: &str) -> Vec<Vec<u8>> {
+        Vec::new()
+    }
+
     async fn until_too_far_ahead(&self, _: &Digest) {
         std::future::pending().await
     }

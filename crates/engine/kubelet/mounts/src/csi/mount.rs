@@ -263,8 +263,8 @@ impl Csi {
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), namespace);
         let secret = with_timeout(secrets.get(name)).await;
         let refused = |error| VolumeError::Api(format!("fetching {field} {namespace}/{name} failed: {error}"));
-        let secret = secret.map_err(refused)?;
-        let data = secret.data.unwrap_or_default().into_iter();
+        let secret = crate::secret_references::resolve(&self.client, secret.map_err(refused)?.into()).await;
+        let data = secret.map_err(refused)?.data.clone().unwrap_or_default().into_iter();
         Ok(data
             .map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned()))
             .collect())

@@ -26,7 +26,7 @@ use crate::plan::{Owners, memory_bytes};
 use crate::tokens::Tokens;
 use crate::tree::apply_ownership;
 use crate::watch_manager::{ObjectWatch, WatchManager};
-use crate::{VolumeError, pods};
+use crate::{VolumeError, pods, secret_references};
 
 /// Time that a new volume waits for a missing source before the mount fails. A pod in a new namespace can arrive before
 /// `kube-root-ca.crt` is published, or before this member's replica has it.
@@ -37,6 +37,7 @@ pub(crate) type Change = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Caches and settings that supply the contents of file volumes.
 pub(crate) struct SourceCaches {
+    pub client: kube::Client,
     pub config_maps: WatchManager<ConfigMap>,
     pub secrets: WatchManager<Secret>,
     pub tokens: Arc<Tokens>,
@@ -104,7 +105,7 @@ impl WatchedVolume {
         pod: &Pod,
         origins: &SourceCaches,
     ) -> Result<Option<Timestamp>, VolumeError> {
-        let looked_up = join_all(self.sources.iter().map(|source| content(source, pod, &origins.tokens))).await;
+        let looked_up = join_all(self.sources.iter().map(|source| content(source, pod, origins))).await;
         let replace_at = looked_up.iter().filter_map(|(_, replace_at)| *replace_at).min();
         let contents: Vec<Content> = looked_up.into_iter().map(|(content, _)| content).collect();
         let owners = Owners::of(pod);
@@ -159,15 +160,21 @@ pub(crate) fn change<T: Send + Sync + 'static>(mut value: watch::Receiver<T>) ->
 }
 
 /// Returns a source's current content and, for a token, its refresh time.
-async fn content(source: &SourceWatch, pod: &Pod, tokens: &Tokens) -> (Content, Option<Timestamp>) {
+async fn content(source: &SourceWatch, pod: &Pod, origins: &SourceCaches) -> (Content, Option<Timestamp>) {
     let failed = |error: VolumeError| Content::Failed(error.to_string());
     match source {
         SourceWatch::ConfigMap(held) => (held.get().await.map_or_else(failed, Content::ConfigMap), None),
-        SourceWatch::Secret(held) => (held.get().await.map_or_else(failed, Content::Secret), None),
+        SourceWatch::Secret(held) => {
+            let secret = match held.get().await {
+                Ok(Some(secret)) => secret_references::resolve(&origins.client, secret).await.map(Some),
+                other => other,
+            };
+            (secret.map_or_else(failed, Content::Secret), None)
+        }
         SourceWatch::Pod => (Content::Downward, None),
         SourceWatch::Token(projection) => {
             let audience = projection.audience.as_deref().unwrap_or_default();
-            match tokens.get(pod, audience, projection.expiration_seconds).await {
+            match origins.tokens.get(pod, audience, projection.expiration_seconds).await {
                 Ok(token) => (Content::Token(token.status.token), Some(token.replace_at)),
                 Err(error) => (failed(error), None),
             }

@@ -249,7 +249,9 @@ impl Embedded {
         // The container could not create the directory itself on a read-only rootfs.
         mounts::create_dir_in(&rootfs, &bundle.launch.working_dir, root)
             .map_err(error_context("failed to create the working directory"))?;
-        write_bundle(&dirs.persistent, &bundle).map_err(error_context("failed to write the OCI bundle"))?;
+        link_bundle(dirs)
+            .and_then(|()| write_bundle(&dirs.persistent, &bundle))
+            .map_err(error_context("failed to write the OCI bundle"))?;
 
         complete_status(&mut status, parts.config, &identity);
         record.status = Some(status);
@@ -257,6 +259,22 @@ impl Embedded {
         records::write(&dirs.record(), &record).map_err(error_context("failed to write the container record"))?;
         Ok(record)
     }
+}
+
+/// Makes the bundle's files links into the run directory. They hold the container's environment, with the values of
+/// Secrets, which must not reach a disk.
+fn link_bundle(dirs: &ContainerDirs) -> io::Result<()> {
+    use std::os::unix::fs::{OpenOptionsExt, symlink};
+    for name in ["config.json", "launch"] {
+        let file = std::path::absolute(dirs.run.join(name))?;
+        fs::File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&file)?;
+        symlink(file, dirs.persistent.join(name))?;
+    }
+    Ok(())
 }
 
 /// Writes the OCI bundle's `config.json` and the `launch` file.

@@ -1,0 +1,246 @@
+//! Extension points for engenho's own APIs: bundled kinds, admission plugins and request handlers from other crates.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use engenho_catalog::Resource;
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Response, header};
+use serde_json::Value;
+
+use super::{Context, ServerState};
+use crate::authorizer::{Attributes, Identity};
+use crate::base::{object, random, times};
+pub use crate::discovery::bundled::VERSION;
+use crate::outbound::{self, Roots};
+use crate::protocol::body::{self, Body};
+pub use crate::protocol::request::RequestInfo;
+use crate::protocol::status::{FieldError, Status};
+use crate::storage::{Storage, TxnExtras, parse_stored};
+
+/// Maximum size of the response to a loopback request.
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
+
+/// Everything that other crates add to an API server.
+#[derive(Clone, Default)]
+pub struct Extensions {
+    /// Kinds that are served without a stored CRD. Each text is a YAML list; `discovery/bundled.rs` has the format.
+    pub kinds: Vec<&'static str>,
+    /// Admission plugins. They mutate after the webhooks, so that no webhook can undo their changes.
+    pub admitters: Vec<Arc<dyn Admitter>>,
+    /// Handlers, which see a request after its authorization.
+    pub handlers: Vec<Arc<dyn Handler>>,
+    /// Source of the objects of derived kinds.
+    pub derived: Option<Arc<dyn DerivedObjects>>,
+}
+
+impl std::fmt::Debug for Extensions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Extensions").finish_non_exhaustive()
+    }
+}
+
+/// An admission plugin for creates and updates.
+#[async_trait]
+pub trait Admitter: Send + Sync {
+    /// Returns whether the plugin handles writes to this resource.
+    fn handles(&self, group: &str, plural: &str, subresource: &str) -> bool;
+
+    /// Changes the object, which has not been validated yet.
+    async fn mutate(&self, _write: &Write<'_>, _object: &mut Value) -> Result<(), Status> {
+        Ok(())
+    }
+
+    /// Checks the final object, and returns further writes to commit with it.
+    async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status>;
+}
+
+/// A handler of whole requests. Its response bodies never reach the audit log.
+#[async_trait]
+pub trait Handler: Send + Sync {
+    /// Returns whether this handler serves the request.
+    fn handles(&self, info: &RequestInfo) -> bool;
+
+    /// Serves an authorized request.
+    async fn serve(
+        &self,
+        server: &Loopback,
+        info: &RequestInfo,
+        user: &Identity,
+        request: Request<Body>,
+    ) -> Result<Response<Body>, Status>;
+}
+
+/// Read-only, cluster-scoped objects that are computed from state outside the store.
+pub trait DerivedObjects: Send + Sync {
+    /// Returns an even number that differs whenever the objects do, and is the same on all replicas that have them.
+    fn version(&self, plural: &str) -> u64;
+
+    /// Returns all objects of a resource, without `kind`, `apiVersion` and `resourceVersion`.
+    fn list(&self, plural: &str) -> Vec<Value>;
+
+    /// Returns a future that completes when a version may have changed after this call.
+    fn changed(&self) -> BoxFuture<'static, ()>;
+}
+
+/// A create or update under admission.
+pub struct Write<'a> {
+    pub(crate) context: &'a Context,
+    /// The stored object, for an update.
+    pub old: Option<&'a Value>,
+    /// True if nothing will be stored.
+    pub dry_run: bool,
+}
+
+impl Write<'_> {
+    /// Returns the API server.
+    pub fn server(&self) -> Loopback {
+        Loopback(Arc::clone(&self.context.server))
+    }
+
+    /// Returns the resource that is written.
+    pub fn resource(&self) -> &Resource {
+        &self.context.resource
+    }
+
+    /// Returns the requesting user.
+    pub fn user(&self) -> &Identity {
+        &self.context.identity
+    }
+
+    /// Returns whether the user may do something else. The identity in `attributes` is ignored.
+    pub async fn user_may(&self, mut attributes: Attributes) -> bool {
+        attributes.identity = self.user().clone();
+        self.context
+            .server
+            .deps
+            .authorizer
+            .authorize(&attributes)
+            .await
+            .allowed()
+    }
+
+    /// Adds a warning to the response.
+    pub fn warn(&self, text: String) {
+        self.context.warn(text);
+    }
+
+    /// Returns the 403 that refuses an object.
+    pub fn forbidden(&self, object: &Value, message: &str) -> Status {
+        Status::forbidden(self.context.gr(), object::name(object), message)
+    }
+
+    /// Returns the 422 for an invalid field, without the field's value.
+    pub fn invalid(&self, object: &Value, field: &str, detail: &str) -> Status {
+        self.context
+            .invalid(object::name(object), &[FieldError::invalid_unprinted(field, detail)])
+    }
+}
+
+/// In-process access to an API server and its replica.
+#[derive(Clone)]
+pub struct Loopback(pub(crate) Arc<ServerState>);
+
+impl Loopback {
+    /// Returns the storage layer.
+    pub fn storage(&self) -> &Storage {
+        &self.0.storage
+    }
+
+    /// Returns the wall-clock time in Unix milliseconds.
+    pub fn now_unix_ms(&self) -> u64 {
+        self.0.deps.clock.unix_ms()
+    }
+
+    /// Returns 32 bytes that are fit for a key.
+    pub fn random_key(&self) -> [u8; 32] {
+        let mut key = [0; 32];
+        self.0.deps.entropy.fill(&mut key);
+        key
+    }
+
+    /// Reads the object at a storage key from the local replica.
+    pub fn get(&self, key: &str) -> Result<Option<Value>, Status> {
+        self.storage()
+            .get(key)?
+            .map(|stored| parse_stored(&stored.bytes))
+            .transpose()
+    }
+
+    /// Returns the objects under a key prefix in the local replica, decoding one at a time.
+    pub fn list(&self, prefix: &str) -> Result<impl Iterator<Item = Result<Value, Status>> + use<'_>, Status> {
+        let stored = self.storage().list(prefix)?.kvs.into_iter();
+        Ok(stored.map(|kv| parse_stored(&self.storage().open(&kv)?.bytes)))
+    }
+
+    /// Returns the write of an object of a read-only bundled kind. Without a `resourceVersion`, the object is created.
+    pub fn put(&self, group: &str, plural: &str, mut object: Value) -> Result<TxnExtras, Status> {
+        let catalog = self.0.catalog();
+        let resource = catalog
+            .resource(group, VERSION, plural)
+            .ok_or_else(Status::no_such_resource)?;
+        let revision = object::resource_version(&object).parse().unwrap_or(0);
+        if revision == 0 {
+            object::set_meta(&mut object, "uid", random::uuid(&*self.0.deps.entropy));
+            object::set_meta(&mut object, "creationTimestamp", times::seconds(self.now_unix_ms()));
+        }
+        let key = resource.storage_key(object::namespace(&object), object::name(&object));
+        let encoded = object::encode(&object, &resource.kind, &resource.api_version());
+        let mut extras = TxnExtras::default();
+        extras.replace(self.storage().put(resource, &key, &encoded)?, key, revision);
+        Ok(extras)
+    }
+
+    /// Sends a request through the filter chain, as a member of `group`. Returns the status code and the JSON body,
+    /// which is null if the response has another format.
+    pub async fn request(
+        &self,
+        (user, group): (&str, &str),
+        method: Method,
+        path: &str,
+        sent: &Value,
+    ) -> Result<(u16, Value), Status> {
+        let identity = Identity {
+            user: user.to_owned(),
+            groups: vec![group.to_owned(), "system:authenticated".to_owned()],
+            ..Identity::default()
+        };
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(header::CONTENT_TYPE, "application/json")
+            .extension(identity)
+            .body(if sent.is_null() {
+                body::empty()
+            } else {
+                body::full(sent.to_string())
+            });
+        let (head, received) = (self.0.loopback)(&self.0, request.map_err(Status::internal)?)
+            .await
+            .into_parts();
+        let received = body::read(received, RESPONSE_BYTES_MAX)
+            .await
+            .map_err(Status::internal)?;
+        Ok((
+            head.status.as_u16(),
+            serde_json::from_slice(&received).unwrap_or_default(),
+        ))
+    }
+
+    /// Sends a request with an absolute HTTP or HTTPS URL to another server. A host `NAME.NAMESPACE.svc` is a Service.
+    /// Without `ca_pem`, the host's trust store applies. Redirects are not followed.
+    pub async fn fetch(
+        &self,
+        request: Request<Bytes>,
+        ca_pem: &str,
+        timeout: Duration,
+    ) -> Result<Response<Bytes>, String> {
+        let roots = match ca_pem {
+            "" => Roots::System,
+            pem => Roots::Bundle(pem.to_owned().into()),
+        };
+        Box::pin(outbound::url::fetch(&self.0.egress(), request, roots, timeout)).await
+    }
+}

@@ -1,0 +1,112 @@
+//! engenho's own kinds. They are served like custom resources, but have no stored CRD that could be deleted or be
+//! older than the binary.
+
+use engenho_catalog::{Resource, Verb};
+use engenho_crd::Definition;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// The API version of all bundled kinds.
+pub const VERSION: &str = "v1alpha1";
+
+/// The writer of a kind's objects.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Deserialize)]
+pub(crate) enum Access {
+    #[default]
+    ReadWrite,
+    /// Stored, but written only by engenho.
+    ReadOnly,
+    /// Computed for each request.
+    Derived,
+}
+
+impl Access {
+    /// Removes the verbs that clients cannot use.
+    pub(super) fn restrict(self, resource: &mut Resource) {
+        if self != Self::ReadWrite {
+            resource.verbs = [Verb::Get, Verb::List, Verb::Watch].into_iter().collect();
+            resource.subresources.clear();
+        }
+        if self == Self::Derived {
+            resource.storage_version_hash = None;
+        }
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Kind {
+    group: String,
+    kind: String,
+    plural: String,
+    /// `Cluster` or `Namespaced`.
+    scope: String,
+    #[serde(default)]
+    access: Access,
+    description: String,
+    /// A CRD's `additionalPrinterColumns`, without the age.
+    columns: Vec<Value>,
+    /// Schema of `spec`.
+    spec: Value,
+    /// Schemas of the fields of `status`.
+    status: Option<Value>,
+    /// Adds the standard `status.conditions`, and columns for `Ready`.
+    #[serde(default)]
+    conditions: bool,
+}
+
+/// Compiles a YAML list of kinds that is part of the binary.
+pub(super) fn compile(yaml: &str) -> impl Iterator<Item = (Definition, Access)> {
+    let list = engenho_yaml::decode(yaml.as_bytes())
+        .expect("bundled kinds are valid YAML")
+        .value;
+    let kinds: Vec<Kind> = serde_json::from_value(list).expect("bundled kinds have the expected fields");
+    kinds.into_iter().map(|kind| {
+        (
+            Definition::compile(&crd(&kind)).expect("the names are accepted"),
+            kind.access,
+        )
+    })
+}
+
+fn crd(kind: &Kind) -> Value {
+    let text = json!({"type": "string"});
+    let mut properties = json!({"apiVersion": text, "kind": text, "metadata": {"type": "object"}, "spec": kind.spec});
+    let (mut columns, mut subresources) = (kind.columns.clone(), json!({}));
+    if let Some(fields) = &kind.status {
+        properties["status"] = json!({"type": "object", "description": "The observed state.", "properties": fields});
+        subresources["status"] = json!({});
+    }
+    if kind.conditions {
+        let fields = json!({
+            "type": text, "status": text, "reason": text, "message": text,
+            "observedGeneration": {"type": "integer"}, "lastTransitionTime": {"type": "string", "format": "date-time"},
+        });
+        properties["status"]["properties"]["conditions"] =
+            json!({"type": "array", "items": {"type": "object", "properties": fields}});
+        for (name, field, priority) in [
+            ("Ready", "status", 0),
+            ("Reason", "reason", 0),
+            ("Message", "message", 1),
+        ] {
+            let path = format!(".status.conditions[?(@.type==\"Ready\")].{field}");
+            columns.push(json!({"name": name, "type": "string", "jsonPath": path, "priority": priority}));
+        }
+    }
+    columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
+    let names = json!({
+        "kind": kind.kind, "listKind": format!("{}List", kind.kind),
+        "plural": kind.plural, "singular": kind.kind.to_ascii_lowercase(),
+    });
+    let schema =
+        json!({"type": "object", "description": kind.description, "required": ["spec"], "properties": properties});
+    let version = json!({
+        "name": VERSION, "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
+        "subresources": subresources, "additionalPrinterColumns": columns,
+    });
+    json!({
+        "metadata": {"name": format!("{}.{}", kind.plural, kind.group)},
+        "spec": {"group": kind.group, "scope": kind.scope, "names": names, "versions": [version]},
+        "status": {"acceptedNames": names, "conditions": [{"type": "Established", "status": "True"}]},
+    })
+}

@@ -1,0 +1,109 @@
+//! References in the values of a Secret.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use anyhow::{Context, Result, ensure};
+use engenho_apimachinery::secret_references::ANNOTATION;
+use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+const SCHEME: &str = "cofre://";
+
+/// `cofre://SOURCE/PATH`. It has no way to name a namespace.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    pub source: String,
+    pub path: String,
+}
+
+impl Reference {
+    /// Returns `None` for a plain value. A byte order mark and surrounding white space, as files have, are ignored.
+    fn parse(value: &[u8]) -> Option<Result<Self>> {
+        let rest = std::str::from_utf8(value)
+            .ok()?
+            .trim_start_matches('\u{feff}')
+            .trim()
+            .strip_prefix(SCHEME)?;
+        let parse = || {
+            let (source, path) = rest
+                .split_once('/')
+                .context("a reference must have the form cofre://SOURCE/PATH")?;
+            check_path(rest)?;
+            Ok(Self {
+                source: source.to_owned(),
+                path: path.to_owned(),
+            })
+        };
+        Some(parse())
+    }
+}
+
+impl fmt::Display for Reference {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{SCHEME}{}/{}", self.source, self.path)
+    }
+}
+
+/// Checks that a path stays below the place to which it is appended.
+pub fn check_path(path: &str) -> Result<()> {
+    ensure!(
+        path.len() <= 1024 && !path.contains(char::is_control),
+        "a path must be one line of at most 1024 bytes"
+    );
+    ensure!(
+        path.split(['/', '#']).all(|part| !matches!(part, "" | "." | "..")),
+        "no part of a path may be empty, `.` or `..`"
+    );
+    Ok(())
+}
+
+/// Returns an annotation, or an empty string.
+pub fn annotation<'a>(metadata: &'a ObjectMeta, name: &str) -> &'a str {
+    metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(name))
+        .map_or("", String::as_str)
+}
+
+pub fn is_enabled(secret: &Secret) -> bool {
+    annotation(&secret.metadata, ANNOTATION) == "true"
+}
+
+/// Returns the values that look like references, by key.
+pub fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference>> {
+    let values = secret.data.iter().flatten();
+    values
+        .filter_map(|(key, value)| Some((key.as_str(), Reference::parse(&value.0)?)))
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn references_are_read_as_files_hold_them() {
+        let parsed = Reference::parse("\u{feff}cofre://vault/shop/db#password\r\n".as_bytes())
+            .unwrap()
+            .unwrap();
+        assert_eq!((&*parsed.source, &*parsed.path), ("vault", "shop/db#password"));
+        assert!(Reference::parse(b"see cofre://a/b").is_none() && Reference::parse(&[0xff]).is_none());
+    }
+
+    #[test]
+    fn references_cannot_leave_their_source() {
+        for text in [
+            "cofre://",
+            "cofre://a",
+            "cofre://a/",
+            "cofre://../other/a/b",
+            "cofre://a/../sys#x",
+            "cofre://a/..#x",
+            "cofre://a/b\nc",
+        ] {
+            assert!(Reference::parse(text.as_bytes()).unwrap().is_err(), "{text}");
+        }
+    }
+}

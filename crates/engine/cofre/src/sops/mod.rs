@@ -1,0 +1,192 @@
+//! Decryption of sops files with age keys.
+//!
+//! age wraps a data key. Each value is encrypted with AES-256-GCM and its key path as associated data, and a MAC covers
+//! all values in file order.
+
+mod document;
+
+use std::collections::BTreeMap;
+
+use aes_gcm::aead::consts::U32;
+use aes_gcm::aead::{Aead, KeyInit, Payload};
+use aes_gcm::{AesGcm, aes::Aes256};
+use anyhow::{Context, Result, anyhow, ensure};
+use data_encoding::{BASE64, HEXUPPER};
+use sha2::{Digest, Sha256, Sha512};
+
+use self::document::{Document, Node};
+
+const ENCRYPTED: &str = "ENC[AES256_GCM,";
+/// Maximum length of a value's path, which is copied for every value below it.
+const PATH_BYTES_MAX: usize = 1024;
+
+/// sops uses nonces of 32 bytes.
+type Cipher = AesGcm<Aes256, U32>;
+
+/// Returns all values by their path, such as `db/hosts/0`. `identities` is the output of age-keygen.
+pub fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>> {
+    let document = Document::parse(file)?;
+    let mut walk = Walk {
+        cipher: data_key(&document, identities)?,
+        covers_plain_values: document.setting("mac_only_encrypted") != "true",
+        mac: Sha512::new(),
+        values: BTreeMap::new(),
+    };
+    if !walk.covers_plain_values {
+        walk.mac.update(Sha256::digest("sops"));
+    }
+    walk.node(&document.tree, "", "")?;
+    let mac = open(&walk.cipher, document.setting("mac"), document.setting("lastmodified"));
+    ensure!(
+        mac == Some(HEXUPPER.encode(&walk.mac.finalize()).into()),
+        "the file's MAC does not match: it was edited or reordered without sops"
+    );
+    Ok(walk.values)
+}
+
+fn data_key(document: &Document, identities: &str) -> Result<Cipher> {
+    let lines = identities.trim_start_matches('\u{feff}').lines();
+    let identities: Vec<age::x25519::Identity> = lines.filter_map(|line| line.trim().parse().ok()).take(32).collect();
+    ensure!(
+        !identities.is_empty(),
+        "the key has no valid line that starts with AGE-SECRET-KEY-1"
+    );
+    ensure!(
+        !document
+            .metadata
+            .iter()
+            .any(|(key, _)| key.starts_with("key_groups__list_1")),
+        "files with several key groups are not supported"
+    );
+    let wrapped = document
+        .metadata
+        .iter()
+        .filter(|(key, _)| key.contains("age__list_") && key.ends_with("__map_enc"));
+    let key = wrapped.take(256).find_map(|(_, wrapped)| {
+        identities
+            .iter()
+            .find_map(|identity| age::decrypt(identity, wrapped.as_bytes()).ok())
+    });
+    let key = key.with_context(|| format!("the file is not encrypted for {}", identities[0].to_public()))?;
+    Cipher::new_from_slice(&key).map_err(|_| anyhow!("the file's data key does not have 32 bytes"))
+}
+
+/// Decrypts `ENC[AES256_GCM,data:...,iv:...,tag:...,type:...]`.
+fn open(cipher: &Cipher, value: &str, associated: &str) -> Option<Vec<u8>> {
+    let mut fields = value.strip_prefix(ENCRYPTED)?.split(',');
+    let mut field = |name: &str| BASE64.decode(fields.next()?.strip_prefix(name)?.as_bytes()).ok();
+    let (data, nonce, tag) = (
+        field("data:")?,
+        <[u8; 32]>::try_from(field("iv:")?).ok()?,
+        field("tag:")?,
+    );
+    cipher
+        .decrypt(
+            &nonce.into(),
+            Payload {
+                msg: &[data, tag].concat(),
+                aad: associated.as_bytes(),
+            },
+        )
+        .ok()
+}
+
+struct Walk {
+    cipher: Cipher,
+    /// False with `mac_only_encrypted`. Anyone can then change unencrypted values, so they are not offered.
+    covers_plain_values: bool,
+    mac: Sha512,
+    values: BTreeMap<String, Vec<u8>>,
+}
+
+impl Walk {
+    /// `associated` is the path as sops writes it: each key with a colon, and no list indexes.
+    fn node(&mut self, node: &Node, path: &str, associated: &str) -> Result<()> {
+        ensure!(
+            path.len() <= PATH_BYTES_MAX,
+            "a path in the file is longer than {PATH_BYTES_MAX} bytes"
+        );
+        let (value, is_bool) = match node {
+            Node::Map(entries) => {
+                return entries.iter().try_for_each(|(key, value)| {
+                    self.node(value, &format!("{path}/{key}"), &format!("{associated}{key}:"))
+                });
+            }
+            Node::List(items) => {
+                let is_comment = |item: &Node| matches!(item, Node::Text(text) if text.starts_with(ENCRYPTED) && text.ends_with(",type:comment]"));
+                let mut items = items.iter().filter(|item| !is_comment(item)).enumerate();
+                return items.try_for_each(|(at, item)| self.node(item, &format!("{path}/{at}"), associated));
+            }
+            Node::Text(text) if text.starts_with(ENCRYPTED) => {
+                let value = open(&self.cipher, text, associated)
+                    .with_context(|| format!("the value at {path} is damaged, or was moved without sops"))?;
+                (value, text.ends_with(",type:bool]"))
+            }
+            Node::Text(text) if self.covers_plain_values => (text.clone().into(), false),
+            Node::Bool(value) if self.covers_plain_values => (if *value { "True" } else { "False" }.into(), true),
+            _ => return Ok(()),
+        };
+        self.mac.update(&value);
+        self.values.insert(
+            path[1..].to_owned(),
+            if is_bool { value.to_ascii_lowercase() } else { value },
+        );
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    // Written by sops 3.13. The key protects nothing else.
+    const KEY: &str = include_str!("testdata/key.txt");
+    const YAML: &str = include_str!("testdata/all.yaml");
+
+    fn values(file: &str) -> Vec<String> {
+        let values = decrypt(file, KEY).unwrap();
+        values
+            .iter()
+            .map(|(path, value)| format!("{path}={}", value.escape_ascii()))
+            .collect()
+    }
+
+    #[test]
+    fn every_format_and_type_is_decrypted() {
+        let all = [
+            "db/empty=",
+            "db/hosts/0=a",
+            "db/hosts/1/name=b",
+            "db/password=p\\xc3\\xa4ss\\nword",
+            "db/port=5432",
+            "db/ratio=0.5",
+            "db/tls=true",
+            "z_unencrypted/0=false",
+            "z_unencrypted/1=7",
+            "z_unencrypted/2=no",
+        ];
+        assert_eq!(values(YAML), all);
+        assert_eq!(values(&format!("\u{feff}{}", YAML.replace('\n', "\r\n"))), all);
+        assert_eq!(values(include_str!("testdata/all.json")), all);
+        assert_eq!(values(include_str!("testdata/mac-only.yaml")), all[1..7]);
+        assert_eq!(values(include_str!("testdata/all.env")), ["A=x=y", "B=two words"]);
+        assert_eq!(values(include_str!("testdata/binary.json")), ["data=\\xff\\x00a"]);
+    }
+
+    #[test]
+    fn changed_files_and_other_keys_are_refused() {
+        let without_port: Vec<&str> = YAML.lines().filter(|line| !line.contains("port:")).collect();
+        let other = "AGE-SECRET-KEY-18Z7QECNLV906Q8L5UVCRS9K8LK8FFFQXMQRDE5WCASZEMRG63JVS9D83L9";
+        for (file, key, reason) in [
+            (&*YAML.replace("- 7", "- 8"), KEY, "MAC does not match"),
+            (&without_port.join("\n"), KEY, "MAC does not match"),
+            (&YAML.replace("password:", "user:"), KEY, "/db/user is damaged"),
+            (YAML, other, "not encrypted for age1"),
+            (YAML, "age1public", "AGE-SECRET-KEY-1"),
+            ("password: plain", KEY, "not encrypted by sops"),
+        ] {
+            let error = decrypt(file, key).unwrap_err().to_string();
+            assert!(error.contains(reason), "{error}");
+        }
+    }
+}

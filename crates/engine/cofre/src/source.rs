@@ -1,0 +1,60 @@
+//! The spec of a SecretSource. `kinds.yaml` describes the fields and supplies their defaults.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use engenho_apimachinery::duration;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::generate::Generator;
+use crate::vault::Vault;
+
+/// The prefix of SecretSources in the store.
+pub const PREFIX: &str = "/registry/cofre.engenho.io/secretsources/";
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase", rename_all_fields = "camelCase")]
+pub enum Source {
+    Sops { file: ConfigMapKey, age_key: SecretKey },
+    Vault(Vault),
+    Generate(Generator),
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ConfigMapKey {
+    pub config_map: String,
+    pub key: String,
+}
+
+#[derive(Deserialize)]
+pub struct SecretKey {
+    pub secret: String,
+    pub key: String,
+}
+
+impl Source {
+    /// Reads and validates the spec of an object.
+    pub fn of(object: &Value) -> Result<Self> {
+        ensure!(
+            object["spec"].as_object().is_some_and(|spec| spec.len() == 1),
+            "must have exactly one of sops, vault and generate"
+        );
+        let source = Self::deserialize(&object["spec"])?;
+        match &source {
+            Self::Sops { .. } => {}
+            Self::Vault(vault) => vault.validate().context("vault")?,
+            Self::Generate(generator) => generator.validate().context("generate")?,
+        }
+        Ok(source)
+    }
+}
+
+/// Parses a Go duration of at least five seconds.
+pub fn interval(text: &str) -> Result<Duration> {
+    let parsed = duration::parse(text).and_then(|nanos| Some(Duration::from_nanos(nanos.try_into().ok()?)));
+    parsed
+        .filter(|interval| interval.as_secs() >= 5)
+        .with_context(|| format!("{text:?} is not a duration of at least 5s, such as 10m or 720h"))
+}

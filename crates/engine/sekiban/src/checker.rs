@@ -1,0 +1,108 @@
+//! Checks an image against a policy, with signatures from this member, then its peers, then the registry.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use engenho_content::{ContentError, Credentials, Digest, Images, Reference, Signature};
+use engenho_sync::KeyedMutex;
+use engenho_tameshi::tree::Hash;
+use quick_cache::sync::Cache;
+use serde_json::Value;
+
+use crate::policy::{Policy, Satisfied};
+
+const VERDICTS_MAX: usize = 4_096;
+
+/// This member's access to images.
+#[async_trait]
+pub trait ImageAccess: Send + Sync {
+    /// Returns the image store.
+    async fn store(&self) -> Result<Images, String>;
+
+    /// Returns the credentials that a kubelet would try for an image, given the pod's pull Secrets.
+    async fn credentials(&self, image: &Reference, secrets: &[Value]) -> Vec<Credentials>;
+}
+
+pub struct Checker {
+    access: Arc<dyn ImageAccess>,
+    /// Signers by policy and digest. Failures are not cached, so that an image passes as soon as it is signed.
+    verified: Cache<(Hash, Digest), String>,
+    /// The replicas of a workload wait for the first one's result.
+    checking: KeyedMutex<Digest>,
+}
+
+impl Checker {
+    pub fn new(access: Arc<dyn ImageAccess>) -> Self {
+        Self {
+            access,
+            verified: Cache::new(VERDICTS_MAX),
+            checking: KeyedMutex::default(),
+        }
+    }
+
+    /// Returns the signer, if the digest has passed the policy recently.
+    pub fn known(&self, policy: &Policy, digest: &Digest) -> Option<String> {
+        self.verified.get(&(policy.hash, digest.clone()))
+    }
+
+    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<Digest, String> {
+        let store = self.access.store().await?;
+        self.with_credentials(image, secrets, |credentials| store.resolve(image, credentials))
+            .await
+    }
+
+    /// Returns the signer that satisfies the policy.
+    pub async fn check(
+        &self,
+        policy: &Arc<Policy>,
+        image: &Reference,
+        digest: &Digest,
+        secrets: &[Value],
+    ) -> Result<String, String> {
+        let _first = self.checking.lock(digest.clone()).await;
+        if let Some(signer) = self.known(policy, digest) {
+            return Ok(signer);
+        }
+        let store = self.access.store().await?;
+        let mut signatures = store.signatures(digest).await;
+        let mut result = verify(policy, digest, &signatures).await;
+        if result.is_err() {
+            signatures.extend(store.peer_signatures(digest).await);
+            result = verify(policy, digest, &signatures).await;
+        }
+        if let Err(reason) = &result {
+            let fetched = self.with_credentials(image, secrets, |credentials| {
+                store.fetch_signatures(image, digest, credentials)
+            });
+            signatures.extend(fetched.await.map_err(|error| format!("{reason}; {error}"))?);
+            result = verify(policy, digest, &signatures).await;
+        }
+        let Satisfied { signer, signatures } = result?;
+        if let Err(error) = store.keep_signatures(digest, signatures).await {
+            tracing::warn!(%digest, %error, "failed to store verified signatures");
+        }
+        self.verified.insert((policy.hash, digest.clone()), signer.clone());
+        Ok(signer)
+    }
+
+    /// Tries each of the pod's credentials, and then none.
+    async fn with_credentials<T, F: Future<Output = Result<T, ContentError>>>(
+        &self,
+        image: &Reference,
+        secrets: &[Value],
+        request: impl Fn(Option<Credentials>) -> F,
+    ) -> Result<T, String> {
+        for credentials in self.access.credentials(image, secrets).await {
+            match request(Some(credentials)).await {
+                Err(ContentError::Unauthorized { .. }) => {}
+                result => return result.map_err(|error| error.to_string()),
+            }
+        }
+        request(None).await.map_err(|error| error.to_string())
+    }
+}
+
+async fn verify(policy: &Arc<Policy>, digest: &Digest, signatures: &[Signature]) -> Result<Satisfied, String> {
+    let (policy, digest, signatures) = (Arc::clone(policy), digest.clone(), signatures.to_vec());
+    engenho_sync::try_blocking(move || policy.check(&digest, &signatures), |error| error.to_string()).await
+}

@@ -1,0 +1,222 @@
+//! Verification of one cosign signature or attestation, against a key or against keyless identities.
+
+use anyhow::{Context, Result, bail, ensure};
+use data_encoding::{BASE64, HEXLOWER};
+use engenho_apimachinery::json::{items, text};
+use engenho_content::{Digest, Signature, SignatureFormat};
+use regex::Regex;
+use serde_json::{Value, json};
+use sigstore_verify::crypto::{SigningScheme, VerificationKey};
+use sigstore_verify::trust_root::TrustedRoot;
+use sigstore_verify::types::{Artifact, Bundle, DerCertificate, DerPublicKey, Sha256Hash, SignatureBytes};
+use sigstore_verify::{VerificationPolicy, Verifier};
+
+/// The predicate type of a plain signature.
+pub const SIGNATURE: &str = "https://sigstore.dev/cosign/sign/v1";
+const IN_TOTO: &str = "application/vnd.in-toto+json";
+
+/// A party whose signatures a policy accepts.
+pub enum Signer {
+    Key {
+        /// The key, once for each hash that cosign may use with it.
+        keys: Vec<VerificationKey>,
+        fingerprint: Digest,
+    },
+    Keyless {
+        verifier: Verifier,
+        /// Issuers, each with a pattern of subjects.
+        identities: Vec<(String, Regex)>,
+    },
+}
+
+/// A verified statement about an image.
+pub struct Claim {
+    pub predicate_type: String,
+    pub signer: String,
+}
+
+/// The parts of a signature in any format, before verification.
+struct Signed {
+    predicate_type: String,
+    /// The bytes that were signed.
+    message: Vec<u8>,
+    /// Signatures over the message, in base64.
+    signatures: Vec<String>,
+}
+
+fn decode(base64: &str) -> Result<Vec<u8>> {
+    BASE64.decode(base64.as_bytes()).context("it has invalid base64")
+}
+
+fn annotation<'a>(signature: &'a Signature, name: &str) -> Result<&'a str> {
+    signature
+        .annotations
+        .get(name)
+        .map(String::as_str)
+        .with_context(|| format!("it has no annotation {name}"))
+}
+
+impl Signed {
+    /// Fails unless the message is about `subject`.
+    fn parse(signature: &Signature, content: &Value, subject: &Digest) -> Result<Self> {
+        let envelope = match signature.format {
+            SignatureFormat::Bundle => &content["dsseEnvelope"],
+            SignatureFormat::Envelope => content,
+            SignatureFormat::SimpleSigning => {
+                let critical = &content["critical"];
+                ensure!(
+                    critical["type"] == "cosign container image signature",
+                    "it is not an image signature"
+                );
+                ensure!(
+                    text(&critical["image"]["docker-manifest-digest"]) == subject.to_string(),
+                    "it is for another digest"
+                );
+                return Ok(Self {
+                    predicate_type: SIGNATURE.to_owned(),
+                    message: signature.content.clone().into(),
+                    signatures: vec![annotation(signature, "dev.cosignproject.cosign/signature")?.to_owned()],
+                });
+            }
+        };
+        ensure!(envelope["payloadType"] == IN_TOTO, "it is not an in-toto statement");
+        let payload = decode(text(&envelope["payload"]))?;
+        let statement: Value = serde_json::from_slice(&payload).context("its statement is not JSON")?;
+        let is_subject = |entry: &Value| entry["digest"][subject.algorithm()] == subject.hex();
+        ensure!(
+            items(&statement["subject"]).iter().any(is_subject),
+            "it is for another digest"
+        );
+        Ok(Self {
+            predicate_type: text(&statement["predicateType"]).to_owned(),
+            message: sigstore_verify::types::pae(IN_TOTO, &payload),
+            signatures: items(&envelope["signatures"])
+                .iter()
+                .take(8)
+                .map(|entry| text(&entry["sig"]).to_owned())
+                .collect(),
+        })
+    }
+}
+
+impl Signer {
+    /// Reads a public key in PEM.
+    pub fn key(pem: &str) -> Result<Self> {
+        crate::crypto::install();
+        ensure!(
+            !pem.contains("PRIVATE KEY"),
+            "this is a private key: use the content of cosign.pub"
+        );
+        let der =
+            DerPublicKey::from_pem(pem.trim_start_matches('\u{feff}').trim()).context("must be a public key in PEM")?;
+        let mut keys = vec![VerificationKey::from_spki(&der)?];
+        crate::crypto::algorithm(keys[0].scheme())?;
+        let others = [SigningScheme::EcdsaP384Sha256, SigningScheme::Ed25519Ph];
+        keys.extend(
+            others
+                .into_iter()
+                .filter_map(|scheme| VerificationKey::from_spki_with_scheme(&der, scheme).ok()),
+        );
+        Ok(Self::Key {
+            keys,
+            fingerprint: Digest::of(der.as_bytes()),
+        })
+    }
+
+    /// Reads a `trusted_root.json`.
+    pub fn keyless(trusted_root: &str, identities: Vec<(String, Regex)>) -> Result<Self> {
+        crate::crypto::install();
+        let root = TrustedRoot::from_json(trusted_root.trim_start_matches('\u{feff}'))
+            .context("must be the content of a trusted_root.json")?;
+        Ok(Self::Keyless {
+            verifier: Verifier::new(&root)?,
+            identities,
+        })
+    }
+
+    /// Verifies that this signer made the signature, and that it is about `subject`.
+    pub fn verify(&self, signature: &Signature, subject: &Digest) -> Result<Claim> {
+        let content: Value = serde_json::from_str(&signature.content).context("it is not JSON")?;
+        let signed = Signed::parse(signature, &content, subject)?;
+        let signer = match (self, signature.format) {
+            (Self::Key { keys, fingerprint }, _) => {
+                let mut signatures = signed
+                    .signatures
+                    .iter()
+                    .filter_map(|base64| decode(base64).ok())
+                    .map(SignatureBytes::new);
+                let is_valid =
+                    signatures.any(|signature| keys.iter().any(|key| key.verify(&signed.message, &signature).is_ok()));
+                ensure!(is_valid, "it was not made with this key");
+                format!("key {fingerprint}")
+            }
+            // The bundle is encoded again, so that the verifier sees the same fields as `Signed::parse`.
+            (_, SignatureFormat::Bundle) => self.identity(&content, Sha256Hash::from_hex(subject.hex())?.into())?,
+            (_, SignatureFormat::Envelope) => self.identity(
+                &legacy_bundle(signature, "dsseEnvelope", content)?,
+                Sha256Hash::from_hex(subject.hex())?.into(),
+            )?,
+            (_, SignatureFormat::SimpleSigning) => {
+                let digest = BASE64.encode(ring::digest::digest(&ring::digest::SHA256, &signed.message).as_ref());
+                let content = json!({"messageDigest": {"algorithm": "SHA2_256", "digest": digest}, "signature": signed.signatures[0]});
+                self.identity_of_message(&legacy_bundle(signature, "messageSignature", content)?, &signed.message)?
+            }
+        };
+        Ok(Claim {
+            predicate_type: signed.predicate_type,
+            signer,
+        })
+    }
+
+    fn identity_of_message(&self, bundle: &Value, message: &[u8]) -> Result<String> {
+        crate::crypto::with_message(message, || self.identity(bundle, message.into()))
+    }
+
+    /// Verifies a keyless bundle with its certificate chain and log entries, and returns the accepted identity.
+    fn identity(&self, bundle: &Value, artifact: Artifact<'_>) -> Result<String> {
+        let Self::Keyless { verifier, identities } = self else {
+            bail!("a key has no identity");
+        };
+        let verified = verifier.verify(
+            artifact,
+            &Bundle::from_json(&bundle.to_string())?,
+            &VerificationPolicy::any_identity(),
+        )?;
+        let (subject, issuer) = verified
+            .identity()
+            .zip(verified.issuer())
+            .context("its certificate has no identity")?;
+        let is_accepted = identities
+            .iter()
+            .any(|(accepted, subjects)| accepted == issuer && subjects.is_match(subject.as_str()));
+        let identity = format!("{} of {issuer}", subject.as_str());
+        ensure!(is_accepted, "it is by {identity}");
+        Ok(identity)
+    }
+}
+
+/// Converts the annotations of a legacy keyless signature to a bundle, whose `field` is `content`.
+fn legacy_bundle(signature: &Signature, field: &str, content: Value) -> Result<Value> {
+    let certificate = DerCertificate::from_pem(annotation(signature, "dev.sigstore.cosign/certificate")?)?;
+    let log: Value = serde_json::from_str(annotation(signature, "dev.sigstore.cosign/bundle")?)?;
+    let entry = &log["Payload"];
+    let body: Value = serde_json::from_slice(&decode(text(&entry["body"]))?)?;
+    Ok(json!({
+        "mediaType": "application/vnd.dev.sigstore.bundle+json;version=0.1",
+        field: content,
+        "verificationMaterial": {
+            "x509CertificateChain": {"certificates": [{"rawBytes": BASE64.encode(certificate.as_bytes())}]},
+            "tlogEntries": [{
+                "logIndex": entry["logIndex"].to_string(),
+                "logId": {"keyId": BASE64.encode(&HEXLOWER.decode(text(&entry["logID"]).as_bytes())?)},
+                "kindVersion": {"kind": body["kind"], "version": body["apiVersion"]},
+                "integratedTime": entry["integratedTime"].to_string(),
+                "inclusionPromise": {"signedEntryTimestamp": log["SignedEntryTimestamp"]},
+                "canonicalizedBody": entry["body"],
+            }],
+        },
+    }))
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,57 @@
+//! The images, pull Secrets and owner of a Pod, or of an object with a pod template.
+
+use engenho_apimachinery::json::{items, optional_text, text};
+use engenho_apiserver::Status;
+use engenho_apiserver::extension::Loopback;
+use serde_json::Value;
+
+/// Returns the JSON pointer of a resource's pod spec, if it has one.
+pub fn pod_spec_pointer(group: &str, plural: &str) -> Option<&'static str> {
+    match (group, plural) {
+        ("", "pods") => Some("/spec"),
+        ("", "replicationcontrollers")
+        | ("apps", "deployments" | "replicasets" | "statefulsets" | "daemonsets")
+        | ("batch", "jobs") => Some("/spec/template/spec"),
+        ("batch", "cronjobs") => Some("/spec/jobTemplate/spec/template/spec"),
+        _ => None,
+    }
+}
+
+/// Returns the images of a pod spec, each with its JSON pointer.
+pub fn images(spec: &Value) -> Vec<(String, String)> {
+    let mut images = Vec::new();
+    for (list, field) in [
+        ("initContainers", "/image"),
+        ("containers", "/image"),
+        ("ephemeralContainers", "/image"),
+        ("volumes", "/image/reference"),
+    ] {
+        for (at, item) in items(&spec[list]).iter().enumerate() {
+            let image = item
+                .pointer(field)
+                .and_then(Value::as_str)
+                .filter(|image| !image.trim().is_empty());
+            images.extend(image.map(|image| (format!("/{list}/{at}{field}"), image.to_owned())));
+        }
+    }
+    images
+}
+
+/// Returns the owner reference of an object's controller.
+pub fn controller(object: &Value) -> Option<&Value> {
+    items(&object["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| owner["controller"] == true)
+}
+
+/// Returns the pull Secrets of a pod spec, or else those of its ServiceAccount.
+pub fn pull_secrets(server: &Loopback, namespace: &str, spec: &Value) -> Result<Vec<Value>, Status> {
+    let account = optional_text(&spec["serviceAccountName"]).unwrap_or("default");
+    let account = server
+        .get(&format!("/registry/core/serviceaccounts/{namespace}/{account}"))?
+        .unwrap_or_default();
+    let lists = [spec, &account].map(|holder| items(&holder["imagePullSecrets"]));
+    let named = lists.into_iter().find(|list| !list.is_empty()).unwrap_or_default();
+    let read = |secret: &Value| server.get(&format!("/registry/core/secrets/{namespace}/{}", text(&secret["name"])));
+    named.iter().filter_map(|secret| read(secret).transpose()).collect()
+}

@@ -1,0 +1,175 @@
+//! The controller that records receipts in the chain, a batch at a time, and deletes the oldest.
+//!
+//! The block comes first, and then each receipt's proof. If the leader fails in between, the next one puts the remaining
+//! receipts into another batch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use engenho_apiserver::extension::Loopback;
+use engenho_apiserver::storage::TxnExtras;
+use engenho_controller_runtime::{ControlError, Controller, Requeue};
+use engenho_store::KeyRange;
+use engenho_tameshi::tree::Tree;
+use engenho_tameshi::{GROUP, Inclusion, PREFIX, Receipt, ReceiptProof};
+use revoada::Member;
+use revoada_core::Hash32;
+use revoada_core::chain::{AccessChange, Block, Event};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+/// Minimum time between scheduled batches. Every member holds the whole chain, so it must grow slowly.
+const INTERVAL: Duration = Duration::from_secs(6 * 3600);
+/// Time for the other receipts of one deployment to arrive.
+const GATHER: Duration = Duration::from_secs(5);
+/// Number of sealed receipts that are kept.
+const KEPT_MAX: usize = 10_000;
+const WRITES_PER_TXN: usize = 32;
+
+#[derive(Clone)]
+pub struct Batches {
+    pub member: Member,
+    pub server: Loopback,
+    pub term: u64,
+    /// Shared with exports, which also start batches.
+    pub sealing: Arc<tokio::sync::Mutex<()>>,
+}
+
+impl Controller for Batches {
+    const NAME: &'static str = "receipt-batches";
+
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![KeyRange::prefix(PREFIX)]
+    }
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        let count = self.server.storage().list(PREFIX)?.kvs.len();
+        if count == 0 {
+            return Ok(Requeue::OnChange);
+        }
+        let last_ms = self
+            .last_block(|change| matches!(change, AccessChange::Receipts { .. }))
+            .map_or(0, |block| block.proposed_ms);
+        let wait = INTERVAL.saturating_sub(Duration::from_millis(self.server.now_unix_ms().abs_diff(last_ms)));
+        if !wait.is_zero() && count < 2 * KEPT_MAX {
+            return Ok(Requeue::After(wait));
+        }
+        tokio::time::sleep(GATHER).await;
+        self.seal().await?;
+        self.prune().await?;
+        Ok(Requeue::OnChange)
+    }
+}
+
+impl Batches {
+    fn last_block(&self, is_it: impl Fn(&AccessChange) -> bool) -> Option<Block> {
+        let view = self.member.membership_view();
+        view.state()
+            .blocks()
+            .iter()
+            .rfind(|block| matches!(&block.event, Event::Access { change, .. } if is_it(change)))
+            .cloned()
+    }
+
+    /// Returns the stored receipts that `keep` selects.
+    async fn select(&self, keep: impl Fn(&Value, &Receipt) -> bool) -> Result<Vec<(Value, Receipt)>, ControlError> {
+        let mut selected = Vec::new();
+        for object in self.server.list(PREFIX)? {
+            let object = object?;
+            selected.extend(
+                Receipt::deserialize(&object["spec"])
+                    .ok()
+                    .filter(|receipt| keep(&object, receipt))
+                    .map(|receipt| (object, receipt)),
+            );
+            tokio::task::consume_budget().await;
+        }
+        Ok(selected)
+    }
+
+    /// Puts all receipts that have no proof yet into one block.
+    async fn seal(&self) -> Result<(), ControlError> {
+        let _only = self.sealing.lock().await;
+        let pending = self.select(|object, _| object["status"].is_null()).await?;
+        if pending.is_empty() {
+            return Ok(());
+        }
+        let tree = Tree::new(pending.iter().map(|(_, receipt)| receipt.root()));
+        let change = AccessChange::Receipts {
+            root: Hash32(tree.root().0),
+            count: pending.len() as u32,
+        };
+        let failed = |reason: String| ControlError::Other {
+            what: format!("failed to record receipts in the chain: {reason}"),
+        };
+        // A retry after a failed write of the proofs needs no second block.
+        if self.last_block(|recorded| *recorded == change).is_none() {
+            self.member
+                .change_access(change.clone(), "admitted under image policies")
+                .await
+                .map_err(|error| failed(error.to_string()))?;
+        }
+        let block = self
+            .last_block(|recorded| *recorded == change)
+            .ok_or_else(|| failed("the block has not arrived".to_owned()))?
+            .index;
+        let mut writes = Vec::new();
+        for (index, (mut object, _)) in pending.into_iter().enumerate() {
+            object["status"] = json!(Inclusion {
+                block,
+                index,
+                path: tree.path(index)
+            });
+            writes.push(self.server.put(GROUP, "receipts", object)?);
+        }
+        self.commit(writes).await
+    }
+
+    async fn prune(&self) -> Result<(), ControlError> {
+        let mut stored = self.server.storage().list(PREFIX)?.kvs;
+        stored.sort_by_key(|kv| std::cmp::Reverse(kv.create_revision));
+        let deletes = stored.iter().skip(KEPT_MAX).map(|kv| {
+            let mut delete = TxnExtras::default();
+            delete.delete(String::from_utf8_lossy(&kv.key).into_owned(), kv.mod_revision);
+            delete
+        });
+        let deletes = deletes.collect();
+        self.commit(deletes).await
+    }
+
+    async fn commit(&self, mut writes: Vec<TxnExtras>) -> Result<(), ControlError> {
+        while !writes.is_empty() {
+            let mut txn = TxnExtras::default();
+            writes
+                .drain(writes.len().saturating_sub(WRITES_PER_TXN)..)
+                .for_each(|write| txn.and(write));
+            if !self.server.storage().txn(txn.into_txn(), Some(self.term)).await? {
+                return Err(ControlError::Other {
+                    what: "a receipt changed while it was written; try again".to_owned(),
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the proofs for an image digest, `NAMESPACE/WORKLOAD`, a receipt's name, or `all`.
+    pub async fn proofs(&self, wanted: &str) -> Result<Vec<ReceiptProof>, ControlError> {
+        let digest = format!("@{}", wanted.rsplit('@').next().unwrap_or_default());
+        let matches = |object: &Value, receipt: &Receipt| {
+            wanted == "all"
+                || object["metadata"]["name"] == wanted
+                || wanted.split_once('/') == Some((&receipt.workload.namespace, &receipt.workload.name))
+                || receipt.verdicts.iter().any(|verdict| verdict.image.ends_with(&digest))
+        };
+        let mut selected = self.select(matches).await?;
+        if selected.iter().any(|(object, _)| object["status"].is_null()) {
+            self.seal().await?;
+            selected = self.select(matches).await?;
+        }
+        selected.sort_by(|(_, a), (_, b)| a.admitted_at.cmp(&b.admitted_at));
+        Ok(selected
+            .iter()
+            .filter_map(|(object, _)| ReceiptProof::deserialize(object).ok())
+            .collect())
+    }
+}

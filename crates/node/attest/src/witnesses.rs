@@ -1,0 +1,181 @@
+//! The controller that sends each new checkpoint of the chain to the ChainWitnesses, and keeps their cosignatures.
+//!
+//! Checkpoints are signed with one key of the cluster, so that a witness needs no change when members come and go.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use engenho_apimachinery::json::text;
+use engenho_apiserver::extension::{Admitter, VERSION, Write};
+use engenho_apiserver::outbound::url;
+use engenho_apiserver::storage::TxnExtras;
+use engenho_apiserver::{Status, object};
+use engenho_controller_runtime::{Client, ControlError, Controller, Readiness, Requeue};
+use engenho_store::KeyRange;
+use engenho_tameshi::cosigning;
+use futures_util::future::join_all;
+use revoada::{Member, MembershipView};
+use revoada_core::chain::{Checkpoint, checkpoint};
+use revoada_core::key::SecretKey;
+use serde_json::{Value, json};
+use tokio::sync::watch;
+
+use crate::GROUP;
+
+pub const PREFIX: &str = "/registry/revoada.engenho.io/chainwitnesses/";
+/// The reason in the condition of a witness that knows a different history.
+pub const INCONSISTENT: &str = "Inconsistent";
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_MIN: Duration = Duration::from_secs(1);
+const RETRY_MAX: Duration = Duration::from_secs(60);
+
+/// Validates ChainWitnesses.
+pub struct WitnessValidation;
+
+#[async_trait]
+impl Admitter for WitnessValidation {
+    fn handles(&self, group: &str, _: &str, subresource: &str) -> bool {
+        group == GROUP && subresource.is_empty()
+    }
+
+    async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
+        url::check_base(text(&object["spec"]["url"])).map_err(|rule| write.invalid(object, "spec.url", rule))?;
+        cosigning::witness_key(text(&object["spec"]["key"]))
+            .map_err(|error| write.invalid(object, "spec.key", &error))?;
+        Ok(TxnExtras::default())
+    }
+}
+
+pub struct Publisher {
+    pub member: Member,
+    pub client: Client,
+    pub height: watch::Receiver<u64>,
+    /// The last delay after a failure.
+    pub backoff: Duration,
+}
+
+fn failure(reason: &'static str, message: impl ToString) -> Readiness {
+    Readiness {
+        is_ready: false,
+        reason,
+        message: message.to_string(),
+    }
+}
+
+impl Controller for Publisher {
+    const NAME: &'static str = "chain-witnesses";
+
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![KeyRange::prefix(PREFIX)]
+    }
+
+    fn signal(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.height.clone())
+    }
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        let (witnesses, view) = (self.client.stored(PREFIX)?, self.member.membership_view());
+        if witnesses.is_empty() {
+            return Ok(Requeue::OnChange);
+        }
+        let key = SecretKey::from_bytes(&self.client.cluster_key("engenho-checkpoint-key").await?);
+        let results = join_all(witnesses.iter().map(|witness| self.sync(witness, &view, &key))).await;
+        if results.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&false) {
+            self.backoff = (self.backoff * 2).clamp(RETRY_MIN, RETRY_MAX);
+            return Ok(Requeue::After(self.backoff));
+        }
+        self.backoff = Duration::ZERO;
+        Ok(Requeue::OnChange)
+    }
+}
+
+impl Publisher {
+    /// Returns whether the witness has cosigned the whole chain.
+    async fn sync(&self, witness: &Value, view: &MembershipView, key: &SecretKey) -> Result<bool, ControlError> {
+        let log_key = checkpoint::log_key(self.member.cluster(), key.member_id());
+        let mut status = json!({"origin": log_key.name(), "logKey": log_key.to_string()});
+        let readiness = match self.cosigned(witness, view, key).await {
+            Ok(note) => {
+                (status["checkpoint"], status["blocks"]) = (note.into(), view.chain().height().into());
+                Readiness {
+                    is_ready: true,
+                    reason: "Cosigned",
+                    message: String::new(),
+                }
+            }
+            Err(failure) => failure,
+        };
+        let path = format!("/apis/{GROUP}/{VERSION}/chainwitnesses/{}", object::name(witness));
+        if self.client.report(&path, witness, status, &readiness).await? && !readiness.is_ready {
+            tracing::warn!(
+                witness = object::name(witness),
+                reason = readiness.message,
+                "failed to get a cosignature"
+            );
+        }
+        Ok(readiness.is_ready)
+    }
+
+    async fn cosigned(&self, witness: &Value, view: &MembershipView, key: &SecretKey) -> Result<String, Readiness> {
+        let (spec, last) = (&witness["spec"], text(&witness["status"]["checkpoint"]));
+        let witness_key = cosigning::witness_key(text(&spec["key"])).map_err(|error| failure("Invalid", error))?;
+        if cosigning::verify(&[last.to_owned()], view.chain(), &witness_key).is_ok() {
+            return Ok(last.to_owned());
+        }
+        let mut checkpoint = Checkpoint::new(view.chain());
+        checkpoint.sign(key).map_err(|error| failure("Invalid", error))?;
+        let leaves = cosigning::leaves(view.chain().genesis_block(), view.state().blocks());
+        let mut old_size = Checkpoint::parse(last)
+            .map_or(0, |last| last.size() as usize)
+            .min(leaves.len());
+        let forked = |detail: &str| {
+            failure(
+                INCONSISTENT,
+                format!("the witness has cosigned {detail}: this cluster was restored, recovered or copied"),
+            )
+        };
+        // The first answer may only correct the old size.
+        for _ in 0..2 {
+            let request = http::Request::post(format!("{}/add-checkpoint", text(&spec["url"]).trim_end_matches('/')));
+            let request = request
+                .body(cosigning::request(&checkpoint, &leaves, old_size).into())
+                .map_err(|error| failure("Invalid", error))?;
+            let response = self
+                .client
+                .api()
+                .loopback()
+                .fetch(request, text(&spec["caBundle"]), TIMEOUT)
+                .await;
+            let response = response.map_err(|error| failure("Unreachable", error))?;
+            let body = String::from_utf8_lossy(response.body());
+            match (response.status().as_u16(), body.trim().parse::<usize>()) {
+                (200, _) => {
+                    let cosigned = cosigning::accept(&checkpoint, &body, &witness_key);
+                    return cosigned
+                        .map(|note| note.to_string())
+                        .map_err(|error| failure("BadSignature", format!("{error}: check spec.key")));
+                }
+                (409, Ok(size)) if size <= leaves.len() => old_size = size,
+                (409, Ok(_)) => return Err(forked("a longer history")),
+                (409 | 422, _) => return Err(forked("a different history")),
+                (403 | 404, _) => {
+                    return Err(failure(
+                        "UnknownLog",
+                        "check spec.url, and give status.origin and status.logKey to the witness's operator",
+                    ));
+                }
+                _ => {
+                    return Err(failure(
+                        "Refused",
+                        format!("the witness answered {}", response.status()),
+                    ));
+                }
+            }
+        }
+        Err(failure(
+            "Refused",
+            "the witness keeps reporting a conflict: another cluster may be using this log",
+        ))
+    }
+}

@@ -1,0 +1,144 @@
+// Scenarios for headless Chromium. crates/node/tests/it/attest/console.rs starts the cluster and runs
+// `node browser.js SCENARIO URL INPUT`. With ENGENHO_SCREENSHOTS, each view is saved in that directory.
+
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { delimiter, join } from "node:path";
+import { chromium } from "playwright-core";
+
+import { blockHash } from "../web/verify.js";
+
+const [scenario, url, input] = process.argv.slice(2);
+const executablePath = process.env.PATH.split(delimiter).map((dir) => join(dir, "chromium")).find(existsSync);
+const browser = await chromium.launch({ executablePath });
+const page = await browser.newPage({ viewport: { width: 1280, height: 720 } });
+page.setDefaultTimeout(60_000);
+const problems = [];
+page.on("pageerror", (error) => problems.push(error.message));
+page.on("console", (message) => /Content Security|Trusted/.test(message.text()) && problems.push(message.text()));
+
+const sees = (text) => page.locator("main").getByText(text).filter({ visible: true }).first().waitFor();
+const open = (name) => page.getByRole("link", { name, exact: true }).press("Enter");
+const row = (pattern) => page.getByRole("row", { name: pattern }).first().waitFor();
+
+/** Checks that the view fits a phone and a desktop. */
+async function fits(name) {
+  for (const [width, colorScheme] of [[360, "dark"], [1280, "light"]]) {
+    await page.setViewportSize({ width, height: 720 });
+    await page.emulateMedia({ colorScheme });
+    assert.ok((await page.evaluate(() => document.documentElement.scrollWidth)) <= width, `${name} is wider than ${width} px`);
+    if (process.env.ENGENHO_SCREENSHOTS) await page.screenshot({ path: join(process.env.ENGENHO_SCREENSHOTS, `${name}-${width}.png`) });
+  }
+}
+
+/** Changes the responses to a URL while the checks run. */
+async function withEdited(pattern, edit, checks) {
+  await page.route(pattern, async (route) => {
+    const json = await (await route.fetch()).json();
+    edit(json);
+    await route.fulfill({ json });
+  });
+  await page.reload();
+  await checks();
+  await page.unrouteAll({ behavior: "ignoreErrors" });
+}
+
+async function chain(blocks) {
+  for (const [block, hash] of blocks) assert.equal(blockHash(block), hash, JSON.stringify(block.event));
+  await open("Chain");
+  await sees("Verified in this browser");
+  await fits("chain");
+  for (const [forge, fault] of [
+    [(bundle) => (bundle.blocks[0].event.name = "other"), /Block 1 .* signature does not match/],
+    [(bundle) => (bundle.blocks[0].event.to = "voter"), /Block 1 .* unexpected/],
+    [(bundle) => bundle.blocks.splice(1, 1), /Block 2 .* does not link/],
+    [(bundle) => bundle.seals[1].signatures.fill(bundle.seals[1].signatures[0]), /Block 2 .* too few/],
+    [(bundle) => (bundle.seals[0].signatures[0].member = "ab".repeat(32)), /Block 1 .* not admitted/],
+  ]) {
+    await withEdited("**/v1/chain", forge, () => sees(fault));
+  }
+  await page.getByLabel("Cluster ID").fill("ab".repeat(32));
+  await sees("not the genesis of this cluster ID");
+  await page.getByLabel("Cluster ID").fill("");
+}
+
+async function pods(markup) {
+  await open("Pods");
+  const multiply = (table) => {
+    const [{ cells, object }] = table.rows;
+    for (let at = 1; at < 5000; at++) table.rows.push({ cells: cells.with(0, `p${at}`), object: { metadata: { ...object.metadata, name: `p${at}`, uid: at } } });
+  };
+  await withEdited(/v1\/pods\?(?!.*watch)/, multiply, async () => {
+    await page.getByRole("button", { name: "Next" }).waitFor();
+    await sees("1–100 of 5000");
+    await page.getByRole("button", { name: "Next" }).press("Enter");
+    await sees("101–200 of 5000");
+    assert.equal(await page.locator("tbody tr").count(), 100);
+    await fits("pods");
+  });
+  await page.getByLabel("Filter").fill("waiting");
+  await open("waiting");
+  await sees("Why it is Pending");
+  await row(/^n2 \w+ node/);
+  await sees(markup);
+  assert.equal(await page.locator("main img").count(), 0);
+  await fits("pod");
+}
+
+const scenarios = {
+  async cluster({ leader, pid, markup, blocks }) {
+    assert.equal((await fetch(new URL("/api/v1/pods", url))).status, 401);
+    await sees("1 failure");
+    assert.ok(!page.url().includes("token"));
+    await page.keyboard.press("Tab");
+    assert.equal(await page.locator(":focus").textContent(), "Members");
+    await fits("members");
+    const upgrading = (status) => {
+      status.upgrade = { version: "9.9", phase: "Running", done: ["n1"], skipped: [], restarting: "n2" };
+      status.transitions = [{ member: status.members[0].id, from: "standby", to: "voter", phase: "Learning", reason: markup }];
+    };
+    await withEdited("**/v1/status", upgrading, () => Promise.all([sees("n2 is restarting"), sees(`standby → voter, Learning (${markup})`)]));
+    await chain(blocks);
+    await pods(markup);
+    for (const [view, text] of [["Nodes", "n4"], ["Workloads", "None"], ["Traffic", "None"], ["Services", "kube-dns"], ["Compliance", "there is no audit log"]]) {
+      await open(view);
+      await sees(text);
+      await fits(view.toLowerCase());
+    }
+
+    // The console is connected to the leader. The Event of its replacement must arrive without a reload.
+    await open("Events");
+    await sees("RoleChanged");
+    process.kill(pid, "SIGKILL");
+    await sees(`replaces ${leader}`);
+    await fits("events");
+    await open("Members");
+    await row(new RegExp(`^${leader} worker dead`));
+    await row(/ leader alive/);
+    await fits("failover");
+    await open("Chain");
+    await sees(`replaces ${leader}`);
+    await sees("Verified in this browser");
+  },
+
+  async pod({ name, line, image }) {
+    await open("Pods");
+    await open(name);
+    await page.locator("pre", { hasText: line }).waitFor();
+    await fits("logs");
+    await open("Images");
+    await sees(image);
+    await fits("images");
+  },
+};
+
+try {
+  await page.goto(url);
+  await scenarios[scenario](JSON.parse(input));
+  assert.deepEqual(problems, []);
+} catch (error) {
+  console.error(problems, (await page.locator("body").innerText()).slice(0, 2000));
+  throw error;
+} finally {
+  await browser.close();
+}

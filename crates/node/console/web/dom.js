@@ -1,0 +1,66 @@
+// Construction of elements. Strings only ever become text nodes.
+
+/**
+ * @template {Element} T
+ * @param {T} element
+ * @param {Record<string, string | number>} attributes
+ * @param {Child[]} children
+ */
+function fill(element, attributes, children) {
+  for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, String(value));
+  element.append(...children);
+  return element;
+}
+
+/** @type {<K extends keyof HTMLElementTagNameMap>(tag: K, attributes?: Record<string, string | number>, ...children: Child[]) => HTMLElementTagNameMap[K]} */
+export const h = (tag, attributes = {}, ...children) => fill(document.createElement(tag), attributes, children);
+
+/** @type {(tag: string, attributes: Record<string, string | number>, ...children: Child[]) => Element} */
+export const svg = (tag, attributes, ...children) => fill(document.createElementNS("http://www.w3.org/2000/svg", tag), attributes, children);
+
+/**
+ * Updates the children in place, so that focus, selection and scroll positions survive. New children must have no listeners.
+ * @param {Element} parent
+ * @param {Child[]} children
+ */
+export function update(parent, children) {
+  const before = [...parent.childNodes];
+  children.forEach((child, at) => {
+    const [old, next] = [before[at], typeof child === "string" ? new Text(child) : child];
+    if (!old) parent.append(next);
+    else if (old.isEqualNode(next)) return;
+    else if (old instanceof Element && old.cloneNode().isEqualNode(next.cloneNode())) update(old, [...next.childNodes]);
+    else old.replaceWith(next);
+  });
+  before.slice(children.length).forEach((old) => old.remove());
+}
+
+/** @type {(tone: string, ...children: Child[]) => HTMLElement} */
+export const notice = (tone, ...children) => h("p", { class: `notice ${tone}` }, ...children);
+
+/** @type {(label: string, value: string, detail?: Child, tone?: string) => HTMLElement} */
+export const tile = (label, value, detail = "", tone = "") =>
+  h("div", { class: "panel" }, h("span", { class: "muted" }, label), h("b", { class: tone }, value), h("span", { class: "muted" }, detail));
+
+/**
+ * Colours a well-known state.
+ * @param {string} text
+ */
+export function state(text) {
+  const tones = {
+    good: /^(alive|pass|Ready|Running|Completed?|Succeeded|True)$/,
+    warn: /^(suspect|manual|Pending|Warning|Terminating|ContainerCreating)$/,
+    bad: /^(dead|fail|Failed|False|NotReady|OOMKilled|Evicted)$|Err|BackOff/,
+  };
+  return h("span", { class: Object.entries(tones).find(([, pattern]) => pattern.test(text))?.[0] ?? "" }, text);
+}
+
+/** @param {number} unixMs */
+export function age(unixMs) {
+  const seconds = Math.max(0, (Date.now() - unixMs) / 1000);
+  const [unit, size] = Object.entries({ d: 86400, h: 3600, m: 60 }).find(([, size]) => seconds >= 2 * size) ?? ["s", 1];
+  return `${Math.floor(seconds / size)}${unit}`;
+}
+
+/** @param {number} bytes */
+export const mebibytes = (bytes) => `${(bytes / 2 ** 20).toFixed(1)} MiB`;

@@ -1,0 +1,71 @@
+// Tables. A long one is filtered and paged, so that the document stays small.
+
+import { h, update } from "./dom.js";
+
+const PAGE = 100;
+
+/**
+ * @param {string[]} columns
+ * @param {Child[][]} rows
+ */
+export function table(columns, rows) {
+  /** @param {Child} content */
+  const cell = (content) => h("td", { class: (typeof content === "string" ? content : content.textContent ?? "").length > 60 ? "long" : "" }, content);
+  const head = h("thead", {}, h("tr", {}, ...columns.map((name) => h("th", { scope: "col" }, name))));
+  const body = h("tbody", {}, ...rows.map((row) => h("tr", {}, ...row.map(cell))));
+  return h("div", { class: "panel scroll", tabindex: 0 }, h("table", {}, head, body));
+}
+
+/** @template T */
+export class PagedList {
+  /** @type {T[]} */
+  #items = [];
+  #page = 0;
+  #filter = h("input", { type: "search" });
+  #count = h("span", { class: "muted" }, "Loading…");
+  #previous = h("button", {}, "Previous");
+  #next = h("button", {}, "Next");
+  #content = h("div");
+  #textOf;
+  #render;
+
+  /**
+   * @param {(item: T) => string} textOf The text that the filter searches.
+   * @param {(items: T[]) => Child} render Renders one page.
+   * @param {Child[]} controls Further controls next to the filter.
+   */
+  constructor(textOf, render, controls = []) {
+    this.#textOf = textOf;
+    this.#render = render;
+    this.#filter.value = history.state?.filter ?? "";
+    this.#filter.oninput = () => {
+      history.replaceState({ filter: this.#filter.value }, "");
+      this.#show(0);
+    };
+    this.#previous.onclick = () => this.#show(this.#page - 1);
+    this.#next.onclick = () => this.#show(this.#page + 1);
+    const bar = h("div", { class: "bar" }, ...controls, h("label", {}, "Filter", this.#filter), this.#count, this.#previous, this.#next);
+    this.element = h("div", { class: "stack" }, bar, this.#content);
+  }
+
+  /** @param {T[]} items */
+  set(items) {
+    this.#items = items;
+    this.#show(this.#page);
+  }
+
+  /** @param {number} page */
+  #show(page) {
+    const words = this.#filter.value.toLowerCase().split(" ").filter(Boolean);
+    const matching = this.#items.filter((item) => words.every((word) => this.#textOf(item).toLowerCase().includes(word)));
+    const last = Math.max(0, Math.ceil(matching.length / PAGE) - 1);
+    this.#page = Math.max(0, Math.min(page, last));
+    const first = this.#page * PAGE;
+    const shown = matching.slice(first, first + PAGE);
+    this.#count.textContent = shown.length ? `${first + 1}–${first + shown.length} of ${matching.length}` : "None";
+    this.#previous.hidden = this.#next.hidden = last === 0;
+    this.#previous.ariaDisabled = String(this.#page === 0);
+    this.#next.ariaDisabled = String(this.#page === last);
+    update(this.#content, shown.length ? [this.#render(shown)] : []);
+  }
+}

@@ -1,0 +1,47 @@
+//! The choice between the local member and a cluster in a kubeconfig.
+
+use engenho_admin::Target;
+use engenho_admin::remote::KubeContext;
+
+use crate::cli::{Cli, Command, Origin};
+use crate::output::CommandError;
+
+/// Returns a context of the kubeconfig that kubectl would use.
+pub fn default_context(name: Option<String>) -> Result<KubeContext, CommandError> {
+    let path = super::kubeconfig::merge_target(std::env::var_os("KUBECONFIG"), std::env::var_os("HOME"))?;
+    Ok(KubeContext { path, name })
+}
+
+/// Returns the target of a command. One that acts on this machine refuses a kubeconfig, which suggests otherwise.
+pub fn of(cli: &Cli) -> Result<Target, CommandError> {
+    use Command::*;
+    let is_flag = |key| cli.effective.origin(key) == Origin::Flag;
+    let context = match (cli.common.kubeconfig.clone(), cli.common.context.clone()) {
+        _ if is_flag("data-dir") && !is_flag("kubeconfig") && !is_flag("context") => None,
+        (Some(path), name) => Some(KubeContext { path, name }),
+        (None, None) => None,
+        (None, name) => Some(default_context(name)?),
+    };
+    match (context, &cli.command) {
+        (None, _) => Ok(Target::Member(cli.common.data_dir.clone())),
+        (
+            _,
+            Up(_)
+            | Join(_)
+            | Install(_)
+            | Uninstall(_)
+            | Reset(_)
+            | Leave(_)
+            | Recover(_)
+            | Snapshot { .. }
+            | SupportBundle(_),
+        ) => Err(CommandError::usage(
+            format!(
+                "`{}` acts on the machine where it runs, and cannot use a kubeconfig",
+                cli.invoked
+            ),
+            "run it on that machine, without --kubeconfig and --context",
+        )),
+        (Some(context), _) => Ok(Target::Cluster(context)),
+    }
+}

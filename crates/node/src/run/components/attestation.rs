@@ -1,0 +1,206 @@
+//! The inputs of the attestation service that only the binary has: the image store, and this member's compliance facts.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use engenho_engine::apiserver::{Anonymous, Attributes, Identity, Rotation};
+use engenho_engine::content::{Credentials, Images, Reference};
+use engenho_engine::control::runtime::Kind;
+use engenho_engine::kubelet::Keyring;
+use engenho_host::identity::KEY_FILE;
+use engenho_host::runtime::Runtime;
+use engenho_images::ImageService;
+use engenho_kensa::{ApiFacts, AuditFacts, FileFacts, FileRole, KubeletFacts, MemberFacts};
+use engenho_sekiban::ImageAccess;
+use revoada_core::Class;
+use serde_json::Value;
+
+use super::{Context, ControlPlane, Pods, ReloadableConfig};
+use crate::cli::EffectiveConfig;
+
+/// Gives admission the same access to registries as this member's kubelet.
+pub struct MemberImages {
+    images: Arc<ImageService>,
+    keyring: Keyring,
+}
+
+impl MemberImages {
+    pub fn new(cx: &Context<'_>, pods: &Pods) -> Arc<Self> {
+        let keyring = Keyring::new(
+            cx.paths.kubelet.join("config.json"),
+            cx.config.kubelet.tuning.credential_providers.clone(),
+        );
+        Arc::new(Self {
+            images: Arc::clone(&pods.images),
+            keyring,
+        })
+    }
+}
+
+#[async_trait::async_trait]
+impl ImageAccess for MemberImages {
+    async fn store(&self) -> Result<Images, String> {
+        self.images.images().await.map_err(|error| format!("{error:#}"))
+    }
+
+    async fn credentials(&self, image: &Reference, secrets: &[Value]) -> Vec<Credentials> {
+        let secrets = Vec::from_iter(
+            secrets
+                .iter()
+                .filter_map(|secret| Kind::from_json(secret.to_string().as_bytes()).ok().map(Arc::new)),
+        );
+        let found = self
+            .keyring
+            .lookup(&secrets, image.registry(), image.repository())
+            .await
+            .into_iter();
+        found
+            .filter_map(|auth| {
+                Credentials::from_auth_config(
+                    &auth.username,
+                    &auth.password,
+                    &auth.auth,
+                    &auth.identity_token,
+                    &auth.registry_token,
+                )
+                .ok()?
+            })
+            .collect()
+    }
+}
+
+/// Connects the service, and saves the proof of a fork if this member ever sees one.
+pub fn start(cx: &Context<'_>, control_plane: &ControlPlane, api: &ReloadableConfig, effective: &EffectiveConfig) {
+    let (files, api, member, config) = (files(cx, effective), api_facts(cx, api), cx.member.clone(), cx.config);
+    let kubelet = (config.runtime != Runtime::None && !cx.is_witness).then(|| KubeletFacts {
+        pod_pids_max: config.kubelet.pod_pids_max,
+        seccomp_default: config.kubelet.seccomp_default,
+        enforces_network_policies: !config.network.without_policies,
+    });
+    let metrics = config.metrics;
+    let facts = move || MemberFacts {
+        uid: rustix::process::geteuid().as_raw(),
+        files: files
+            .iter()
+            .filter_map(|(role, path)| file_facts(*role, path))
+            .collect(),
+        metrics,
+        api: (member.class() == Some(Class::Control)).then(&api),
+        kubelet: kubelet.clone(),
+    };
+    control_plane.attestation.connect(&control_plane.local, Box::new(facts));
+
+    let (member, path) = (cx.member.clone(), cx.data_dir.join("chain-fork.json"));
+    let save = async move {
+        let Ok(fork) = member
+            .watch_fork()
+            .wait_for(Option::is_some)
+            .await
+            .map(|fork| fork.as_deref().cloned())
+        else {
+            return;
+        };
+        let export = engenho_tameshi::Export {
+            bundle: member.bundle(),
+            attachments: engenho_tameshi::Attachments {
+                fork,
+                ..Default::default()
+            },
+        };
+        let write = || {
+            anyhow::Ok(revoada_log::write_file(
+                &revoada_log::OsDisk,
+                &path,
+                export.to_json()?.as_bytes(),
+            )?)
+        };
+        if let Err(error) = write() {
+            tracing::error!(%error, "failed to save the proof of a fork; run `engenho chain export`");
+        }
+    };
+    cx.supervise("fork proof", Box::pin(save));
+}
+
+fn files(cx: &Context<'_>, effective: &EffectiveConfig) -> Vec<(FileRole, PathBuf)> {
+    let mut files = vec![
+        (FileRole::DataDir, cx.data_dir.path().to_owned()),
+        (FileRole::Kubeconfig, cx.data_dir.join("admin.kubeconfig")),
+        (FileRole::Keys, cx.data_dir.join(KEY_FILE)),
+        (FileRole::Keys, cx.key_store.path().to_owned()),
+        (FileRole::Service, "/etc/systemd/system/engenho.service".into()),
+        (FileRole::Service, "/etc/init.d/engenho".into()),
+    ];
+    files.extend(effective.file.clone().map(|path| (FileRole::Config, path)));
+    files.extend(
+        effective
+            .values("kubelet-config")
+            .iter()
+            .map(|path| (FileRole::KubeletConfig, path.into())),
+    );
+    files
+}
+
+fn file_facts(role: FileRole, path: &Path) -> Option<FileFacts> {
+    let file = path.metadata().ok()?;
+    Some(FileFacts {
+        role,
+        path: path.display().to_string(),
+        mode: file.mode() & 0o7777,
+        uid: file.uid(),
+    })
+}
+
+/// The settings are read from the running components, so that a reload shows.
+fn api_facts(cx: &Context<'_>, api: &ReloadableConfig) -> impl Fn() -> ApiFacts + use<> {
+    let (api, is_hardened, etcd) = (api.clone(), cx.config.is_hardened, &cx.config.etcd);
+    let etcd = etcd.address.map(|address| (address, !etcd.insecure));
+    let secret_read = Attributes {
+        identity: Identity {
+            user: "user".to_owned(),
+            groups: vec!["system:authenticated".to_owned()],
+            ..Default::default()
+        },
+        resource_request: true,
+        verb: "get".to_owned(),
+        resource: "secrets".to_owned(),
+        namespace: "default".to_owned(),
+        ..Default::default()
+    };
+    move || {
+        let pod_security = Arc::clone(&api.pod_security.borrow());
+        let users = pod_security
+            .exemptions
+            .usernames
+            .iter()
+            .map(|name| format!("user {name}"));
+        let classes = pod_security
+            .exemptions
+            .runtime_classes
+            .iter()
+            .map(|name| format!("RuntimeClass {name}"));
+        let Rotation {
+            files_max,
+            file_bytes_max,
+        } = Rotation::default();
+        ApiFacts {
+            anonymous_paths: match &*api.authentication.anonymous.borrow() {
+                Anonymous::Everywhere => vec!["*".to_owned()],
+                Anonymous::Paths(paths) => paths.iter().cloned().collect(),
+                Anonymous::Nowhere => Vec::new(),
+            },
+            has_static_tokens: !api.authentication.tokens.is_empty(),
+            authorizers: api.authorizers.types().into_iter().map(str::to_owned).collect(),
+            audit: api.audit.as_ref().map(|log| AuditFacts {
+                logs_secret_reads: log.logs(&secret_read),
+                files_max,
+                file_bytes_max,
+            }),
+            extends_tokens: !is_hardened,
+            etcd,
+            pod_security: pod_security.defaults.enforce.level.as_str().to_owned(),
+            exempt_namespaces: pod_security.exemptions.namespaces.clone(),
+            other_exemptions: users.chain(classes).collect(),
+        }
+    }
+}
