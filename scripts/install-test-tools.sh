@@ -29,6 +29,10 @@ command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v nft >/dev/null || helpful+=(nftables)
 command -v shellcheck >/dev/null || helpful+=(shellcheck)
+command -v chromium >/dev/null || helpful+=(chromium fonts-dejavu-core)
+command -v npm >/dev/null || helpful+=(nodejs npm)
+command -v age-keygen >/dev/null || helpful+=(age)
+command -v ssh-agent >/dev/null || helpful+=(openssh-client)
 
 missing=()
 command -v cc >/dev/null || missing+=(build-essential)
@@ -101,6 +105,13 @@ if ! [ -x "$tools/older/bin/kubectl" ] && command -v micromamba >/dev/null; then
     say "kubectl 1.32 cannot be installed: the one in PATH stands in, if there is one"
 fi
 
+# For the tests of signed images and secret references.
+if ! [ -x "$tools/supply/bin/vault" ] && command -v micromamba >/dev/null; then
+  say "fetching cosign, crane, sops and Vault"
+  micromamba create -q -y -p "$tools/supply" -c conda-forge cosign=3.0.4 crane=0.21.6 go-sops=3.13.1 vault=2.0.1 >&2 ||
+    say "cosign, crane, sops and Vault cannot be installed: the tests that need them are skipped"
+fi
+
 # fresh FOLDER STAMP: whether the folder has to be filled; it is empty then. A stamp is what was asked for.
 fresh() {
   [ "$(cat "$1/.stamp" 2>/dev/null)" != "$2" ] || return 1
@@ -118,30 +129,62 @@ python_client() {
   printf '%s' "$stamp" >"$tools/python/.stamp"
 }
 
-# Go and client-go as Debian packages them. They are unpacked, not installed: the machine may run another release.
-go_client() {
-  local suite=trixie wanted="golang-1.24-go golang-k8s-client-go-dev=0.32.*" apt=$tools/go/apt archive options list
-  fresh "$tools/go" "$suite $wanted" || return 0
+# unpack_debian FOLDER PATTERN PACKAGE...: unpacks those of the packages and their dependencies whose names match. They are
+# not installed, because the machine may run another release.
+suite=trixie
+unpack_debian() {
+  local folder=$1 pattern=$2 apt=$1/apt archive options list
+  shift 2
   command -v apt-get >/dev/null && command -v dpkg-deb >/dev/null || { say "no apt-get here"; return 1; }
   local key=/usr/share/keyrings/debian-archive-keyring.gpg
   [ -f "$key" ] || { say "no key of Debian's archive here"; return 1; }
-  say "fetching Go and client-go"
   mkdir -p "$apt"/{state/lists/partial,cache/archives/partial,packages}
   : >"$apt/status"
   echo "deb [signed-by=$key] http://deb.debian.org/debian $suite main" >"$apt/sources.list"
   options=(-q -o "Dir::State=$apt/state" -o "Dir::State::status=$apt/status" -o "Dir::Cache=$apt/cache"
     -o "Dir::Etc::sourcelist=$apt/sources.list" -o Dir::Etc::sourceparts=- -o APT::Sandbox::User=root)
   apt-get "${options[@]}" update >&2 || return 1
-  # shellcheck disable=SC2086
-  list=$(apt-get "${options[@]}" install --simulate --no-install-recommends $wanted | awk '/^Inst golang-/ { print $2 }') || return 1
+  list=$(apt-get "${options[@]}" install --simulate --no-install-recommends "$@" | awk "/^Inst $pattern/"' { print $2 }') || return 1
   [ -n "$list" ] || return 1
   # shellcheck disable=SC2086
   (cd "$apt/packages" && apt-get "${options[@]}" download $list >&2) || return 1
-  for archive in "$apt"/packages/*.deb; do dpkg-deb --extract "$archive" "$tools/go" || return 1; done
-  "$tools/go/usr/lib/go-1.24/bin/go" version >&2 || { say "Debian's Go does not run here"; return 1; }
+  for archive in "$apt"/packages/*.deb; do dpkg-deb --extract "$archive" "$folder" || return 1; done
   rm -rf "$apt"
-  printf '%s' "$suite $wanted" >"$tools/go/.stamp"
 }
+
+# Go and client-go as Debian packages them.
+go_client() {
+  local wanted=(golang-1.24-go 'golang-k8s-client-go-dev=0.32.*')
+  fresh "$tools/go" "$suite ${wanted[*]}" || return 0
+  say "fetching Go and client-go"
+  unpack_debian "$tools/go" golang- "${wanted[@]}" || return 1
+  "$tools/go/usr/lib/go-1.24/bin/go" version >&2 || { say "Debian's Go does not run here"; return 1; }
+  printf '%s' "$suite ${wanted[*]}" >"$tools/go/.stamp"
+}
+
+# A witness that speaks C2SP's protocol. Trixie's build of it crashes on every checkpoint.
+litewitness() {
+  local suite=forky
+  fresh "$tools/witness" "$suite" || return 0
+  say "fetching litewitness"
+  unpack_debian "$tools/witness" torchwood torchwood || return 1
+  printf '%s' "$suite" >"$tools/witness/.stamp"
+}
+
+# The validator of OSCAL documents.
+trestle() {
+  local wanted=compliance-trestle==5.2.2
+  fresh "$tools/trestle" "$wanted" || return 0
+  say "fetching compliance-trestle"
+  python3 -m pip install --quiet --disable-pip-version-check --no-compile --target "$tools/trestle/lib" "$wanted" >&2 || return 1
+  printf '#!/bin/bash\nPYTHONPATH=%q exec python3 -m trestle "$@"\n' "$tools/trestle/lib" >"$tools/trestle/trestle"
+  chmod +x "$tools/trestle/trestle"
+  printf '%s' "$wanted" >"$tools/trestle/.stamp"
+}
+
+for tool in litewitness trestle; do
+  "$tool" || say "$tool cannot be installed: the test that needs it is skipped"
+done
 
 # The JavaScript client, as its lock file says.
 node_client() {
