@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use engenho_gateway_config::{Delta, Entries, Entry, Key};
+use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
@@ -25,6 +25,18 @@ pub struct Poll {
     pub wait: bool,
     /// True if the member runs the gateway.
     pub wants_config: bool,
+    /// True if it also gets the entries of contracts, which older releases cannot read.
+    pub wants_contracts: bool,
+}
+
+impl Poll {
+    fn wants(&self, key: &str) -> bool {
+        if key.starts_with(CONTRACT_PREFIX) {
+            self.wants_contracts
+        } else {
+            self.wants_config
+        }
+    }
 }
 
 /// The leader's reply.
@@ -51,6 +63,8 @@ struct State {
     /// Each entry with the version of its last change.
     entries: BTreeMap<Key, (u64, Option<Arc<Entry>>)>,
     has_config: bool,
+    /// The version of the last change of the contracts; `None` until they are known.
+    contracts_version: Option<u64>,
     /// The holder of each address, the API's address, and the version of their last change.
     holders: Option<(BTreeMap<IpAddr, String>, Option<IpAddr>)>,
     holders_version: u64,
@@ -63,6 +77,30 @@ impl State {
             self.entries.insert(Arc::clone(key), (self.version + 1, entry.cloned()));
         }
         differs
+    }
+
+    /// Replaces the entries of contracts, or all others except the challenges. Returns whether one has changed.
+    fn replace(&mut self, are_contracts: bool, entries: &Entries) -> bool {
+        let is_stale = |(key, (_, entry)): &(&Key, &(u64, Option<Arc<Entry>>))| {
+            key.starts_with(CONTRACT_PREFIX) == are_contracts
+                && !matches!(entry.as_deref(), None | Some(Entry::Challenge(_)))
+                && !entries.contains_key(*key)
+        };
+        let stale: Vec<Key> = self
+            .entries
+            .iter()
+            .filter(is_stale)
+            .map(|(key, _)| Arc::clone(key))
+            .collect();
+        let changes = stale
+            .iter()
+            .map(|key| (key, None))
+            .chain(entries.iter().map(|(key, entry)| (key, Some(entry))));
+        changes.fold(false, |is_changed, (key, entry)| self.set(key, entry) | is_changed)
+    }
+
+    fn is_complete_for(&self, poll: &Poll) -> bool {
+        self.has_config && self.holders.is_some() && (self.contracts_version.is_some() || !poll.wants_contracts)
     }
 
     fn commit(&mut self) {
@@ -103,25 +141,17 @@ impl Feed {
         });
     }
 
-    /// Replaces all entries except the challenges.
+    /// Replaces the entries of Gateways and Ingresses.
     pub(crate) fn set_config(&self, entries: &Entries) {
+        self.change(|state| state.replace(false, entries) | !std::mem::replace(&mut state.has_config, true));
+    }
+
+    /// Replaces the entries of contracts.
+    pub fn set_contracts(&self, entries: &Entries) {
         self.change(|state| {
-            let is_stale = |(key, (_, entry)): &(&Key, &(u64, Option<Arc<Entry>>))| {
-                !matches!(entry.as_deref(), None | Some(Entry::Challenge(_))) && !entries.contains_key(*key)
-            };
-            let stale: Vec<Key> = state
-                .entries
-                .iter()
-                .filter(is_stale)
-                .map(|(key, _)| Arc::clone(key))
-                .collect();
-            let mut is_changed = !std::mem::replace(&mut state.has_config, true);
-            for (key, entry) in stale
-                .iter()
-                .map(|key| (key, None))
-                .chain(entries.iter().map(|(key, entry)| (key, Some(entry))))
-            {
-                is_changed |= state.set(key, entry);
+            let is_changed = state.replace(true, entries) || state.contracts_version.is_none();
+            if is_changed {
+                state.contracts_version = Some(state.version + 1);
             }
             is_changed
         });
@@ -162,9 +192,9 @@ impl Feed {
             let version = if poll.wants_config {
                 state.version
             } else {
-                state.holders_version
+                state.holders_version.max(state.contracts_version.unwrap_or(0))
             };
-            state.has_config && state.holders.is_some() && (!poll.wait || !is_ours || version > poll.version)
+            state.is_complete_for(poll) && (!poll.wait || !is_ours || version > poll.version)
         };
         let _ = self.state.subscribe().wait_for(has_news).await;
     }
@@ -172,14 +202,13 @@ impl Feed {
     /// Returns the reply to a member, or `None` while the feed is incomplete.
     pub fn reply(&self, member: &str, poll: &Poll) -> Option<Reply> {
         let state = self.state.borrow();
-        let (holders, api_vip) = state.holders.as_ref().filter(|_| state.has_config)?;
+        let (holders, api_vip) = state.holders.as_ref().filter(|_| state.is_complete_for(poll))?;
         let is_complete = poll.feed != self.id || poll.version < state.floor;
-        let is_sent =
-            |version: u64, exists: bool| poll.wants_config && if is_complete { exists } else { version > poll.version };
+        let is_sent = |version: u64, exists: bool| if is_complete { exists } else { version > poll.version };
         let changes = state
             .entries
             .iter()
-            .filter(|(_, (version, entry))| is_sent(*version, entry.is_some()));
+            .filter(|(key, (version, entry))| poll.wants(key) && is_sent(*version, entry.is_some()));
         Some(Reply {
             feed: self.id,
             version: state.version,
@@ -239,5 +268,34 @@ mod tests {
 
         let node = feed.reply("n2", &Poll::default()).unwrap();
         assert_eq!((node.delta.changes.len(), node.addresses.len()), (0, 1));
+    }
+
+    #[test]
+    fn contracts_and_gateways_reach_only_the_members_that_ask_for_them() {
+        let feed = Feed::default();
+        let sent = |wants_config, wants_contracts| {
+            Some(
+                feed.reply(
+                    "n1",
+                    &Poll {
+                        wants_config,
+                        wants_contracts,
+                        ..Poll::default()
+                    },
+                )?
+                .delta
+                .changes
+                .len(),
+            )
+        };
+        feed.set_holders(BTreeMap::new(), None);
+        feed.set_config(&entries(0..2));
+        assert_eq!([sent(true, false), sent(true, true)], [Some(2), None]);
+        feed.set_contracts(&[(CONTRACT_PREFIX.into(), Arc::new(Entry::Policy(Default::default())))].into());
+        feed.set_config(&entries(0..3));
+        assert_eq!(
+            [sent(true, false), sent(false, true), sent(true, true)],
+            [3, 1, 4].map(Some)
+        );
     }
 }

@@ -57,9 +57,21 @@ async fn try_serve(
         .get(&socket)
         .cloned()
         .ok_or(io::ErrorKind::NotFound)?;
+    let destination = (frontend.mode == Mode::Contracts)
+        .then(|| original_destination(&stream, address))
+        .transpose()?;
+    if destination.is_some_and(|destination| {
+        !shared
+            .tables
+            .load()
+            .interceptions
+            .contains_key(&(address.ip(), destination))
+    }) {
+        return Err(io::ErrorKind::PermissionDenied.into());
+    }
     let (first, server_name) = match frontend.mode {
         Mode::Tcp | Mode::Udp => (Bytes::new(), String::new()),
-        Mode::Http => (
+        Mode::Http | Mode::Contracts => (
             timeout(HANDSHAKE_TIMEOUT, read_preface(&mut stream)).await??,
             String::new(),
         ),
@@ -67,9 +79,14 @@ async fn try_serve(
     };
     let is_http2 = first.starts_with(HTTP2_PREFACE);
     let stream = Rewound { first, stream };
-    if frontend.mode == Mode::Http {
+    if matches!(frontend.mode, Mode::Http | Mode::Contracts) {
         drop(frontend);
-        proxy::serve(Client::new(worker, socket, address, None, permit), stream, is_http2).await;
+        proxy::serve(
+            Client::new(worker, socket, address, destination, None, permit),
+            stream,
+            is_http2,
+        )
+        .await;
         return Ok(());
     }
     let listener = frontend.listener(&server_name).ok_or(io::ErrorKind::NotFound)?;
@@ -85,8 +102,26 @@ async fn try_serve(
         return relay(&shared, &id, &server_name, address, stream).await;
     }
     let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-    proxy::serve(Client::new(worker, socket, address, Some(id), permit), stream, is_http2).await;
+    proxy::serve(
+        Client::new(worker, socket, address, None, Some(id), permit),
+        stream,
+        is_http2,
+    )
+    .await;
     Ok(())
+}
+
+/// Returns the address that a client connected to, before nftables redirected it.
+fn original_destination(stream: &TcpStream, client: SocketAddr) -> io::Result<SocketAddr> {
+    let socket = SockRef::from(stream);
+    let found = if client.is_ipv4() {
+        socket.original_dst_v4()
+    } else {
+        socket.original_dst_v6()
+    };
+    let found = found?.as_socket().ok_or(io::ErrorKind::InvalidData)?;
+    // Without IPv6's flow label, which would take part in comparisons.
+    Ok(SocketAddr::new(found.ip(), found.port()))
 }
 
 /// Makes the kernel end a connection whose peer is gone, or has stopped reading.

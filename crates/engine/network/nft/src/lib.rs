@@ -21,6 +21,7 @@ pub mod hostports;
 mod list;
 mod netlink;
 mod object;
+mod replace;
 pub mod steps;
 mod userdata;
 mod wire;
@@ -39,3 +40,4 @@ pub use netlink::{Netlink, remove};
 pub use object::{
     Base, Chain, ChainType, DynamicSet, Element, Extent, Family, Hook, MapsTo, Rule, Set, Table, Target, priority,
 };
+pub use replace::replace;

@@ -95,10 +95,9 @@ pub fn entry(id: &BackendId, context: &Context, cluster: &dyn Cluster) -> Entry 
             .into_iter()
             .flatten()
             .collect(),
-        http2: matches!(
-            port.and_then(|port| port.app_protocol.as_deref()),
-            Some("kubernetes.io/h2c" | "h2c" | "grpc")
-        ),
+        http2: port
+            .and_then(|port| port.app_protocol.as_deref())
+            .is_some_and(Backend::is_http2),
         tls: policy(Some(id.port_name.clone())).or_else(|| policy(None)).cloned(),
     })
 }

@@ -74,6 +74,8 @@ pub enum Mode {
     Tcp,
     /// UDP.
     Udp,
+    /// HTTP without TLS, routed by the [`Interception`](crate::Interception) that redirected the connection.
+    Contracts,
 }
 
 impl Mode {

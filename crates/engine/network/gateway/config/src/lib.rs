@@ -3,6 +3,7 @@
 //! It is a map of [`Entry`] values, so that a change travels as a [`Delta`]. Members of adjacent releases exchange these
 //! types as JSON: add only fields that have a default, and never change the meaning of one.
 
+mod contract;
 mod delta;
 mod frontend;
 pub mod hostname;
@@ -12,6 +13,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::contract::{CONTRACT_PREFIX, Interception, TrafficPolicy};
 pub use self::delta::{Delta, Entries, Key};
 pub use self::frontend::{CertificateRef, ClientValidation, Frontend, KeyPair, Listener, Mode, Socket, Transport};
 pub use self::route::{
@@ -33,6 +35,10 @@ pub enum Entry {
     Certificate(KeyPair),
     /// A pending ACME HTTP-01 challenge.
     Challenge(Challenge),
+    /// The calls of an HTTP contract.
+    Interception(Interception),
+    /// The traffic policy of a route.
+    Policy(TrafficPolicy),
 }
 
 /// The endpoints of one port of a Service.
@@ -45,6 +51,13 @@ pub struct Backend {
     pub http2: bool,
     /// The TLS settings of a BackendTLSPolicy.
     pub tls: Option<BackendTls>,
+}
+
+impl Backend {
+    /// Returns whether a Service port with this `appProtocol` speaks only HTTP/2.
+    pub fn is_http2(app_protocol: &str) -> bool {
+        matches!(app_protocol, "kubernetes.io/h2c" | "h2c" | "grpc")
+    }
 }
 
 /// The verification of a backend's certificate.

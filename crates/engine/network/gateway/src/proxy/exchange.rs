@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_gateway_config::{Affinity, Mirror, Mode, Timeouts};
-use http::header::{CONNECTION, CONTENT_TYPE, SET_COOKIE, UPGRADE};
+use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER, SET_COOKIE, UPGRADE};
 use http::request::Parts;
 use http::uri::PathAndQuery;
 use http::{HeaderName, HeaderValue, Request, Response, StatusCode, Version};
@@ -26,6 +26,7 @@ use crate::access_log::{Record, RequestLine};
 use crate::connection::CONNECT_TIMEOUT;
 use crate::tables::backend::{Backend, affinity_id};
 use crate::tables::hosts::Candidate;
+use crate::tables::policy::{Policy, Rejected};
 use crate::tables::route::{Route, Rule};
 use crate::tables::{Frontend, Tables, matching};
 use crate::tls::BackendVerifier;
@@ -68,6 +69,16 @@ impl Refusal {
         let causes = std::iter::successors(Some(error), |error| error.source());
         self.cause = Some(causes.map(ToString::to_string).collect::<Vec<_>>().join(": "));
         self
+    }
+}
+
+impl From<Rejected> for Refusal {
+    fn from(rejected: Rejected) -> Self {
+        let (status, text, wait) = match rejected {
+            Rejected::RateLimit(wait) => (StatusCode::TOO_MANY_REQUESTS, "the rate limit is exceeded", wait),
+            Rejected::OpenBreaker(wait) => (StatusCode::SERVICE_UNAVAILABLE, "the circuit breaker is open", wait),
+        };
+        Self::new(status, text).with_header(RETRY_AFTER, (wait.as_secs() + 1).into())
     }
 }
 
@@ -162,6 +173,18 @@ fn find<'a>(
     host: &str,
     request: &matching::Request<'_>,
 ) -> Result<&'a Candidate, Refusal> {
+    if let Some(destination) = client.destination {
+        // Looked up for each request, so that a changed contract also applies to open connections.
+        let listener = tables.interceptions.get(&(client.address.ip(), destination));
+        let found = listener.and_then(|listener| {
+            tables
+                .routes
+                .get(listener)?
+                .lookup("", false)
+                .find_map(|paths| paths.find(request))
+        });
+        return found.ok_or_else(|| Refusal::new(StatusCode::FORBIDDEN, "no contract allows this request"));
+    }
     let not_found = || Refusal::new(StatusCode::NOT_FOUND, "no route matches this request");
     let listener = frontend.listener(host).ok_or_else(not_found)?;
     let is_right_listener = match &client.tls_listener {
@@ -199,7 +222,7 @@ async fn route(
         return Err(Refusal::new(StatusCode::BAD_REQUEST, "the path is ambiguous"));
     }
     // The tables are released before the backend is called, so that slow requests do not keep old versions in memory.
-    let (frontend, backends, candidate) = {
+    let (frontend, backends, candidate, policy) = {
         let tables = client.worker.shared.tables.load();
         let frontend = tables.frontends.get(&client.socket);
         let frontend = frontend.ok_or_else(|| Refusal::new(StatusCode::NOT_FOUND, "the listener was removed"))?;
@@ -218,7 +241,8 @@ async fn route(
             path: &path,
         };
         let candidate = find(&tables, frontend, client, &host, &request)?.clone();
-        (Arc::clone(frontend), Arc::clone(&tables.backends), candidate)
+        let policy = tables.policies.get(&*candidate.route.name).cloned();
+        (Arc::clone(frontend), Arc::clone(&tables.backends), candidate, policy)
     };
     outcome.route = Some(Arc::clone(&candidate.route));
     let (rule, mut effects) = (candidate.rule(), Effects::default());
@@ -266,7 +290,19 @@ async fn route(
     let prepared = prepare();
     drop((frontend, backends));
     let called = match prepared {
-        Ok((backend, dialer, request)) => call(client, rule, &backend, dialer, request, upgrade, outcome).await,
+        Ok((backend, dialer, request)) => {
+            call(
+                client,
+                rule,
+                policy.as_deref(),
+                &backend,
+                dialer,
+                request,
+                upgrade,
+                outcome,
+            )
+            .await
+        }
         Err(refusal) => Err(refusal),
     };
     let mut response = called.unwrap_or_else(|refusal| outcome.respond(refusal, is_grpc));
@@ -289,6 +325,7 @@ fn dialer(frontend: &Frontend, rule: &Rule, backend: &Backend) -> Dialer {
 async fn call(
     client: &Arc<Client>,
     rule: &Rule,
+    policy: Option<&Policy>,
     backend: &Backend,
     dialer: Dialer,
     mut request: Request<Upload>,
@@ -302,13 +339,17 @@ async fn call(
         request.headers_mut().insert(UPGRADE, protocol);
         hyper::upgrade::on(&mut request)
     });
+    let admitted = policy.map(|policy| policy.admit(Instant::now())).transpose()?;
+    let retry = policy
+        .and_then(|policy| policy.retry.as_ref())
+        .filter(|_| request.method().is_idempotent());
     let affinity = rule.affinity.as_deref();
     let mut call = Call {
         pool: &client.worker.pool,
         backend,
         dialer,
-        timeouts: rule.timeouts,
-        retry: rule.retry.as_deref(),
+        timeouts: policy.map_or(rule.timeouts, |policy| policy.timeouts(rule.timeouts)),
+        retry: retry.or(rule.retry.as_deref()),
         preferred: affinity
             .and_then(|affinity| headers::cookie(request.headers(), &affinity.cookie))
             .map(str::to_owned),
@@ -316,6 +357,10 @@ async fn call(
     };
     let sent = call.send(request).await;
     outcome.endpoint = call.endpoint;
+    if let (Some(policy), Some(admitted)) = (policy, admitted) {
+        let status = sent.as_ref().map_or_else(|refusal| refusal.status, Response::status);
+        policy.record(admitted, status.is_server_error(), Instant::now());
+    }
     let mut response = sent?;
     if let (Some(affinity), Some(id)) = (affinity, call.endpoint.filter(|_| affinity.is_some()).map(affinity_id))
         && call.preferred.as_ref() != Some(&id)

@@ -39,6 +39,8 @@ pub struct Client {
     worker: Arc<Worker>,
     socket: Socket,
     address: SocketAddr,
+    /// The Service that a pod has called, if the connection belongs to a contract.
+    destination: Option<SocketAddr>,
     /// The values of `X-Forwarded-For` and `X-Forwarded-Port`.
     forwarded_for: HeaderValue,
     forwarded_port: HeaderValue,
@@ -58,6 +60,7 @@ impl Client {
         worker: Arc<Worker>,
         socket: Socket,
         address: SocketAddr,
+        destination: Option<SocketAddr>,
         tls_listener: Option<Key>,
         permit: Permit,
     ) -> Arc<Self> {
@@ -67,7 +70,8 @@ impl Client {
             socket,
             address,
             forwarded_for: forwarded_for.expect("an IP address is a valid header value"),
-            forwarded_port: socket.address.port().into(),
+            destination,
+            forwarded_port: destination.unwrap_or(socket.address).port().into(),
             tls_listener,
             open: AtomicU32::new(0),
             answered: AtomicU32::new(0),

@@ -3,9 +3,11 @@
 pub mod backend;
 pub mod hosts;
 pub mod matching;
+pub mod policy;
 pub mod route;
 
 use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use engenho_gateway_config::{self as config, Delta, Entries, Entry, Key, Mode, Socket};
@@ -13,6 +15,7 @@ use rustls::ServerConfig;
 
 use self::backend::Backend;
 use self::hosts::{ByHost, Hosts};
+use self::policy::Policy;
 use self::route::Route;
 use crate::stats::RouteStats;
 use crate::tls::{self, Certificate, Resolver};
@@ -26,6 +29,10 @@ pub struct Tables {
     pub backends: Arc<HashMap<Key, Arc<Backend>>>,
     /// The response to each ACME token, by gateway and token.
     pub challenges: Arc<HashMap<(String, String), String>>,
+    /// The listener of each contract, by client and original destination.
+    pub interceptions: Arc<HashMap<(IpAddr, SocketAddr), Key>>,
+    /// By route name.
+    pub policies: Arc<HashMap<String, Arc<Policy>>>,
 }
 
 /// One port of a Gateway.
@@ -56,6 +63,8 @@ pub struct Compiler {
     entries: Entries,
     routes: BTreeMap<Key, Arc<Route>>,
     certificates: HashMap<Key, Certificate>,
+    /// With their route names. A policy keeps its counters until its own entry changes.
+    policies: HashMap<Key, (String, Arc<Policy>)>,
     /// By route name. The hosts of an Ingress share theirs.
     pub stats: BTreeMap<Arc<str>, Arc<RouteStats>>,
     tables: Tables,
@@ -63,12 +72,15 @@ pub struct Compiler {
 
 impl Compiler {
     pub fn apply(&mut self, delta: Delta) -> Tables {
-        let (mut routes_changed, mut frontends_changed) = (false, false);
+        let (mut routes_changed, mut frontends_changed, mut contracts_changed) = (false, false, false);
         for (key, entry) in delta.apply(&mut self.entries).changes {
             let was_route = self.routes.remove(&key).is_some();
             let was_backend = self.tables.backends.contains_key(&key);
             self.certificates.remove(&key);
             routes_changed |= was_route;
+            self.policies.remove(&key);
+            let is_contract = key.starts_with(config::CONTRACT_PREFIX);
+            contracts_changed |= is_contract;
             match entry.as_deref() {
                 Some(Entry::Route(route)) => {
                     let (name, stats) = self.stats_of(&route.name);
@@ -84,8 +96,13 @@ impl Compiler {
                         .extend(Certificate::parse(pair).map(|parsed| (key, parsed)));
                     frontends_changed = true;
                 }
+                Some(Entry::Policy(policy)) => drop(
+                    self.policies
+                        .insert(key, (policy.route.clone(), Arc::new(Policy::new(policy)))),
+                ),
+                Some(Entry::Interception(_)) => {}
                 None if was_backend => drop(Arc::make_mut(&mut self.tables.backends).remove(&key)),
-                None if was_route => {}
+                None if was_route || is_contract => {}
                 Some(Entry::Frontend(_) | Entry::Challenge(_)) | None => frontends_changed = true,
             }
         }
@@ -96,7 +113,21 @@ impl Compiler {
         if frontends_changed {
             self.compile_frontends();
         }
+        if contracts_changed {
+            self.index_contracts();
+        }
         self.tables.clone()
+    }
+
+    fn index_contracts(&mut self) {
+        let mut interceptions = HashMap::new();
+        for (key, entry) in &self.entries {
+            if let Entry::Interception(interception) = &**entry {
+                interceptions.extend(interception.pairs().map(|pair| (pair, Arc::clone(key))));
+            }
+        }
+        self.tables.interceptions = Arc::new(interceptions);
+        self.tables.policies = Arc::new(self.policies.values().cloned().collect());
     }
 
     fn stats_of(&mut self, route: &str) -> (Arc<str>, Arc<RouteStats>) {
