@@ -17,6 +17,7 @@ use crate::manifest::{CONFIG_BYTES_MAX, Layer};
 use crate::meter::ProgressMeter;
 use crate::options::ImagesOptions;
 use crate::peers::{Peers, PublicPulls};
+use crate::program::{self, EMPTY_IMAGE};
 use crate::pull::{Progress, Pulls, content_digests};
 use crate::reference::Reference;
 use crate::registry::credentials::Credentials;
@@ -136,6 +137,24 @@ impl Images {
         Box::pin(import::import(&self.0, path, name, ProgressMeter(progress)))
     }
 
+    /// Creates the image [`EMPTY_IMAGE`].
+    pub async fn create_empty(&self) -> Result<Arc<Image>, ContentError> {
+        let store = self.0.store.clone();
+        let work = blocking(move |_| {
+            let work = store.work()?;
+            program::write_image(None, &work.path)
+                .map_err(|error| ContentError::io("failed to write", &work.path, error))?;
+            Ok(work)
+        })
+        .await?;
+        let mut images = self
+            .import_as(&work.path, Some(EMPTY_IMAGE.parse()?), watch::Sender::default())
+            .await?;
+        images
+            .pop()
+            .ok_or_else(|| ContentError::NotPresent(EMPTY_IMAGE.to_owned()))
+    }
+
     /// Exports an image to an archive that engenho, Docker, containerd and other OCI tools can import.
     pub async fn export(&self, name: &str, path: &Path) -> Result<(), ContentError> {
         let image = self
@@ -165,9 +184,9 @@ impl Images {
         let (store, id) = (self.0.store.clone(), image.id.clone());
         blocking(move |_| {
             let content = store.blobs.read(&id, CONFIG_BYTES_MAX)?;
-            serde_json::from_slice(&content).map_err(|error| ContentError::InvalidImage {
+            program::parse_config(&content).map_err(|reason| ContentError::InvalidImage {
                 name: id.to_string(),
-                reason: format!("failed to parse the image config: {error}"),
+                reason,
             })
         })
         .await

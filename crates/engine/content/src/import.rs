@@ -21,6 +21,7 @@ use crate::images::{Images, Inner};
 use crate::manifest::{self, CONFIG_BYTES_MAX, Layer, MANIFEST_BYTES_MAX, Manifest};
 use crate::meter::ProgressMeter;
 use crate::platform::Platform;
+use crate::program;
 use crate::pull::{UnvalidatedImage, content_digests, no_matching_platform};
 use crate::reference::{Reference, Version};
 use crate::signatures::layout::LayoutSignatures;
@@ -52,6 +53,11 @@ pub(crate) async fn import(
     };
     let (store, path, host) = (inner.store.clone(), path.to_owned(), options.platform.clone());
     let (staged, signatures, work, meter) = blocking(move |stop| {
+        let unnamed = || ContentError::Invalid(format!("{} is no valid image name; pass --tag", path.display()));
+        let name = match name {
+            None if program::is_program(&path) => Some(program::default_name(&path).ok_or_else(unnamed)?),
+            name => name,
+        };
         let bundle = ImportSource::open(&store, &path, limits, host, meter, stop)?;
         let signatures = bundle.signatures();
         let mut staged = bundle.images(&signatures.documents)?;
@@ -197,7 +203,10 @@ impl<'a> ImportSource<'a> {
             false => {
                 let files = work.path.join("files");
                 fs::create_dir(&files).map_err(io)?;
-                unpack::extract(path, &meter, &files, limits, stop).map_err(io)?;
+                match program::is_program(path) {
+                    true => program::write_image(Some(path), &files).map_err(io)?,
+                    false => unpack::extract(path, &meter, &files, limits, stop).map_err(io)?,
+                }
                 files
             }
         };

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::digest::{Digest, chain_ids};
 use crate::platform::Platform;
+use crate::program::{WASM_CONFIG, WASM_LAYER};
 
 /// Maximum size of a manifest or index. The distribution specification expects registries to accept at least 4 MiB.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 8 << 20;
@@ -111,6 +112,7 @@ pub(crate) fn config_of(manifest: &ImageManifest) -> Result<(Digest, u64), Strin
     let known = [
         "application/vnd.oci.image.config.v1+json",
         "application/vnd.docker.container.image.v1+json",
+        WASM_CONFIG,
     ];
     if !known.contains(&media_type) {
         return Err(format!("unsupported config media type {media_type}"));
@@ -177,6 +179,7 @@ fn is_layer(media_type: &str) -> bool {
     ]
     .iter()
     .any(|kind| media_type.strip_prefix(kind).is_some_and(packed))
+        || media_type == WASM_LAYER
 }
 
 #[cfg(test)]

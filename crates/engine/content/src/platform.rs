@@ -24,8 +24,11 @@ impl Platform {
     }
 
     /// Ranks how well an image for `other` runs on this platform: 0 is best, and `None` is incompatible. Older variants
-    /// run on newer ones, and 32-bit programs on the corresponding 64-bit architecture.
+    /// run on newer ones, and 32-bit programs on the corresponding 64-bit architecture. WebAssembly comes last.
     pub(crate) fn distance(&self, other: &Platform) -> Option<u32> {
+        if other.architecture.starts_with("wasm") {
+            return Some(1_000);
+        }
         if self.os != other.os {
             return None;
         }

@@ -608,8 +608,7 @@ impl UnvalidatedImage<'_> {
             reason,
         };
         let (id, config_size) = manifest::config_of(self.manifest).map_err(invalid_image)?;
-        let config: oci_spec::image::ImageConfiguration = serde_json::from_slice(self.config)
-            .map_err(|error| invalid_image(format!("failed to parse the image config: {error}")))?;
+        let config = crate::program::parse_config(self.config).map_err(invalid_image)?;
         let offered = Platform::from(&config);
         if !self.is_listed && host.distance(&offered).is_none() && !offered.is_emulated() {
             return Err(ContentError::Platform {

@@ -23,6 +23,7 @@ use self::growing::GrowingBlob;
 use self::tree::LayerWriter;
 use crate::digest::{Digest, Hasher};
 use crate::meter::ProgressMeter;
+use crate::program::{HashingReader, WASM_FILE, WASM_MAGIC};
 
 /// Maximum compression ratio of a layer. Text compresses about 10:1, and zeros about 1000:1.
 const RATIO_MAX: u64 = 250;
@@ -67,13 +68,34 @@ pub(crate) struct UnpackJob {
 /// must discard the directory. Blocks until done or until `stop` is cancelled.
 pub(crate) fn unpack(job: &UnpackJob, into: &Path, stop: &CancellationToken) -> io::Result<(u64, u64)> {
     let mut tree = LayerWriter::new(into, &job.below, job.userxattr, job.limits.reserve_bytes)?;
-    let packed = match &job.growing {
+    let (mut blob, bytes) = match &job.growing {
         Some(growing) => (Box::new(growing.follow(stop)) as Box<dyn Read>, growing.bytes),
         None => open(&job.blob, &job.meter)?,
     };
-    let found = read(packed, job.limits, job.diff_id.hasher(), stop, |entry, content| {
-        tree.add(entry, content)
-    })?;
+    let mut start = Vec::new();
+    (&mut blob).take(4).read_to_end(&mut start)?;
+    let found = if start == WASM_MAGIC {
+        let entry = TarEntry {
+            path: WASM_FILE.into(),
+            kind: EntryKind::File,
+            mode: 0o555,
+            uid: 0,
+            gid: 0,
+            mtime: (0, 0),
+            xattrs: Vec::new(),
+        };
+        let mut module = HashingReader(start.chain(blob).take(job.limits.bytes_max), job.diff_id.hasher());
+        tree.add(&entry, &mut module)?;
+        module.1.finish()
+    } else {
+        read(
+            (Box::new(start.chain(blob)), bytes),
+            job.limits,
+            job.diff_id.hasher(),
+            stop,
+            |entry, content| tree.add(entry, content),
+        )?
+    };
     if found != job.diff_id {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
