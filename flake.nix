@@ -42,6 +42,10 @@
             "-p"
             "engenho"
           ];
+          buildFeatures = [
+            "wasi"
+            "tlisp"
+          ];
           # Tests start processes that listen on loopback addresses; they run in .ci/run, outside the build sandbox.
           doCheck = false;
           meta = {

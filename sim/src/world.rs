@@ -19,5 +19,6 @@ mod observe;
 mod operator;
 mod recorder;
 mod runner;
+mod supervision;
 
 pub use runner::run;

@@ -24,6 +24,7 @@ pub mod quorum;
 pub mod revisions;
 pub mod split_brain;
 pub mod state_machine;
+pub mod supervision;
 pub mod voters;
 pub mod watch;
 pub mod workloads;
@@ -69,7 +70,7 @@ impl fmt::Display for Violation {
 type Check = fn(&History<'_>) -> Result<(), Violation>;
 
 /// All checks. Those closest to a root cause come first.
-const ALL: [Check; 27] = [
+const ALL: [Check; 28] = [
     integrity::check,
     confidentiality::check,
     availability::check,
@@ -95,6 +96,7 @@ const ALL: [Check; 27] = [
     leases::check,
     certificates::check,
     workloads::check,
+    supervision::check,
     progress::check,
     liveness::check,
 ];
@@ -126,6 +128,7 @@ pub const NAMES: &[&str] = &[
     leases::NAME,
     certificates::NAME,
     workloads::NAME,
+    supervision::NAME,
     progress::NAME,
     liveness::NAME,
 ];

@@ -416,6 +416,20 @@ pub struct Certificate {
     pub until_ms: u64,
 }
 
+/// Progress of the supervision workload: two nested Supervisors over a pod that always fails.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Supervision {
+    /// The budget of each Supervisor.
+    pub max_restarts: u16,
+    /// True once the root has given up.
+    pub has_given_up: bool,
+}
+
+impl Supervision {
+    /// The children of the inner Supervisor, which restart together.
+    pub const CHILDREN: [&str; 2] = ["steady", "failing"];
+}
+
 /// Progress of the operator workload: a Deployment rollout, a Job and a namespace deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rollout {
@@ -522,6 +536,8 @@ pub struct Record {
     pub certificates_last: bool,
     /// The operator workload, if the run has one.
     pub rollout: Option<Rollout>,
+    /// The supervision workload, if the run has one.
+    pub supervision: Option<Supervision>,
     /// Observations about the Byzantine member, if the run has one.
     pub byzantine: ByzantineRecord,
     /// Members that halted, with their reason.

@@ -76,6 +76,9 @@ impl fmt::Display for Workload {
         if self.lease_reads {
             f.write_str(", reads by lease")?;
         }
+        if self.restarts > 0 {
+            write!(f, ", supervisors of {} restarts", self.restarts)?;
+        }
         if self.rollout > 0 {
             write!(f, ", rollouts of {}", self.rollout)?;
         }

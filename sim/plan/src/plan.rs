@@ -84,6 +84,8 @@ pub struct Workload {
     /// pods and the deletion of 5 times as many objects. Workload controllers, the scheduler and fake nodes run only if
     /// this is not 0.
     pub rollout: u16,
+    /// `maxRestarts` of a supervision tree whose pod keeps failing, or 0 for none. It needs the same controllers.
+    pub restarts: u16,
     /// Number of additional read/write clients that use the etcd API, on separate keys.
     pub etcd_clients: u16,
     /// Enables lease-based reads on the leader.

@@ -94,6 +94,7 @@ scenarios! {
     smaller_formation_with_dead_voters
     standbys_do_not_vote
     stuck_learner
+    supervisor_outlives_leaders
     ticket_after_everything_changed
     torn_logs
     two_machines_and_a_witness

@@ -89,6 +89,9 @@ impl Clients {
             tokio::spawn(Arc::clone(&self).watcher(number));
             number += 1;
         }
+        if self.workload.restarts > 0 {
+            tokio::spawn(Arc::clone(&self).supervise(number));
+        }
         if self.workload.rollout > 0 {
             tokio::spawn(Arc::clone(&self).operator(number));
         }

@@ -153,6 +153,8 @@ pub struct Host {
     pub leases: bool,
     /// Enables the workload controllers, the scheduler and fake nodes.
     pub workloads: bool,
+    /// True if caixa's kinds and controllers are there too.
+    pub has_caixa: bool,
     pub lease_reads: bool,
     /// Lifetime of the API serving certificate.
     pub certificate_life: Duration,
@@ -192,7 +194,8 @@ impl Host {
             report: Mutex::new(None),
             gone: Mutex::new(false),
             leases: number < world.workload.leases,
-            workloads: world.workload.rollout > 0,
+            workloads: world.workload.rollout > 0 || world.workload.restarts > 0,
+            has_caixa: world.workload.restarts > 0,
             lease_reads: world.workload.lease_reads,
             certificate_life: Duration::from_secs(u64::from(world.certificate_life_s)),
             expelled: AtomicBool::new(false),
@@ -587,8 +590,13 @@ async fn serve(
 ) -> anyhow::Result<ExitReason> {
     let ending = member.stop_token().child_token();
     let _guard = ending.clone().drop_guard();
+    let (extensions, extension) = if host.has_caixa {
+        super::supervision::caixa()
+    } else {
+        Default::default()
+    };
     let shared = api::ApiServerConfig {
-        extensions: Default::default(),
+        extensions,
         without_token_extension: false,
         version: VersionInfo::new("v1.34.0".into(), String::new(), "clean", String::new(), String::new()),
         address: SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT),
@@ -611,6 +619,7 @@ async fn serve(
         },
         without_controllers: !host.workloads,
         without_scheduler: !host.workloads,
+        extension,
         ..Settings::default()
     };
     let local = serve_requests(member, &stores, &key_store, shared, settings, None, &ending);

@@ -169,7 +169,7 @@ impl Clients {
     }
 
     /// Polls an object until `is_done` returns true. `None` stands for a missing object.
-    async fn wait(&self, client: u32, path: &str, is_done: impl Fn(Option<&Value>) -> bool) {
+    pub(super) async fn wait(&self, client: u32, path: &str, is_done: impl Fn(Option<&Value>) -> bool) {
         loop {
             let mut code = StatusCode::OK;
             let host = self.random_host(client);

@@ -123,7 +123,7 @@ pub fn run(plan: &Plan, root: &Path) -> anyhow::Result<Outcome> {
         quiet: AtomicBool::new(false),
         over: AtomicBool::new(false),
         under_way: AtomicBool::new(plan.workload.rollout == 0 && dishonest::machine(plan).is_none()),
-        settled: AtomicBool::new(plan.workload.rollout == 0),
+        settled: AtomicBool::new(plan.workload.rollout == 0 && plan.workload.restarts == 0),
         open: Mutex::default(),
     });
     let mut world = World {

@@ -173,6 +173,7 @@ pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
     ];
     let output = Command::new(cargo)
         .args(arguments)
+        .args((profile == "dist").then_some("--features=wasi,tlisp"))
         .current_dir(crate::workspace())
         .stderr(std::process::Stdio::inherit())
         .output()

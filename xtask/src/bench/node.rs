@@ -6,6 +6,7 @@ mod containerd;
 mod encryption;
 mod pods;
 mod services;
+mod wasm;
 
 use std::path::Path;
 
@@ -41,6 +42,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         services::measure(testbed, args.services, rows).await?;
         Ok(stats)
     })?;
+    Testbed::with(binary, "embedded", &mut rows, wasm::measure)?;
     if with_containerd {
         let other = Testbed::with(binary, "cri", &mut rows, async |testbed, rows| {
             let stats = pods::measure(testbed).await?;

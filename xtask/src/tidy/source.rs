@@ -12,7 +12,8 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Directories of pure code, whose results depend only on its arguments.
-const PURE: [&str; 20] = [
+const PURE: [&str; 21] = [
+    "crates/engine/caixa/src/plan",
     "crates/engine/kensa/src",
     "crates/engine/tameshi/src",
     "crates/revoada/core/src",

@@ -7,6 +7,7 @@
 pub mod cron;
 pub mod duration;
 pub mod events;
+pub mod guest;
 pub mod json;
 pub mod json_selector;
 pub mod names;

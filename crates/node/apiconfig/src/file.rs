@@ -1,5 +1,6 @@
 //! Size-limited reads of configuration files.
 
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow};
@@ -10,11 +11,14 @@ const FILE_BYTES_MAX: u64 = 1024 * 1024;
 /// Reads a file of at most 1 MiB.
 pub fn read_file(path: &Path) -> Result<Vec<u8>> {
     let unreadable = || format!("failed to read {}", path.display());
-    let length = std::fs::metadata(path).with_context(unreadable)?.len();
-    if length > FILE_BYTES_MAX {
+    let mut content = Vec::new();
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content))
+        .with_context(unreadable)?;
+    if content.len() as u64 > FILE_BYTES_MAX {
         return Err(anyhow!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));
     }
-    std::fs::read(path).with_context(unreadable)
+    Ok(content)
 }
 
 /// Reads a UTF-8 file of at most 1 MiB, and strips its byte order mark.

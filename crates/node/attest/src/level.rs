@@ -1,6 +1,7 @@
-//! Admission plugin that raises the format level for the first ImagePolicy or SecretSource.
+//! Admission plugin that raises the format level for the first ImagePolicy, SecretSource or caixa object.
 //!
-//! An older member would admit unsigned images, or give pods a reference in place of its value. The level keeps it out.
+//! An older member would admit unsigned images, give pods a reference in place of its value, or ignore contracts.
+//! The level keeps it out.
 
 use async_trait::async_trait;
 use engenho_apiserver::Status;
@@ -15,7 +16,7 @@ pub struct RequiredLevel(pub Member);
 #[async_trait]
 impl Admitter for RequiredLevel {
     fn handles(&self, group: &str, _: &str, _: &str) -> bool {
-        [engenho_sekiban::GROUP, engenho_cofre::GROUP].contains(&group)
+        [engenho_sekiban::GROUP, engenho_cofre::GROUP, engenho_caixa::GROUP].contains(&group)
     }
 
     async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {

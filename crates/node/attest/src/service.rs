@@ -72,11 +72,13 @@ impl Attestation {
                 engenho_sekiban::KINDS,
                 engenho_tameshi::KINDS,
                 engenho_cofre::KINDS,
+                engenho_caixa::KINDS,
             ],
             admitters: vec![
                 Arc::new(ImageAdmission::new(images)),
                 Arc::new(engenho_cofre::SecretReferences),
                 Arc::new(witnesses::WitnessValidation),
+                Arc::new(engenho_caixa::Validation),
                 // After the others, so that an invalid object changes nothing.
                 Arc::new(level::RequiredLevel(self.member.clone())),
             ],

@@ -11,6 +11,7 @@ use regex::Regex;
 /// The requests that the pages make. Even with the token, nothing can be changed and no Secret can be read.
 const ALLOWED: &str = r"(?x)^(
     GET\ /engenho/v1/(status|chain|compliance)
+  | GET\ /apis/caixa\.engenho\.io/v1alpha1/aplicacoes
   | POST\ /engenho/v1/explain
   | GET\ /api/v1/namespaces/[a-z0-9-]+/pods/[a-z0-9][a-z0-9.-]*(/log)?
   | GET\ /(api|apis/(apps|batch|(gateway\.)?networking\.k8s\.io))/v1/(namespaces/[a-z0-9-]+/)?

@@ -56,7 +56,7 @@ fn asset(path: &str) -> Option<(&'static str, &'static str)> {
         };
     }
     Some(
-        assets!("api" "blake3" "borsh" "chain" "compliance" "dom" "images" "main" "members" "pod" "resources" "table" "verify"),
+        assets!("api" "applications" "blake3" "borsh" "chain" "compliance" "dom" "images" "main" "members" "pod" "resources" "table" "verify"),
     )
 }
 

@@ -121,6 +121,13 @@ const scenarios = {
     await sees("Verified in this browser");
   },
 
+  async shop() {
+    await open("Applications");
+    await row(/cart → payment .*the gateway/);
+    assert.deepEqual([await page.locator("svg circle").count(), await page.locator("svg .call").count()], [5, 5]);
+    await fits("applications");
+  },
+
   async pod({ name, line, image }) {
     await open("Pods");
     await open(name);

@@ -1,6 +1,7 @@
 // Navigation between the views.
 
 import { takeToken } from "./api.js";
+import { applications } from "./applications.js";
 import { chain } from "./chain.js";
 import { compliance } from "./compliance.js";
 import { h, update } from "./dom.js";
@@ -16,6 +17,7 @@ const VIEWS = {
   Members: members,
   Chain: chain,
   Nodes: resources({ Nodes: CORE }),
+  Applications: applications,
   Workloads: resources({ Deployments: APPS, StatefulSets: APPS, DaemonSets: APPS, Jobs: BATCH, CronJobs: BATCH }),
   Pods: (signal, path) => (path.length === 3 ? pod : resources({ Pods: CORE }))(signal, path),
   Events: resources({ Events: CORE }),

@@ -52,3 +52,11 @@ interface ComplianceReport { benchmark: string; time: string; summary: Record<st
 type Child = Node | string;
 /** Builds a page, and keeps it current until the signal aborts. */
 type View = (signal: AbortSignal, path: string[]) => Child[];
+
+type Contract = { de: string; para: string; wit: string; endpoint?: string; subject?: string; slot?: string };
+type Enforcement = { enforced?: Record<string, string>; notEnforced?: Record<string, string>; closed?: string };
+type Application = {
+  metadata: { namespace: string; name: string; generation: number };
+  spec: { membros: { caixa: string }[]; contratos?: Contract[]; entrada?: { host?: string; para: string; paths?: string[] } };
+  status?: { contratos?: Enforcement[]; conditions?: { reason: string; message: string; observedGeneration: number }[] };
+};

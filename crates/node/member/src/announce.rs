@@ -89,6 +89,22 @@ pub struct TrafficReport {
     pub serves_api_at: Option<IpAddr>,
     /// The gateway sockets that the member failed to open, with the reason.
     pub socket_errors: Vec<(String, String)>,
+    /// Set if the member runs pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub contracts: Option<ContractReport>,
+}
+
+/// A node's part in enforcing the contracts of applications.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct ContractReport {
+    /// True if it enforces NetworkPolicies.
+    pub policies: bool,
+    /// True with `--pod-encryption on`.
+    pub encrypted: bool,
+    /// The reason that it cannot proxy HTTP contracts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
 }
 
 /// A key for pod traffic encryption, bound to a member's key. All fields are hexadecimal.

@@ -16,6 +16,7 @@ mod node_settings;
 mod node_shutdown;
 mod node_status;
 mod reset;
+pub mod runtime_classes;
 mod slot;
 mod tokens;
 

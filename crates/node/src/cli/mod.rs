@@ -5,6 +5,7 @@
 //! docs/reference is generated.
 
 mod access;
+mod caixa;
 mod chain;
 mod config_file;
 mod data_flags;
@@ -22,6 +23,7 @@ pub mod values;
 use std::path::PathBuf;
 
 pub use access::{ClassArgs, CredentialCommand, KubeconfigArgs, NewClass, TicketArgs};
+pub use caixa::CaixaCommand;
 pub use chain::{BundleFlag, ChainCommand, ChainExportArgs, ChainLogArgs, ChainShowArgs, ChainVerifyArgs};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use clap_complete::Shell;
@@ -186,6 +188,13 @@ pub enum Command {
     Compliance {
         #[command(subcommand)]
         command: ComplianceCommand,
+    },
+
+    /// Convert caixa's descriptions of services and applications
+    #[command(after_help = "Examples:\n  engenho caixa convert caixa.lisp")]
+    Caixa {
+        #[command(subcommand)]
+        command: CaixaCommand,
     },
 
     /// Explain the scheduler's decision for a pod
@@ -395,9 +404,10 @@ pub enum BinaryCommand {
 /// Subcommands of `image`.
 #[derive(Debug, Subcommand)]
 pub enum ImageCommand {
-    /// Import images and their signatures from a `docker save` archive or an OCI image layout
+    /// Import images and their signatures from a `docker save` archive or an OCI image layout, or a .wasm, .wat or .tlisp program
     #[command(after_help = "Examples:\n  \
         engenho image import app.tar\n  \
+        engenho image import app.wasm --tag localhost/app:1\n  \
         engenho image import ./oci-layout tools.tar.zst")]
     Import(ImageImportArgs),
     /// Pull images from other members or from their registry

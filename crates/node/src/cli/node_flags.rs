@@ -394,10 +394,19 @@ impl NodeFlags {
             .iter()
             .any(|part| self.disable.contains(part));
         let cluster_ranges = [&self.pod_cidr[..], &self.service_cidr].concat();
+        let mut traffic = self
+            .traffic
+            .into_config(&cluster_ranges, self.api.ip(), without_gateway)?;
+        traffic.contracts = (runtime != Runtime::None).then(|| engenho_member::announce::ContractReport {
+            policies: !self.disable.contains(&Component::NetworkPolicy),
+            encrypted: self.pod_encryption == Switch::On,
+            error: self
+                .disable
+                .contains(&Component::Proxy)
+                .then(|| "it runs with `--disable proxy`".to_owned()),
+        });
         Ok(RunConfig {
-            traffic: self
-                .traffic
-                .into_config(&cluster_ranges, self.api.ip(), without_gateway)?,
+            traffic,
             mode,
             data_dir: data_dir.to_path_buf(),
             name,

@@ -78,6 +78,7 @@ impl TrafficFlags {
             pool,
             api_vip: self.api_vip,
             without_gateway,
+            contracts: None,
             access_log: self.gateway_access_log,
         })
     }

@@ -51,6 +51,7 @@ pub(super) fn fallback(command: &Command) -> Option<&'static str> {
         | Command::Audit { .. }
         | Command::Doctor(_)
         | Command::Completion(_)
+        | Command::Caixa { .. }
         | Command::Version(_) => return None,
     })
 }

@@ -3,6 +3,7 @@
 mod access;
 mod audit;
 mod binary;
+mod caixa;
 mod chain;
 mod chain_evidence;
 mod compliance;
@@ -89,6 +90,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
             cli.effective.origin("data-dir") == Origin::Default,
         )),
         Command::Compliance { command } => block_on(compliance::compliance(command, target)),
+        Command::Caixa { command } => caixa::caixa(command),
         Command::Recover(args) => block_on(recover::recover(args, data_dir)),
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
         Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
@@ -109,7 +111,11 @@ fn completion(shell: clap_complete::Shell) -> String {
 fn version(args: &VersionArgs) -> Result<(), CommandError> {
     let release = engenho_upgrade::Release::own(crate::run::COMMIT);
     match args.output.output {
-        Output::Json => print_json(&json!(release)),
+        Output::Json => {
+            let mut version = json!(release);
+            version["runtimeHandlers"] = engenho_engine::runtime::guest::handlers().collect();
+            print_json(&version)
+        }
         _ => print(&format!(
             "engenho {} (Kubernetes {}), commit {:.7}, format {}",
             release.version, release.kubernetes, release.commit, release.format_levels

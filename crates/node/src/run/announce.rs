@@ -19,7 +19,11 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         ips: Vec::new(),
         hosts: Vec::new(),
         hostname: uname.nodename().to_string_lossy().to_lowercase(),
-        labels: config.labels.clone(),
+        labels: [
+            config.labels.clone(),
+            engenho_pods::runtime_classes::labels(&config.runtime),
+        ]
+        .concat(),
         taints: config
             .taints
             .iter()

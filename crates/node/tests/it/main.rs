@@ -6,6 +6,7 @@
 mod access;
 mod attest;
 mod bad_input;
+mod caixa;
 mod clock;
 mod etcd;
 mod extensions;

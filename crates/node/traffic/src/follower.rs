@@ -21,6 +21,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::leader::{Leader, METHOD_POLL, START_WAIT, WAIT_MAX};
+use crate::redirect::{self, Redirects};
 use crate::{TrafficConfig, hosts};
 
 const RETRY_MIN: Duration = Duration::from_millis(50);
@@ -55,6 +56,8 @@ pub struct FollowerDeps {
 struct Follower {
     deps: FollowerDeps,
     gateway: Arc<Mutex<Supervisor>>,
+    /// Set if this member proxies the contracts of its pods.
+    redirects: Option<Arc<Mutex<Redirects>>>,
     /// True while the configuration needs a data plane.
     has_gateway: watch::Sender<bool>,
     /// The addresses to hold; `None` while no leader confirms them.
@@ -69,6 +72,12 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
             crate::dir(&deps.data_dir),
             deps.config.access_log,
         ))),
+        redirects: deps
+            .config
+            .contracts
+            .as_ref()
+            .filter(|report| report.error.is_none())
+            .map(|_| Arc::default()),
         has_gateway: watch::Sender::new(false),
         addresses: watch::Sender::new(None),
         api_vip: watch::Sender::new(deps.config.api_vip),
@@ -84,7 +93,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
     })
 }
 
-fn set<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
+pub(crate) fn set<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     channel.send_if_modified(|current| {
         let differs = *current != value;
         *current = value;
@@ -137,6 +146,7 @@ impl Follower {
     async fn follow_leader(&self) {
         let (mut poll, mut pause) = (Poll::default(), RETRY_MIN);
         poll.wants_config = !self.deps.config.without_gateway;
+        poll.wants_contracts = true;
         loop {
             let leader = leader_in_touch(&self.deps.member);
             let polled = tokio::select! {
@@ -188,15 +198,37 @@ impl Follower {
     }
 
     /// Gives a change to the data plane. After a failure the supervisor still has it, and [`Self::repair_gateway`] retries.
-    async fn apply(&self, delta: Delta) {
-        let gateway = Arc::clone(&self.gateway);
+    async fn apply(&self, mut delta: Delta) {
+        let (gateway, redirects) = (Arc::clone(&self.gateway), self.redirects.clone());
         let applying = tokio::task::spawn_blocking(move || {
             let mut gateway = gateway.lock();
-            (gateway.apply(delta), gateway.is_needed())
+            redirects
+                .iter()
+                .for_each(|redirects| redirects.lock().follow(&mut delta));
+            let applied = gateway.apply(delta);
+            let problem = match &applied {
+                Ok(failed) => failed
+                    .iter()
+                    .find(|(socket, _)| socket.address.port() == redirect::PORT)
+                    .map(|(socket, error)| format!("{socket}: {error}")),
+                Err(error) => Some(error.to_string()),
+            };
+            let redirected = redirects.map(|redirects| {
+                redirects
+                    .lock()
+                    .sync(problem.is_none())
+                    .err()
+                    .map(|error| error.to_string())
+                    .or(problem)
+            });
+            (applied, gateway.is_needed(), redirected)
         });
-        let Ok((applied, is_needed)) = applying.await else {
+        let Ok((applied, is_needed, redirected)) = applying.await else {
             return;
         };
+        if let Some(error) = redirected {
+            self.report(|report| report.contracts.get_or_insert_default().error = error);
+        }
         set(&self.has_gateway, is_needed);
         let warnings = match applied {
             Err(error) => vec![format!("failed to start or update the gateway's data plane: {error}")],

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use engenho_caixa::NodeTraffic;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_routing::{Health, Host};
 use futures_util::future::join_all;
@@ -13,6 +14,8 @@ use revoada_core::view::Liveness;
 use revoada_core::{Class, MemberId};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
+
+use crate::follower::set;
 
 /// Time for which a member that announced its shutdown keeps its addresses, if its host still answers.
 const RESTART_GRACE: Duration = Duration::from_secs(15);
@@ -84,13 +87,29 @@ pub fn list(member: &Member, unreachable: &BTreeSet<MemberId>) -> Vec<Host> {
     hosts
 }
 
-/// Keeps `known` up to date. Never returns.
-pub async fn follow(member: Member, known: watch::Sender<Vec<Host>>) {
+/// Lists the members that run pods, in the order of their ids.
+pub fn nodes(member: &Member) -> Vec<NodeTraffic> {
+    let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+    let admitted = view.chain().admitted().iter().filter(|(_, admitted)| !admitted.witness);
+    Vec::from_iter(admitted.filter_map(|(id, admitted)| {
+        let report = NodeAnnouncement::of(&peers.get(id)?.announcement).traffic?.contracts?;
+        Some(NodeTraffic {
+            name: admitted.name.clone(),
+            enforces_policies: report.policies,
+            is_encrypted: report.encrypted,
+            proxy_error: report.error,
+        })
+    }))
+}
+
+/// Keeps both lists up to date. Never returns.
+pub async fn follow(member: Member, known: watch::Sender<Vec<Host>>, known_nodes: watch::Sender<Vec<NodeTraffic>>) {
     let (mut views, mut peers) = (member.watch_membership_view(), member.watch_peer_states());
     let mut unreachable = BTreeSet::new();
     loop {
         let (hosts, restarting) = (list(&member, &unreachable), restarting(&member));
-        known.send_if_modified(|known| std::mem::replace(known, hosts.clone()) != hosts);
+        set(&known, hosts);
+        set(&known_nodes, nodes(&member));
         // A machine that shuts down announces that too. Only a probe tells it from one whose member restarts.
         let states = peers.borrow_and_update().clone();
         let silent = restarting

@@ -1,4 +1,4 @@
-//! Starts the routing controllers on the leader, and answers the members' polls.
+//! Starts the controllers of routing and caixa on the leader, and answers the members' polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -31,9 +31,15 @@ impl Leader {
             let (leader, member) = (Arc::clone(&leader), member.clone());
             let (known, receiver) = watch::channel(hosts::list(&member, &Default::default()));
             let feed = engenho_routing::add(manager, receiver, Options { gateway, load_balancer });
+            let (nodes, contracts) = (watch::Sender::new(hosts::nodes(&member)), Arc::clone(&feed));
+            engenho_caixa::add(
+                manager,
+                nodes.subscribe(),
+                Box::new(move |entries| contracts.set_contracts(entries)),
+            );
             leader.0.send_replace(Some(Arc::clone(&feed)));
             manager.add_task(|stop| async move {
-                stop.run_until_cancelled(hosts::follow(member, known)).await;
+                stop.run_until_cancelled(hosts::follow(member, known, nodes)).await;
                 leader
                     .0
                     .send_if_modified(|current| current.take_if(|current| Arc::ptr_eq(current, &feed)).is_some());

@@ -1,4 +1,5 @@
-//! A member's part in serving traffic from outside the cluster: the gateway's data plane, and virtual IPs.
+//! A member's part in serving traffic with the gateway's data plane and virtual IPs: from outside the cluster, and
+//! between pods that have an HTTP contract.
 //!
 //! The leader runs the controllers of `engenho-routing` (`leader.rs`). Every member long-polls their output
 //! (`follower.rs`), and hands it to two helper processes that outlive the member.
@@ -6,12 +7,13 @@
 mod follower;
 mod hosts;
 mod leader;
+mod redirect;
 
 use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use engenho_member::announce::TrafficReport;
+use engenho_member::announce::{ContractReport, TrafficReport};
 
 pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteFigures, main as gateway_main};
 pub use engenho_routing::Pool;
@@ -31,6 +33,8 @@ pub struct TrafficConfig {
     pub without_gateway: bool,
     /// Writes the gateway's access log.
     pub access_log: bool,
+    /// Set if the member runs pods.
+    pub contracts: Option<ContractReport>,
 }
 
 impl TrafficConfig {
@@ -41,6 +45,7 @@ impl TrafficConfig {
             networks: networks(),
             pool: self.pool.as_ref().map(Pool::to_string),
             api_vip: self.api_vip,
+            contracts: self.contracts.clone(),
             ..TrafficReport::default()
         }
     }
@@ -64,6 +69,12 @@ fn dir(data_dir: &Path) -> PathBuf {
 
 /// Stops the helper processes of the member with this data directory. Its ports and virtual IPs are then free.
 pub fn stop_helpers(data_dir: &Path) -> io::Result<()> {
+    if dir(data_dir).exists()
+        && may_hold_addresses()
+        && let Err(error) = redirect::remove()
+    {
+        tracing::warn!(%error, "failed to remove the nftables rules of contracts");
+    }
     engenho_vip::stop(&dir(data_dir)).and(engenho_gateway::stop(&dir(data_dir)))
 }
 

@@ -93,6 +93,7 @@ fn workload(rng: &mut Rng) -> Workload {
         pause_ms: rng.between(20, 200) as u16,
         reads_percent: rng.between(20, 60) as u8,
         rollout: 0,
+        restarts: 0,
         etcd_clients: 0,
         lease_reads: false,
     }

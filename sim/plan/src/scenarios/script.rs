@@ -42,6 +42,7 @@ impl Script {
                 pause_ms: rng.between(20, 100) as u16,
                 reads_percent: 40,
                 rollout: 0,
+                restarts: 0,
                 etcd_clients: 0,
                 lease_reads: false,
             },

@@ -47,14 +47,15 @@ pub async fn measure(testbed: &Testbed) -> anyhow::Result<PodStats> {
     progress("starting pods one by one");
     let (mut created, mut bound) = (Vec::new(), Vec::new());
     for number in 0..ONE_BY_ONE {
-        let times = start(&api, &format!("one-{number}")).await?;
+        let name = format!("one-{number}");
+        let times = start(&api, &name, pod(&name)).await?;
         created.push(times.0);
         bound.push(times.1);
     }
     progress("starting many pods at once");
     let names: Vec<String> = (0..AT_ONCE).map(|number| format!("all-{number}")).collect();
     let began = Instant::now();
-    try_join_all(names.iter().map(|name| start(&api, name))).await?;
+    try_join_all(names.iter().map(|name| start(&api, name, pod(name)))).await?;
     let at_once = began.elapsed();
 
     progress("measuring idle CPU");
@@ -82,13 +83,13 @@ pub fn pod(name: &str) -> Value {
 }
 
 /// Creates a pod and watches it until it runs. Returns the times since its creation and since its binding.
-async fn start(api: &ApiClient, name: &str) -> anyhow::Result<(Duration, Duration)> {
+pub async fn start(api: &ApiClient, name: &str, pod: Value) -> anyhow::Result<(Duration, Duration)> {
     let path = format!("/api/v1/namespaces/{NAMESPACE}/pods");
     let mut events = api
         .lines(&format!("{path}?watch=true&fieldSelector=metadata.name={name}"))
         .await?;
     let created = Instant::now();
-    api.post(&path, &pod(name)).await?.want(201)?;
+    api.post(&path, &pod).await?.want(201)?;
     let mut bound = None;
     while let Some(event) = events.next(DEADLINE).await? {
         let pod = &event["object"];

@@ -43,6 +43,8 @@ struct Kind {
     scope: String,
     #[serde(default)]
     access: Access,
+    #[serde(default)]
+    categories: Vec<String>,
     description: String,
     /// A CRD's `additionalPrinterColumns`, without the age.
     columns: Vec<Value>,
@@ -96,7 +98,7 @@ fn crd(kind: &Kind) -> Value {
     columns.push(json!({"name": "Age", "type": "date", "jsonPath": ".metadata.creationTimestamp"}));
     let names = json!({
         "kind": kind.kind, "listKind": format!("{}List", kind.kind),
-        "plural": kind.plural, "singular": kind.kind.to_ascii_lowercase(),
+        "plural": kind.plural, "singular": kind.kind.to_ascii_lowercase(), "categories": kind.categories,
     });
     let schema =
         json!({"type": "object", "description": kind.description, "required": ["spec"], "properties": properties});

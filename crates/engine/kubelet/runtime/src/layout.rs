@@ -11,6 +11,7 @@
 //! containers/ID/{config.json,launch}     links to those files under `run_dir`
 //! containers/ID/{upper,work}             overlayfs writable layer
 //! containers/ID/volumes/N                the image's VOLUMEs
+//! compiled/                              cache of compiled guest programs
 //! ```
 //!
 //! Under `run_dir`, which need not persist:

@@ -14,6 +14,7 @@
 //! | OCI spec, seccomp filters, cgroup limits and ID mappings, as pure functions | `spec/`, `seccomp/`, `cgroup/limits.rs`, `cgroup/devices.rs`, `idmap.rs` |
 //! | the shim's event loop | `shim/pod.rs` |
 //! | all use of libcontainer | `shim/worker.rs`, `shim/launcher.rs` |
+//! | WebAssembly and Lisp programs | `guest/`, `shim/guest.rs` |
 //! | protocol between runtime and shim | `protocol.rs` |
 
 mod apparmor;
@@ -22,6 +23,7 @@ mod cgroup;
 mod client;
 mod compat;
 mod embedded;
+pub mod guest;
 mod host;
 mod idmap;
 mod image_volumes;

@@ -27,6 +27,9 @@ pub(crate) struct SandboxRecord {
     /// True once the sandbox is stopped and its network released.
     #[prost(bool, tag = "6")]
     pub(crate) stopped: bool,
+    /// The runtime handler.
+    #[prost(string, tag = "7")]
+    pub(crate) handler: String,
 }
 
 /// Persistent state of a container.

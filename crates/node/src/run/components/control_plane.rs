@@ -100,6 +100,7 @@ impl ControlPlane {
         let own = (!controllers.without_core_controllers).then(|| Arc::clone(&attestation));
         controllers.extension = Extension(Some(Arc::new(move |manager| {
             traffic.0.iter().for_each(|add| add(manager));
+            manager.add_controller(engenho_pods::runtime_classes::Installer(manager.context().clone()));
             own.iter().for_each(|own| own.add_controllers(manager));
         })));
         let local = serve_requests(

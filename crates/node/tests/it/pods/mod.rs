@@ -29,8 +29,10 @@ mod secret_references;
 mod services;
 mod session;
 mod shared_cluster;
+mod shop;
 mod signed;
 mod volumes;
+mod wasm;
 mod world;
 
 use std::time::Duration;

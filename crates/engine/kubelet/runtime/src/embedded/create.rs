@@ -17,6 +17,7 @@ use super::{Embedded, blocking, error_context};
 use crate::cgroup::Hierarchies;
 use crate::cgroup::devices::{self, Access, Kind, Rule};
 use crate::cgroup::limits::{self, CgroupWrite};
+use crate::guest::{self, spec::GuestLaunch};
 use crate::idmap::{IdMap, is_mapped};
 use crate::layout::ContainerDirs;
 use crate::mounts::{self, Overlay};
@@ -245,7 +246,11 @@ impl Embedded {
                 user: None,
             }),
         });
-        let bundle = bundle.map_err(invalid)?;
+        let mut bundle = bundle.map_err(invalid)?;
+        let engine = guest::engine(&sandbox.record.lock().handler);
+        let settings = engine.map(|engine| GuestLaunch::new(engine.handler, &sandbox.config().annotations, config));
+        bundle.launch.guest = settings.transpose().map_err(RuntimeError::Invalid)?;
+        self.0.code_cache.supply(&mut bundle.launch, &rootfs, config);
         // The container could not create the directory itself on a read-only rootfs.
         mounts::create_dir_in(&rootfs, &bundle.launch.working_dir, root)
             .map_err(error_context("failed to create the working directory"))?;

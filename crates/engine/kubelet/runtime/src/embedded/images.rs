@@ -33,6 +33,17 @@ impl Embedded {
         image: v1::ImageSpec,
         auth: Option<v1::AuthConfig>,
     ) -> Result<String, RuntimeError> {
+        if image.image == engenho_content::EMPTY_IMAGE {
+            return Ok(self
+                .0
+                .options
+                .images
+                .create_empty()
+                .await
+                .map_err(image_error)?
+                .id
+                .to_string());
+        }
         let auth = auth.unwrap_or_default();
         let credentials = Credentials::from_auth_config(
             &auth.username,

@@ -29,6 +29,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cgroup::Hierarchies;
 use crate::client::Executable;
+use crate::guest::{self, cache::CodeCache};
 use crate::layout::Layout;
 use crate::network::PodNetwork;
 use crate::spec::Host;
@@ -109,6 +110,7 @@ struct Inner {
     host: Host,
     cgroups: Hierarchies,
     executable: Executable,
+    code_cache: CodeCache,
     sandboxes: RwLock<BTreeMap<String, Arc<Sandbox>>>,
     containers: RwLock<BTreeMap<String, Arc<Container>>>,
     events: broadcast::Sender<v1::ContainerEventResponse>,
@@ -226,13 +228,15 @@ impl Runtime for Embedded {
                 ],
             }),
             info: BTreeMap::new(),
-            runtime_handlers: vec![v1::RuntimeHandler {
-                name: String::new(),
-                features: Some(v1::RuntimeHandlerFeatures {
-                    recursive_read_only_mounts: true,
-                    user_namespaces: self.0.host.user_namespaces,
-                }),
-            }],
+            runtime_handlers: Vec::from_iter([""].into_iter().chain(guest::handlers()).map(|name| {
+                v1::RuntimeHandler {
+                    name: name.to_owned(),
+                    features: Some(v1::RuntimeHandlerFeatures {
+                        recursive_read_only_mounts: true,
+                        user_namespaces: self.0.host.user_namespaces,
+                    }),
+                }
+            })),
             features: Some(v1::RuntimeFeatures {
                 supplemental_groups_policy: true,
             }),
@@ -241,12 +245,16 @@ impl Runtime for Embedded {
 
     async fn run_pod_sandbox(&self, config: v1::PodSandboxConfig, handler: &str) -> Result<String, RuntimeError> {
         // `runc` is the name of the default handler in containerd and CRI-O.
-        if !matches!(handler, "" | "runc") {
-            let what = format!("unknown runtime handler {handler:?}: the embedded runtime supports only the default");
+        if !matches!(handler, "" | "runc") && guest::engine(handler).is_none() {
+            let what = format!(
+                "unknown runtime handler {handler:?}: the embedded runtime supports only the default{}",
+                String::from_iter(guest::handlers().flat_map(|name| [", ", name]))
+            );
             return Err(RuntimeError::Invalid(what));
         }
-        let runtime = self.clone();
-        self.finish(async move { runtime.run_sandbox(config).await }).await
+        let (runtime, handler) = (self.clone(), handler.to_owned());
+        self.finish(async move { runtime.run_sandbox(config, handler).await })
+            .await
     }
 
     async fn stop_pod_sandbox(&self, sandbox: &str) -> Result<(), RuntimeError> {

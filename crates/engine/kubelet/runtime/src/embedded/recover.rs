@@ -54,6 +54,7 @@ pub(super) async fn prepare(options: EmbeddedOptions) -> Result<Embedded, StartE
             source,
         })?;
         Ok(Embedded(Arc::new(Inner {
+            code_cache: crate::guest::cache::CodeCache::new(layout.dir.join("compiled")),
             executable: Executable::new(options.executable.clone()),
             host: host::detect(&layout.run_dir, &[&layout.dir, options.images.dir()]),
             cgroups,

@@ -27,7 +27,11 @@ const END_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Embedded {
-    pub(super) async fn run_sandbox(&self, config: v1::PodSandboxConfig) -> Result<String, RuntimeError> {
+    pub(super) async fn run_sandbox(
+        &self,
+        config: v1::PodSandboxConfig,
+        handler: String,
+    ) -> Result<String, RuntimeError> {
         let invalid = |what: &str| RuntimeError::Invalid(what.to_owned());
         let metadata = config
             .metadata
@@ -41,6 +45,7 @@ impl Embedded {
         }
         let record = SandboxRecord {
             id: new_id()?,
+            handler,
             config: Some(config),
             created_at: state::now(),
             ..Default::default()

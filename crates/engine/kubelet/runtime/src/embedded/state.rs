@@ -99,7 +99,7 @@ impl Sandbox {
             }),
             labels: config.labels,
             annotations: config.annotations,
-            runtime_handler: String::new(),
+            runtime_handler: record.handler,
         }
     }
 

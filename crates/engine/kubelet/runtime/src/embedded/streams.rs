@@ -343,6 +343,10 @@ fn write_process(
     let mut process = config["process"].clone();
     process["terminal"] = terminal.into();
     let mut launch = Launch::decode(fs::read(container.join("launch"))?.as_slice()).map_err(io::Error::other)?;
+    if let Some(guest) = &mut launch.guest {
+        guest.compiled.take_if(|_| command.first() != launch.args.first());
+        guest.message_path = None;
+    }
     launch.args = command;
     // Container-wide setup was already done at container start.
     launch.propagation.clear();

@@ -19,6 +19,7 @@ use rustix::mount::{MoveMountFlags, move_mount};
 use rustix::process::{DumpableBehavior, Gid, Uid, set_dumpable_behavior};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
+use super::guest::Guest;
 use crate::os;
 use crate::protocol::Failure;
 use crate::seccomp;
@@ -39,6 +40,8 @@ pub(super) struct HostHandles {
     pub(super) mounts: Vec<OwnedFd>,
     /// The pod's user namespace, if any.
     pub(super) users: Option<OwnedFd>,
+    /// A read-only mount of a guest program's compiled form.
+    pub(super) compiled: Option<OwnedFd>,
 }
 
 impl Launcher {
@@ -65,7 +68,12 @@ impl Executor for Launcher {
         let no_new_privileges = spec.process().as_ref().and_then(|process| process.no_new_privileges()) == Some(true);
         let failure = match self.launch.pause {
             true => pause(),
-            false => self.start(no_new_privileges),
+            false => self.start(
+                no_new_privileges,
+                spec.process()
+                    .as_ref()
+                    .and_then(|process| process.apparmor_profile().as_deref()),
+            ),
         };
         let Err(failure) = failure;
         let _ = (&*self.report).write_all(&crate::protocol::line(&failure));
@@ -78,7 +86,7 @@ fn failed(what: &str) -> impl FnOnce(io::Error) -> Failure + '_ {
 }
 
 impl Launcher {
-    fn start(&self, no_new_privileges: bool) -> Result<Infallible, Failure> {
+    fn start(&self, no_new_privileges: bool, apparmor_profile: Option<&str>) -> Result<Infallible, Failure> {
         let launch = &*self.launch;
         let user = launch.users.as_ref().and_then(|users| users.user.as_ref());
         if let (Some(users), Some(user)) = (&self.taken.users, user) {
@@ -92,8 +100,14 @@ impl Launcher {
         let uid = rustix::process::getuid();
         own_streams(uid);
 
-        // engenho disables transparent huge pages for itself; a container gets the host's setting.
-        let _ = rustix::thread::disable_transparent_huge_pages(false);
+        let guest = Guest::of(launch, self.taken.compiled.as_ref());
+        // engenho disables transparent huge pages for itself; a native program gets the host's setting.
+        let _ = rustix::thread::disable_transparent_huge_pages(guest.is_some());
+        if let Some(guest) = &guest {
+            guest
+                .confine(apparmor_profile)
+                .map_err(failed("failed to confine the guest program"))?;
+        }
         os::default_signals();
         SigSet::empty()
             .thread_set_mask()
@@ -105,7 +119,10 @@ impl Launcher {
         for filter in &launch.filters {
             os::install_filter(&seccomp::decode(filter)).map_err(failed("failed to install seccomp filter"))?;
         }
-        Err(execute(launch))
+        match guest {
+            Some(guest) => guest.run().map_err(failed("failed to start the guest program")),
+            None => Err(execute(launch)),
+        }
     }
 
     /// Attaches the late mounts and sets the propagation of all. Each gets its propagation before anything is mounted below
@@ -159,7 +176,7 @@ fn change_user(namespace: BorrowedFd<'_>, user: &ProcessUser) -> io::Result<()> 
 }
 
 /// Attaches a mount that was cloned on the host.
-fn mount_late(source: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
+pub(super) fn mount_late(source: BorrowedFd<'_>, target: &Path) -> io::Result<()> {
     let is_dir = rustix::fs::FileType::from_raw_mode(rustix::fs::fstat(source)?.st_mode).is_dir();
     if !target.exists() {
         target.parent().map_or(Ok(()), fs::create_dir_all)?;
@@ -299,6 +316,12 @@ fn exec_failure(name: &str, path: &Path, error: Errno) -> Failure {
             "its script interpreter or dynamic loader is missing from the image".to_owned(),
         ),
         Errno::ENOENT | Errno::ENOTDIR => (127, "no such file or directory".to_owned()),
+        Errno::EACCES | Errno::ENOEXEC if name.ends_with(".wasm") || name.ends_with(".wat") => {
+            (126, "a WebAssembly program needs `runtimeClassName: wasi`".to_owned())
+        }
+        Errno::EACCES | Errno::ENOEXEC if name.ends_with(".tlisp") => {
+            (126, "a tatara-lisp program needs `runtimeClassName: tlisp`".to_owned())
+        }
         Errno::EACCES if path.is_dir() => (126, "is a directory".to_owned()),
         Errno::EACCES => (126, "permission denied".to_owned()),
         Errno::ENOEXEC => (

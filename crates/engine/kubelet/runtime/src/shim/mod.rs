@@ -3,6 +3,7 @@
 //! [`shim_main`] is a zygote: it forks one shim per input line and exits at EOF. Loading this executable dirties 2.5 MB
 //! of pages, which forking lets all shims share. `ps` shows a shim as `shim-` followed by the start of the sandbox ID.
 
+mod guest;
 mod launcher;
 mod log;
 mod pod;
@@ -20,12 +21,19 @@ use std::process::ExitCode;
 use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 
+use crate::guest::cache::{COMPILE, compiler_main};
 use crate::os;
 use crate::protocol::{SOCKET, ZYGOTE, line};
 
 /// Runs the hidden `shim` subcommand; `args` are the arguments after it. Must be called before any thread is started.
 pub fn shim_main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
-    if !args.into_iter().eq([ZYGOTE]) {
+    let args: Vec<String> = args.into_iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    if let [command, handler, mode] = &args[..]
+        && command == COMPILE
+    {
+        return ExitCode::from(u8::from(compiler_main(handler, mode).is_err()));
+    }
+    if args != [ZYGOTE] {
         eprintln!("`engenho shim` is internal: the embedded runtime starts it to supervise the containers of pods");
         return ExitCode::from(2);
     }

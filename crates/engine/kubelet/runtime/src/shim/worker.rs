@@ -220,6 +220,10 @@ fn open_host_handles(launch: &Launch, streams: &Streams) -> Result<HostHandles, 
     Ok(HostHandles {
         mounts: mounts.collect::<Result<_, _>>()?,
         users,
+        compiled: launch
+            .guest
+            .as_ref()
+            .and_then(|guest| crate::mounts::protected(Path::new(guest.compiled.as_ref()?)).ok()),
     })
 }
 

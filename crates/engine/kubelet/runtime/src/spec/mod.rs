@@ -103,6 +103,9 @@ pub(crate) struct Launch {
     /// Makes the container's root a shared mount, as runc does for a container with a bidirectional mount.
     #[prost(bool, tag = "14")]
     pub(crate) shared_root: bool,
+    /// Set if the pod's runtime handler has an engine for guest programs.
+    #[prost(message, optional, tag = "15")]
+    pub(crate) guest: Option<crate::guest::spec::GuestLaunch>,
 }
 
 /// A pod's user namespace, and the user that a process takes in it.
@@ -288,6 +291,7 @@ pub(crate) fn bundle(input: Input<'_>) -> Result<Bundle, SpecError> {
         late_mounts: late,
         users: input.users,
         shared_root: shared,
+        guest: None,
     };
     Ok(Bundle { config, launch })
 }

@@ -1,0 +1,62 @@
+//! The admission plugin. It validates an object, and the objects that it would become.
+
+use async_trait::async_trait;
+use engenho_apimachinery::json::text;
+use engenho_apiserver::Status;
+use engenho_apiserver::extension::{Admitter, Write};
+use engenho_apiserver::storage::TxnExtras;
+use http::Method;
+use serde_json::Value;
+
+use crate::GROUP;
+use crate::controller::store;
+use crate::plan::spec::{Caixa, Kind};
+use crate::plan::validate::validate;
+use crate::plan::{Namespace, Network, OwnedKind, plan};
+
+/// Validates writes of the five kinds.
+pub struct Validation;
+
+#[async_trait]
+impl Admitter for Validation {
+    fn handles(&self, group: &str, _: &str, subresource: &str) -> bool {
+        group == GROUP && subresource.is_empty()
+    }
+
+    async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
+        let kind = Kind::ALL
+            .into_iter()
+            .find(|kind| kind.plural() == write.resource().plural);
+        let Some(kind) = kind.filter(|_| write.old.is_none_or(|old| old["spec"] != object["spec"])) else {
+            return Ok(TxnExtras::default());
+        };
+        let caixa =
+            Caixa::new(kind, object.clone()).map_err(|error| write.invalid(object, "spec", &error.to_string()))?;
+        let server = write.server();
+        let mut others = store::caixas(&server, caixa.namespace())?;
+        others.retain(|other| !other.is(&caixa));
+        validate(&caixa, &others).map_err(|(field, reason)| write.invalid(object, &field, &reason))?;
+
+        let generated = plan(&caixa, &Namespace::default(), &Network::default(), 0).objects;
+        for (kind, generated) in generated.iter().filter(|(kind, _)| *kind != OwnedKind::NetworkPolicy) {
+            let path = format!("{}?dryRun=All&fieldValidation=Strict", kind.path(caixa.namespace()));
+            let (code, status) = server
+                .request(
+                    ("system:engenho:control", "system:masters"),
+                    Method::POST,
+                    &path,
+                    generated,
+                )
+                .await?;
+            // Other refusals, such as a quota's, can pass. The status reports them.
+            if matches!(code, 400 | 422) {
+                return Err(write.invalid(
+                    object,
+                    "spec",
+                    &format!("its {kind:?} is refused: {}", text(&status["message"])),
+                ));
+            }
+        }
+        Ok(TxnExtras::default())
+    }
+}

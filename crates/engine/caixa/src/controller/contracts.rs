@@ -1,0 +1,71 @@
+//! The controller that publishes the gateway configuration of all contracts. It writes nothing to the store, so a slow
+//! webhook cannot delay it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engenho_controller_runtime::{ControlError, Controller, ControllerContext, Requeue};
+use engenho_gateway_config::Entries;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::store;
+use crate::plan::spec::Kind;
+use crate::plan::{NodeTraffic, routes};
+
+/// The namespaces that have changed since they were last published.
+#[derive(Default)]
+pub struct Pending {
+    namespaces: Mutex<BTreeSet<String>>,
+    signal: watch::Sender<u64>,
+}
+
+impl Pending {
+    pub fn add(&self, namespace: &str) {
+        self.namespaces.lock().insert(namespace.to_owned());
+        self.signal.send_modify(|count| *count += 1);
+    }
+}
+
+pub struct Publisher {
+    pub context: ControllerContext,
+    pub nodes: watch::Receiver<Vec<NodeTraffic>>,
+    pub pending: Arc<Pending>,
+    pub entries: BTreeMap<String, Entries>,
+    pub publish: Box<dyn Fn(&Entries) + Send>,
+}
+
+impl Controller for Publisher {
+    const NAME: &'static str = "caixa-contracts";
+
+    fn signal(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.pending.signal.subscribe())
+    }
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        // The first result must have every namespace, because members drop the entries that it lacks.
+        self.context.cache.wait_for_sync().await?;
+        let (changed, mut result) = (
+            std::mem::take(&mut *self.pending.namespaces.lock()),
+            Ok(Requeue::OnChange),
+        );
+        for name in changed {
+            match store::namespace(&self.context.deps.api.loopback(), &name) {
+                Ok(namespace) => {
+                    let mut entries = Entries::new();
+                    for application in namespace.caixas.iter().filter(|caixa| caixa.kind == Kind::Aplicacao) {
+                        routes::add(&mut entries, application, &namespace, &self.nodes.borrow());
+                    }
+                    self.entries.insert(name, entries);
+                }
+                Err(error) => {
+                    self.pending.add(&name);
+                    result = Err(error.into());
+                }
+            }
+        }
+        self.entries.retain(|_, entries| !entries.is_empty());
+        (self.publish)(&self.entries.values().flat_map(Entries::clone).collect());
+        result
+    }
+}

@@ -1,0 +1,157 @@
+//! The input of the plans: a namespace's caixa objects, and the objects that were made from them.
+
+use std::collections::BTreeMap;
+
+use engenho_apimachinery::json::{items, text};
+use engenho_controller_runtime::Readiness;
+use serde_json::Value;
+
+use super::holds::{self, Holds};
+use super::spec::{Caixa, ChildSpec, Kind};
+use super::{NAME_LABEL, is_finished, not_ready};
+
+/// A kind that caixa objects become. Each variant has the kind's name.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OwnedKind {
+    Pod,
+    Service,
+    Deployment,
+    Job,
+    CronJob,
+    HorizontalPodAutoscaler,
+    PodDisruptionBudget,
+    NetworkPolicy,
+    Gateway,
+    HTTPRoute,
+}
+
+impl OwnedKind {
+    /// Each kind with its API version and its place in the store, in the order of the variants.
+    pub const ALL: [(Self, &'static str, &'static str); 10] = [
+        (Self::Pod, "v1", "core/pods"),
+        (Self::Service, "v1", "core/services"),
+        (Self::Deployment, "apps/v1", "apps/deployments"),
+        (Self::Job, "batch/v1", "batch/jobs"),
+        (Self::CronJob, "batch/v1", "batch/cronjobs"),
+        (
+            Self::HorizontalPodAutoscaler,
+            "autoscaling/v2",
+            "autoscaling/horizontalpodautoscalers",
+        ),
+        (Self::PodDisruptionBudget, "policy/v1", "policy/poddisruptionbudgets"),
+        (
+            Self::NetworkPolicy,
+            "networking.k8s.io/v1",
+            "networking.k8s.io/networkpolicies",
+        ),
+        (
+            Self::Gateway,
+            "gateway.networking.k8s.io/v1",
+            "gateway.networking.k8s.io/gateways",
+        ),
+        (
+            Self::HTTPRoute,
+            "gateway.networking.k8s.io/v1",
+            "gateway.networking.k8s.io/httproutes",
+        ),
+    ];
+
+    pub fn api_version(self) -> &'static str {
+        Self::ALL[self as usize].1
+    }
+
+    /// Returns the URL path of the collection.
+    pub fn path(self, namespace: &str) -> String {
+        let (_, version, stored) = Self::ALL[self as usize];
+        let (root, plural) = (
+            if version == "v1" { "api" } else { "apis" },
+            stored.rsplit('/').next().unwrap_or_default(),
+        );
+        format!("/{root}/{version}/namespaces/{namespace}/{plural}")
+    }
+}
+
+/// Returns the UID of an object's controller.
+pub fn owner_uid(object: &Value) -> Option<&str> {
+    items(&object["metadata"]["ownerReferences"])
+        .iter()
+        .find(|owner| owner["controller"] == true)?["uid"]
+        .as_str()
+}
+
+#[derive(Default)]
+pub struct Namespace {
+    /// In the order of [`Kind::ALL`].
+    pub caixas: Vec<Caixa>,
+    /// By kind and name. It includes the pods of Deployments and Jobs.
+    pub objects: BTreeMap<(OwnedKind, String), Value>,
+    /// The names of the unfinished pods of each Servico and Binario.
+    pods: BTreeMap<String, Vec<String>>,
+    holds: Holds,
+}
+
+impl Namespace {
+    pub fn new(caixas: Vec<Caixa>, objects: BTreeMap<(OwnedKind, String), Value>) -> Self {
+        let mut pods: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for ((_, name), pod) in objects
+            .iter()
+            .filter(|((kind, _), pod)| *kind == OwnedKind::Pod && !is_finished(pod))
+        {
+            pods.entry(text(&pod["metadata"]["labels"][NAME_LABEL]).to_owned())
+                .or_default()
+                .push(name.clone());
+        }
+        Self {
+            holds: holds::find(&caixas),
+            caixas,
+            objects,
+            pods,
+        }
+    }
+
+    /// Returns the object that a member or child refers to.
+    pub fn named(&self, name: &str) -> Option<&Caixa> {
+        self.caixas
+            .iter()
+            .find(|caixa| caixa.kind != Kind::Aplicacao && caixa.nome() == name)
+    }
+
+    /// Returns an object's supervisor, and its entry there.
+    pub fn parent(&self, child: &Caixa) -> Option<(&Caixa, &ChildSpec)> {
+        self.caixas.iter().find_map(|parent| {
+            Some((
+                parent,
+                parent
+                    .spec
+                    .supervision
+                    .children
+                    .iter()
+                    .find(|one| one.target.caixa == child.name())?,
+            ))
+        })
+    }
+
+    /// Returns the reason that nothing may be created or updated for an object.
+    pub fn hold(&self, caixa: &Caixa) -> Option<Readiness> {
+        self.holds
+            .get(&caixa.to_string())
+            .map(|(reason, message)| not_ready(reason, message))
+    }
+
+    /// Returns one of an object's own objects, or null.
+    pub fn owned(&self, owner: &Caixa, kind: OwnedKind, name: &str) -> &Value {
+        let found = self.objects.get(&(kind, name.to_owned()));
+        found
+            .filter(|object| owner_uid(object) == Some(owner.uid()))
+            .unwrap_or(&Value::Null)
+    }
+
+    /// Returns the unfinished pods of a Servico or Binario.
+    pub fn pods<'a>(&'a self, of: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+        self.pods
+            .get(of)
+            .into_iter()
+            .flatten()
+            .map(|name| &self.objects[&(OwnedKind::Pod, name.clone())])
+    }
+}

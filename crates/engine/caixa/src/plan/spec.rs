@@ -1,0 +1,297 @@
+//! The specs of the five kinds. `kinds.yaml` describes the fields, supplies their defaults and limits each kind to its own.
+
+use std::fmt;
+
+use engenho_apimachinery::duration;
+use engenho_apimachinery::json::text;
+use semver::{Version, VersionReq};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::otp::{Restart, Strategy};
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
+pub enum Kind {
+    Servico,
+    Binario,
+    Supervisor,
+    Biblioteca,
+    Aplicacao,
+}
+
+impl Kind {
+    pub const ALL: [Self; 5] = [
+        Self::Servico,
+        Self::Binario,
+        Self::Supervisor,
+        Self::Biblioteca,
+        Self::Aplicacao,
+    ];
+
+    pub fn plural(self) -> &'static str {
+        match self {
+            Self::Servico => "servicos",
+            Self::Binario => "binarios",
+            Self::Supervisor => "supervisors",
+            Self::Biblioteca => "bibliotecas",
+            Self::Aplicacao => "aplicacoes",
+        }
+    }
+
+    pub fn has_pods(self) -> bool {
+        matches!(self, Self::Servico | Self::Binario)
+    }
+
+    /// Returns whether the kind can be a supervisor's child. These kinds share one set of names.
+    pub fn is_runnable(self) -> bool {
+        self.has_pods() || self == Self::Supervisor
+    }
+}
+
+/// An object of any of the kinds.
+#[derive(Debug, Clone)]
+pub struct Caixa {
+    pub kind: Kind,
+    pub spec: Spec,
+    pub object: Value,
+}
+
+impl Caixa {
+    pub fn new(kind: Kind, object: Value) -> serde_json::Result<Self> {
+        Ok(Self {
+            kind,
+            spec: Spec::deserialize(&object["spec"])?,
+            object,
+        })
+    }
+
+    pub fn name(&self) -> &str {
+        text(&self.object["metadata"]["name"])
+    }
+
+    pub fn namespace(&self) -> &str {
+        text(&self.object["metadata"]["namespace"])
+    }
+
+    pub fn uid(&self) -> &str {
+        text(&self.object["metadata"]["uid"])
+    }
+
+    /// Returns the name by which other objects refer to this one.
+    pub fn nome(&self) -> &str {
+        self.spec.nome.as_deref().unwrap_or(self.name())
+    }
+
+    pub fn is(&self, other: &Self) -> bool {
+        self.kind == other.kind && self.name() == other.name()
+    }
+}
+
+impl fmt::Display for Caixa {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:?} {}", self.kind, self.name())
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Spec {
+    pub nome: Option<String>,
+    pub versao: String,
+    pub deps: Vec<Requirement>,
+    #[serde(flatten)]
+    pub workload: Workload,
+    #[serde(flatten)]
+    pub supervision: Supervision,
+    #[serde(flatten)]
+    pub application: Application,
+}
+
+/// A reference to another object, with the versions that it may have.
+#[derive(Debug, Clone, Deserialize)]
+pub struct Requirement {
+    #[serde(alias = "nome")]
+    pub caixa: String,
+    pub versao: Option<String>,
+}
+
+impl Requirement {
+    pub fn accepts(&self, other: &Caixa) -> bool {
+        let is_in = |range: &str| {
+            Some(
+                VersionReq::parse(range)
+                    .ok()?
+                    .matches(&Version::parse(&other.spec.versao).ok()?),
+            )
+        };
+        other.nome() == self.caixa && self.versao.as_deref().is_none_or(|range| is_in(range) == Some(true))
+    }
+}
+
+impl fmt::Display for Requirement {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.caixa)?;
+        self.versao.iter().try_for_each(|range| write!(f, " {range}"))
+    }
+}
+
+/// The fields of a Servico or Binario. A `Value` is copied into a generated object.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Workload {
+    pub image: Value,
+    pub command: Value,
+    pub args: Value,
+    pub env: Vec<Value>,
+    pub runtime_class_name: Option<String>,
+    pub limits: Limits,
+    pub template: Option<Value>,
+    pub schedule: Option<String>,
+    pub time_zone: Option<String>,
+    pub backoff_limit: Option<u32>,
+    pub port: u16,
+    pub app_protocol: Option<String>,
+    pub health_path: Option<String>,
+    pub replicas: Option<u32>,
+    pub autoscale: Option<Value>,
+    pub disruption_budget: Option<Value>,
+}
+
+impl Workload {
+    /// Returns whether the runtime counts fuel and time itself.
+    pub fn is_metered(&self) -> bool {
+        matches!(self.runtime_class_name.as_deref(), Some("wasi" | "tlisp"))
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Limits {
+    pub memory: Value,
+    pub cpu: Value,
+    pub wall_clock: Option<String>,
+    pub fuel: Option<u64>,
+}
+
+impl Limits {
+    /// Returns the memory as a Kubernetes quantity. caixa also writes `64MiB` and `1GB`.
+    pub fn memory(&self) -> Value {
+        let short = self.memory.as_str().and_then(|text| text.strip_suffix('B'));
+        short.map_or_else(|| self.memory.clone(), Value::from)
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Supervision {
+    pub estrategia: Strategy,
+    pub max_restarts: usize,
+    pub restart_window: Option<String>,
+    pub children: Vec<ChildSpec>,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+pub struct ChildSpec {
+    #[serde(flatten)]
+    pub target: Requirement,
+    pub restart: Restart,
+    pub instances: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Application {
+    pub membros: Vec<Requirement>,
+    pub contratos: Vec<Contract>,
+    pub politicas: Policies,
+    pub entrada: Option<Entrance>,
+}
+
+#[derive(Debug, Clone, PartialEq, Deserialize)]
+pub struct Contract {
+    pub de: String,
+    pub para: String,
+    pub wit: String,
+    pub endpoint: Option<String>,
+    pub subject: Option<String>,
+    pub slot: Option<String>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protocol {
+    Http,
+    PubSub,
+    KeyValue,
+    Tcp,
+}
+
+impl Contract {
+    pub fn protocol(&self) -> Protocol {
+        match self.wit.trim_start_matches("wasi:").split([':', '/', '@']).next() {
+            Some("http") => Protocol::Http,
+            Some("nats" | "kafka") => Protocol::PubSub,
+            Some("keyvalue" | "kv") => Protocol::KeyValue,
+            _ => Protocol::Tcp,
+        }
+    }
+
+    pub fn is_http(&self) -> bool {
+        self.protocol() == Protocol::Http
+    }
+
+    pub fn ends(&self) -> (&str, &str) {
+        (&self.de, &self.para)
+    }
+}
+
+impl fmt::Display for Contract {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} -> {}", self.de, self.para)
+    }
+}
+
+#[derive(Debug, Clone, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Policies {
+    pub timeout: Option<String>,
+    pub retries: Option<u32>,
+    pub circuit_breaker: Option<CircuitBreaker>,
+    pub rate_limit: Option<String>,
+    #[serde(skip_serializing)]
+    pub mtls_required: bool,
+}
+
+#[derive(Debug, Clone, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub struct CircuitBreaker {
+    pub max_failures: u32,
+    pub window: String,
+}
+
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default)]
+pub struct Entrance {
+    pub host: Option<String>,
+    pub para: String,
+    pub paths: Vec<String>,
+    pub port: Option<u16>,
+    pub gateway: Option<Value>,
+}
+
+/// Parses a duration of at least a millisecond.
+pub fn millis(text: &str) -> Option<u64> {
+    u64::try_from(duration::parse(text)? / 1_000_000)
+        .ok()
+        .filter(|ms| *ms > 0)
+}
+
+/// Parses a rate such as `100/s` into a count and a period in milliseconds.
+pub fn rate(text: &str) -> Option<(u32, u64)> {
+    let (count, unit @ ("s" | "m" | "h")) = text.split_once('/')? else {
+        return None;
+    };
+    Some((
+        count.parse().ok().filter(|count| *count > 0)?,
+        millis(&format!("1{unit}"))?,
+    ))
+}

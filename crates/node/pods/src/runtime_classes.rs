@@ -1,0 +1,58 @@
+//! The Node labels and RuntimeClasses of the embedded runtime's handlers, with which the scheduler places their pods.
+
+use std::collections::BTreeSet;
+
+use engenho_engine::apimachinery::guest::HANDLER_LABEL;
+use engenho_engine::control::runtime::{ControlError, Controller, ControllerContext, Requeue};
+use engenho_engine::runtime::guest;
+use engenho_engine::store::KeyRange;
+use engenho_host::runtime::Runtime;
+use serde_json::json;
+use tokio::sync::watch;
+
+const PREFIX: &str = "/registry/node.k8s.io/runtimeclasses/";
+/// The leader may be built without the handlers, so it has its own list.
+const HANDLERS: [&str; 2] = ["wasi", "tlisp"];
+
+/// Returns the labels that announce this member's handlers.
+pub fn labels(runtime: &Runtime) -> Vec<(String, String)> {
+    let handlers = guest::handlers().filter(|_| *runtime == Runtime::Embedded);
+    handlers
+        .map(|handler| (format!("{HANDLER_LABEL}{handler}"), "true".to_owned()))
+        .collect()
+}
+
+/// Creates the RuntimeClass of each handler that a member has. It never changes an existing one.
+pub struct Installer(pub ControllerContext);
+
+impl Controller for Installer {
+    const NAME: &'static str = "runtime-classes";
+
+    fn ranges(&self) -> Vec<KeyRange> {
+        vec![KeyRange::prefix(PREFIX)]
+    }
+
+    fn signal(&self) -> Option<watch::Receiver<u64>> {
+        Some(self.0.deps.members.watch())
+    }
+
+    async fn reconcile(&mut self) -> Result<Requeue, ControlError> {
+        let reports = self
+            .0
+            .deps
+            .members
+            .nodes()
+            .into_iter()
+            .filter_map(|member| member.report);
+        let labels: BTreeSet<String> = reports.flat_map(|report| report.labels).map(|(key, _)| key).collect();
+        let client = self.0.privileged_client(Self::NAME).client().clone();
+        for handler in HANDLERS {
+            let label = format!("{HANDLER_LABEL}{handler}");
+            if labels.contains(&label) && client.revision_of(&format!("{PREFIX}{handler}")).is_none() {
+                let class = json!({"metadata": {"name": handler}, "handler": handler, "scheduling": {"nodeSelector": {label: "true"}}});
+                client.create("/apis/node.k8s.io/v1/runtimeclasses", &class).await?;
+            }
+        }
+        Ok(Requeue::OnChange)
+    }
+}
