@@ -78,7 +78,7 @@ install_tools() {
   fi
   if [ -x "$tools/../s3/bin/rclone" ]; then export ENGENHO_RCLONE=$tools/../s3/bin/rclone; fi
   npm ci --prefix crates/node/console --ignore-scripts --no-audit --no-fund --loglevel error || return 1
-  export PATH=$PATH:$tools/../supply/bin:$tools/../witness/usr/bin:$tools/../trestle:$PWD/crates/node/console/node_modules/.bin
+  export PATH=$PATH:$tools/../supply/bin:$tools/../witness/usr/bin:$tools/../pip/bin:$PWD/crates/node/console/node_modules/.bin
   # The previous release, for the test of a rolling upgrade.
   local release
   release=../shared/releases/engenho-167ec56-$(uname -m).xz

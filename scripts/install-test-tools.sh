@@ -171,20 +171,22 @@ litewitness() {
   printf '%s' "$suite" >"$tools/witness/.stamp"
 }
 
-# The validator of OSCAL documents.
-trestle() {
-  local wanted=compliance-trestle==5.2.2
-  fresh "$tools/trestle" "$wanted" || return 0
-  say "fetching compliance-trestle"
-  python3 -m pip install --quiet --disable-pip-version-check --no-compile --target "$tools/trestle/lib" "$wanted" >&2 || return 1
-  printf '#!/bin/bash\nPYTHONPATH=%q exec python3 -m trestle "$@"\n' "$tools/trestle/lib" >"$tools/trestle/trestle"
-  chmod +x "$tools/trestle/trestle"
-  printf '%s' "$wanted" >"$tools/trestle/.stamp"
+# python_program NAME REQUIREMENT: installs a package into a folder of its own, and its program into `pip/bin`.
+python_program() {
+  local folder=$tools/pip/$1
+  fresh "$folder" "$2" || return 0
+  say "fetching $1"
+  python3 -m pip install --quiet --disable-pip-version-check --no-compile --target "$folder" "$2" >&2 || return 1
+  mkdir -p "$tools/pip/bin"
+  printf '#!/bin/bash\nPYTHONPATH=%q exec %q "$@"\n' "$folder" "$folder/bin/$1" >"$tools/pip/bin/$1"
+  chmod +x "$tools/pip/bin/$1"
+  printf '%s' "$2" >"$folder/.stamp"
 }
 
-for tool in litewitness trestle; do
-  "$tool" || say "$tool cannot be installed: the test that needs it is skipped"
-done
+litewitness || say "litewitness cannot be installed: the test that needs it is skipped"
+python_program trestle compliance-trestle==5.2.2 || say "trestle cannot be installed: the check of OSCAL is skipped"
+python_program ruff ruff==0.17.8
+if [ "${1:-}" = guests ]; then python_program componentize-py componentize-py==0.25.1; fi
 
 # The JavaScript client, as its lock file says.
 node_client() {
