@@ -1,6 +1,6 @@
 //! Compiled CRDs: served versions, discovery entries, decoding, pruning and defaulting.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use engenho_apimachinery::json::{flag, items, text, texts};
 use engenho_catalog::catalog::version_order;
@@ -105,8 +105,8 @@ pub struct Version {
     pub served: bool,
     /// Warning returned to clients, if the version is deprecated.
     pub deprecation: Option<String>,
-    /// The structural schema.
-    pub schema: Option<Schema>,
+    /// The structural schema as JSON, and compiled. Many kinds never have an object, so it is compiled on first use.
+    schema: Option<(Box<str>, OnceLock<Schema>)>,
     /// True if the status subresource is enabled.
     pub has_status: bool,
     /// The scale subresource.
@@ -318,13 +318,19 @@ impl Version {
             name: text(&version["name"]).to_owned(),
             served: flag(&version["served"]),
             deprecation: flag(&version["deprecated"]).then(|| deprecation(spec, version)),
-            schema: schema.is_object().then(|| Schema::compile(schema)),
+            schema: schema.is_object().then(|| (schema.to_string().into(), OnceLock::new())),
             has_status: version["subresources"]["status"].is_object(),
             scale: Scale::read(&version["subresources"]["scale"]),
             columns: table::columns(version),
             selectable: selectable.collect(),
             published: published(crd, version),
         }
+    }
+
+    /// Returns the structural schema.
+    pub fn schema(&self) -> Option<&Schema> {
+        let (json, compiled) = self.schema.as_ref()?;
+        Some(compiled.get_or_init(|| Schema::compile(&serde_json::from_str(json).unwrap_or_default())))
     }
 
     /// Decodes a request body: prunes unknown fields and nulls that are neither nullable nor defaulted. Returns the
@@ -351,7 +357,7 @@ impl Version {
         // The CRD's schema does not apply to metadata.
         if !preserve_unknown {
             let metadata = object.as_object_mut().and_then(|map| map.remove("metadata"));
-            schemas::prune_nulls(object, self.schema.as_ref());
+            schemas::prune_nulls(object, self.schema());
             if let (Some(map), Some(metadata)) = (object.as_object_mut(), metadata) {
                 map.insert("metadata".to_owned(), metadata);
             }
@@ -368,9 +374,9 @@ impl Version {
             unknown.extend(schemas::decode_metadata(metadata, "metadata", lenient)?);
         }
         if !preserve_unknown {
-            unknown.extend(schemas::prune(object, self.schema.as_ref()));
+            unknown.extend(schemas::prune(object, self.schema()));
         }
-        if let Some(schema) = &self.schema {
+        if let Some(schema) = self.schema() {
             // Only embedded resources remain: the top-level metadata was decoded above.
             unknown.extend(schemas::coerce(object, schema, lenient)?);
         }
@@ -382,7 +388,7 @@ impl Version {
 
     /// Applies the schema's defaults.
     pub fn default(&self, object: &mut Value) {
-        if let Some(schema) = &self.schema {
+        if let Some(schema) = self.schema() {
             schemas::default(object, schema);
         }
     }

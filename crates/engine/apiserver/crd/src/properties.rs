@@ -139,7 +139,9 @@ proptest! {
         let _ = instance::create(&compiled, version, &object);
         let _ = instance::update(&compiled, version, &object, &crd);
         let _ = table::cells(&version.columns, &object, &|_| None);
-        let _ = Definition::compile(&crd);
+        for version in Definition::compile(&crd).iter().flat_map(|compiled| &compiled.versions) {
+            version.schema();
+        }
     }
 
     #[test]

@@ -55,7 +55,8 @@ const COMBINING: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 pub struct Publication {
     /// The fields of the CRD's spec that rendering needs.
     spec: Value,
-    version: Value,
+    /// As JSON, which takes a fraction of the memory of its tree.
+    version: Box<str>,
 }
 
 impl Publication {
@@ -69,14 +70,20 @@ impl Publication {
         shown["names"] = kept(&spec["names"], &["kind"]);
         Self {
             spec: shown,
-            version: kept(version, &["name", "schema", "selectableFields"]),
+            version: kept(version, &["name", "schema", "selectableFields"])
+                .to_string()
+                .into(),
         }
     }
 }
 
 impl Published for Publication {
     fn render(&self, dialect: Dialect) -> Value {
-        publish(&self.spec, &self.version, dialect)
+        publish(
+            &self.spec,
+            &serde_json::from_str(&self.version).unwrap_or_default(),
+            dialect,
+        )
     }
 }
 

@@ -38,12 +38,12 @@ pub fn create(definition: &Definition, version: &Version, object: &Value) -> Rul
     if !errors.is_empty() {
         return found(errors);
     }
-    if let Some(schema) = &version.schema {
+    if let Some(schema) = version.schema() {
         errors.extend(validate::create(schema, object, ""));
     }
     errors.extend(scale::invalid_spec(version, object));
     errors.extend(scale::invalid_status(version, object));
-    if let Some(schema) = &version.schema {
+    if let Some(schema) = version.schema() {
         errors.extend(embedded::validate(object, schema));
         errors.extend(lists::validate(object, schema));
         return with_cel_rules(schema, object, None, errors);
@@ -57,12 +57,12 @@ pub fn update(definition: &Definition, version: &Version, new: &Value, old: &Val
     if !errors.is_empty() {
         return found(errors);
     }
-    if let Some(schema) = &version.schema {
+    if let Some(schema) = version.schema() {
         errors.extend(validate::update(schema, new, old, ""));
     }
     errors.extend(scale::invalid_spec(version, new));
     errors.extend(scale::invalid_status(version, new));
-    if let Some(schema) = &version.schema {
+    if let Some(schema) = version.schema() {
         errors.extend(embedded::validate(new, schema));
         if lists::validate(old, schema).is_empty() {
             errors.extend(lists::validate(new, schema));
@@ -78,16 +78,13 @@ pub fn update_status(definition: &Definition, version: &Version, new: &Value, ol
     if !errors.is_empty() {
         return found(errors);
     }
-    let status_schema = version
-        .schema
-        .as_ref()
-        .and_then(|schema| schema.properties.get("status"));
+    let status_schema = version.schema().and_then(|schema| schema.properties.get("status"));
     if let (Some(schema), Some(status)) = (status_schema, new.get("status")) {
         let before = old.get("status").unwrap_or(&Value::Null);
         errors.extend(validate::update(schema, status, before, "status"));
     }
     errors.extend(scale::invalid_status(version, new));
-    if let Some(schema) = &version.schema {
+    if let Some(schema) = version.schema() {
         let lists = lists::validate(new, schema);
         if !lists.is_empty() && lists::validate(old, schema).is_empty() {
             errors.extend(lists);

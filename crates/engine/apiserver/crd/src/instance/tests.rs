@@ -331,7 +331,7 @@ fn rules_run_for_each_value() {
         "free": {"type": "object", "additionalProperties": {"type": "string", "x-kubernetes-validations": rules}},
     }}}));
     let version = &definition.versions[0];
-    let schema = version.schema.as_ref().unwrap();
+    let schema = version.schema().unwrap();
     let new = kettle(json!({"n": 1, "map": [{"k": "b", "v": 2}, {"k": "a"}], "list": ["x", "y"], "free": {"q": "z"}}));
     let old = kettle(json!({"n": 1, "map": [{"k": "a"}], "list": ["x"], "free": {"q": "z"}}));
     let mut asked = Vec::new();
