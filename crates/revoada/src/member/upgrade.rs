@@ -6,6 +6,9 @@ use revoada_core::{Class, format};
 
 use super::{AdminError, Member};
 
+/// Time for a member that has just joined or restarted to appear in gossip.
+const FIRST_HEARTBEAT_WAIT: std::time::Duration = std::time::Duration::from_secs(3);
+
 impl Member {
     /// Raises the format level to the highest that this build supports, and returns it. Older binaries cannot run in the
     /// cluster afterwards.
@@ -17,8 +20,13 @@ impl Member {
             return Ok(membership.state().level());
         }
         self.require_control()?;
-        let peer_states = self.watch_peer_states().borrow().clone();
-        for (id, member) in membership.chain().admitted().iter().filter(|(id, _)| **id != self.id()) {
+        let others = || membership.chain().admitted().iter().filter(|(id, _)| **id != self.id());
+        let mut peers = self.watch_peer_states();
+        let all_alive =
+            peers.wait_for(|peers| others().all(|(id, _)| peers.get(id).is_some_and(|peer| peer.liveness.is_alive())));
+        let _ = tokio::time::timeout(FIRST_HEARTBEAT_WAIT, all_alive).await;
+        let peer_states = peers.borrow().clone();
+        for (id, member) in others() {
             #[cfg(feature = "mutations")]
             if sim_mutation::is("raise-level-early") {
                 continue;
