@@ -13,13 +13,14 @@ pub const NAME: &str = "lists: a list is the state of its revision, no older tha
 pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
     let newest = Newest::new(history);
     for list in &history.record.lists {
-        let branch = history.branch_at(list.machine, list.returned);
+        // A response can be in flight while its machine is restored.
+        let branches = [list.invoked, list.returned].map(|at| history.branch_at(list.machine, at));
         let first = compare(history.lineage(), list);
         let other = || {
-            history
-                .lineages
-                .get(&branch)
-                .is_some_and(|lineage| compare(lineage, list).is_none())
+            branches
+                .iter()
+                .filter_map(|branch| history.lineages.get(branch))
+                .any(|lineage| compare(lineage, list).is_none())
         };
         if let Some(message) = first {
             if history.surviving == 1 || !other() {
