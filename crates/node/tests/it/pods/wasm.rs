@@ -44,7 +44,7 @@ async fn outcome(session: &Session<'_>, pod: Value) -> Result<(String, String)> 
     let name = text(&pod, "/metadata/name")?.to_owned();
     session.apply(&[pod]).await?;
     let ended = eventually(&name, 4 * SOON, async || {
-        let state = session.pod(&name).await?["status"]["containerStatuses"][0]["state"].take();
+        let state = session.pod(&name).await?["status"]["containerStatuses"][0]["state"].clone();
         state.get("terminated").cloned().with_context(|| state.to_string())
     })
     .await?;
@@ -95,6 +95,7 @@ async fn programs_in_config_maps(session: &Session<'_>) -> Result<()> {
         ("steps.tlisp", lisp_spin, "fuel=12345", "12345"),
         ("clock.tlisp", lisp_spin, "wall-clock=100ms", "the wall-clock limit"),
         ("depth.tlisp", "(define (f) (+ 1 (f))) (f)", "max-depth=77", "77"),
+        ("nesting.tlisp", &"(".repeat(100_000), "", "levels deep"),
         ("syntax.tlisp", "1\n(f", "", "syntax error in line 2"),
         ("proc.tlisp", r#"(read-file "/proc/self/maps")"#, "", "No such file"),
         (
@@ -120,7 +121,7 @@ async fn programs_in_config_maps(session: &Session<'_>) -> Result<()> {
             .collect();
         let (ended, log) = outcome(session, pod).await?;
         let is_right = if reason.is_empty() {
-            ended == "0 " && log.starts_with("42 ") && log.contains(name)
+            ended == "0 " && log == "42 good.tlisp\n"
         } else {
             ended.starts_with("1 ") && ended.contains(reason)
         };
@@ -299,11 +300,12 @@ async fn suite(world: &World, shell: &Shell) -> Result<()> {
             .flatten(),
         );
     }
-    // These expect no variables but their own, and every pod has PATH, HOSTNAME and others.
+    // Every pod has variables such as PATH, and its root directory as descriptor 3. These tests expect otherwise.
     let known = [
         "environ_get-multiple-variables",
         "environ_sizes_get-multiple-variables",
         "environ_sizes_get-no-variables",
+        "sock_shutdown-invalid_fd",
     ];
     ensure!(
         modules.len() == 72 && failed == known,

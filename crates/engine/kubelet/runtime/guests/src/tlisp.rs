@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow};
 use engenho_runtime::guest::{Engine, Program};
 use tatara_lisp_eval::vm::Budget;
-use tatara_lisp_eval::{EvalError, FilesystemLoader, Interpreter, Span, install_full_stdlib_with, read_spanned};
+use tatara_lisp_eval::{
+    Arity, EvalError, FilesystemLoader, Interpreter, Span, Value, install_full_stdlib_with, read_spanned,
+};
 
 use crate::watchdog::watch;
 
@@ -21,11 +23,21 @@ pub const ENGINE: Engine = Engine {
 
 const STEPS: u64 = 50_000_000;
 const DEPTH: u64 = 10_000;
+/// The reader recurses, and a stack overflow would end the pod without a reason.
+const NESTING_MAX: usize = 2_000;
 
 fn run(mut program: Program) -> Result<i32> {
     let source = String::from_utf8(program.read().context("failed to read the program")?)
         .context("the program is not UTF-8 text")?;
     let source = source.trim_start_matches('\u{feff}');
+    let nest = |depth: usize, byte| {
+        Some((depth + usize::from(byte == b'(')).saturating_sub((byte == b')').into()))
+            .filter(|depth| *depth <= NESTING_MAX)
+    };
+    source
+        .bytes()
+        .try_fold(0, nest)
+        .with_context(|| format!("lists are nested more than {NESTING_MAX} levels deep"))?;
     let forms = read_spanned(source).map_err(|error| {
         let line = source[..source.floor_char_boundary(error.position().unwrap_or(0))]
             .split('\n')
@@ -55,6 +67,17 @@ fn install_host(interpreter: &mut Interpreter<Program>) {
     let failure = |name: &str, path: &str, error: std::io::Error| {
         EvalError::native_fn(name, format!("{path}: {error}"), Span::synthetic())
     };
+    // The library's own versions print strings in quotes.
+    for (name, end) in [("display", ""), ("print", "\n"), ("println", "\n")] {
+        interpreter.register_fn(name, Arity::Any, move |values: &[Value], _: &mut Program, _| {
+            let plain = |value: &Value| match value {
+                Value::Str(text) => text.to_string(),
+                other => other.to_string(),
+            };
+            print!("{}{end}", Vec::from_iter(values.iter().map(plain)).join(" "));
+            Ok(Value::Nil)
+        });
+    }
     interpreter.register_typed0("argv", |program: &mut Program| Ok(program.args[1..].to_vec()));
     interpreter.register_typed1("env-get", |program: &mut Program, name: String| {
         Ok(program

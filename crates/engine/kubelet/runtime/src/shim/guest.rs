@@ -3,11 +3,12 @@
 use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::fd::{AsFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
 use std::time::Duration;
 
 use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, setns, unshare};
 use rustix::process::{DumpableBehavior, set_dumpable_behavior};
 use rustix::thread::{CapabilitySet, CapabilitySets};
 
@@ -25,6 +26,8 @@ pub(super) struct Guest<'a> {
     launch: &'a Launch,
     settings: &'a GuestLaunch,
     compiled: Option<&'a OwnedFd>,
+    /// The mount namespace of the guest's root directory, which must stay open.
+    view: Option<File>,
 }
 
 impl<'a> Guest<'a> {
@@ -37,11 +40,12 @@ impl<'a> Guest<'a> {
             launch,
             settings,
             compiled,
+            view: None,
         })
     }
 
     /// Takes the steps that need capabilities.
-    pub(super) fn confine(&self, apparmor_profile: Option<&str>) -> io::Result<()> {
+    pub(super) fn confine(&mut self, apparmor_profile: Option<&str>) -> io::Result<()> {
         let open = |name: &str| {
             File::options()
                 .write(true)
@@ -50,19 +54,30 @@ impl<'a> Guest<'a> {
         let label = apparmor_profile
             .map(|_| open("apparmor/current").or_else(|_| open("current")))
             .transpose()?;
-        // The guest can open the container's files, and would leave its sandbox through /proc/self/mem.
-        // An exec process gets its own view, so that a native program in the container keeps /proc.
-        nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS)?;
-        let cover = |flags| mount(Some("tmpfs"), "/proc", Some("tmpfs"), flags, None::<&str>);
-        cover(MsFlags::empty())?;
-        self.compiled
-            .iter()
-            .try_for_each(|file| super::launcher::mount_late(file.as_fd(), Path::new(COMPILED)))?;
-        cover(MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY)?;
+        self.view = Some(self.hide_proc()?);
         match label.zip(apparmor_profile) {
             Some((mut label, profile)) => label.write_all(format!("changeprofile {profile}").as_bytes()),
             None => Ok(()),
         }
+    }
+
+    /// Changes the root to a copy of the container's mounts in which `/proc` has only the compiled program. The guest could
+    /// leave its sandbox through `/proc/self/mem`, but exec processes need `/proc` in the container's own namespace.
+    fn hide_proc(&self) -> io::Result<File> {
+        let container = File::open("/proc/self/ns/mnt")?;
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        let (view, root) = (File::open("/proc/self/ns/mnt")?, File::open("/")?);
+        let cover = |flags| mount(Some("tmpfs"), "/proc", Some("tmpfs"), flags, None::<&str>);
+        cover(MsFlags::empty())?;
+        if let Some(file) = self.compiled {
+            super::launcher::mount_late(file.as_fd(), Path::new(COMPILED))?;
+        }
+        cover(MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY)?;
+        setns(container, CloneFlags::CLONE_NEWNS)?;
+        rustix::process::fchdir(root)?;
+        std::os::unix::fs::chroot(".")?;
+        std::env::set_current_dir(&self.launch.working_dir)?;
+        Ok(view)
     }
 
     /// Runs the program and exits. Returns only if the process cannot be prepared.
@@ -100,7 +115,7 @@ impl<'a> Guest<'a> {
             depth: settings.depth,
         };
         // This closes the report pipe too, which tells the worker that the container has started.
-        os::close_others(&[])?;
+        os::close_others(self.view.as_ref().map(File::as_raw_fd).as_slice())?;
         let ended = std::panic::catch_unwind(|| (self.engine.run)(program))
             .unwrap_or_else(|_| Err("the engine panicked".to_owned()));
         os::exit(ended.unwrap_or_else(|reason| {

@@ -100,10 +100,10 @@ impl Launcher {
         let uid = rustix::process::getuid();
         own_streams(uid);
 
-        let guest = Guest::of(launch, self.taken.compiled.as_ref());
+        let mut guest = Guest::of(launch, self.taken.compiled.as_ref());
         // engenho disables transparent huge pages for itself; a native program gets the host's setting.
         let _ = rustix::thread::disable_transparent_huge_pages(guest.is_some());
-        if let Some(guest) = &guest {
+        if let Some(guest) = &mut guest {
             guest
                 .confine(apparmor_profile)
                 .map_err(failed("failed to confine the guest program"))?;
