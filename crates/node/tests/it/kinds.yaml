@@ -672,6 +672,80 @@ spec:
     nominalConcurrencyShares: 1
     limitResponse: {type: Reject}
 ---
+apiVersion: caixa.engenho.io/v1alpha1
+kind: Biblioteca
+metadata:
+  name: verbs-biblioteca
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {versao: 1.0.0}
+---
+apiVersion: caixa.engenho.io/v1alpha1
+kind: Binario
+metadata:
+  name: verbs-binario
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {image: a}
+---
+apiVersion: caixa.engenho.io/v1alpha1
+kind: Servico
+metadata:
+  name: verbs-servico
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {image: a}
+---
+apiVersion: caixa.engenho.io/v1alpha1
+kind: Supervisor
+metadata:
+  name: verbs-supervisor
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {children: [{caixa: a}]}
+---
+apiVersion: caixa.engenho.io/v1alpha1
+kind: Aplicacao
+metadata:
+  name: verbs-aplicacao
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {membros: [{caixa: a}]}
+---
+apiVersion: cofre.engenho.io/v1alpha1
+kind: SecretSource
+metadata:
+  name: verbs-secretsource
+  namespace: verbs
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {generate: {type: token}}
+---
+apiVersion: revoada.engenho.io/v1alpha1
+kind: ChainWitness
+metadata:
+  name: verbs-chainwitness
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec: {url: "http://absent.verbs.svc", key: example.org/w+e0c6fb98+BHWCuqJ0wqWQg0A/TTVXZAkRD77zoP3OibZyglbBPKhb}
+---
+apiVersion: sekiban.engenho.io/v1alpha1
+kind: ImagePolicy
+metadata:
+  name: verbs-imagepolicy
+  labels: {verbs: test}
+  annotations: {stage: before-edit}
+spec:
+  images: [{glob: example.org/verbs}]
+  authorities:
+    - key:
+        data: "-----BEGIN PUBLIC KEY-----\nMFkwEwYHKoZIzj0CAQYIKoZIzj0DAQcDQgAEWXDzfwaBt9kaUAWM1XYIp4mfIHDz\nE+kuqvgXjil5lBkSJYssq/L3k48Hegv43KL5h1uDrnPeDJxnqsT+kbyJ4Q==\n-----END PUBLIC KEY-----\n"
+---
 apiVersion: apiregistration.k8s.io/v1
 kind: APIService
 metadata:

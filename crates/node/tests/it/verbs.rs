@@ -152,6 +152,9 @@ async fn verbs(kubectl: &Kubectl, member: &engenho_harness::MemberProcess, objec
         ),
     ];
     for (kind, patch) in patches {
+        // Like custom resources, engenho's own kinds have no strategic merge patch.
+        let is_unsupported = kind == "--type=strategic" && object.api_version.contains(".engenho.io/");
+        let kind = if is_unsupported { "--type=merge" } else { kind };
         on(&["patch"], &[kind, "-p", patch]).await?;
     }
     from(&["apply", "--server-side", "--force-conflicts"]).await?;

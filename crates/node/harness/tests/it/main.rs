@@ -96,7 +96,14 @@ fn testbed_of_a_crashed_run_is_removed() {
     let name = format!("crashed-{}", std::process::id());
     let testbed = NetnsTestbed::persistent(&name, 1, &root).unwrap();
     let netns = testbed.hosts()[0].netns.clone();
-    let mut left = netns.command("sleep").arg("1000").spawn().unwrap();
+    let mut left = netns
+        .command("sh")
+        .args(["-c", "echo; exec sleep 100"])
+        .stdout(std::process::Stdio::piped())
+        .spawn()
+        .unwrap();
+    // The process has to enter the namespace before that is removed.
+    std::io::Read::read_exact(left.stdout.as_mut().unwrap(), &mut [0]).unwrap();
     let mount = Command::new("mount")
         .args(["-t", "tmpfs", "tmpfs"])
         .arg(&mounted)
