@@ -92,9 +92,16 @@ async fn start(api: &ApiClient, program: &str, class: Option<&str>, number: usiz
 
 fn largest_mb(testbed: &Testbed, command: &str) -> Result<f64> {
     let is_it = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == command);
-    let sizes: Result<Vec<u64>> = testbed.ground.hosts()[0]
+    // Containers have their own network namespace, and are children of the host's shims.
+    let children = |pid: u32| std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
+    let pids: String = testbed.ground.hosts()[0]
         .processes()
         .into_iter()
+        .map(children)
+        .collect();
+    let sizes: Result<Vec<u64>> = pids
+        .split_whitespace()
+        .flat_map(str::parse)
         .filter(is_it)
         .map(pss_bytes)
         .collect();
