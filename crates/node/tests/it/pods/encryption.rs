@@ -127,7 +127,7 @@ async fn reset(world: &mut World) -> anyhow::Result<()> {
     until_removed(world, "n3").await
 }
 
-async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Result<()> {
+pub async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Result<()> {
     let member = world.cluster.member_mut(name)?;
     member.flags.retain(|flag| flag != FLAG);
     member.flags.extend(is_on.then(|| FLAG.to_owned()));

@@ -8,11 +8,12 @@ use engenho_harness::{eventually, run};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::SOON;
 use super::session::{Session, text};
 use super::wasm::has_handlers;
 use super::world::{HostKind, Parts, World, on_hosts};
+use super::{SOON, encryption};
 use crate::attest::{assert_contains, cli, console};
+use crate::support::SETTLED;
 
 const MEMBERS: [&str; 4] = ["web", "catalog", "cart", "payment"];
 const SHOP: &str = "/apis/caixa.engenho.io/v1alpha1/namespaces/default/aplicacoes/shop";
@@ -256,6 +257,23 @@ async fn supervisor(session: &Session<'_>) -> Result<()> {
     until(session, "cart", "GET payment:8080/charge", "200").await
 }
 
+async fn encrypted(world: &mut World) -> Result<()> {
+    for host in ["n1", "n2", "n3"] {
+        encryption::restart(world, host, true).await?;
+    }
+    world.cluster.settled(SETTLED).await?;
+    let session = &world.session();
+    let reports = change(
+        session,
+        "/spec/politicas",
+        json!({"mtlsRequired": true}),
+        "PartlyEnforced",
+    )
+    .await?;
+    assert_contains(text(&reports, "/3/enforced/mtlsRequired")?, "WireGuard");
+    until(session, "cart", "GET payment:8080/charge", "200").await
+}
+
 #[test]
 fn shop_example_enforces_its_contracts() {
     on_hosts(
@@ -275,6 +293,8 @@ fn shop_example_enforces_its_contracts() {
             parts.run("contracts", contracts(&session)).await;
             parts.run("policies", policies(world)).await;
             parts.run("supervisor", supervisor(&session)).await;
+            parts.run("encryption", encrypted(world)).await;
+            let session = world.session();
             session.ok("delete aplicacao shop").await?;
             parts
                 .run("deletion", until(&session, "outsider", "GET payment:8080/x", "200"))
