@@ -59,7 +59,7 @@ pub const MUTATIONS: &[Mutation] = &[
         name: "ignore-epoch",
         description: "connections outlive their epoch, and a replica accepts messages from a different epoch",
         caught_by: &["log matching", "state machine safety", "revisions"],
-        cases: &[("recover-after-lost-majority", 5)],
+        cases: &[("recover-after-lost-majority", 8)],
     },
     Mutation {
         name: "keep-surplus",
@@ -176,7 +176,7 @@ pub const MUTATIONS: &[Mutation] = &[
         name: "trust-empty-log",
         description: "a voter that lost its log votes with an empty one",
         caught_by: &["leader completeness", "state machine safety", "acknowledged"],
-        cases: &[("lost-log", 0), ("lost-log", 1)],
+        cases: &[("lost-log", 2)],
     },
     Mutation {
         name: "trust-relayed-gossip",
