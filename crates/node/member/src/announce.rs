@@ -125,6 +125,9 @@ pub struct PodKey {
 pub struct KubeletReport {
     /// The reason why the Node is not ready; `None` if it is ready.
     pub not_ready: Option<String>,
+    /// True from the start of the kubelet until it is ready for the first time. False from older releases.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub starting: bool,
     /// The `MemoryPressure` condition.
     pub memory_pressure: bool,
     /// The `DiskPressure` condition: low disk space or inodes.

@@ -306,6 +306,7 @@ fn report(peer_state: &PeerState) -> Option<NodeReport> {
         },
         agent: extra.agent.map(|agent| KubeletHealth {
             not_ready: agent.not_ready,
+            is_starting: agent.starting,
             memory_pressure: agent.memory_pressure,
             disk_pressure: agent.disk_pressure,
             pid_pressure: agent.pid_pressure,

@@ -33,9 +33,11 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
     let (mut facts, mut node) = (agent.node_status(), agent.node());
     let nodes: Api<Node> = Api::all(running.client.clone());
     let (mut written, mut written_to) = (Value::Null, None);
+    let mut is_starting = true;
     loop {
         let now = facts.borrow_and_update().clone();
-        announce(deps, report(&now, port, deps.content.summary()));
+        is_starting &= now.not_ready.is_some();
+        announce(deps, report(&now, is_starting, port, deps.content.summary()));
         let settings = agent.settings();
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
@@ -82,9 +84,10 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
     }
 }
 
-fn report(facts: &NodeStatusReport, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
+fn report(facts: &NodeStatusReport, starting: bool, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
     KubeletReport {
         not_ready: facts.not_ready.clone(),
+        starting,
         memory_pressure: facts.pressure.memory,
         disk_pressure: facts.pressure.disk,
         pid_pressure: facts.pressure.pids,

@@ -41,6 +41,7 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         no_self_upgrade: config.no_self_upgrade || !engenho_upgrade::is_replaceable(),
         agent: (config.runtime != Runtime::None).then(|| KubeletReport {
             not_ready: Some("the kubelet is starting".to_owned()),
+            starting: true,
             ..KubeletReport::default()
         }),
         traffic: Some(config.traffic.report()),

@@ -68,6 +68,8 @@ pub struct NodeReport {
 pub struct KubeletHealth {
     /// Reason that the kubelet cannot run pods; `None` if it is ready.
     pub not_ready: Option<String>,
+    /// True from the start of the kubelet until it is ready for the first time.
+    pub is_starting: bool,
     /// The `MemoryPressure` condition.
     pub memory_pressure: bool,
     /// The `DiskPressure` condition: low disk space or inodes.

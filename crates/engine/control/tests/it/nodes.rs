@@ -1,7 +1,9 @@
 //! Synchronization of Nodes with cluster membership.
 
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use engenho_control::KubeletHealth;
 use revoada_core::Role;
 use serde_json::{Value, json};
 
@@ -61,6 +63,37 @@ async fn node_follows_member_failure_recovery_and_removal() {
     .await;
     world.settled(&running).await;
     assert!(world.node("foreign").await.is_some() && world.node("n1").await.is_some());
+    running.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn kubelet_that_does_not_finish_starting_becomes_not_ready() {
+    let world = World::new(vec![member(1, Role::Voter)]);
+    let report = |not_ready: Option<&str>| {
+        world.members.change(|nodes| {
+            nodes[0].report.as_mut().unwrap().agent = Some(KubeletHealth {
+                not_ready: not_ready.map(str::to_owned),
+                is_starting: not_ready.is_some(),
+                ..KubeletHealth::default()
+            });
+        });
+    };
+    let status_after = async |seconds| {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        condition(&world.node("n1").await.unwrap(), "Ready")["status"].clone()
+    };
+    report(None);
+    let running = world.start(1);
+    // Each start has its own grace period, which a new reason does not extend.
+    for _ in 0..2 {
+        ready(&world, "n1", "True", 0).await;
+        report(Some("the kubelet is starting"));
+        assert_eq!(status_after(20).await, "True");
+        report(Some("container runtime network not ready"));
+        assert_eq!(status_after(8).await, "True");
+        assert_eq!(status_after(4).await, "False");
+        report(None);
+    }
     running.stop().await;
 }
 

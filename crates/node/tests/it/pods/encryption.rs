@@ -134,7 +134,7 @@ pub async fn restart(world: &mut World, name: &str, is_on: bool) -> anyhow::Resu
     if member.is_running() {
         member.kill().await?;
     }
-    world.cluster.restart_all().await
+    world.restart_all().await
 }
 
 /// Returns the container IDs of the echo pods.

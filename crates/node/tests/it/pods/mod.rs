@@ -127,6 +127,7 @@ fn pods_run_on_node_class_members() {
         parts
             .run("exec through a node", clients::exec(&world.default_namespace(), "n3"))
             .await;
+        parts.run("restarts keep pods ready", restart::stays_ready(world)).await;
         parts.run("keys are rotated under a pod", keys::rotated(world)).await;
         parts.end()
     });

@@ -74,6 +74,46 @@ pub async fn daemon(world: &mut World) -> anyhow::Result<()> {
     session.ok("delete deployment counters --wait=false").await.map(drop)
 }
 
+/// Returns what changes when a Node or an echo pod stops being ready, however briefly.
+async fn readiness(world: &World) -> anyhow::Result<String> {
+    let since = r#"{.items[*].status.conditions[?(@.type=="Ready")].lastTransitionTime}"#;
+    let slices = "endpointslices -l kubernetes.io/service-name=echo";
+    let mut seen = String::new();
+    for (objects, path) in [
+        ("nodes", since),
+        ("pods -l app=echo", since),
+        (slices, "{.items[*].metadata.generation}"),
+    ] {
+        let values = world.session().ok(&format!("get {objects} -o jsonpath={path}")).await?;
+        ensure!(!values.is_empty(), "no {objects}");
+        seen += &format!("{objects}: {values}\n");
+    }
+    Ok(seen)
+}
+
+/// Restarts each member in turn. No Node becomes NotReady, and no pod leaves its Service.
+pub async fn stays_ready(world: &mut World) -> anyhow::Result<()> {
+    connectivity::start(world).await?;
+    let before = readiness(world).await?;
+    for index in 0..world.cluster.members.len() {
+        let member = &mut world.cluster.members[index];
+        match index % 2 {
+            0 => member.kill().await?,
+            _ => drop(member.stop(READY).await?),
+        }
+        // On a busy machine, a debug build can take longer to start than the default allows.
+        member.flags.push("--node-monitor-grace-period=60s".to_owned());
+        world.restart_all().await?;
+    }
+    for echo in connectivity::echo_pods(world).await? {
+        let exec = async || world.session().shell(&echo.name, "true").await;
+        eventually("exec works again", SOON, exec).await?;
+    }
+    let after = readiness(world).await?;
+    ensure!(after == before, "before:\n{before}after:\n{after}");
+    Ok(())
+}
+
 /// Counts the numbered lines of a log. Fails if one is missing.
 fn whole(log: &str) -> anyhow::Result<u64> {
     let mut expected = 0;
@@ -197,7 +237,7 @@ pub async fn control_plane(world: &mut World) -> anyhow::Result<()> {
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    world.cluster.restart_all().await?;
+    world.restart_all().await?;
     world.cluster.settled(SETTLED).await?;
     let session = world.session();
     eventually_every("the load is over", SOON, Duration::from_millis(500), async || {

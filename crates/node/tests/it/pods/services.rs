@@ -186,7 +186,7 @@ pub async fn tunnelled(world: &mut World) -> anyhow::Result<()> {
         member.flags.retain(|flag| flag != "--direct-routes");
     }
     world.cluster.kill_all().await?;
-    world.cluster.restart_all().await?;
+    world.restart_all().await?;
     for host in world.ground.hosts() {
         eventually("routes use the VXLAN overlay", SOON, async || {
             let routes = host.netns.command("ip").args(["-6", "route"]).output()?.stdout;

@@ -222,6 +222,24 @@ impl World {
         Ok(())
     }
 
+    /// Starts the stopped members and waits for all kubelets. Nodes cannot show that, because they stay Ready meanwhile.
+    pub async fn restart_all(&mut self) -> anyhow::Result<()> {
+        self.cluster.restart_all().await?;
+        eventually("the kubelets are ready", SOON, async || {
+            for member in &self.cluster.members {
+                let status = engenho_admin::Client::new(member.data_dir()).status().await?;
+                ensure!(
+                    status.pods_not_ready.is_none(),
+                    "{}: {:?}",
+                    member.name,
+                    status.pods_not_ready
+                );
+            }
+            Ok(())
+        })
+        .await
+    }
+
     pub async fn finish(self) -> anyhow::Result<()> {
         let Self {
             mut cluster,

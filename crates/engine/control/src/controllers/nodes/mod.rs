@@ -3,6 +3,7 @@
 
 mod metadata;
 mod plan;
+mod startup;
 mod status;
 mod taints;
 
@@ -17,8 +18,10 @@ use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use self::plan::Write;
+use self::startup::StartupGrace;
 
 const PREFIX: &str = "/registry/core/nodes/";
 const PATH: &str = "/api/v1/nodes";
@@ -38,6 +41,7 @@ pub(crate) struct Nodes {
     /// The revision up to which Nodes were searched for a member id, and the revisions of those that have one.
     searched: u64,
     marked: BTreeSet<u64>,
+    startup_grace: StartupGrace,
 }
 
 impl Nodes {
@@ -50,6 +54,7 @@ impl Nodes {
             has_role: false,
             searched: 0,
             marked: BTreeSet::new(),
+            startup_grace: StartupGrace::default(),
         }
     }
 
@@ -88,7 +93,7 @@ impl Nodes {
                     if plan::is_ready(&node) != current.as_ref().is_some_and(plan::is_ready) {
                         tracing::info!(
                             node = member_info.name,
-                            ready = member_info.is_alive,
+                            ready = plan::is_ready(&node),
                             "Node readiness changed"
                         );
                     }
@@ -124,7 +129,8 @@ impl Controller for Nodes {
             })?;
             self.has_role = true;
         }
-        let members = self.members.nodes();
+        let mut members = self.members.nodes();
+        let grace_left = self.startup_grace.expire(&mut members, Instant::now());
         let existing = self.member_nodes(&members)?;
         let (wanted, duplicates) = plan::wanted(&members);
         for duplicate in duplicates {
@@ -149,7 +155,7 @@ impl Controller for Nodes {
         }
         match ControlError::partial("nodes", of, errors) {
             Some(error) => Err(error),
-            None => Ok(Requeue::OnChange),
+            None => Ok(grace_left.map_or(Requeue::OnChange, Requeue::After)),
         }
     }
 }

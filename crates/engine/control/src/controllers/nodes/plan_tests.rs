@@ -198,6 +198,45 @@ fn kubelet_health_sets_conditions_and_taints() {
 }
 
 #[test]
+fn starting_kubelet_keeps_only_a_ready_node_of_the_same_boot_ready() {
+    let with_kubelet = |boot_id: &str, is_starting: bool| {
+        let mut member_info = member_info();
+        let report = member_info.report.as_mut().unwrap();
+        report.machine.boot_id = boot_id.into();
+        report.versions.runtime = Some(if is_starting { "unknown://" } else { "engenho://0.2.0" }.into());
+        report.agent = Some(KubeletHealth {
+            not_ready: is_starting.then(|| "the kubelet is starting".into()),
+            is_starting,
+            disk_pressure: !is_starting,
+            ..KubeletHealth::default()
+        });
+        member_info
+    };
+    let starting = with_kubelet("a", true);
+    let ready = settled(None, &with_kubelet("a", false), NOW);
+    assert!(is_ready(&ready));
+    assert_eq!(next_write(Some(&ready), &starting, NOW + 1_000), None);
+
+    let dead = MemberInfo {
+        is_alive: false,
+        ..starting.clone()
+    };
+    let unreachable = settled(Some(ready.clone()), &dead, NOW);
+    assert_eq!(condition(&unreachable, "Ready")["status"], "Unknown");
+    let mut without_kubelet = starting.clone();
+    without_kubelet.report.as_mut().unwrap().agent = None;
+    for (case, before, member_info) in [
+        ("new", None, &starting),
+        ("rebooted", Some(ready), &with_kubelet("b", true)),
+        ("was unreachable", Some(unreachable), &starting),
+        ("had no kubelet", Some(settled(None, &without_kubelet, NOW)), &starting),
+    ] {
+        let node = settled(before, member_info, NOW + 1_000);
+        assert_eq!(condition(&node, "Ready")["reason"], "KubeletNotReady", "{case}");
+    }
+}
+
+#[test]
 fn user_fields_are_kept_and_dropped_configuration_is_removed() {
     let mut node = settled(None, &member_info(), NOW);
     node["metadata"]["labels"]["mine"] = json!("1");

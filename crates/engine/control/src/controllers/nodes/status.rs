@@ -9,6 +9,8 @@ use serde_json::{Map, Value, json};
 
 /// `containerRuntimeVersion` of a member without a container runtime.
 const NO_RUNTIME: &str = "none://";
+/// Reason of the true `Ready` condition of a member with a kubelet.
+const KUBELET_READY: &str = "KubeletReady";
 
 /// Updates the status fields that the controller manages.
 pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
@@ -19,6 +21,9 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64
     if let Some(report) = &member_info.report {
         addresses(status, report, &member_info.name);
         resources(status, report);
+        if member_info.is_alive && is_restarting(status, report) {
+            return;
+        }
         node_info(status, report);
         if let Some(agent) = report.agent.as_ref().filter(|agent| agent.port > 0) {
             status["daemonEndpoints"]["kubeletEndpoint"]["Port"] = agent.port.into();
@@ -36,6 +41,14 @@ pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64
         }
     }
     status["conditions"] = conditions.into();
+}
+
+/// Returns whether a kubelet that was ready is starting again without a reboot, so that its pods are still running.
+fn is_restarting(status: &Value, report: &NodeReport) -> bool {
+    let mut conditions = status["conditions"].as_array().into_iter().flatten();
+    report.agent.as_ref().is_some_and(|agent| agent.is_starting)
+        && status["nodeInfo"]["bootID"] == report.machine.boot_id
+        && conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY)
 }
 
 fn addresses(status: &mut Value, report: &NodeReport, name: &str) {
@@ -202,7 +215,7 @@ fn wanted_conditions(member_info: &MemberInfo) -> [DesiredCondition; 4] {
         false => wanted(name, "False", enough),
     };
     let ready = match &agent.not_ready {
-        None => wanted("Ready", "True", ["KubeletReady", "kubelet is posting ready status"]),
+        None => wanted("Ready", "True", [KUBELET_READY, "kubelet is posting ready status"]),
         Some(reason) => DesiredCondition {
             name: "Ready",
             status: "False",
