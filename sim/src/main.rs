@@ -30,8 +30,8 @@ struct Args {
     /// Run only this seed
     #[arg(long, conflicts_with = "seeds")]
     seed: Option<u64>,
-    /// Run this scenario instead of a random plan
-    #[arg(long)]
+    /// Run this scenario instead of a random plan, with the seed of --seed
+    #[arg(long, conflicts_with = "seeds")]
     scenario: Option<String>,
     /// Run all scenarios
     #[arg(long, conflicts_with = "scenario")]
