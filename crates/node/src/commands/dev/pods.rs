@@ -1,5 +1,8 @@
-//! Pod support of a development cluster: whether it is enabled, and the host network that it needs.
+//! Pod support of a development cluster: whether it is enabled, its kubelet settings and its host network.
 
+use std::fs::File;
+use std::io::{self, Write};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
@@ -11,6 +14,29 @@ use super::namespaces::{MemberNamespaces, VOLUMES};
 use super::process::ChildMember;
 use crate::cli::DevArgs;
 use crate::output::CommandError;
+
+/// The default thresholds are percentages of the disk. A workstation's disk is mostly filled by other files, so they
+/// would block pods and remove images with many gigabytes free.
+const KUBELET_CONFIG: &str = "\
+# Overwritten by `engenho dev` at every start.
+apiVersion: kubelet.config.k8s.io/v1beta1
+kind: KubeletConfiguration
+imageGCHighThresholdPercent: 100
+evictionHard: {memory.available: 100Mi, nodefs.available: 256Mi, imagefs.available: 256Mi}
+";
+
+/// Writes a member's KubeletConfiguration into its data directory, and returns the path.
+pub fn write_kubelet_config(data_dir: &Path) -> io::Result<PathBuf> {
+    let path = data_dir.join("dev-kubelet.yaml");
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(true)
+        .mode(0o600)
+        .open(&path)?;
+    file.write_all(KUBELET_CONFIG.as_bytes())?;
+    Ok(path)
+}
 
 /// Returns the reason that pods are disabled, with how to enable them, or `None` if they are enabled.
 pub fn disabled_reason(args: &DevArgs) -> Result<Option<&'static str>, CommandError> {

@@ -14,6 +14,7 @@ use tokio::process::{Child, Command};
 
 use super::cluster_dir::{ClusterDir, Ports};
 use super::namespaces::MemberNamespaces;
+use super::pods::write_kubelet_config;
 use crate::cli::{Component, DevArgs, FakeFlags, LogFormat};
 use crate::output::{CommandError, clean};
 
@@ -162,12 +163,15 @@ impl ChildMember {
             }
         }
         match &self.namespaces {
-            Some(_) => command.args([
-                "--api",
-                &format!("0.0.0.0:{}", self.ports.api.port()),
-                "--runtime",
-                "embedded",
-            ]),
+            Some(_) => command
+                .args([
+                    "--api",
+                    &format!("0.0.0.0:{}", self.ports.api.port()),
+                    "--runtime",
+                    "embedded",
+                ])
+                .arg("--kubelet-config")
+                .arg(write_kubelet_config(&self.dir).map_err(failed)?),
             None => command.args([
                 "--api",
                 &self.ports.api.to_string(),

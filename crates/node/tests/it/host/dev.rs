@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use engenho_harness::{Kubectl, NetNamespace, NetnsTestbed, eventually, run, run_cli};
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::Value;
 use tokio::process::Command;
 
 use crate::support::{binary, side_by_side};
@@ -97,6 +98,13 @@ fn dev_runs_the_examples_and_removes_everything() {
         kubectl("--server https://127.0.0.1:16443 apply -f examples").await?;
         until_output("logs job/client", "hello from web-").await?;
         until_output("exec counter-0 -- /hello 127.0.0.1:8080", "visit 1").await?;
+        // No threshold depends on the size of the host's disk.
+        let configz = async || kubectl("get --raw /api/v1/nodes/n2/proxy/configz").await;
+        let config: Value = serde_json::from_str(&eventually("the kubelet answers", DEADLINE, configz).await?)?;
+        let config = &config["kubeletconfig"];
+        let hard = config["evictionHard"].to_string();
+        assert!(hard.contains("nodefs.available") && !hard.contains('%'), "{hard}");
+        assert_eq!(config["imageGCHighThresholdPercent"], 100);
         let volumes =
             ["n1", "n2"].map(|name| std::fs::read_dir(cluster.join(name).join("volumes")).map_or(0, Iterator::count));
         assert_eq!(volumes.iter().sum::<usize>(), 1);
