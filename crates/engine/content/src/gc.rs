@@ -17,6 +17,8 @@ pub struct GcPolicy {
     pub high_percent: u8,
     /// Usage of the file system, in percent, that garbage collection aims for.
     pub low_percent: u8,
+    /// Free bytes that satisfy both thresholds, however large the file system is.
+    pub enough_free_bytes: Option<u64>,
     /// Optional quota of the store in bytes, counting blobs and unpacked layers.
     pub bytes_max: Option<u64>,
     /// Minimum time that an image is kept after it was added, or last sent to another member.
@@ -29,6 +31,7 @@ impl Default for GcPolicy {
         GcPolicy {
             high_percent: 85,
             low_percent: 80,
+            enough_free_bytes: None,
             bytes_max: None,
             age_min: Duration::from_secs(120),
         }
@@ -94,8 +97,11 @@ fn bytes_to_free(disk: &Disk, usage: Usage, policy: &GcPolicy) -> u64 {
         true => used.saturating_sub(percent(policy.low_percent)),
         false => 0,
     };
+    let shortfall = policy
+        .enough_free_bytes
+        .map_or(u64::MAX, |enough| enough.saturating_sub(disk.available));
     let by_store = policy.bytes_max.map_or(0, |max| usage.bytes.saturating_sub(max));
-    by_disk.max(by_store)
+    by_disk.min(shortfall).max(by_store)
 }
 
 /// Selects images to remove, least recently used first, until enough space is freed. `held` has the numbers of the
@@ -248,6 +254,23 @@ mod tests {
         assert_eq!(free(150, 500, None), 50);
         assert_eq!(free(0, 500, Some(100)), 400);
         assert_eq!(free(500, 90, Some(100)), 0);
+    }
+
+    #[test]
+    fn enough_free_space_overrides_the_thresholds_but_not_the_quota() {
+        let policy = GcPolicy {
+            enough_free_bytes: Some(40),
+            ..policy(100)
+        };
+        let free = |capacity, available, bytes| {
+            bytes_to_free(&Disk { capacity, available }, Usage { bytes, inodes: 0 }, &policy)
+        };
+        assert_eq!(free(1000, 40, 100), 0);
+        assert_eq!(free(1000, 30, 100), 10);
+        assert_eq!(free(1000, 40, 107), 7);
+        // On a small disk, the percentages ask for less.
+        assert_eq!(free(100, 30, 50), 0);
+        assert_eq!(free(100, 15, 50), 5);
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub use self::threads::ImageThreads;
 const DEFAULT_PORT: u16 = 7444;
 /// Interval of image garbage collection.
 const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
+/// Free space at which a member without a kubelet keeps all images. It may hold the only copy of an imported one.
+const ENOUGH_FREE_BYTES: u64 = 4 << 30;
 /// Maximum total length of the image names that a member announces through gossip.
 const SUMMARY_BYTES_MAX: usize = 1024;
 
@@ -269,6 +271,8 @@ impl ImageService {
         let policy = GcPolicy {
             high_percent,
             low_percent,
+            // A mirror must make room at 95%, where the kubelet starts to evict pods.
+            enough_free_bytes: (self.runtime == Runtime::None).then_some(ENOUGH_FREE_BYTES),
             bytes_max: self.config.quota_bytes,
             ..GcPolicy::default()
         };
