@@ -96,7 +96,7 @@ impl Check {
 /// Runs all checks. Blocks, and must not be called from an async runtime.
 pub fn run(options: &CheckOptions) -> Vec<Check> {
     let mut checks = system::checks(&options.default_name);
-    checks.extend(storage::checks(&options.data_dir));
+    checks.extend(storage::checks(&options.data_dir, options.runtime != Runtime::None));
     checks.extend(network::checks(options));
     checks.extend(pods::checks(options));
     checks
@@ -110,7 +110,7 @@ mod tests {
     fn all_checks_run_and_leave_no_files() {
         let dir = tempfile::tempdir().unwrap();
         let mut checks = system::checks("n1");
-        checks.extend(storage::checks(&dir.path().join("not/yet/there")));
+        checks.extend(storage::checks(&dir.path().join("not/yet/there"), true));
         let options = |runtime: Runtime| CheckOptions {
             data_dir: dir.path().to_owned(),
             is_member_running: false,

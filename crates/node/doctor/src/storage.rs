@@ -6,6 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use engenho_engine::kubelet::{Signal, Thresholds};
 use engenho_host::text::bytes;
 
 use super::{Check, Level};
@@ -21,7 +22,7 @@ const SYNC_WARN: Duration = Duration::from_millis(10);
 const SYNC_FAIL: Duration = Duration::from_millis(200);
 
 /// Runs the storage checks.
-pub fn checks(data_dir: &Path) -> Vec<Check> {
+pub fn checks(data_dir: &Path, runs_pods: bool) -> Vec<Check> {
     let Some(place) = existing(data_dir) else {
         return vec![Check::new(
             "data directory",
@@ -46,7 +47,7 @@ pub fn checks(data_dir: &Path) -> Vec<Check> {
         )],
     };
     let mut checks = writable;
-    checks.extend(space(&place));
+    checks.extend(space(&place, runs_pods));
     checks
 }
 
@@ -127,7 +128,24 @@ fn latency(times: Vec<Duration>) -> Check {
     }
 }
 
-fn space(directory: &Path) -> Vec<Check> {
+fn free_space(free: u64, capacity: u64, runs_pods: bool) -> Check {
+    let found = format!("{} free", bytes(free));
+    let advice = "free some space, or choose another disk with --data-dir";
+    let threshold = Thresholds::default().hard_threshold(Signal::NodefsAvailable, capacity);
+    match free {
+        0..FREE_FAIL_BYTES => Check::new("disk space", Level::Fail, found, advice),
+        _ if runs_pods && free < threshold => Check::new(
+            "disk space",
+            Level::Warn,
+            format!("{found}, below the default eviction threshold of {}", bytes(threshold)),
+            "the Node will have DiskPressure and reject pods: free some space, or set evictionHard in --kubelet-config",
+        ),
+        FREE_FAIL_BYTES..FREE_WARN_BYTES => Check::new("disk space", Level::Warn, found, advice),
+        _ => Check::ok("disk space", found),
+    }
+}
+
+fn space(directory: &Path, runs_pods: bool) -> Vec<Check> {
     let stat = match rustix::fs::statvfs(directory) {
         Ok(stat) => stat,
         Err(error) => {
@@ -140,14 +158,8 @@ fn space(directory: &Path) -> Vec<Check> {
             )];
         }
     };
-    let free = stat.f_bavail.saturating_mul(stat.f_frsize);
-    let found = format!("{} free", bytes(free));
-    let advice = "free some space, or choose another disk with --data-dir";
-    let mut checks = vec![match free {
-        0..FREE_FAIL_BYTES => Check::new("disk space", Level::Fail, found, advice),
-        FREE_FAIL_BYTES..FREE_WARN_BYTES => Check::new("disk space", Level::Warn, found, advice),
-        _ => Check::ok("disk space", found),
-    }];
+    let [free, capacity] = [stat.f_bavail, stat.f_blocks].map(|blocks| blocks.saturating_mul(stat.f_frsize));
+    let mut checks = vec![free_space(free, capacity, runs_pods)];
     // TMPFS_MAGIC and RAMFS_MAGIC of linux/magic.h.
     let volatile =
         rustix::fs::statfs(directory).is_ok_and(|stat| [0x0102_1994, 0x8584_58f6].contains(&i128::from(stat.f_type)));
@@ -183,8 +195,22 @@ mod tests {
     }
 
     #[test]
+    fn free_space_below_the_eviction_threshold_warns_only_with_pods() {
+        let check = |free_gib: u64, runs_pods| free_space(free_gib << 30, 1000 << 30, runs_pods);
+        assert_eq!(
+            [0, 49, 50].map(|free| check(free, true).level),
+            [Level::Fail, Level::Warn, Level::Ok]
+        );
+        assert_eq!(
+            [0, 3, 49].map(|free| check(free, false).level),
+            [Level::Fail, Level::Warn, Level::Ok]
+        );
+        assert!(check(3, true).advice.contains("DiskPressure"));
+    }
+
+    #[test]
     fn unwritable_data_directory_fails() {
-        let checks = checks(Path::new("/proc/engenho"));
+        let checks = checks(Path::new("/proc/engenho"), false);
         assert_eq!(checks[0].level, Level::Fail, "{checks:?}");
     }
 }
