@@ -36,6 +36,8 @@ fn data_of_every_level_opens() {
             let mut cluster = Cluster::empty(binary())?;
             tar("-xzf", &fixture(level.into()), cluster.root(), &["--no-same-owner"])?;
             let mut member = cluster.next_member();
+            // The image is old and unused, so a nearly full disk would get it removed.
+            member.flags.push(format!("--pin-image={IMAGE}"));
             start(&mut member).await?;
             verify(&member).await?;
             ensure!(member.cli(&["image", "list"]).await?.ok()?.contains(IMAGE));

@@ -22,11 +22,12 @@ const DUAL_STACK: [&str; 4] = [
     "--direct-routes",
     "--pod-mtu=1400",
 ];
-/// Kubelet configuration with absolute eviction thresholds, so that the usage of this machine's disk does not matter.
+/// Kubelet configuration with absolute disk thresholds, so that the usage of this machine's disk does not matter.
 const KUBELET_CONFIG: &str = r#"
 apiVersion: kubelet.config.k8s.io/v1beta1
 kind: KubeletConfiguration
 podPidsLimit: 300
+imageGCHighThresholdPercent: 100
 evictionHard: {memory.available: 100Mi, nodefs.available: 35Mi, imagefs.available: 35Mi}
 "#;
 
