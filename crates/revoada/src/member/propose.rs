@@ -217,7 +217,10 @@ impl Shared {
             }
         };
         match result {
-            Ok((index, answer)) => Attempt::Done { index, answer },
+            Ok((index, answer)) => {
+                self.trust.guard.record_replication(Duration::ZERO);
+                Attempt::Done { index, answer }
+            }
             Err(WriteError::NotLeader(leader)) => Attempt::NotLeader(leader),
             Err(WriteError::Failed(reason)) => Attempt::Retry(reason),
         }

@@ -15,11 +15,16 @@ use tokio::time::Instant;
 /// A quorum observation expires after this long, because the process may have been paused.
 const QUORUM_FRESH: Duration = Duration::from_secs(2);
 
+/// Maximum delay of a recovery, because the leader of a minority can send heartbeats indefinitely.
+const DEFER_MAX: Duration = Duration::from_secs(10);
+
 /// Decides which recoveries this member refuses.
 pub(super) struct RecoveryGuard {
     disk: Arc<dyn Disk>,
     path: PathBuf,
     quorum_seen: Mutex<Option<Instant>>,
+    replicated: Mutex<Option<Instant>>,
+    deferred_since: Mutex<Option<Instant>>,
     refused: Mutex<Option<MemberId>>,
 }
 
@@ -32,6 +37,8 @@ impl RecoveryGuard {
             disk,
             path,
             quorum_seen: Mutex::new(None),
+            replicated: Mutex::new(None),
+            deferred_since: Mutex::new(None),
             refused: Mutex::new(refused),
         }
     }
@@ -41,6 +48,28 @@ impl RecoveryGuard {
     pub fn observe(&self, majority_alive: bool, has_leader: bool) {
         let mut seen = self.quorum_seen.lock();
         *seen = (majority_alive && (has_leader || seen.is_some())).then(Instant::now);
+        if seen.is_some() {
+            *self.deferred_since.lock() = None;
+        }
+    }
+
+    /// Records that this member heard from a leader `age` ago, or was acknowledged by a quorum as the leader.
+    pub fn record_replication(&self, age: Duration) {
+        let mut replicated = self.replicated.lock();
+        *replicated = replicated.max(Instant::now().checked_sub(age));
+    }
+
+    /// Returns whether to ignore the proof of a recovery for now. It arrives again with every connection attempt.
+    ///
+    /// Raft can commit writes before gossip sees a majority alive. Recent replication does not justify a permanent
+    /// refusal, because the quorum may have just been lost.
+    pub fn defers(&self) -> bool {
+        #[cfg(feature = "mutations")]
+        if sim_mutation::is("obey-recovery") {
+            return false;
+        }
+        let is_replicating = self.replicated.lock().is_some_and(|at| at.elapsed() < QUORUM_FRESH);
+        is_replicating && self.deferred_since.lock().get_or_insert_with(Instant::now).elapsed() < DEFER_MAX
     }
 
     /// Returns the member whose recovery was refused.
@@ -62,5 +91,31 @@ impl RecoveryGuard {
             }
         }
         has_quorum || self.refused() == Some(survivor)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::advance;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn replication_defers_a_recovery_for_a_bounded_time() {
+        let dir = tempfile::tempdir().unwrap();
+        let guard = RecoveryGuard::open(Arc::new(revoada_log::OsDisk), dir.path().join("refused"));
+        assert!(!guard.defers());
+        guard.record_replication(Duration::ZERO);
+        guard.record_replication(QUORUM_FRESH);
+        assert!(guard.defers());
+        advance(QUORUM_FRESH).await;
+        assert!(!guard.defers(), "replication has stopped");
+
+        advance(DEFER_MAX).await;
+        guard.record_replication(Duration::ZERO);
+        assert!(!guard.defers(), "gossip never confirmed a quorum");
+        guard.observe(true, true);
+        assert!(guard.defers(), "a quorum resets the limit");
+        assert_eq!(guard.refused(), None);
     }
 }

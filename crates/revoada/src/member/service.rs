@@ -205,6 +205,7 @@ impl ReplicaSource for MemberReplicas {
 
     fn record_leader_contact(&self) {
         *self.shared.leader_contact.lock() = Some(tokio::time::Instant::now());
+        self.shared.trust.guard.record_replication(Duration::ZERO);
     }
 
     async fn start_for(&self, peer: MemberId, epoch: u64) -> Result<Arc<Replica>, String> {

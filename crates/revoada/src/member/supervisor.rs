@@ -247,6 +247,9 @@ async fn gossip_loop(shared: Arc<Shared>) {
         pause = shared.gossip.run_round(&membership).await;
         let (majority_alive, has_leader) = (shared.quorum_lost().is_none(), shared.leader_hint().is_some());
         shared.trust.guard.observe(majority_alive, has_leader);
+        if let Some(age) = shared.running().and_then(|replica| replica.quorum_ack_age()) {
+            shared.trust.guard.record_replication(age);
+        }
         match shared.gossip.check_duplicates().await {
             Some(DuplicateProcess::EarlierRuns) => shared.halt(format!(
                 "another process uses the same key, so {} was cloned from a running member: \

@@ -296,7 +296,7 @@ impl Trust for MemberTrust {
         if !membership.state().is_trusted(survivor) {
             return tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");
         }
-        if self.guard.refuses(*survivor) {
+        if self.guard.refuses(*survivor) || self.guard.defers() {
             return;
         }
         if keep.contains(&self.me) {

@@ -120,6 +120,15 @@ impl Replica {
         Some(last.saturating_sub(matched))
     }
 
+    /// Returns the time since a quorum last acknowledged this replica as its leader.
+    pub(crate) fn quorum_ack_age(&self) -> Option<Duration> {
+        self.raft
+            .metrics()
+            .borrow_watched()
+            .last_quorum_acked
+            .map(|at| at.elapsed())
+    }
+
     /// Returns whether a quorum has acknowledged this leader within the last `time`. Always true for the only voter.
     pub fn has_quorum_ack_within(&self, time: Duration) -> bool {
         let metrics = self.raft.metrics();

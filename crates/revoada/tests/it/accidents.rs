@@ -1,13 +1,17 @@
 //! Faults that must not lose data: a lost log, a diverged replica, an unknown entry and a mistaken recovery.
 
 use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use revoada::Status;
+use revoada_mesh::Trust;
 use tokio::test;
 
 use crate::cluster::{alone, voters};
 use crate::harness::{FUTURE, Node, wait};
+use crate::muted_gossip::MUTED;
 
 async fn three(root: &Path) -> [Node; 3] {
     let first = Node::found(root, 1).await;
@@ -113,24 +117,28 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     })
     .await;
     third.member.recover(false).await.unwrap();
+    wait(&third, "the new epoch", |status| status.epoch == 2).await;
+    let (survivor, proof) = (third.member.id(), third.trust.evidence());
+    assert!(!proof.is_empty());
     third.kill().await;
 
-    let first = restart(root.path(), 1, &[]).await;
-    let second = restart(root.path(), 2, &[&first]).await;
-    for node in [&first, &second] {
-        wait(node, "a quorum", |status| status.quorum).await;
+    // The proof first arrives when Raft has a quorum and gossip does not see one yet.
+    let muted = Arc::new(AtomicBool::new(true));
+    let first = MUTED.scope(muted.clone(), restart(root.path(), 1, &[])).await;
+    let second = MUTED.scope(muted.clone(), restart(root.path(), 2, &[&first])).await;
+    // Without gossip, a write does not wait for a slow election.
+    let mut attempt = 0;
+    while let Err(error) = [&first, &second][attempt % 2].put(&attempt.to_string()).await {
+        attempt += 1;
+        assert!(attempt < 10, "{error}");
     }
-    first.put("acknowledged").await.unwrap();
     for node in [&first, &second] {
-        // A member publishes its heartbeat payload in the same step that records its quorum.
-        let (id, mut peer_states) = (node.member.id(), node.member.watch_peer_states());
-        let published = peer_states.wait_for(|all| {
-            all.get(&id)
-                .is_some_and(|peer_state| peer_state.heartbeat.leader.is_some())
-        });
-        let published = tokio::time::timeout(Duration::from_secs(30), published).await;
-        drop(published.unwrap().unwrap());
+        let claim = node.trust.watch_claim();
+        node.trust.on_evidence(survivor, 2, proof.clone());
+        assert!(!claim.has_changed().unwrap(), "{}: {:?}", node.name, *claim.borrow());
     }
+    muted.store(false, Ordering::Relaxed);
+
     let third = restart(root.path(), 3, &[]).await;
     for node in [&first, &second] {
         let (id, addresses) = third.address();
@@ -145,7 +153,7 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     second.kill().await;
     let second = restart(root.path(), 2, &[&third, &first]).await;
     wait(&second, "a quorum again", |status| status.quorum).await;
-    assert_eq!(second.list().await, ["acknowledged"]);
+    assert!(second.list().await.contains(&attempt.to_string()));
     for node in [first, second, third] {
         assert_eq!(*node.member.watch_halted().borrow(), None);
         node.kill().await;

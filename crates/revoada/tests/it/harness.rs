@@ -135,7 +135,7 @@ tokio::task_local! {
 
 pub struct Node {
     root: std::path::PathBuf,
-    trust: Arc<MemberTrust>,
+    pub trust: Arc<MemberTrust>,
     pub member: Member,
     pub mesh: Arc<QuicMesh>,
     pub lists: Arc<Lists>,
@@ -264,9 +264,15 @@ impl Node {
             calls: Arc::new(NoCalls),
             trust_changed: Arc::new(move || hook.trust_changed()),
         };
-        let member = Member::start(options, start, mesh.clone(), trust.clone(), boot)
-            .await
-            .unwrap();
+        let member = Member::start(
+            options,
+            start,
+            crate::muted_gossip::wrap(mesh.clone()),
+            trust.clone(),
+            boot,
+        )
+        .await
+        .unwrap();
         serve_joins(&member, mesh.clone(), VERSION);
         Node {
             root: root.to_path_buf(),

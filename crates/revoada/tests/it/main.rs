@@ -3,4 +3,5 @@
 mod accidents;
 mod cluster;
 mod harness;
+mod muted_gossip;
 mod slow_disk;
