@@ -1,12 +1,11 @@
 //! Pod support of a development cluster: whether it is enabled, its kubelet settings and its host network.
 
-use std::fs::File;
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use engenho_engine::network::Lan;
+use engenho_engine::pki::write_private;
 use engenho_host::runtime::Runtime;
 
 use super::cluster_dir::ClusterDir;
@@ -28,13 +27,7 @@ evictionHard: {memory.available: 100Mi, nodefs.available: 256Mi, imagefs.availab
 /// Writes a member's KubeletConfiguration into its data directory, and returns the path.
 pub fn write_kubelet_config(data_dir: &Path) -> io::Result<PathBuf> {
     let path = data_dir.join("dev-kubelet.yaml");
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&path)?;
-    file.write_all(KUBELET_CONFIG.as_bytes())?;
+    write_private(&path, KUBELET_CONFIG.as_bytes())?;
     Ok(path)
 }
 
