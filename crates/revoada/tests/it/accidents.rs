@@ -153,7 +153,10 @@ async fn majority_refuses_a_recovery_also_after_a_restart() {
     second.kill().await;
     let second = restart(root.path(), 2, &[&third, &first]).await;
     wait(&second, "a quorum again", |status| status.quorum).await;
-    assert!(second.list().await.contains(&attempt.to_string()));
+    // A write that failed may still have been applied.
+    let mut list = second.list().await;
+    list.retain(|value| (0..attempt).all(|failed| *value != failed.to_string()));
+    assert_eq!(list, [attempt.to_string()]);
     for node in [first, second, third] {
         assert_eq!(*node.member.watch_halted().borrow(), None);
         node.kill().await;
