@@ -1,0 +1,9 @@
+//! Building blocks that revoada and the engine share. This crate depends on no other crate of ours.
+
+mod backoff;
+pub mod file;
+pub mod task;
+mod wait;
+
+pub use backoff::Backoff;
+pub use wait::{TimedOut, Wait};
