@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task::Thread;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::disk::Disk;
@@ -169,8 +170,7 @@ impl Log {
             WriterMode::Inline => Backend::Inline(Mutex::new(writer)),
             WriterMode::Driven(drive) => Backend::Driven(Mutex::new(writer), drive),
             WriterMode::Thread => {
-                let thread = std::thread::Builder::new()
-                    .name("revoada-log".into())
+                let thread = Thread::critical("revoada-log")
                     .spawn(move || writer.run())
                     .map_err(OpenError::io("start the writer thread for", dir))?;
                 Backend::Thread(Mutex::new(Some(thread)))

@@ -6,6 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::Wait;
 use revoada_log::{Completion, Log, LogOptions, WriterMode};
 
 pub const DIR: &str = "/data/log";
@@ -64,10 +65,7 @@ pub fn all(log: &Log) -> Vec<(u64, Bytes)> {
     log.read(0..u64::MAX, usize::MAX).expect("log reads")
 }
 
-pub fn eventually(what: &str, mut check: impl FnMut() -> bool) {
-    let deadline = std::time::Instant::now() + Duration::from_secs(10);
-    while !check() {
-        assert!(std::time::Instant::now() < deadline, "not within 10 s: {what}");
-        std::thread::yield_now();
-    }
+pub fn eventually(what: &str, check: impl FnMut() -> bool) {
+    let wait = Wait::new(what, Duration::from_secs(10)).every(Duration::from_millis(1));
+    wait.block_until_true(check).unwrap();
 }
