@@ -17,6 +17,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatMessage, Deserializable, Serializable};
+use foundation::task;
 use parking_lot::{Mutex, RwLock};
 use revoada_core::MemberId;
 use tokio::task::JoinSet;
@@ -177,11 +178,12 @@ impl Socket for GossipSocket {
             return Ok(());
         }
         let mesh = self.mesh.clone();
-        self.sending.spawn(async move {
+        let send = async move {
             if let Err(error) = mesh.gossip_send(peer, bytes).await {
                 trace!(peer = %peer.short(), %error, "failed to send a gossip message");
             }
-        });
+        };
+        task::isolated("gossip send", send).spawn_in(&mut self.sending);
         Ok(())
     }
 

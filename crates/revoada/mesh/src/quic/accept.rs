@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::task;
 use quinn::{Connection, Endpoint, Incoming, VarInt};
 use revoada_core::MemberId;
 use tokio::sync::OwnedSemaphorePermit;
@@ -41,13 +42,13 @@ pub(crate) async fn accept_loop(inner: Arc<Inner>, endpoint: Endpoint) {
             }
             continue;
         }
-        let task = inner.clone();
-        inner.spawn(async move {
+        let owner = inner.clone();
+        inner.spawn(task::isolated("mesh handshake", async move {
             tokio::select! {
-                () = task.stop.cancelled() => {}
-                () = accept_connection(&task, incoming, permit) => {}
+                () = owner.stop.cancelled() => {}
+                () = accept_connection(&owner, incoming, permit) => {}
             }
-        });
+        }));
     }
 }
 
@@ -111,14 +112,15 @@ async fn accept_member(inner: &Arc<Inner>, connection: Connection, peer: MemberI
         }
     };
     let lost = matches!(error, MeshError::Lost { .. } | MeshError::Timeout { .. });
-    if lost {
-        // The dialler may simply have preferred another address.
+    let refused = (inner.trust.standing(peer) == Standing::Admitted && !lost).then(|| inner.peer(peer));
+    // After a lost connection, the dialler may simply have preferred another address. A refused one dials again and again.
+    if lost || refused.as_ref().is_some_and(|known| !known.is_new_refusal(&error)) {
         debug!(peer = %peer.short(), %remote, %error, "hello exchange with a peer failed");
     } else {
         warn!(peer = %peer.short(), %remote, %error, "hello exchange with a peer failed");
     }
-    if inner.trust.standing(peer) == Standing::Admitted && !lost {
-        inner.peer(peer).refused(error);
+    if let Some(known) = refused {
+        known.refused(error);
     }
 }
 

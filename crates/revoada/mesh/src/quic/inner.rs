@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::panic::{AssertUnwindSafe, resume_unwind};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task::{self, Task};
+use futures_util::FutureExt as _;
 use parking_lot::{Mutex, RwLock};
 use quinn::{Connection, Endpoint, TransportConfig, VarInt};
 use revoada_core::MemberId;
@@ -13,7 +16,7 @@ use revoada_core::env::Clock;
 use tokio::sync::{Notify, Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, error, info};
+use tracing::{debug, info};
 
 use super::config::MeshLimits;
 use super::dial::{self, Dialler};
@@ -36,8 +39,6 @@ const RESTARTS_MAX: u32 = 4;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while all neighbours are connected. A lost connection or a new member ends it early.
 const CONNECTED_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// Delay before a long-lived task is restarted.
-const RESTART_DELAY: Duration = Duration::from_secs(1);
 
 pub(crate) struct Inner {
     pub(super) identity: Identity,
@@ -163,30 +164,23 @@ impl Inner {
         }
     }
 
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.spawn_on(task, &self.runtime);
+    pub(super) fn spawn(&self, task: Task<()>) {
+        task.spawn_tracked_on(&self.tasks, &self.runtime);
     }
 
-    /// Runs a task until the mesh shuts down, and restarts it if it ends or panics before that.
+    /// Runs a restarting task until the mesh shuts down. A run that returns before that counts as a panic.
     pub(super) fn supervise<F>(&self, name: &'static str, start: impl Fn() -> F + Send + 'static)
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (stop, tasks) = (self.stop.clone(), self.tasks.clone());
-        self.spawn(async move {
-            loop {
-                let ended = tasks.spawn(stop.clone().run_until_cancelled_owned(start())).await;
-                if stop.is_cancelled() {
-                    return;
-                }
-                error!(
-                    task = name,
-                    panicked = ended.is_err(),
-                    "a mesh task exited; restarting it"
-                );
-                stop.run_until_cancelled(tokio::time::sleep(RESTART_DELAY)).await;
+        let stop = self.stop.clone();
+        self.spawn(task::restarting(name, self.stop.clone(), move || {
+            let (stop, run) = (stop.clone(), start());
+            async move {
+                stop.run_until_cancelled(run).await;
+                assert!(stop.is_cancelled(), "the task exited while the mesh was running");
             }
-        });
+        }));
     }
 
     pub(super) async fn receive<T>(&self, channel: &tokio::sync::Mutex<mpsc::Receiver<T>>) -> Option<T> {
@@ -290,16 +284,22 @@ impl Inner {
 
     pub(super) fn start_dial(self: &Arc<Self>, peer: Arc<Peer>) {
         let inner = self.clone();
-        self.spawn(async move {
-            let result = tokio::select! {
-                result = inner.dial(&peer) => result,
-                () = inner.stop.cancelled() => Err(MeshError::Closed),
+        self.spawn(task::isolated("mesh dial", async move {
+            let outcome = tokio::select! {
+                outcome = AssertUnwindSafe(inner.dial(&peer)).catch_unwind() => outcome,
+                () = inner.stop.cancelled() => Ok(Err(MeshError::Closed)),
             };
+            let result = outcome.unwrap_or_else(|panic| {
+                // The peer is not dialled again until this dial has completed.
+                let cause = "the dial panicked".to_owned();
+                peer.dialled(Err(MeshError::Lost { peer: peer.id, cause }), inner.jitter(peer.id));
+                resume_unwind(panic)
+            });
             if let Err(error) = &result {
                 debug!(peer = %peer.id.short(), %error, "failed to dial a peer");
             }
             peer.dialled(result, inner.jitter(peer.id));
-        });
+        }));
     }
 
     pub(super) async fn dial(self: &Arc<Self>, peer: &Arc<Peer>) -> Result<(), MeshError> {
@@ -380,7 +380,7 @@ impl Inner {
         );
         debug!(peer = %describe(peer.id, &hello), %remote, by_me = dialled_by == self.me(), "connected to a peer");
         if let Some(loser) = peer.install(link.clone(), self.me(), now_ms) {
-            self.spawn(loser.drain());
+            self.spawn(task::isolated("mesh connection drain", loser.drain()));
         }
         // Membership or the epoch may have changed during the hello exchange.
         if let Err((refusal, reason)) = self.admission(peer.id) {
@@ -388,14 +388,15 @@ impl Inner {
         }
         link.close_unless_of(self.trust.hello().epoch);
         let (inner, peer) = (self.clone(), peer.clone());
-        self.spawn(async move {
+        // Critical, because keep-alives would hold open a connection that nobody reads.
+        self.spawn(task::critical("mesh connection", async move {
             let ended = link.serve(&inner.inbox, &inner.tasks).await;
             let error = dial::connection_error(peer.id, None, &ended);
             if peer.lost(&link, error, inner.clock.unix_ms()) && !inner.stop.is_cancelled() {
                 info!(peer = %peer.id.short(), cause = %ended, "lost the connection to a peer");
                 inner.maintain.notify_one();
             }
-        });
+        }));
     }
 
     pub(super) fn status(&self, id: MemberId, now_ms: u64) -> PeerStatus {

@@ -9,6 +9,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
+use foundation::task;
 use quinn::{Connection, ConnectionError, RecvStream, SendDatagramError, SendStream, VarInt};
 use revoada_core::MemberId;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -145,13 +146,15 @@ impl Link {
                 stream = self.connection.accept_bi() => match stream {
                     Ok((send, recv)) => {
                         let stream = LinkStream::new(self.clone(), send, recv);
-                        tasks.spawn(accept_stream(self.peer, stream, inbox.streams.clone()));
+                        let accept = accept_stream(self.peer, stream, inbox.streams.clone());
+                        task::isolated("mesh stream header", accept).spawn_tracked(tasks);
                     }
                     Err(error) => return error,
                 },
                 stream = self.connection.accept_uni() => match stream {
                     Ok(recv) => {
-                        tasks.spawn(read_message(self.peer, recv, inbox.gossip.clone()));
+                        let read = read_message(self.peer, recv, inbox.gossip.clone());
+                        task::isolated("gossip receive", read).spawn_tracked(tasks);
                     }
                     Err(error) => return error,
                 },

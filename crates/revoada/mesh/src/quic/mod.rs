@@ -115,7 +115,10 @@ impl QuicMesh {
             stop: CancellationToken::new(),
             limits,
         });
-        inner.spawn(accept::accept_loop(inner.clone(), endpoint));
+        let accepting = inner.clone();
+        inner.supervise("mesh accept loop", move || {
+            accept::accept_loop(accepting.clone(), endpoint.clone())
+        });
         let maintained = inner.clone();
         inner.supervise("connection maintenance", move || maintenance_loop(maintained.clone()));
         inner.supervise("ICMP errors", move || {
@@ -123,7 +126,10 @@ impl QuicMesh {
             async move { socket.read_errors().await }
         });
         if let Some(discovery) = discovery {
-            inner.spawn(Discovery::new(discovery, inner.clone()).run());
+            let mesh = inner.clone();
+            inner.supervise("peer discovery", move || {
+                Discovery::new(discovery.clone(), mesh.clone()).run()
+            });
         }
         info!(member = %inner.me().short(), address = %inner.local, "mesh is listening");
         Ok(Self { inner })

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::Backoff;
 use parking_lot::Mutex;
 use revoada_core::MemberId;
 use tokio::sync::Notify;
@@ -39,9 +40,7 @@ pub(crate) fn tie_break(present: LinkOrigin, new: LinkOrigin, smaller: MemberId)
 
 /// Returns the backoff after the `failures`-th consecutive failure. `jitter` is an arbitrary number.
 pub(crate) fn backoff(failures: u32, longest: Duration, jitter: u64) -> Duration {
-    let full = BACKOFF_MIN
-        .saturating_mul(1 << failures.saturating_sub(1).min(16))
-        .min(longest);
+    let full = Backoff::new(BACKOFF_MIN, longest).delay(failures);
     // Jitter between 75% and 100%, so that members do not dial in lockstep.
     full.mul_f64(0.75 + (jitter % 256) as f64 / 1024.0)
 }
@@ -73,6 +72,8 @@ struct State {
     /// True if the peer closed the last connection because it was shutting down.
     has_shut_down: bool,
     shut_down_at: Option<Instant>,
+    /// The cause of the last refusal that was logged as a warning.
+    logged_refusal: Option<String>,
 }
 
 /// Connection state of one peer.
@@ -163,6 +164,12 @@ impl Peer {
         (state.failed_dials, state.last_error.clone())
     }
 
+    /// Returns whether `error` differs from the last refusal of this peer since it was connected, and remembers it.
+    pub(crate) fn is_new_refusal(&self, error: &MeshError) -> bool {
+        let cause = error.to_string();
+        self.state.lock().logged_refusal.replace(cause.clone()) != Some(cause)
+    }
+
     /// Completes the dial that [`Peer::reach`] requested.
     pub(crate) fn dialled(&self, result: Result<(), MeshError>, jitter: u64) {
         let mut state = self.state.lock();
@@ -186,6 +193,7 @@ impl Peer {
         state.not_before = None;
         state.quiet_until = None;
         state.last_error = None;
+        state.logged_refusal = None;
         state.has_shut_down = false;
         state.last_seen_ms = Some(now_ms);
         let smaller = me.min(self.id);
@@ -302,6 +310,19 @@ mod tests {
             prop_assert!(wait <= BACKOFF_MAX && wait >= BACKOFF_MIN.mul_f64(0.75));
             prop_assert!(backoff(failures + 1, BACKOFF_MAX, jitter) >= wait);
         }
+    }
+
+    #[test]
+    fn refusal_is_new_only_when_its_cause_changes() {
+        let peer = Peer::new(MemberId([1; 32]));
+        let is_new = |theirs| {
+            peer.is_new_refusal(&MeshError::Fenced {
+                peer: peer.id,
+                ours: 1,
+                theirs,
+            })
+        };
+        assert_eq!([2, 2, 3, 3].map(is_new), [true, false, true, false]);
     }
 
     #[test]

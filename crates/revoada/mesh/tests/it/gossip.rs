@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chitchat::{ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat};
+use foundation::Wait;
 use revoada_mesh::{GossipDirectory, GossipTransport, Mesh, gossip_address};
 
 use crate::support::{DEADLINE, Member, Options, identity};
@@ -54,15 +55,12 @@ async fn live_and_whole(handle: &ChitchatHandle) -> usize {
 }
 
 async fn until_live(handle: &ChitchatHandle, want: usize) {
-    let started = std::time::Instant::now();
-    loop {
-        let live = live_and_whole(handle).await;
-        if live == want {
-            return;
-        }
-        assert!(started.elapsed() < DEADLINE, "{live} live, want {want}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    let attempt = async || match live_and_whole(handle).await {
+        live if live == want => Ok(()),
+        live => Err(format!("{live} live")),
+    };
+    let wait = Wait::new(format!("{want} live members"), DEADLINE);
+    wait.until(attempt).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

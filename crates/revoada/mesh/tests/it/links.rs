@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
+use futures_util::FutureExt as _;
 use revoada_mesh::{AddressSource, BindError, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -94,10 +94,9 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
         tokio::spawn(async move { mesh.open(id, StreamClass::Rpc).await })
     };
     eventually("dialling", || a.mesh.open_connections() > 0).await;
-    let started = std::time::Instant::now();
     a.mesh.update_addresses(b.id(), vec![b.mesh.local_addr()]);
+    // A dial that went on with the old address would fail this call.
     let stream = within("reconnect", opening).await.unwrap().unwrap();
-    assert!(started.elapsed() < Duration::from_millis(1_500));
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     // The restarted peer learned the address from the incoming connection.
     let stream = within("other way", b.mesh.open(a.id(), StreamClass::Rpc))
@@ -129,15 +128,13 @@ async fn restarted_peer_resets_the_stale_connection() {
     let mut options = Options::new(2, &[1, 2]);
     options.boot = 99;
     options.listen_at = Some(address);
-    let started = std::time::Instant::now();
     let b = options.start_when_free().await;
     echo(&b);
     // The stateless reset comes with the next keep-alive, long before the idle timeout.
-    assert!(within("reset", ask(stream, b"abc")).await.is_err());
+    let error = format!("{:?}", within("reset", ask(stream, b"abc")).await.unwrap_err());
     assert!(
-        started.elapsed() < Duration::from_millis(2_000),
-        "{:?}",
-        started.elapsed()
+        error.contains("ConnectionLost") && !error.contains("TimedOut"),
+        "{error}"
     );
     let stream = within("connect", a.mesh.open(b.id(), StreamClass::Rpc)).await.unwrap();
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
@@ -150,15 +147,14 @@ async fn an_unreachable_peer_fails_fast_in_backoff() {
     let b = identity(2).id();
     let none = a.mesh.open(b, StreamClass::Raft).await.unwrap_err();
     assert!(matches!(none, MeshError::NoAddress { .. }), "{none}");
-    a.mesh.update_addresses(b, vec!["127.0.0.1:9".parse().unwrap()]);
-    let started = std::time::Instant::now();
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    a.mesh.update_addresses(b, vec![silent.local_addr().unwrap()]);
+    // A dial that outlasted the deadline of `open` would give `Timeout`.
     let error = a.mesh.open(b, StreamClass::Raft).await.unwrap_err();
     assert!(matches!(error, MeshError::Unreachable { .. }), "{error}");
-    assert!(started.elapsed() < Duration::from_millis(3_200));
-    let started = std::time::Instant::now();
-    let error = a.mesh.open(b, StreamClass::Raft).await.unwrap_err();
+    let at_once = a.mesh.open(b, StreamClass::Raft).now_or_never();
+    let error = at_once.expect("a call in backoff does not wait").unwrap_err();
     assert!(matches!(error, MeshError::Backoff { .. }), "{error}");
-    assert!(started.elapsed() < Duration::from_millis(100));
     a.mesh.shutdown().await;
     let closed = a.mesh.open(b, StreamClass::Raft).await.unwrap_err();
     assert!(matches!(closed, MeshError::Closed), "{closed}");

@@ -1,5 +1,7 @@
 //! Mesh tests with real sockets on loopback.
 
+#![allow(clippy::disallowed_methods)]
+
 mod discovery;
 mod gossip;
 mod join;

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use foundation::Wait;
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use revoada_core::{ClusterId, MemberId};
@@ -24,12 +25,9 @@ pub fn identity(n: u8) -> Identity {
 }
 
 /// Waits until `state` returns true.
-pub async fn eventually(what: &str, mut state: impl FnMut() -> bool) {
-    let started = std::time::Instant::now();
-    while !state() {
-        assert!(started.elapsed() < DEADLINE, "not in time: {what}");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+pub async fn eventually(what: &str, state: impl FnMut() -> bool) {
+    let wait = Wait::new(what, DEADLINE).every(Duration::from_millis(10));
+    wait.until_true(state).await.unwrap();
 }
 
 /// Awaits `future` with a timeout.
@@ -160,14 +158,8 @@ impl Options {
 
     /// Starts the member once another process has released the port.
     pub async fn start_when_free(self) -> Member {
-        let started = std::time::Instant::now();
-        loop {
-            match self.try_start() {
-                Ok(member) => return member,
-                Err(error) => assert!(started.elapsed() < DEADLINE, "{error}"),
-            }
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let wait = Wait::new("the port", DEADLINE).every(Duration::from_millis(10));
+        wait.until(async || self.try_start()).await.unwrap()
     }
 
     fn try_start(&self) -> Result<Member, BindError> {
