@@ -84,3 +84,11 @@ impl StateSnapshot {
         self.membership_view()
     }
 }
+
+impl crate::Member {
+    /// Spawns a task whose panic affects nothing else.
+    #[deprecated(since = "0.2.0", note = "use `Member::run` with `foundation::task::isolated`")]
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.run(foundation::task::isolated("unnamed member task", task));
+    }
+}

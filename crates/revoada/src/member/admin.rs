@@ -57,7 +57,7 @@ impl Shared {
     /// Fails early for a command that the leader's authorization would deny. A witness that is the leader may record
     /// upgrades like any leader.
     fn check_own_class(&self, command: &MeshCommand) -> Result<(), AdminError> {
-        let is_duty = matches!(command, MeshCommand::Upgrade { .. }) && self.leadership.borrow().is_some();
+        let is_duty = matches!(command, MeshCommand::Upgrade { .. }) && self.lifecycle.leadership.borrow().is_some();
         match is_duty || authorize::may_propose(self.trust.membership_view().state(), self.me, command) {
             true => Ok(()),
             false => self.require_control(),
@@ -179,7 +179,7 @@ impl Member {
     /// Removes this member from the cluster. Its key is no longer admitted afterwards.
     pub async fn leave(&self) -> Result<(), AdminError> {
         let me = self.shared.me;
-        let mut departure = self.shared.departure.subscribe();
+        let mut departure = self.shared.health.departure.subscribe();
         tokio::select! {
             left = self.depart(me, MeshCommand::Leave { member: me }, "it is leaving") => left?,
             // Peers disconnect a member that has left, possibly before the response arrives.

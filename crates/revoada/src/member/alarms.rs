@@ -48,7 +48,7 @@ impl Shared {
                 .map_or_else(|| id.short(), |member| member.name.clone())
         };
         let mut alarms = Vec::new();
-        if let Some(proof) = &*self.fork.borrow() {
+        if let Some(proof) = &*self.health.fork.borrow() {
             let (left, right) = (&proof.left.seal, &proof.right.seal);
             let both: Vec<String> = proof.signed_both().iter().map(name).collect();
             let message = format!(

@@ -73,7 +73,7 @@ impl Shared {
     /// Halts this member and stores the reason. Only the first call has an effect.
     pub(super) async fn record_departure(&self, departure: Departure) {
         let is_first = |known: &mut Option<Departure>| known.is_none() && known.replace(departure).is_none();
-        if !self.departure.send_if_modified(is_first) {
+        if !self.health.departure.send_if_modified(is_first) {
             return;
         }
         let view = self.trust.membership_view();
@@ -82,13 +82,14 @@ impl Shared {
             Departure::Expelled => self.halt(reason),
             Departure::Left => {
                 tracing::info!("this member has left the cluster");
-                self.set_halted(reason);
+                self.health.set_halted(reason);
             }
         }
         let (disk, path) = (Arc::clone(&self.options.disk), self.options.dir.join(FILE));
         let record = departure.record(self.me, view.version().epoch);
-        let stored = crate::blocking::run(move || revoada_log::write_file(&*disk, &path, record.as_bytes())).await;
-        if let Ok(Err(error)) = stored {
+        let stored =
+            crate::blocking::run_unwinding(move || revoada_log::write_file(&*disk, &path, record.as_bytes())).await;
+        if let Some(Err(error)) = stored {
             tracing::warn!(%error, "failed to store this member's departure");
         }
     }
@@ -97,7 +98,7 @@ impl Shared {
 impl Member {
     /// Returns whether this member knows that it has left, was expelled or is fenced. A restart cannot change that.
     pub fn is_removed(&self) -> bool {
-        self.shared.departure.borrow().is_some()
+        self.shared.health.departure.borrow().is_some()
             || matches!(*self.shared.trust.watch_claim().borrow(), EpochClaim::Fenced { .. })
     }
 }

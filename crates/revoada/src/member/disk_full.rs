@@ -4,7 +4,6 @@
 //! open for reads, and its WAL waits for space.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use revoada_core::view::is_majority;
 
@@ -16,7 +15,7 @@ const REOPEN_SEGMENTS: u64 = 2;
 impl Shared {
     /// Returns whether a full disk keeps this member's replica from writing.
     pub(super) fn is_disk_full(&self) -> bool {
-        self.lacks_space.load(Ordering::Relaxed) || self.running().is_some_and(|replica| replica.is_disk_full())
+        self.lifecycle.lacks_space() || self.running().is_some_and(|replica| replica.is_disk_full())
     }
 
     /// Returns whether the other voters that are alive and can write are a majority.
@@ -36,13 +35,13 @@ impl Shared {
 /// closed.
 pub(super) async fn follow(shared: &Arc<Shared>) -> bool {
     let options = &shared.options;
-    if shared.lacks_space.load(Ordering::Relaxed) {
+    if shared.lifecycle.lacks_space() {
         let free = options.disk.free_bytes(&options.dir).unwrap_or(0);
         let lacks_space = free < REOPEN_SEGMENTS * options.log.segment_bytes;
         if !lacks_space {
             tracing::info!("disk space is available again; the replica can reopen");
         }
-        shared.lacks_space.store(lacks_space, Ordering::Relaxed);
+        shared.lifecycle.set_lacks_space(lacks_space);
         return lacks_space;
     }
     let closes = shared.is_disk_full() && shared.others_have_space();
@@ -50,7 +49,7 @@ pub(super) async fn follow(shared: &Arc<Shared>) -> bool {
         tracing::error!(
             "the disk is full; closing the replica until space is available, while the other voters keep the quorum"
         );
-        shared.lacks_space.store(true, Ordering::Relaxed);
+        shared.lifecycle.set_lacks_space(true);
         super::supervisor::close_replica(shared).await;
     }
     closes

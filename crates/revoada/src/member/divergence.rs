@@ -76,7 +76,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
         let is_hashed = replica.machine.hashes().iter().any(|hash| hash.index == applied);
         if std::mem::replace(&mut last_applied, applied) == applied && !is_hashed && Instant::now() >= next_hash {
             let (started, machine) = (Instant::now(), replica.machine.clone());
-            if let Ok(Err(error)) = crate::blocking::run(move || machine.hash_now()).await {
+            if let Some(Err(error)) = crate::blocking::run_unwinding(move || machine.hash_now()).await {
                 tracing::warn!(%error, "failed to hash the state");
             }
             next_hash = Instant::now() + started.elapsed() * PAUSE_FACTOR;

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use revoada_core::MemberId;
@@ -81,7 +80,7 @@ impl Shared {
     }
 
     fn has_leader_contact(&self) -> bool {
-        self.leader_contact.lock().is_some_and(|at| at.elapsed() < LEADERLESS)
+        self.contact.silence().is_some_and(|silence| silence < LEADERLESS)
     }
 
     /// Returns whether this member has the highest applied index of all live voters that may lead. Ties are broken by
@@ -108,18 +107,16 @@ pub(super) async fn run(shared: Arc<Shared>) {
             () = shared.stop.cancelled() => return,
         }
         let Some(replica) = shared.running().filter(|replica| !replica.is_disk_full()) else {
-            shared
-                .needed_timeout_ms
-                .store(shortest.election_min_ms, Ordering::Relaxed);
+            shared.advertised.set_election_timeout_ms(shortest.election_min_ms);
             shared.deadlines.set(shortest.election_min_ms);
-            let mut replica = shared.replica.subscribe();
-            let opened = async { drop(replica.wait_for(Option::is_some).await) };
+            let mut states = shared.lifecycle.watch();
+            let opened = async { drop(states.wait_for(|state| state.replica().is_some()).await) };
             shared.stop.run_until_cancelled(opened).await;
             continue;
         };
         let voters = shared.trust.membership_view().config().voters.clone();
         let own_ms = shared.own_need_ms(&replica, &voters);
-        shared.needed_timeout_ms.store(own_ms, Ordering::Relaxed);
+        shared.advertised.set_election_timeout_ms(own_ms);
         let timing = replica.timing();
         let need_ms = shared.cluster_need_ms(&voters).unwrap_or(timing.election_min_ms);
         shared.deadlines.set(need_ms);

@@ -323,8 +323,10 @@ impl Member {
         F: Future<Output = Option<IncomingJoin>> + Send,
     {
         let stop = self.shared.stop.clone();
-        let streams = crate::rpc::spawn_join_server(self.join_service(version), stop.clone(), &self.shared.tasks);
-        self.spawn(async move {
+        let (streams, server) = crate::rpc::join_server(self.join_service(version), stop.clone());
+        self.run(server);
+        let shared = Arc::clone(&self.shared);
+        self.supervise("join streams", async move {
             loop {
                 let incoming = tokio::select! {
                     incoming = accept() => incoming,
@@ -336,7 +338,7 @@ impl Member {
                     remote: incoming.remote,
                 };
                 if streams.send(PeerStream::new(incoming.stream, peer)).await.is_err() {
-                    return;
+                    return shared.report_exit(crate::rpc::JOIN_SERVER);
                 }
             }
         });

@@ -39,6 +39,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
         }
         let term = leading(&shared, &replica).await;
         shared
+            .lifecycle
             .leadership
             .send_if_modified(|current| std::mem::replace(current, term) != term);
         if let Some(term) = term {
@@ -48,7 +49,7 @@ pub(super) async fn run(shared: Arc<Shared>, replica: Arc<Replica>) {
                 () = shared.stop.cancelled() => return,
             }
             tracing::info!(term, "no longer the Raft leader");
-            shared.leadership.send_replace(None);
+            shared.lifecycle.leadership.send_replace(None);
             continue;
         }
         let is_elected = server_state.leader() == Some(shared.me);
@@ -131,7 +132,7 @@ async fn lead(shared: &Arc<Shared>, replica: &Arc<Replica>, term: u64) {
             changed = server_state.changed() => if changed.is_err() { return },
         }
         let status = replica.status();
-        if !status.is_leader || status.term != term || shared.halted.borrow().is_some() {
+        if !status.is_leader || status.term != term || shared.health.is_halted() {
             return;
         }
         if !shared.is_current(replica) {

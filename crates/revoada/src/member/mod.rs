@@ -3,8 +3,10 @@
 
 mod access;
 mod admin;
+mod advertised;
 mod alarms;
 mod authorize;
+mod contact;
 mod departure;
 mod disk_full;
 mod divergence;
@@ -13,15 +15,18 @@ mod erase;
 mod failover;
 mod file;
 mod fork;
+mod health;
 mod join;
 mod join_proof;
 mod leader;
+mod lifecycle;
 mod propose;
 mod read;
 mod reapply;
 mod rebuild;
 mod recover;
 mod recovery_guard;
+mod requests;
 mod seal;
 mod service;
 mod settle;
@@ -37,7 +42,6 @@ mod witness;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
@@ -51,7 +55,6 @@ use revoada_log::Disk;
 use revoada_mesh::Mesh;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 pub use admin::AdminError;
 pub use alarms::Alarm;
@@ -189,46 +192,22 @@ pub(crate) struct Shared {
     pub(crate) me: MemberId,
     pub(crate) cluster: ClusterId,
     pub(crate) options: MemberOptions,
-    pub(crate) started: tokio::time::Instant,
-    pub(crate) boot: AtomicU64,
-    pub(crate) sequence: AtomicU64,
-    pub(crate) proposals: tokio::sync::Semaphore,
     pub(crate) mesh: Arc<dyn Mesh>,
     pub(crate) trust: Arc<MemberTrust>,
     pub(crate) rpc: RpcClient,
     pub(crate) gossip: Gossip,
-    pub(crate) announcement: watch::Sender<Announcement>,
-    pub(crate) api_ready: watch::Sender<bool>,
-    pub(crate) replica: watch::Sender<Option<Arc<Replica>>>,
-    pub(crate) phase: watch::Sender<ReplicaPhase>,
-    pub(crate) leadership: watch::Sender<Option<u64>>,
-    pub(crate) opening: tokio::sync::Mutex<()>,
-    pub(crate) leader_contact: Mutex<Option<tokio::time::Instant>>,
     pub(crate) deadlines: Deadlines,
-    /// The election timeout that this member's disk and network require.
-    pub(crate) needed_timeout_ms: AtomicU64,
-    /// Set while the replica is closed because the disk is full.
-    pub(crate) lacks_space: AtomicBool,
-    pub(crate) sealing: Mutex<bool>,
-    pub(crate) recovering: AtomicBool,
-    /// Set while the replica waits for its rebuild.
-    pub(crate) loss: Mutex<Option<rebuild::ReplicaLoss>>,
-    /// Set once a leader has replicated to this process.
-    pub(crate) has_met_leader: AtomicBool,
-    /// Set while some peers refuse this member's key, but too few to be believed yet.
-    pub(crate) is_refused: AtomicBool,
-    /// Set once this member knows that it is no longer admitted.
-    pub(crate) departure: watch::Sender<Option<Departure>>,
-    pub(crate) halted: watch::Sender<Option<String>>,
-    /// The proof of a fork in the chain, once there is one.
-    pub(crate) fork: watch::Sender<Option<Arc<revoada_core::chain::SplitBrainProof>>>,
-    pub(crate) reads: read::ReadBatcher,
-    pub(crate) api_streams:
-        Mutex<Option<tokio::sync::mpsc::Receiver<(MemberId, revoada_mesh::StreamClass, revoada_mesh::MeshStream)>>>,
     pub(crate) stop: CancellationToken,
-    /// The runtime on which the member was started. It runs Raft and revoada's own tasks, whoever starts them.
-    pub(crate) runtime: tokio::runtime::Handle,
-    pub(crate) tasks: TaskTracker,
+    lifecycle: lifecycle::Lifecycle,
+    requests: requests::Requests,
+    contact: contact::Contact,
+    advertised: advertised::Advertised,
+    health: health::Health,
+    tasks: tasks::Tasks,
+    /// Set while a round of seal collection runs.
+    sealing: Mutex<bool>,
+    api_streams:
+        Mutex<Option<tokio::sync::mpsc::Receiver<(MemberId, revoada_mesh::StreamClass, revoada_mesh::MeshStream)>>>,
 }
 
 impl Member {
@@ -267,13 +246,13 @@ impl Member {
 
     /// Subscribes to the phase of this member's replica.
     pub fn watch_phase(&self) -> watch::Receiver<ReplicaPhase> {
-        self.shared.phase.subscribe()
+        self.shared.lifecycle.watch_phase()
     }
 
     /// Subscribes to leadership: the term while this member is the leader and has applied all earlier entries,
     /// otherwise `None`.
     pub fn watch_leadership(&self) -> watch::Receiver<Option<u64>> {
-        self.shared.leadership.subscribe()
+        self.shared.lifecycle.leadership.subscribe()
     }
 
     /// Subscribes to the gossip state of all members.
@@ -288,17 +267,17 @@ impl Member {
 
     /// Subscribes to the halt reason, which is set once this member can no longer take part in the cluster.
     pub fn watch_halted(&self) -> watch::Receiver<Option<String>> {
-        self.shared.halted.subscribe()
+        self.shared.health.halted.subscribe()
     }
 
     /// Sets the API readiness that this member gossips.
     pub fn set_api_ready(&self, ready: bool) {
-        self.shared.api_ready.send_replace(ready);
+        self.shared.advertised.api_ready.send_replace(ready);
     }
 
     /// Replaces this member's announcement.
     pub fn announce(&self, announcement: Announcement) {
-        self.shared.announcement.send_if_modified(|current| {
+        self.shared.advertised.announcement.send_if_modified(|current| {
             let changed = *current != announcement;
             *current = announcement;
             changed
@@ -357,12 +336,6 @@ impl Member {
         Arc::clone(&self.shared.options.entropy)
     }
 
-    /// Spawns a task whose panic affects nothing else, such as one connection. Use [`Member::supervise`] for all other
-    /// tasks.
-    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.shared.tasks.spawn(task);
-    }
-
     /// Returns this member's secret key.
     pub fn key(&self) -> &SecretKey {
         &self.shared.options.key
@@ -371,7 +344,7 @@ impl Member {
 
 impl Shared {
     pub(crate) fn running(&self) -> Option<Arc<Replica>> {
-        self.replica.borrow().clone()
+        self.lifecycle.running()
     }
 
     /// Returns whether `replica` is the running one, and is not being restarted.
@@ -394,16 +367,11 @@ impl Shared {
     }
 
     pub(crate) fn is_recovering(&self) -> bool {
-        self.recovering.load(Ordering::Acquire)
+        self.lifecycle.is_recovering()
     }
 
     pub(crate) fn next_request(&self) -> revoada_core::command::RequestId {
-        let seq = self.sequence.fetch_add(1, Ordering::Relaxed);
-        revoada_core::command::RequestId {
-            origin: self.me,
-            boot: self.boot.load(Ordering::Relaxed),
-            seq,
-        }
+        self.requests.reserve(1)
     }
 
     pub(crate) fn unix_ms(&self) -> u64 {
@@ -415,7 +383,7 @@ impl Shared {
     }
 
     pub(crate) fn addresses(&self) -> Vec<SocketAddr> {
-        self.announcement.borrow().addresses.clone()
+        self.advertised.announcement.borrow().addresses.clone()
     }
 }
 

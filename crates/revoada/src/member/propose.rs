@@ -3,7 +3,6 @@
 //! Every proposal has a request id, so retries are safe: it is applied once, whichever leader received it first.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -84,11 +83,7 @@ impl Member {
     /// returns the first. They share the deduplication window with its own proposals, so keep few in flight; see
     /// [`revoada_core::dedupe`].
     pub fn reserve_requests(&self, count: u64) -> RequestId {
-        RequestId {
-            origin: self.shared.me,
-            boot: self.shared.boot.load(Ordering::Relaxed),
-            seq: self.shared.sequence.fetch_add(count, Ordering::Relaxed),
-        }
+        self.shared.requests.reserve(count)
     }
 }
 
@@ -127,12 +122,12 @@ impl Shared {
         epoch: u64,
         deadline: Duration,
     ) -> Result<(u64, Bytes), ProposeError> {
-        if let Some(reason) = self.halted.borrow().clone() {
+        if let Some(reason) = self.health.halted.borrow().clone() {
             return Err(ProposeError::Halted { reason });
         }
         let started = Instant::now();
         // With more proposals in flight than the deduplication window holds, a slow retry would be rejected as too old.
-        let Ok(Ok(_permit)) = tokio::time::timeout(deadline, self.proposals.acquire()).await else {
+        let Ok(Ok(_permit)) = tokio::time::timeout(deadline, self.requests.proposals.acquire()).await else {
             return Err(self.no_answer(started, false));
         };
         let mut hint = None;
@@ -492,7 +487,7 @@ impl Consensus for ConsensusHandle {
             if let Some(replica) = self.shared.running().filter(|_| sim_mutation::is("read-without-index")) {
                 return Ok(*replica.machine.applied().borrow());
             }
-            let index = self.shared.reads.index(&self.shared, deadline).await?;
+            let index = self.shared.requests.reads.index(&self.shared, deadline).await?;
             let Some(replica) = self.shared.running() else {
                 return Err(ReadError::Timeout {
                     waited_ms: started.elapsed().as_millis() as u64,

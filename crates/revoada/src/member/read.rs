@@ -65,7 +65,7 @@ impl ReadBatcher {
 async fn run(shared: Arc<Shared>) {
     loop {
         let batch = {
-            let mut state = shared.reads.state.lock();
+            let mut state = shared.requests.reads.state.lock();
             let batch = std::mem::take(&mut state.waiting);
             if batch.is_empty() {
                 state.running = false;

@@ -11,6 +11,7 @@ use revoada_core::view::is_majority;
 use tokio::time::Instant;
 
 use super::Shared;
+use super::lifecycle::{LifecycleGuard, ReplicaLoss};
 use crate::raft::codec;
 use crate::raft::log_store::LogIdentity;
 use crate::raft::replica::ReplicaError;
@@ -24,14 +25,6 @@ const MARKER_FILE: &str = "replica.id";
 /// Timeout of one attempt to commit the barrier entry.
 const BARRIER_DEADLINE: Duration = Duration::from_secs(2);
 
-/// A replica that must be rebuilt before it takes part again.
-#[derive(Debug, Clone)]
-pub(crate) struct ReplicaLoss {
-    pub(super) epoch: u64,
-    pub(super) reason: String,
-    since: Instant,
-}
-
 impl super::Member {
     /// Returns whether this member's replica is lost, or has not caught up since its rebuild.
     pub fn is_rebuilding(&self) -> bool {
@@ -42,8 +35,7 @@ impl super::Member {
 impl Shared {
     /// Returns the loss of the replica of the current epoch.
     pub(super) fn loss(&self) -> Option<ReplicaLoss> {
-        let loss = self.loss.lock().clone();
-        loss.filter(|loss| loss.epoch == self.trust.epoch())
+        self.lifecycle.loss().filter(|loss| loss.epoch == self.trust.epoch())
     }
 
     /// Returns whether this member's replica is lost, or has not caught up since its rebuild.
@@ -61,24 +53,36 @@ impl Shared {
         )
     }
 
-    /// Records the loss, so that the role loop rebuilds the replica. Returns the error for the caller that tried to
-    /// open it.
-    fn lose(&self, epoch: u64, reason: String) -> ReplicaError {
+    /// Logs and returns the loss of the replica, or returns `None` if no peers could rebuild it.
+    fn declare_loss(&self, epoch: u64, reason: &str) -> Option<ReplicaLoss> {
         if !self.has_rebuild_source() {
-            return ReplicaError::Unrecoverable(reason);
+            return None;
         }
         tracing::error!(%reason, "this replica is lost; it will not vote until it is rebuilt from its peers");
-        *self.loss.lock() = Some(ReplicaLoss {
+        Some(ReplicaLoss {
             epoch,
-            reason: reason.clone(),
+            reason: reason.to_owned(),
             since: Instant::now(),
-        });
+        })
+    }
+
+    /// Records the loss, so that the role loop rebuilds the replica. Returns the error for the caller that tried to
+    /// open it.
+    fn lose(&self, guard: &LifecycleGuard<'_>, epoch: u64, reason: String) -> ReplicaError {
+        let Some(loss) = self.declare_loss(epoch, &reason) else {
+            return ReplicaError::Unrecoverable(reason);
+        };
+        guard.mark_lost(loss);
         ReplicaError::Lost(reason)
     }
 }
 
 /// Opens the files of the replica of `epoch`, if they are the ones that this member last used.
-pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage, ReplicaError> {
+pub(super) async fn open_checked(
+    shared: &Shared,
+    guard: &LifecycleGuard<'_>,
+    epoch: u64,
+) -> Result<Storage, ReplicaError> {
     if let Some(loss) = shared.loss().filter(|loss| loss.epoch == epoch) {
         return Err(ReplicaError::Lost(loss.reason));
     }
@@ -95,11 +99,11 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
     };
     let exists = shared.options.disk.exists(&log);
     if had_log && !exists.map_err(ReplicaError::io("opening", &dir))? {
-        return Err(shared.lose(epoch, format!("the Raft log {} is missing", log.display())));
+        return Err(shared.lose(guard, epoch, format!("the Raft log {} is missing", log.display())));
     }
     let storage = match open_storage(shared, &dir).await {
         Err(error) if !shared.is_recovering() => {
-            return Err(error.damage().map_or(error, |reason| shared.lose(epoch, reason)));
+            return Err(error.damage().map_or(error, |reason| shared.lose(guard, epoch, reason)));
         }
         opened => opened?,
     };
@@ -125,7 +129,7 @@ pub(super) async fn open_checked(shared: &Shared, epoch: u64) -> Result<Storage,
     if let Some(fault) = fault {
         shared.options.application.close();
         storage.close().await?;
-        return Err(shared.lose(epoch, format!("the Raft log {} {fault}", log.display())));
+        return Err(shared.lose(guard, epoch, format!("the Raft log {} {fault}", log.display())));
     }
     let id = identity.map_or_else(|| new_id(shared), |identity| identity.id);
     if identity.is_none() {
@@ -151,10 +155,10 @@ pub(super) async fn open_storage(shared: &Shared, dir: &Path) -> Result<Storage,
 
 /// Closes the running replica and marks it for a rebuild. The mark survives a restart.
 pub(super) async fn discard(shared: &Arc<Shared>, epoch: u64, reason: String) -> Result<(), ReplicaError> {
-    let _guard = shared.opening.lock().await;
+    let guard = shared.lifecycle.lock().await;
     write_marker(shared, epoch, new_id(shared))?;
-    shared.lose(epoch, reason);
-    super::supervisor::close_locked(shared).await;
+    let loss = shared.declare_loss(epoch, &reason);
+    super::supervisor::close_locked(shared, &guard, loss).await;
     Ok(())
 }
 
@@ -164,7 +168,7 @@ pub(super) async fn attempt(shared: &Arc<Shared>, loss: &ReplicaLoss) -> Result<
     let Some((index, term)) = commit_barrier(shared, loss.epoch).await else {
         return Ok(());
     };
-    let _guard = shared.opening.lock().await;
+    let guard = shared.lifecycle.lock().await;
     let (disk, dir, id) = (&shared.options.disk, shared.replica_dir(loss.epoch), new_id(shared));
     // Write the marker first, so that a crash at any later step leaves a log that does not match it.
     write_marker(shared, loss.epoch, id)?;
@@ -183,8 +187,8 @@ pub(super) async fn attempt(shared: &Arc<Shared>, loss: &ReplicaLoss) -> Result<
     storage.set_identity(LogIdentity::new(shared.me, id, index)).await?;
     let waited_ms = loss.since.elapsed().as_millis() as u64;
     tracing::warn!(waited_ms, votes_from = index, "rebuilding the replica from its peers");
-    *shared.loss.lock() = None;
-    super::supervisor::start_locked(shared, storage, loss.epoch)
+    guard.clear_loss();
+    super::supervisor::start_locked(shared, &guard, storage, loss.epoch)
         .await
         .map(drop)
 }

@@ -3,7 +3,6 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -187,9 +186,9 @@ pub(super) async fn resume(shared: &Arc<Shared>) -> Result<u64, RecoverError> {
 
 /// Performs the recovery. Every step is idempotent, so it can be repeated after a crash.
 async fn execute(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, RecoverError> {
-    shared.recovering.store(true, Ordering::Release);
+    shared.lifecycle.set_recovering(true);
     let done = steps(shared, intent).await;
-    shared.recovering.store(false, Ordering::Release);
+    shared.lifecycle.set_recovering(false);
     done
 }
 
@@ -197,8 +196,8 @@ async fn steps(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, Reco
     let epoch = intent.from_epoch + 1;
     let (old, new) = (shared.replica_dir(intent.from_epoch), shared.replica_dir(epoch));
     // The lock prevents other tasks from opening or closing the replica.
-    let guard = shared.opening.lock().await;
-    close_locked(shared).await;
+    let guard = shared.lifecycle.lock().await;
+    close_locked(shared, &guard, None).await;
     let disk = &shared.options.disk;
     let io = |path: &Path| {
         let path = path.to_path_buf();
@@ -206,14 +205,14 @@ async fn steps(shared: &Arc<Shared>, intent: RecoveryIntent) -> Result<u64, Reco
     };
     if !disk.exists(&new).map_err(io(&new))? {
         rewrite(shared, &old).await?;
-        let replica = super::supervisor::open_locked(shared, intent.from_epoch).await?;
+        let replica = super::supervisor::open_locked(shared, &guard, intent.from_epoch).await?;
         begin_epoch(shared, &replica, &intent, epoch).await?;
-        close_locked(shared).await;
+        close_locked(shared, &guard, None).await;
         disk.rename(&old, &new).map_err(io(&old))?;
         let parent = new.parent().unwrap_or(&new);
         disk.sync_dir(parent).map_err(io(parent))?;
     }
-    let replica = super::supervisor::open_locked(shared, epoch).await?;
+    let replica = super::supervisor::open_locked(shared, &guard, epoch).await?;
     drop(guard);
     let mut membership = replica.machine.membership_view();
     let reached = membership.wait_for(|membership| {

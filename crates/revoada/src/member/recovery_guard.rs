@@ -3,6 +3,7 @@
 //! `recover` on a member that was only partitioned must not fence the healthy majority. The refusal is persisted,
 //! because a member that restarts later may contact the recovered member before it has a quorum again.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +19,14 @@ const QUORUM_FRESH: Duration = Duration::from_secs(2);
 /// Maximum delay of a recovery, because the leader of a minority can send heartbeats indefinitely.
 const DEFER_MAX: Duration = Duration::from_secs(10);
 
+/// The reason why the proof of a recovery is not accepted, whatever the quorum.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum BadProof {
+    Undecodable,
+    Invalid,
+    ByWitness,
+}
+
 /// Decides which recoveries this member refuses.
 pub(super) struct RecoveryGuard {
     disk: Arc<dyn Disk>,
@@ -26,6 +35,7 @@ pub(super) struct RecoveryGuard {
     replicated: Mutex<Option<Instant>>,
     deferred_since: Mutex<Option<Instant>>,
     refused: Mutex<Option<MemberId>>,
+    logged: Mutex<BTreeSet<(MemberId, BadProof)>>,
 }
 
 impl RecoveryGuard {
@@ -40,6 +50,7 @@ impl RecoveryGuard {
             replicated: Mutex::new(None),
             deferred_since: Mutex::new(None),
             refused: Mutex::new(refused),
+            logged: Mutex::default(),
         }
     }
 
@@ -72,6 +83,11 @@ impl RecoveryGuard {
         is_replicating && self.deferred_since.lock().get_or_insert_with(Instant::now).elapsed() < DEFER_MAX
     }
 
+    /// Returns true once for each member and cause. A proof arrives again with every connection attempt.
+    pub fn should_log(&self, member: MemberId, cause: BadProof) -> bool {
+        self.logged.lock().insert((member, cause))
+    }
+
     /// Returns the member whose recovery was refused.
     pub fn refused(&self) -> Option<MemberId> {
         *self.refused.lock()
@@ -99,6 +115,17 @@ mod tests {
     use tokio::time::advance;
 
     use super::*;
+
+    #[test]
+    fn bad_proof_is_logged_once_for_each_member_and_cause() {
+        let dir = tempfile::tempdir().unwrap();
+        let guard = RecoveryGuard::open(Arc::new(revoada_log::OsDisk), dir.path().join("refused"));
+        let (first, second) = (MemberId([1; 32]), MemberId([2; 32]));
+        assert!(guard.should_log(first, BadProof::Invalid));
+        assert!(guard.should_log(first, BadProof::ByWitness));
+        assert!(guard.should_log(second, BadProof::Invalid));
+        assert!(!guard.should_log(first, BadProof::Invalid));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn replication_defers_a_recovery_for_a_bounded_time() {

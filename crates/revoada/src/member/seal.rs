@@ -31,9 +31,10 @@ pub(super) fn start(shared: &Arc<Shared>, membership: &Arc<MembershipView>) {
     if waiting.is_empty() || std::mem::replace(&mut *shared.sealing.lock(), true) {
         return;
     }
-    let (shared, membership) = (Arc::clone(shared), Arc::clone(membership));
-    let tasks = shared.tasks.clone();
-    tasks.spawn(async move {
+    let (owner, membership) = (Arc::clone(shared), Arc::clone(membership));
+    // Critical, because no further round would start after a panic.
+    shared.spawn("seal round", async move {
+        let shared = owner;
         let complete = tokio::select! {
             complete = round(&shared, &membership, waiting) => complete,
             () = shared.stop.cancelled() => false,

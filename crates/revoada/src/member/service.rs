@@ -3,10 +3,10 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::Stream;
 use revoada_core::MemberId;
 use revoada_core::command::Command;
@@ -205,8 +205,7 @@ impl ReplicaSource for MemberReplicas {
     }
 
     fn record_leader_contact(&self) {
-        *self.shared.leader_contact.lock() = Some(tokio::time::Instant::now());
-        self.shared.has_met_leader.store(true, Ordering::Relaxed);
+        self.shared.contact.record_leader();
         self.shared.trust.guard.record_replication(Duration::ZERO);
     }
 
@@ -234,16 +233,15 @@ impl ReplicaSource for MemberReplicas {
             return Err("this member's disk is full".into());
         }
         self.record_leader_contact();
-        if shared.opening.try_lock().is_err() {
+        if shared.lifecycle.is_locked() {
             return Err("this member is opening or closing its replica".into());
         }
         tracing::info!(leader = %peer.short(), "opening a replica because a leader started replicating to this member");
         // Open in a separate task, because on a slow disk the leader cancels its call before the replica is open.
         let owner = Arc::clone(shared);
-        let opening = shared
-            .tasks
-            .spawn(async move { super::supervisor::open_replica(&owner).await });
-        opening
+        let open = async move { super::supervisor::open_replica(&owner).await };
+        task::isolated("replica start", open)
+            .spawn_tracked(&shared.tasks.tracker)
             .await
             .map_err(|error| error.to_string())?
             .map_err(|error| error.to_string())?;

@@ -1,7 +1,6 @@
 //! Bounded waits for what a member does not know just after a start or a failure: which peers are alive, and whether the
 //! cluster still admits it.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use revoada_core::view::Liveness;
@@ -26,7 +25,7 @@ impl Member {
     /// Waits until gossip has found each other member alive or dead. Returns at once unless this member has just started.
     pub async fn wait_for_first_gossip(&self) {
         let known = self.until_peers(|liveness| liveness != Liveness::Unknown);
-        let _ = timeout_at(self.shared.started + STARTUP, known).await;
+        let _ = timeout_at(self.shared.tasks.started + STARTUP, known).await;
     }
 
     /// Waits for a bounded time until no member is suspect or unknown.
@@ -52,18 +51,18 @@ impl Member {
     /// have had time to say otherwise. Never returns if the member has halted by then.
     pub async fn wait_for_admission(&self) {
         let shared = &self.shared;
-        let deadline = shared.started + LEADER_DEADLINE;
+        let deadline = shared.tasks.started + LEADER_DEADLINE;
         let has_leader = || {
             let peers = shared.gossip.peer_states().borrow().clone();
-            shared.has_met_leader.load(Ordering::Relaxed)
-                || shared.leadership.borrow().is_some()
+            shared.contact.has_met_leader()
+                || shared.lifecycle.leadership.borrow().is_some()
                 || peers.keys().any(|id| *id != shared.me && leads(&peers, id))
         };
         // Refusals are resolved in bounded time: they halt the member, or a replica accepts it.
-        while !has_leader() && (Instant::now() < deadline || shared.is_refused.load(Ordering::Relaxed)) {
+        while !has_leader() && (Instant::now() < deadline || shared.contact.is_refused()) {
             tokio::time::sleep(POLL).await;
         }
-        if shared.halted.borrow().is_some() {
+        if shared.health.is_halted() {
             std::future::pending().await
         }
     }

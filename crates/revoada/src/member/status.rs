@@ -217,7 +217,7 @@ impl Member {
                 let is_self = *id == shared.me;
                 let role = membership.role(id).unwrap_or(Role::Worker);
                 let announcement = if is_self {
-                    shared.announcement.borrow().clone()
+                    shared.advertised.announcement.borrow().clone()
                 } else {
                     peer_state
                         .map(|peer_state| peer_state.announcement.clone())
@@ -233,7 +233,7 @@ impl Member {
                     Some(Liveness::Dead { .. })
                 );
                 let api_ready = if is_self {
-                    *shared.api_ready.borrow()
+                    *shared.advertised.api_ready.borrow()
                 } else {
                     !dead && peer_state.is_some_and(|peer_state| peer_state.heartbeat.api_ready)
                 };

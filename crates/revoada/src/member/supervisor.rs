@@ -1,7 +1,6 @@
 //! Member startup and supervision loops. Keeps a replica open exactly while the member is in the Raft configuration.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -10,24 +9,29 @@ use revoada_core::MemberId;
 use revoada_core::command::{Command, MeshCommand};
 use revoada_mesh::gossip::{GossipDirectory, GossipTransport};
 use revoada_mesh::{Mesh, StreamClass};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
+use super::advertised::Advertised;
 use super::authorize::Call;
+use super::contact::Contact;
 use super::departure::REJOIN;
+use super::health::Health;
+use super::lifecycle::{Lifecycle, LifecycleGuard, ReplicaLoss};
 use super::propose::Attempt;
+use super::requests::Requests;
 use super::service::{MemberReplicas, PeerService};
+use super::tasks::Tasks;
 use super::trust::EpochClaim;
-use super::{Departure, Member, MemberOptions, MemberTrust, ReplicaPhase, Shared, Start, StartError};
+use super::{Departure, Member, MemberOptions, MemberTrust, Shared, Start, StartError};
 use crate::gossip::{self, DuplicateProcess, Gossip, HeartbeatPayload};
 use crate::raft::replica::{Replica, ReplicaError};
 use crate::raft::service::RaftService;
 use crate::raft::signed::{LogSuffix, Signer};
 use crate::raft::storage::Storage;
 use crate::raft::timing::{Deadlines, Timing};
-use crate::rpc::{PeerStream, RpcClient, RpcPeer, spawn_mesh_server};
+use crate::rpc::{MESH_SERVER, PeerStream, RpcClient, RpcPeer, mesh_server};
 
 /// Interval of the role loop.
 const TICK: Duration = Duration::from_millis(200);
@@ -72,41 +76,23 @@ pub(super) async fn start(
     let transport = GossipTransport::new(Arc::clone(&mesh), Arc::new(GossipDirectory::default()))
         .with_filter(gossip::filter(trust.watch()));
     let gossip = Gossip::start(me, cluster, boot, transport, members).await?;
-    let announcement = watch::Sender::new(options.announcement.clone());
     let shared = Arc::new(Shared {
         me,
         cluster,
-        started: Instant::now(),
-        fork: Default::default(),
-        boot: AtomicU64::new(boot),
-        sequence: AtomicU64::new(1),
-        proposals: tokio::sync::Semaphore::new(super::propose::IN_FLIGHT_MAX),
         rpc: RpcClient::new(Arc::clone(&mesh)),
         mesh,
         trust,
         gossip,
-        announcement,
-        api_ready: watch::Sender::new(false),
-        replica: watch::Sender::new(None),
-        phase: watch::Sender::new(ReplicaPhase::None),
-        leadership: watch::Sender::new(None),
-        opening: tokio::sync::Mutex::new(()),
-        leader_contact: Mutex::new(None),
         deadlines: Deadlines::new(options.timing),
-        needed_timeout_ms: AtomicU64::new(options.timing.election_min_ms),
-        lacks_space: AtomicBool::new(false),
-        sealing: Mutex::default(),
-        recovering: AtomicBool::new(false),
-        loss: Mutex::new(None),
-        has_met_leader: AtomicBool::new(false),
-        is_refused: AtomicBool::new(false),
-        departure: watch::Sender::new(None),
-        halted: watch::Sender::new(None),
-        reads: super::read::ReadBatcher::default(),
-        api_streams: Mutex::default(),
         stop: CancellationToken::new(),
-        runtime: tokio::runtime::Handle::current(),
-        tasks: TaskTracker::new(),
+        lifecycle: Lifecycle::closed(),
+        requests: Requests::new(me, boot),
+        contact: Contact::default(),
+        advertised: Advertised::new(&options),
+        health: Health::default(),
+        tasks: Tasks::on_current_runtime(),
+        sealing: Mutex::default(),
+        api_streams: Mutex::default(),
         options,
     });
     let raft_service = RaftService::new(Arc::new(MemberReplicas {
@@ -117,13 +103,8 @@ pub(super) async fn start(
     };
     let gate = Arc::clone(&shared);
     let raft_gate = move |request: tonic::Request<()>| gate.authorize(&request, Call::Raft).map(|_| request);
-    let rpc_streams = spawn_mesh_server(
-        raft_service,
-        raft_gate,
-        peer_service,
-        shared.stop.clone(),
-        &shared.tasks,
-    );
+    let (rpc_streams, server) = mesh_server(raft_service, raft_gate, peer_service, shared.stop.clone());
+    shared.run(server);
     let (api_tx, api_rx) = mpsc::channel(64);
     shared.spawn("mesh streams", accept_streams(Arc::clone(&shared), rpc_streams, api_tx));
     *shared.api_streams.lock() = Some(api_rx);
@@ -220,7 +201,7 @@ async fn accept_streams(
                     .await
                     .is_err()
                 {
-                    return;
+                    return shared.report_exit(MESH_SERVER);
                 }
             }
             class => {
@@ -234,7 +215,10 @@ async fn accept_streams(
 /// Publishes this member's heartbeat payload and refreshes the peer states.
 async fn gossip_loop(shared: Arc<Shared>) {
     let mut pause = Duration::ZERO;
-    let (mut announcement, mut phase) = (shared.announcement.subscribe(), shared.phase.subscribe());
+    let (mut announcement, mut phase) = (
+        shared.advertised.announcement.subscribe(),
+        shared.lifecycle.watch_phase(),
+    );
     let (mut peer_states, mut addresses_at) = (shared.gossip.peer_states(), Instant::now());
     loop {
         tokio::select! {
@@ -262,8 +246,7 @@ async fn gossip_loop(shared: Arc<Shared>) {
             )),
             Some(DuplicateProcess::LaterStopped(generation)) => {
                 tracing::error!("another process used the same key and has stopped; check for a clone of this machine");
-                // Replicas reject requests from a boot earlier than the latest that they have seen.
-                shared.boot.fetch_max(generation + 1, Ordering::Relaxed);
+                shared.requests.supersede(generation);
                 shared.gossip.supersede(generation).await;
             }
             None => {}
@@ -324,10 +307,10 @@ impl Shared {
     fn heartbeat(&self) -> HeartbeatPayload {
         let membership = self.trust.membership_view();
         let mut heartbeat = HeartbeatPayload {
-            api_ready: *self.api_ready.borrow(),
-            storage_ok: self.halted.borrow().is_none() && !self.is_disk_full(),
+            api_ready: *self.advertised.api_ready.borrow(),
+            storage_ok: !self.health.is_halted() && !self.is_disk_full(),
             disk_full: self.is_disk_full(),
-            election_timeout_ms: self.needed_timeout_ms.load(Ordering::Relaxed),
+            election_timeout_ms: self.advertised.election_timeout_ms(),
             role: membership.role(&self.me),
             levels: self.options.levels,
             epoch: membership.version().epoch,
@@ -370,9 +353,9 @@ async fn trust_loop(shared: Arc<Shared>) {
         (shared.options.trust_changed)();
         shared.rpc.retain(|peer| members.contains(peer));
         let trust = Arc::clone(&shared.trust);
-        let saved = crate::blocking::run(move || trust.save()).await;
-        let is_saved = !matches!(saved, Ok(Err(_)));
-        if let Ok(Err(error)) = saved {
+        let saved = crate::blocking::run_unwinding(move || trust.save()).await;
+        let is_saved = !matches!(saved, Some(Err(_)));
+        if let Some(Err(error)) = saved {
             tracing::error!(%error, "failed to save the membership view; retrying");
         }
         if let Some(departure) = Departure::in_view(shared.me, &shared.trust.membership_view()) {
@@ -426,46 +409,45 @@ async fn claim_loop(shared: Arc<Shared>) {
 
 impl Shared {
     pub(crate) fn halt(&self, reason: String) {
-        if self.set_halted(reason.clone()) {
+        if self.health.set_halted(reason.clone()) {
             tracing::error!(%reason, "halting this member");
         }
-    }
-
-    /// Sets the halt reason. Returns false, and keeps the earlier reason, if the member has already halted.
-    pub(super) fn set_halted(&self, reason: String) -> bool {
-        self.halted
-            .send_if_modified(|halted| halted.is_none() && halted.replace(reason).is_none())
     }
 }
 
 /// Opens this member's replica, unless it is already open.
 pub(super) async fn open_replica(shared: &Arc<Shared>) -> Result<Arc<Replica>, ReplicaError> {
-    let _guard = shared.opening.lock().await;
+    let guard = shared.lifecycle.lock().await;
     if let Some(replica) = shared.running() {
         return Ok(replica);
     }
-    if shared.lacks_space.load(Ordering::Relaxed) {
+    if shared.lifecycle.lacks_space() {
         return Err(ReplicaError::NoSpace);
     }
-    match open_locked(shared, shared.trust.membership_view().version().epoch).await {
+    match open_locked(shared, &guard, shared.trust.membership_view().version().epoch).await {
         Err(error) if error.is_out_of_space() && shared.has_rebuild_source() => {
             tracing::error!(%error, "the disk is full; the replica stays closed until space is available");
-            shared.lacks_space.store(true, Ordering::Relaxed);
+            shared.lifecycle.set_lacks_space(true);
             Err(ReplicaError::NoSpace)
         }
         opened => opened,
     }
 }
 
-/// Opens the replica of an epoch. The caller holds the `opening` lock and has closed any other replica.
-pub(super) async fn open_locked(shared: &Arc<Shared>, epoch: u64) -> Result<Arc<Replica>, ReplicaError> {
-    let storage = super::rebuild::open_checked(shared, epoch).await?;
-    start_locked(shared, storage, epoch).await
+/// Opens the replica of an epoch. The caller has closed any other replica.
+pub(super) async fn open_locked(
+    shared: &Arc<Shared>,
+    guard: &LifecycleGuard<'_>,
+    epoch: u64,
+) -> Result<Arc<Replica>, ReplicaError> {
+    let storage = super::rebuild::open_checked(shared, guard, epoch).await?;
+    start_locked(shared, guard, storage, epoch).await
 }
 
-/// Starts a replica on opened storage. The caller holds the `opening` lock.
+/// Starts a replica on opened storage.
 pub(super) async fn start_locked(
     shared: &Arc<Shared>,
+    guard: &LifecycleGuard<'_>,
     storage: Storage,
     epoch: u64,
 ) -> Result<Arc<Replica>, ReplicaError> {
@@ -478,11 +460,12 @@ pub(super) async fn start_locked(
         membership: shared.trust.watch(),
     };
     let start = Replica::start(signer, storage, rpc, timing, deadlines, epoch, recovered_ms);
-    let replica = shared.on_own_runtime(start).await?;
+    let replica = Arc::new(shared.on_own_runtime(start).await?);
     // Give the new replica the usual time to hear from a leader.
-    *shared.leader_contact.lock() = Some(Instant::now());
-    shared.phase.send_replace(ReplicaPhase::Opening);
-    Ok(run_replica(shared, replica))
+    shared.contact.reset_silence();
+    guard.open(Arc::clone(&replica));
+    spawn_replica_tasks(shared, &replica);
+    Ok(replica)
 }
 
 /// Restarts the Raft instance of `replica` with `timing` and any extra entries, unless the replica was closed
@@ -493,51 +476,51 @@ pub(super) async fn restart_replica(
     timing: Timing,
     suffix: Option<LogSuffix>,
 ) {
-    let _guard = shared.opening.lock().await;
+    let guard = shared.lifecycle.lock().await;
     if shared.is_current(replica) && !shared.is_recovering() {
         match shared.on_own_runtime(replica.restart(timing, suffix)).await {
-            Ok(restarted) => drop(run_replica(shared, restarted)),
+            Ok(restarted) => {
+                let restarted = Arc::new(restarted);
+                guard.restart(Arc::clone(&restarted));
+                spawn_replica_tasks(shared, &restarted);
+            }
             Err(error) => shared.halt(error.to_string()),
         }
     }
 }
 
-/// Makes `replica` the running one, and starts its tasks.
-fn run_replica(shared: &Arc<Shared>, replica: Replica) -> Arc<Replica> {
-    let replica = Arc::new(replica);
-    shared.replica.send_replace(Some(Arc::clone(&replica)));
-    shared.spawn("replica", follow_replica(Arc::clone(shared), Arc::clone(&replica)));
-    shared.spawn("leader", super::leader::run(Arc::clone(shared), Arc::clone(&replica)));
+/// Starts the tasks of the replica that has just become the running one.
+fn spawn_replica_tasks(shared: &Arc<Shared>, replica: &Arc<Replica>) {
+    shared.spawn("replica", follow_replica(Arc::clone(shared), Arc::clone(replica)));
+    shared.spawn("leader", super::leader::run(Arc::clone(shared), Arc::clone(replica)));
     let (stop, failover) = (
         shared.stop.clone(),
-        super::failover::run(Arc::clone(shared), Arc::clone(&replica)),
+        super::failover::run(Arc::clone(shared), Arc::clone(replica)),
     );
     shared.spawn("failover", async move {
         stop.run_until_cancelled(failover).await;
     });
-    let (stop, open) = (shared.stop.clone(), Arc::clone(&replica));
+    let (stop, open) = (shared.stop.clone(), Arc::clone(replica));
     shared.spawn("Raft snapshots", async move {
         stop.run_until_cancelled(open.take_snapshots()).await;
     });
-    replica
 }
 
 /// Closes this member's replica. Its files are kept, because a member must never return with an empty log.
 pub(super) async fn close_replica(shared: &Arc<Shared>) {
-    let _guard = shared.opening.lock().await;
-    close_locked(shared).await;
+    let guard = shared.lifecycle.lock().await;
+    close_locked(shared, &guard, None).await;
 }
 
-pub(super) async fn close_locked(shared: &Arc<Shared>) {
-    let Some(replica) = shared.replica.send_replace(None) else {
+/// Closes the replica if it is open. With a `loss`, it then waits for a rebuild.
+pub(super) async fn close_locked(shared: &Arc<Shared>, guard: &LifecycleGuard<'_>, loss: Option<ReplicaLoss>) {
+    let Some(replica) = guard.close(loss) else {
         return;
     };
-    shared.phase.send_replace(ReplicaPhase::None);
-    shared.leadership.send_replace(None);
     shared.options.application.close();
     // Closing fails the writes that wait for space. None of them was acknowledged.
     if let Err(error) = replica.close().await
-        && !shared.lacks_space.load(Ordering::Relaxed)
+        && !shared.lifecycle.lacks_space()
     {
         tracing::error!(%error, "failed to close the replica cleanly");
     }
@@ -577,10 +560,10 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
             && status.leader.is_some()
             && status.last_applied >= status.committed
             && replica.machine.membership_view().borrow().is_some();
-        if caught_up && *shared.phase.borrow() == ReplicaPhase::Opening {
-            shared.phase.send_replace(ReplicaPhase::Ready);
+        if caught_up {
+            shared.lifecycle.mark_ready();
         }
-        let opening = *shared.phase.borrow() == ReplicaPhase::Opening;
+        let opening = shared.lifecycle.is_opening();
         // The end of a recovery triggers no replica event, so poll faster.
         let look = Duration::from_millis(if shared.is_recovering() { 50 } else { 1_000 });
         tokio::select! {
@@ -604,8 +587,8 @@ async fn follow_replica(shared: Arc<Shared>, replica: Arc<Replica>) {
 async fn role_loop(shared: Arc<Shared>) {
     let (mut views, mut replicas, mut halted) = (
         shared.trust.watch(),
-        shared.replica.subscribe(),
-        shared.halted.subscribe(),
+        shared.lifecycle.watch(),
+        shared.health.halted.subscribe(),
     );
     let mut pause = Duration::ZERO;
     loop {
@@ -623,7 +606,7 @@ async fn role_loop(shared: Arc<Shared>) {
         let membership = shared.trust.membership_view();
         // A view without voters predates the first Raft configuration.
         let placed = !membership.config().voters.is_empty();
-        let wanted = membership.config().contains(&shared.me) && shared.halted.borrow().is_none();
+        let wanted = membership.config().contains(&shared.me) && !shared.health.is_halted();
         if shared.is_recovering() {
             continue;
         }
@@ -660,13 +643,13 @@ impl Shared {
     /// Returns true if this replica has had no leader contact for `time` or, as the leader, no quorum acknowledgement.
     pub(crate) fn leaderless_for(&self, time: Duration) -> bool {
         let time = self.deadlines.scale(time);
-        if self.leadership.borrow().is_some() {
+        if self.lifecycle.leadership.borrow().is_some() {
             // An isolated leader may have been removed from the configuration without learning of it.
             return self
                 .running()
                 .is_some_and(|replica| !replica.has_quorum_ack_within(time));
         }
-        self.leader_contact.lock().is_none_or(|at| at.elapsed() > time)
+        self.contact.silence().is_none_or(|silence| silence > time)
     }
 }
 
@@ -684,8 +667,8 @@ impl Member {
             }
             self.shared.stop.cancel();
             close_replica(&self.shared).await;
-            self.shared.tasks.close();
-            if tokio::time::timeout(Duration::from_secs(3), self.shared.tasks.wait())
+            self.shared.tasks.tracker.close();
+            if tokio::time::timeout(Duration::from_secs(3), self.shared.tasks.tracker.wait())
                 .await
                 .is_err()
             {

@@ -1,41 +1,69 @@
 //! Supervised tasks and their timer. A member never looks healthy while one of its tasks is dead.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
+use foundation::task::{self, Task};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, Sleep};
 use tokio_util::context::TokioContext;
+use tokio_util::task::TaskTracker;
 
 use super::{Member, Shared};
 
+/// The runtime, tracker and time origin of a member's tasks.
+pub(crate) struct Tasks {
+    pub(super) started: Instant,
+    /// The runtime on which the member was started. It runs Raft and revoada's own tasks, whoever starts them.
+    runtime: Handle,
+    /// Shutdown waits for these tasks.
+    pub(super) tracker: TaskTracker,
+}
+
+impl Tasks {
+    pub(super) fn on_current_runtime() -> Self {
+        Self {
+            started: Instant::now(),
+            runtime: Handle::current(),
+            tracker: TaskTracker::new(),
+        }
+    }
+}
+
 impl Shared {
-    /// Spawns a task that shutdown waits for. If it panics, the member halts with the task's name.
-    pub(crate) fn spawn(self: &Arc<Self>, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.spawn_on(&self.runtime, name, Box::pin(task));
+    /// Spawns a critical task on the member's runtime.
+    pub(crate) fn spawn(self: &Arc<Self>, name: &'static str, future: impl Future<Output = ()> + Send + 'static) {
+        self.run(task::critical(name, future));
     }
 
-    fn spawn_on(self: &Arc<Self>, runtime: &Handle, name: &'static str, task: BoxFuture<'static, ()>) {
+    /// [`Member::run`] on the member's runtime.
+    pub(super) fn run(self: &Arc<Self>, task: Task<()>) {
+        self.run_on(&self.tasks.runtime, task);
+    }
+
+    fn run_on(self: &Arc<Self>, runtime: &Handle, task: Task<()>) {
         let shared = Arc::clone(self);
-        let supervised = async move {
-            if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-                shared.halt(panicked(name));
-            }
-        };
-        self.tasks.spawn_on(supervised, runtime);
+        task.reporting_to(Arc::new(move |name: &'static str| shared.halt(panicked(name))))
+            .spawn_tracked_on(&self.tasks.tracker, runtime);
+    }
+
+    /// Halts the member because the task `name` has returned, unless the member is stopping.
+    pub(super) fn report_exit(&self, name: &str) {
+        if !self.stop.is_cancelled() {
+            self.halt(format!(
+                "the task \"{name}\" exited: start the member again, and report the error in its log"
+            ));
+        }
     }
 
     /// Makes the tasks that `work` spawns run on the member's runtime.
     pub(crate) fn on_own_runtime<F: Future>(&self, work: F) -> TokioContext<F> {
-        TokioContext::new(work, self.runtime.clone())
+        TokioContext::new(work, self.tasks.runtime.clone())
     }
 
     /// See [`Member::tick`].
     pub(crate) fn tick(&self, period: Duration) -> Sleep {
-        tokio::time::sleep_until(next_tick(self.started, Instant::now(), period))
+        tokio::time::sleep_until(next_tick(self.tasks.started, Instant::now(), period))
     }
 }
 
@@ -50,10 +78,15 @@ fn panicked(name: &str) -> String {
 }
 
 impl Member {
-    /// Spawns a critical task on the caller's runtime. If it panics, the member halts. It must exit when the stop token is cancelled, and
-    /// [`Member::shutdown`] waits for that.
+    /// Spawns `task` on the caller's runtime. A critical failure halts the member. The task must exit when the stop
+    /// token is cancelled, and [`Member::shutdown`] waits for that.
+    pub fn run(&self, task: Task<()>) {
+        self.shared.run_on(&Handle::current(), task);
+    }
+
+    /// Shorthand for [`Member::run`] with a critical task.
     pub fn supervise(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
-        self.shared.spawn_on(&Handle::current(), name, Box::pin(task));
+        self.run(task::critical(name, task));
     }
 
     /// Sleeps until the next multiple of `period` since this member started. Periodic tasks that use it share their

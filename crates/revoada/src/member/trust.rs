@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::departure::REJOIN;
 use super::file::MemberFile;
 use super::reapply::SupersededFiles;
-use super::recovery_guard::RecoveryGuard;
+use super::recovery_guard::{BadProof, RecoveryGuard};
 use crate::membership::MembershipView;
 use crate::raft::codec;
 
@@ -284,7 +284,10 @@ impl Trust for MemberTrust {
         let block: Block = match codec::decode("proof of a newer epoch", &evidence) {
             Ok(block) => block,
             Err(error) => {
-                return tracing::warn!(peer = %peer.short(), %error, "failed to decode a peer's proof of a newer epoch");
+                if self.guard.should_log(peer, BadProof::Undecodable) {
+                    tracing::warn!(peer = %peer.short(), %error, "failed to decode a peer's proof of a newer epoch");
+                }
+                return;
             }
         };
         let membership = self.membership_view();
@@ -301,10 +304,16 @@ impl Trust for MemberTrust {
             return;
         }
         if let Err(error) = verify_recovery(&block, membership.chain()) {
-            return tracing::warn!(peer = %peer.short(), %error, "rejected a peer's invalid proof that the cluster was recovered");
+            if self.guard.should_log(peer, BadProof::Invalid) {
+                tracing::warn!(peer = %peer.short(), %error, "rejected a peer's invalid proof that the cluster was recovered");
+            }
+            return;
         }
         if !membership.state().is_trusted(survivor) {
-            return tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");
+            if self.guard.should_log(*survivor, BadProof::ByWitness) {
+                tracing::warn!(survivor = %survivor.short(), "refused a recovery by a witness");
+            }
+            return;
         }
         if self.guard.refuses(*survivor) || self.guard.defers() {
             return;

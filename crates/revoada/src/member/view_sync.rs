@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use revoada_core::MemberId;
@@ -47,7 +46,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let mut warned: Option<Instant> = None;
     loop {
         // Sleep until the last leader contact expires.
-        let silent = shared.leader_contact.lock().map_or(Duration::ZERO, |at| at.elapsed());
+        let silent = shared.contact.silence().unwrap_or_default();
         let pause = match needs_peer(&shared) {
             true => PAUSE,
             false => LEADERLESS.checked_sub(silent).unwrap_or(LEADERLESS).max(PAUSE),
@@ -114,7 +113,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
                 "most members refuse this member because of clock skew: correct this machine's clock, for example with NTP"
             );
         }
-        shared.is_refused.store(refused_since.is_some(), Ordering::Relaxed);
+        shared.contact.set_refused(refused_since.is_some());
         if let Some(refusal) = refused_by.values().next()
             && (refused_since.is_some_and(|since| since.elapsed() > REFUSED)
                 || has_enough_refusals(&shared.trust.membership_view(), shared.me, &refused_by))

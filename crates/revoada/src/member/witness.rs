@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::task;
 use revoada_core::{Class, MemberId};
 use tokio::time::Instant;
 
@@ -48,7 +49,8 @@ pub(super) async fn run(shared: Arc<Shared>) {
                         let (owner, replica) = (Arc::clone(&shared), Arc::clone(&replica));
                         let restart =
                             async move { restart_replica(&owner, &replica, replica.timing(), Some(suffix)).await };
-                        if shared.tasks.spawn(restart).await.is_err() {
+                        let restart = task::isolated("replica restart", restart);
+                        if restart.spawn_tracked(&shared.tasks.tracker).await.is_err() {
                             shared.halt("failed to adopt log entries from a witness".to_owned());
                         }
                         break;

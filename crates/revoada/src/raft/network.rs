@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::Backoff;
 use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::OptionalSend;
 use openraft::base::{BoxFuture, BoxStream};
@@ -150,7 +151,7 @@ impl RaftNetworkFactory<C> for Network {
         PeerNetwork {
             peer: target,
             network: self.clone(),
-            unopened: 0,
+            reopen: REOPEN_BACKOFF,
             heartbeats: None,
         }
     }
@@ -163,16 +164,15 @@ impl RaftNetworkFactory<C> for Network {
     }
 }
 
-/// Initial backoff after an append stream fails to open. It doubles a few times on repeated failures.
-const REOPEN_PAUSE: Duration = Duration::from_millis(20);
-const REOPEN_DOUBLINGS: u32 = 3;
+/// Backoff after an append stream fails to open.
+const REOPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_millis(160));
 
 /// The Raft client for one peer.
 pub struct PeerNetwork {
     peer: MemberId,
     network: Network,
-    /// Number of consecutive failures to open an append stream.
-    unopened: u32,
+    /// Counts consecutive failures to open an append stream.
+    reopen: Backoff,
     /// Set if this client sends only heartbeats.
     heartbeats: Option<Arc<Heartbeats>>,
 }
@@ -232,7 +232,7 @@ impl PeerNetwork {
         let opened = tokio::time::timeout(option.soft_ttl().max(open_deadline), client.append(requests)).await;
         let (is_reusable, replies) = match opened {
             Ok(Ok(response)) => {
-                self.unopened = 0;
+                self.reopen.reset();
                 (response.metadata().contains_key(REUSABLE_KEY), response.into_inner())
             }
             Ok(Err(status)) => {
@@ -269,9 +269,7 @@ impl PeerNetwork {
     /// Backs off after an append stream failed to open. openraft applies its own backoff only once a stream is open, so
     /// it would otherwise retry in a busy loop.
     async fn pause(&mut self) {
-        let pause = REOPEN_PAUSE * 2_u32.pow(self.unopened.min(REOPEN_DOUBLINGS));
-        self.unopened = self.unopened.saturating_add(1);
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(self.reopen.next_delay()).await;
     }
 
     fn deadline(&self, option: &RPCOption) -> Duration {

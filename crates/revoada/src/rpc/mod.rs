@@ -4,7 +4,7 @@ mod client;
 mod server;
 
 pub use client::{RpcClient, RpcError, call, from_status};
-pub use server::{JoinPeer, PeerStream, RpcPeer, spawn_join_server, spawn_mesh_server};
+pub use server::{JOIN_SERVER, JoinPeer, MESH_SERVER, PeerStream, RpcPeer, join_server, mesh_server};
 
 /// Generated messages and services.
 #[allow(missing_docs, clippy::all)]

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
+use foundation::task::{self, Task};
 use revoada_core::MemberId;
 use revoada_mesh::MeshStream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -21,6 +22,12 @@ use super::pb::raft_server::{Raft, RaftServer};
 
 /// Maximum number of streams queued for the server. Beyond it the mesh's accept loop waits.
 const BACKLOG: usize = 64;
+
+/// Task name of the server for members.
+pub const MESH_SERVER: &str = "mesh gRPC server";
+
+/// Task name of the server for joining members.
+pub const JOIN_SERVER: &str = "join gRPC server";
 
 /// The caller of an RPC: the connection's authenticated key.
 #[derive(Debug, Clone, Copy)]
@@ -76,14 +83,13 @@ impl<P: Unpin> AsyncWrite for PeerStream<P> {
     }
 }
 
-/// Spawns the server for members, and returns the sender for its streams. `raft_gate` authorizes each call to `raft`.
-pub fn spawn_mesh_server<R: Raft, P: Peer>(
+/// Returns the server for members: the sender for its streams, and its task. `raft_gate` authorizes each call to `raft`.
+pub fn mesh_server<R: Raft, P: Peer>(
     raft: R,
     raft_gate: impl tonic::service::Interceptor + Clone + Send + Sync + 'static,
     peer: P,
     stop: CancellationToken,
-    tasks: &tokio_util::task::TaskTracker,
-) -> mpsc::Sender<PeerStream<RpcPeer>> {
+) -> (mpsc::Sender<PeerStream<RpcPeer>>, Task<()>) {
     let (tx, rx) = mpsc::channel(BACKLOG);
     let router = builder()
         .add_service(tonic::service::interceptor::InterceptedService::new(
@@ -97,20 +103,14 @@ pub fn spawn_mesh_server<R: Raft, P: Peer>(
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
                 .max_encoding_message_size(MESSAGE_BYTES_MAX),
         );
-    tasks.spawn(serve(router, rx, stop));
-    tx
+    (tx, task::critical(MESH_SERVER, serve(router, rx, stop)))
 }
 
-/// Spawns the server for joining members, which offers only the join service.
-pub fn spawn_join_server<J: Join>(
-    join: J,
-    stop: CancellationToken,
-    tasks: &tokio_util::task::TaskTracker,
-) -> mpsc::Sender<PeerStream<JoinPeer>> {
+/// Returns the server for joining members, which offers only the join service.
+pub fn join_server<J: Join>(join: J, stop: CancellationToken) -> (mpsc::Sender<PeerStream<JoinPeer>>, Task<()>) {
     let (tx, rx) = mpsc::channel(BACKLOG);
     let router = builder().add_service(JoinServer::new(join).max_encoding_message_size(MESSAGE_BYTES_MAX));
-    tasks.spawn(serve(router, rx, stop));
-    tx
+    (tx, task::critical(JOIN_SERVER, serve(router, rx, stop)))
 }
 
 fn builder() -> Server {

@@ -168,6 +168,13 @@ async fn panic_of_a_supervised_task_halts_the_member() {
     let root = tempfile::tempdir().unwrap();
     let node = Node::found(root.path(), 7).await;
     let mut halted = node.member.watch_halted();
+    let (alive, ended) = tokio::sync::oneshot::channel::<()>();
+    node.member.run(foundation::task::isolated("connection", async move {
+        let _alive = alive;
+        panic!("on purpose")
+    }));
+    ended.await.unwrap_err();
+    // The first reason is kept, so it would name the isolated task if that had halted the member.
     node.member.supervise("example", async { panic!("on purpose") });
     let reason = halted.wait_for(Option::is_some).await.unwrap().clone().unwrap();
     assert!(reason.contains("\"example\" panicked"), "{reason}");

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::Wait;
 use parking_lot::Mutex;
 use revoada::quic::{QuicJoinDialer, serve_joins};
 use revoada::{
@@ -355,17 +356,13 @@ impl Node {
 
 /// Waits until `done` returns true for the status, or panics with the last status.
 pub async fn wait(node: &Node, what: &str, mut done: impl FnMut(&Status) -> bool) -> Status {
-    let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    loop {
+    let attempt = async || {
         let status = node.member.status();
-        if done(&status) {
-            return status;
+        match done(&status) {
+            true => Ok(status),
+            false => Err(format!("{status:#?}")),
         }
-        assert!(
-            tokio::time::Instant::now() < deadline,
-            "{}: not reached: {what}: {status:#?}",
-            node.name
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    };
+    let wait = Wait::new(format!("{what} on {}", node.name), Duration::from_secs(30));
+    wait.every(Duration::from_millis(50)).until(attempt).await.unwrap()
 }
