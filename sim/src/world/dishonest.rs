@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use parking_lot::Mutex;
 use revoada::{Member, MemberTrust};
 use revoada_core::MemberId;
@@ -162,7 +163,9 @@ impl ByzantineMember {
                 sleep(Duration::from_secs(1)).await;
                 lying.await;
             };
-            member.spawn(async move { _ = stop.run_until_cancelled(delayed).await });
+            member.run(task::isolated("forged messages", async move {
+                _ = stop.run_until_cancelled(delayed).await
+            }));
         };
         for peer in self.others() {
             spawn(Box::pin(self.clone().call(member.clone(), mesh.clone(), peer)));

@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 use bytes::Bytes;
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_member::etcd::EtcdProxy;
+use foundation::task;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request;
@@ -23,11 +24,11 @@ const PORT: u16 = 2379;
 /// Serves clients until `stop` is cancelled.
 pub async fn listen(entrance: EtcdProxy, stop: CancellationToken) -> std::io::Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, PORT)).await?;
-    entrance.member.clone().spawn(async move {
+    entrance.member.clone().run(task::isolated("etcd listener", async move {
         while let Some(Ok((stream, _))) = stop.run_until_cancelled(listener.accept()).await {
             tokio::spawn(entrance.clone().serve(Box::new(stream)));
         }
-    });
+    }));
     Ok(())
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engenho_member::api::Stores;
 use engenho_store::{Op, StoreClient, Txn};
+use foundation::task;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
@@ -38,9 +39,9 @@ pub async fn write(host: Arc<Host>, member: Member, stores: Arc<Stores>, stop: C
             ..Txn::default()
         };
         let client = StoreClient::new(store, member.consensus());
-        member.spawn(async move {
+        member.run(task::isolated("fenced write", async move {
             // The record shows whether the write took effect.
             let _ = client.txn(txn, Some(term), DEADLINE).await;
-        });
+        }));
     }
 }

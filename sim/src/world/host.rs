@@ -20,6 +20,7 @@ use engenho_member::certificates::{self, Certificates};
 use engenho_member::etcd::EtcdProxy;
 use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::{announce, serve_requests};
+use foundation::task;
 use parking_lot::Mutex;
 use revoada::{
     Announcement, CallHandler, JoinParams, Member, MemberOptions, MemberTrust, MembershipView, RequestedName, Start,
@@ -625,27 +626,28 @@ async fn serve(
     let local = serve_requests(member, &stores, &key_store, shared, settings, None, &ending);
     if !witness {
         let shown = Arc::clone(&certificates);
-        member.spawn(observe::certificates(
-            host.number,
-            recorder.clone(),
-            shown,
-            ending.clone(),
+        member.run(task::isolated(
+            "certificate observer",
+            observe::certificates(host.number, recorder.clone(), shown, ending.clone()),
         ));
         let (member, key_store, ending) = (member.clone(), Arc::clone(&key_store), ending.clone());
-        member.clone().spawn(async move {
+        member.clone().run(task::isolated("certificates", async move {
             if key_store.fetch_info(&member).await.is_some() && certificates.first_serving(&member).await.is_some() {
                 certificates.run(member, 0, ending).await;
             }
-        });
+        }));
     }
     let remote = Arc::new(MeshApi::new(member.clone()));
     let gate = Arc::new(ApiRouter::new(Arc::clone(&local), Arc::clone(&remote)));
-    member.spawn(observe::follow(
-        Arc::clone(host),
-        recorder.clone(),
-        member.clone(),
-        Arc::clone(&gate),
-        ending.clone(),
+    member.run(task::isolated(
+        "observer",
+        observe::follow(
+            Arc::clone(host),
+            recorder.clone(),
+            member.clone(),
+            Arc::clone(&gate),
+            ending.clone(),
+        ),
     ));
     if !witness {
         let door = Listener::new(
@@ -661,7 +663,10 @@ async fn serve(
             ListenerOptions::default(),
         )?;
         let listener = TcpListener::bind(SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), API_PORT)).await?;
-        member.spawn(api_listener::serve(listener, door, ending.clone()));
+        member.run(task::isolated(
+            "API listener",
+            api_listener::serve(listener, door, ending.clone()),
+        ));
         super::etcd::listen(
             EtcdProxy {
                 member: member.clone(),
@@ -671,26 +676,25 @@ async fn serve(
             ending.clone(),
         )
         .await?;
-        member.spawn(follow_readiness(
-            member.clone(),
-            Arc::clone(&gate),
-            Arc::clone(&local),
-            ending.clone(),
+        member.run(task::isolated(
+            "readiness",
+            follow_readiness(member.clone(), Arc::clone(&gate), Arc::clone(&local), ending.clone()),
         ));
     }
-    member.spawn(fenced::write(
-        Arc::clone(host),
-        member.clone(),
-        Arc::clone(&stores),
-        ending.clone(),
+    member.run(task::isolated(
+        "fenced writer",
+        fenced::write(Arc::clone(host), member.clone(), Arc::clone(&stores), ending.clone()),
     ));
     if host.leases {
-        member.spawn(leases::hold(
-            Arc::clone(host),
-            recorder.clone(),
-            member.clone(),
-            Arc::clone(&stores),
-            ending.clone(),
+        member.run(task::isolated(
+            "lease holder",
+            leases::hold(
+                Arc::clone(host),
+                recorder.clone(),
+                member.clone(),
+                Arc::clone(&stores),
+                ending.clone(),
+            ),
         ));
     }
     let mut halted = member.watch_halted();

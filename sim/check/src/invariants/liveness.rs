@@ -1,7 +1,7 @@
 //! Liveness: the cluster converges after the faults end.
 //!
 //! Raft (Ongaro and Ousterhout 2014), section 5.6: with stable timing, a leader is elected and stays in office. The
-//! roles must match the formation as far as the members allow. docs/DISTRIBUTED.md lists the expected outcome of each
+//! roles must match the formation as far as the members allow. docs/FAILOVER.md lists the expected outcome of each
 //! fault.
 
 use std::collections::BTreeMap;
