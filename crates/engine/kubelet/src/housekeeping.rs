@@ -13,7 +13,7 @@ use crate::dra::Dra;
 use crate::images::gc::ImageGc;
 use crate::logs;
 use crate::pods::PodWorkers;
-use crate::sources::Progress;
+use crate::source_sync::Progress;
 
 /// Interval of image GC.
 const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);

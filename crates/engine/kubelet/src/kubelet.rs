@@ -22,14 +22,15 @@ use crate::devices::DeviceManager;
 use crate::dra::{Dra, DraOptions};
 use crate::events::{Kind, Recorder};
 use crate::eviction::EvictionManager;
-use crate::handle::KubeletHandle;
+use crate::handle::{KubeletHandle, ServerDeps};
 use crate::housekeeping::Housekeeping;
 use crate::images::ImageManager;
 use crate::images::gc::ImageGc;
 use crate::instrumented::Instrumented;
 use crate::logs::LogRotator;
 use crate::metrics::Metrics;
-use crate::mirror_pods::{MirrorClient, MirrorPods};
+use crate::mirror_client::MirrorClient;
+use crate::mirror_pods::MirrorPods;
 use crate::node_state::NodeState;
 use crate::node_status::NodeStatusUpdater;
 use crate::options::{KubeletOptions, Tuning};
@@ -40,13 +41,12 @@ use crate::pods::{
     StatusDeps, WorkerDeps,
 };
 use crate::qos::QosCgroups;
-use crate::server::ServerDeps;
 use crate::shutdown::ShutdownManager;
-use crate::sources::{self, Progress, Synced};
+use crate::source_sync::{Progress, Synced};
 use crate::stats::StatsProvider;
 use crate::status_manager::StatusManager;
 use crate::user_namespaces::UserNamespaces;
-use crate::{oom, pod_resources, prober};
+use crate::{oom, pod_resources, prober, sources};
 
 /// Capacity of the queue of volume Events.
 const VOLUME_EVENTS_MAX: usize = 256;

@@ -6,8 +6,6 @@ use prometheus::{
     Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
 };
 
-use crate::prober::ProbeResult;
-
 /// Buckets for the time from first seeing a pod until it is running, in seconds.
 const START_SECONDS: [f64; 13] = [0.1, 0.25, 0.5, 1.0, 2.0, 3.0, 5.0, 10.0, 20.0, 30.0, 60.0, 120.0, 600.0];
 const RELIST_SECONDS: [f64; 8] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0, 5.0];
@@ -145,10 +143,10 @@ impl Metrics {
     }
 
     /// Counts one probe result.
-    pub fn probed(&self, kind: &str, verdict: Option<ProbeResult>) {
-        let result = match verdict {
-            Some(ProbeResult::Success) => "successful",
-            Some(ProbeResult::Failure) => "failed",
+    pub fn probed(&self, kind: &str, is_success: Option<bool>) {
+        let result = match is_success {
+            Some(true) => "successful",
+            Some(false) => "failed",
             None => "unknown",
         };
         self.probes.with_label_values(&[kind, result]).inc();

@@ -2,39 +2,34 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use engenho_podspec::is_static;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
-use kube::api::{Api, DeleteParams, PostParams, Preconditions};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
-
-use crate::pod_cache::PodCache;
-use crate::sources::{HASH, Progress};
-use crate::status_manager::StatusManager;
+use tokio::sync::Notify;
 
 /// Annotation that marks a mirror pod. Its value is the hash of the static pod.
 const MIRROR: &str = "kubernetes.io/config.mirror";
-/// Delay before a failed create or delete is retried.
-const RETRY: Duration = Duration::from_secs(10);
+/// Annotation with the hash of a static pod's manifest.
+pub(crate) const HASH: &str = "kubernetes.io/config.hash";
 
 /// Returns true if a pod from the API server is a mirror pod.
 pub(crate) fn is_mirror(pod: &Pod) -> bool {
     mirrored(pod).is_some()
 }
 
-fn mirrored(pod: &Pod) -> Option<&str> {
+/// Returns the hash of the static pod that a mirror pod stands for.
+pub(crate) fn mirrored(pod: &Pod) -> Option<&str> {
     let annotations = pod.metadata.annotations.as_ref()?;
     annotations.get(MIRROR).map(String::as_str)
 }
 
 /// A mirror pod that exists in the API server.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Mirror {
-    namespace: String,
-    name: String,
+pub(crate) struct Mirror {
+    pub namespace: String,
+    pub name: String,
     /// Hash of the static pod that it mirrors.
     hash: String,
     is_deleted: bool,
@@ -52,7 +47,7 @@ pub(crate) struct MirrorPods {
 
 /// An API call that brings the mirror pods in line with the static pods.
 #[derive(Debug, Clone, PartialEq)]
-enum Step {
+pub(crate) enum Step {
     /// Create the mirror pod of this static pod.
     Create(Arc<Pod>),
     /// Delete the mirror pod with this UID.
@@ -82,7 +77,7 @@ impl MirrorPods {
     }
 
     /// Records an observed mirror pod.
-    fn seen(&self, pod: &Pod) {
+    pub fn seen(&self, pod: &Pod) {
         let metadata = &pod.metadata;
         let (Some(hash), Some(uid)) = (mirrored(pod).map(str::to_owned), metadata.uid.clone()) else {
             return;
@@ -104,6 +99,16 @@ impl MirrorPods {
         self.wake.notify_one();
     }
 
+    /// Forgets a mirror pod that the kubelet has deleted.
+    pub fn forget(&self, uid: &str) {
+        self.seen.lock().remove(uid);
+    }
+
+    /// Waits until the plan may have changed.
+    pub async fn changed(&self) {
+        self.wake.notified().await;
+    }
+
     /// Forgets the mirror pods that are missing from a full list of the node's pods.
     pub fn retain(&self, uids: &BTreeSet<String>) {
         self.seen.lock().retain(|uid, _| uids.contains(uid));
@@ -111,7 +116,7 @@ impl MirrorPods {
     }
 
     /// Returns the pending API calls. Deletions come first, because a stale mirror pod may hold the name of a new one.
-    fn plan(&self) -> Vec<Step> {
+    pub fn plan(&self) -> Vec<Step> {
         let (wanted, seen) = (self.wanted.lock(), self.seen.lock());
         let is_wanted = |mirror: &Mirror| wanted.contains_key(&mirror.hash) && !mirror.is_deleted;
         let old = seen.iter().filter(|(_, mirror)| !is_wanted(mirror));
@@ -125,85 +130,8 @@ impl MirrorPods {
     }
 }
 
-/// Creates and deletes mirror pods in the API server.
-pub(crate) struct MirrorClient {
-    pub client: kube::Client,
-    pub mirror_pods: Arc<MirrorPods>,
-    pub pod_cache: Arc<PodCache>,
-    pub status_manager: Arc<StatusManager>,
-    pub node_object: watch::Receiver<Option<Arc<Node>>>,
-}
-
-impl MirrorClient {
-    /// Records an observed mirror pod, and rewrites its status if that differs from the static pod's.
-    pub fn observed(&self, mirror: &Pod) {
-        self.mirror_pods.seen(mirror);
-        let view = mirrored(mirror).and_then(|uid| self.pod_cache.get(uid));
-        if let Some((view, status)) = view.as_ref().and_then(|view| Some((view, view.pod.status.as_ref()?))) {
-            self.status_manager.compare(&view.pod, mirror, status);
-        }
-    }
-
-    /// Reconciles the mirror pods until the future is dropped.
-    pub async fn run(self: Arc<Self>, progress: Arc<Progress>) {
-        let mut synced = progress.subscribe();
-        // The existing mirror pods are unknown until the pod informer has synced.
-        if synced.wait_for(|synced| synced.api).await.is_err() {
-            return;
-        }
-        loop {
-            let mut has_failed = false;
-            for step in self.mirror_pods.plan() {
-                if let Err(error) = self.execute(&step).await {
-                    tracing::debug!(%error, "failed to create or delete mirror pod; retrying");
-                    has_failed = true;
-                }
-            }
-            let wake = self.mirror_pods.wake.notified();
-            if has_failed {
-                let _ = tokio::time::timeout(RETRY, wake).await;
-            } else {
-                wake.await;
-            }
-        }
-    }
-
-    async fn execute(&self, step: &Step) -> Result<(), kube::Error> {
-        let api = |namespace: &str| Api::<Pod>::namespaced(self.client.clone(), namespace);
-        match step {
-            Step::Delete(uid, mirror) => {
-                let now = DeleteParams {
-                    grace_period_seconds: Some(0),
-                    preconditions: Some(Preconditions {
-                        uid: Some(uid.clone()),
-                        resource_version: None,
-                    }),
-                    ..DeleteParams::default()
-                };
-                match api(&mirror.namespace).delete(&mirror.name, &now).await {
-                    Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
-                    other => drop(other?),
-                }
-                self.mirror_pods.seen.lock().remove(uid);
-            }
-            Step::Create(pod) => {
-                let node = self.node_object.borrow().clone();
-                let mirror = mirror_of(pod, node.as_deref());
-                let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
-                let created = api(namespace).create(&PostParams::default(), &mirror).await?;
-                self.mirror_pods.seen(&created);
-                let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-                if let Some(status) = self.pod_cache.get(uid).and_then(|view| view.pod.status.clone()) {
-                    self.status_manager.set(pod, status);
-                }
-            }
-        }
-        Ok(())
-    }
-}
-
 /// Builds the mirror pod of a static pod.
-fn mirror_of(pod: &Pod, node: Option<&Node>) -> Pod {
+pub(crate) fn mirror_of(pod: &Pod, node: Option<&Node>) -> Pod {
     let mut mirror = pod.clone();
     let metadata = &mut mirror.metadata;
     metadata.uid = None;

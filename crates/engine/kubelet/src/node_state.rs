@@ -8,7 +8,7 @@ use parking_lot::RwLock;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::node_status::NodeStatusReport;
+use crate::node_report::NodeStatusReport;
 
 /// The current state of this node.
 pub(crate) struct NodeState {

@@ -1,6 +1,5 @@
 //! The kubelet's part of the Node status: readiness, pressure conditions, images, volumes in use and devices.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,7 @@ use k8s_openapi::api::core::v1::{ContainerImage, NodeFeatures, NodeRuntimeHandle
 use tokio::time::{Instant, sleep_until};
 
 use crate::clock;
-use crate::devices::{DeviceCount, DeviceManager};
-use crate::eviction::Pressure;
+use crate::devices::DeviceManager;
 use crate::node_state::NodeState;
 use crate::pleg::{LastRelist, RELIST_THRESHOLD_MS};
 
@@ -28,40 +26,7 @@ const IMAGES_MAX: usize = 50;
 const NAMES_MAX: usize = 5;
 const SHUTTING_DOWN: &str = "node is shutting down";
 
-/// The fields of the Node's `status` that the kubelet determines.
-#[derive(Debug, Clone, Default, PartialEq)]
-pub struct NodeStatusReport {
-    /// Message of a false `Ready` condition; `None` if the node is ready.
-    pub not_ready: Option<String>,
-    /// Conditions `MemoryPressure`, `DiskPressure`, `PIDPressure`.
-    pub pressure: Pressure,
-    /// `nodeInfo.containerRuntimeVersion`, such as `containerd://1.7.2`.
-    pub runtime_version: String,
-    /// `images`.
-    pub images: Vec<ContainerImage>,
-    /// `volumesInUse`. Call [`KubeletHandle::reported_in_use`](crate::KubeletHandle::reported_in_use) after writing it.
-    pub volumes_in_use: Vec<String>,
-    /// `runtimeHandlers`.
-    pub runtime_handlers: Vec<NodeRuntimeHandler>,
-    /// `features`.
-    pub features: Option<NodeFeatures>,
-    /// Device plugin resources for `capacity` and `allocatable`, by resource name. Removed resources are reported as 0.
-    pub devices: BTreeMap<String, DeviceCount>,
-    /// True if the default runtime handler supports recursive read-only mounts.
-    pub(crate) recursive_read_only: bool,
-}
-
-impl NodeStatusReport {
-    /// Returns the report before the first runtime status check.
-    pub(crate) fn initial() -> Self {
-        Self {
-            not_ready: Some("container runtime status check may not have completed yet".to_owned()),
-            ..Self::default()
-        }
-    }
-}
-
-/// Keeps the [`NodeStatusReport`] up to date.
+/// Keeps the [`NodeStatusReport`](crate::node_report::NodeStatusReport) up to date.
 pub(crate) struct NodeStatusUpdater {
     pub runtime: Arc<dyn Runtime>,
     pub node: Arc<NodeState>,

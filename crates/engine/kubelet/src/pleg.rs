@@ -16,7 +16,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::pods::PodWorkers;
-use crate::sources::Progress;
+use crate::source_sync::Progress;
 
 /// Relist period for a runtime without container events.
 const PERIOD: Duration = Duration::from_secs(1);

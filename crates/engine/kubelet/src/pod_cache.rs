@@ -6,7 +6,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::RwLock;
 
-use crate::handle::PodView;
+use crate::pod_view::PodView;
 
 /// Pod workers write the cache, and all other components read it.
 #[derive(Default)]

@@ -11,16 +11,11 @@ use tokio::net::UnixListener;
 use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status};
 
-use self::v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 use crate::devices::DeviceManager;
 use crate::dra::Dra;
 use crate::pod_cache::PodCache;
-
-/// Generated messages and service.
-pub(crate) mod v1 {
-    #![allow(missing_docs, clippy::all, clippy::pedantic)]
-    include!(concat!(env!("OUT_DIR"), "/podresources/v1.rs"));
-}
+use crate::pod_resources_v1 as v1;
+use crate::pod_resources_v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};
 
 /// Delay before the socket is created again after a failure.
 const RETRY: Duration = Duration::from_secs(60);

@@ -7,9 +7,9 @@ use engenho_podspec::is_critical;
 use engenho_podspec::status::Failure;
 use tokio::time::Instant;
 
-use crate::handle::PodView;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
+use crate::pod_view::PodView;
 use crate::pods::plan::Termination;
 use crate::pods::{PodWorkers, grace_within};
 use crate::status_manager::StatusManager;

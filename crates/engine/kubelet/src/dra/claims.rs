@@ -7,7 +7,7 @@ use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
 use super::v1;
-use crate::pod_resources::v1::{CdiDevice, ClaimResource, DynamicResource};
+use crate::pod_resources_v1::{CdiDevice, ClaimResource, DynamicResource};
 
 /// Stands for all drivers in [`Claims::count_by_driver`].
 const ANY_DRIVER: &str = "<any>";

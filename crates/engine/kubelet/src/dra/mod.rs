@@ -174,7 +174,7 @@ impl Dra {
     }
 
     /// Returns the claims that a container references, with their devices.
-    pub fn resources(&self, pod_uid: &str, container: &Container) -> Vec<crate::pod_resources::v1::DynamicResource> {
+    pub fn resources(&self, pod_uid: &str, container: &Container) -> Vec<crate::pod_resources_v1::DynamicResource> {
         let wanted = container.resources.as_ref().and_then(|all| all.claims.as_deref());
         self.checkpoint.claims().resources(pod_uid, wanted.unwrap_or_default())
     }

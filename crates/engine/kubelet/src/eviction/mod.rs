@@ -14,14 +14,14 @@ use engenho_podspec::status::Failure;
 use tokio::time::{MissedTickBehavior, interval};
 
 use self::plan::{MetThreshold, Observation, ThresholdHistory};
-pub use self::plan::{Pressure, Signal, SoftThreshold, ThresholdValue, Thresholds};
+pub use self::plan::{Signal, SoftThreshold, ThresholdValue, Thresholds};
 use crate::clock;
 use crate::events::{Kind, Recorder};
-use crate::handle::PodView;
 use crate::images::gc::ImageGc;
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
+use crate::pod_view::PodView;
 use crate::pods::plan::Termination;
 use crate::pods::{PodWorkers, grace_within};
 use crate::stats::{FsStats, NodeStats, StatsProvider, Summary};

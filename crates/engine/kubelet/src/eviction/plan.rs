@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::node_report::Pressure;
+
 /// An eviction signal, named as upstream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
@@ -160,17 +162,6 @@ impl Thresholds {
         };
         hard.chain(soft).filter_map(passed).collect()
     }
-}
-
-/// The pressure conditions of the Node.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Pressure {
-    /// `MemoryPressure`.
-    pub memory: bool,
-    /// `DiskPressure`.
-    pub disk: bool,
-    /// `PIDPressure`.
-    pub pids: bool,
 }
 
 /// The last time that each kind of threshold was met, in milliseconds since the Unix epoch.

@@ -21,9 +21,9 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::keyring::Keyring;
+use crate::backoff::Backoff;
 use crate::clock;
 use crate::events::{Kind, Recorder};
-use crate::pods::backoff::Backoff;
 
 /// The image that a container needs.
 pub(crate) struct ImageRequest<'a> {

@@ -14,7 +14,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::rotated_files;
 use crate::pod_cache::PodCache;
-use crate::sources::Progress;
+use crate::source_sync::Progress;
 
 /// Interval between checks of the log sizes. A container can write a hundred megabytes a second.
 const PERIOD: Duration = Duration::from_secs(1);

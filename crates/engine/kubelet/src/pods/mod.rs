@@ -5,7 +5,6 @@
 //! `start`, `kill` and `cleanup` do the work on the host and over the CRI.
 
 mod admission;
-pub(crate) mod backoff;
 mod cleanup;
 mod containers;
 mod deadline;

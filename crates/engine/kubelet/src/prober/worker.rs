@@ -233,7 +233,8 @@ impl Task {
                 (None, Some(("Unhealthy", message)))
             }
         };
-        self.context.metrics.probed(name, verdict);
+        let is_success = verdict.map(|verdict| verdict == ProbeResult::Success);
+        self.context.metrics.probed(name, is_success);
         if let Some((reason, message)) = event {
             let recorder = &self.context.recorder;
             recorder.container(&self.pod, &self.path, events::Kind::Warning, reason, message);

@@ -25,17 +25,14 @@ use http::{Request, Response};
 use k8s_openapi::api::core::v1::Pod;
 use rustls::pki_types::CertificateDer;
 use tokio::sync::Semaphore;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
 
 use self::auth::Auth;
 use self::request_metrics::RequestMetrics;
 pub use self::response::Body;
 use self::response::RequestError;
 use self::route::Route;
-use crate::cgroups::Cgroups;
-use crate::handle::{KubeletHandle, PodView};
-use crate::options::Tuning;
+use crate::handle::{KubeletHandle, ServerDeps};
+use crate::pod_view::PodView;
 
 /// Maximum number of concurrent exec, attach, port-forward and run requests.
 const STREAMS_MAX: usize = 512;
@@ -47,19 +44,6 @@ const WATCHES_MAX: usize = 32;
 pub struct ServerOptions {
     /// The kubelet to serve.
     pub kubelet: KubeletHandle,
-}
-
-/// Dependencies of the server beyond the public methods of [`KubeletHandle`].
-pub(crate) struct ServerDeps {
-    /// For TokenReviews and SubjectAccessReviews.
-    pub client: kube::Client,
-    /// For `/configz`.
-    pub tuning: Tuning,
-    /// For `/metrics/cadvisor`.
-    pub cgroups: Cgroups,
-    /// Runs the streaming connections.
-    pub tasks: TaskTracker,
-    pub stop: CancellationToken,
 }
 
 /// The origin of a request.

@@ -9,7 +9,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde::Serialize;
 
 use super::response::{Body, RequestError, json};
-use crate::handle::{KubeletHandle, PodView};
+use crate::handle::KubeletHandle;
+use crate::pod_view::PodView;
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]

@@ -9,7 +9,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::response::{Body, RequestError, full};
 use super::{Inner, Target, uid_of};
-use crate::handle::{ContainerView, PodView};
+use crate::pod_view::{ContainerView, PodView};
 
 /// Timeout of a `/run` command: as long as its client would wait.
 const RUN_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);

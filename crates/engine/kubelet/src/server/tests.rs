@@ -25,7 +25,9 @@ use tokio_util::sync::CancellationToken;
 
 use self::api::Api;
 use super::*;
-use crate::{Kubelet, KubeletOptions, Thresholds, Tuning};
+use crate::eviction::Thresholds;
+use crate::kubelet::Kubelet;
+use crate::options::{KubeletOptions, Tuning};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

@@ -12,9 +12,10 @@ use kube::api::{Api, ListParams, ObjectList};
 use kube::core::Request;
 use kube::runtime::{WatchStreamExt, watcher};
 
-use super::Progress;
-use crate::mirror_pods::{MirrorClient, is_mirror};
+use crate::mirror_client::MirrorClient;
+use crate::mirror_pods::is_mirror;
 use crate::pods::PodWorkers;
+use crate::source_sync::Progress;
 
 /// Delay after a failed list that confirms the removal of pods.
 const CONFIRM_RETRY: Duration = Duration::from_secs(1);

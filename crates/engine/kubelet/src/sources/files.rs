@@ -9,9 +9,10 @@ use std::time::{Duration, SystemTime};
 use engenho_podspec::is_static;
 use k8s_openapi::api::core::v1::Pod;
 
-use super::{Progress, manifest};
+use super::manifest;
 use crate::mirror_pods::MirrorPods;
 use crate::pods::PodWorkers;
+use crate::source_sync::Progress;
 
 /// Poll interval of the directory.
 const PERIOD: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-/// Annotation with the hash of a static pod's manifest.
-pub(crate) const HASH: &str = "kubernetes.io/config.hash";
+use crate::mirror_pods::HASH;
+
 /// Number of hex digits of the hash that form the UID.
 const UID_DIGITS: usize = 32;
 

@@ -4,25 +4,5 @@ mod api;
 mod files;
 mod manifest;
 
-use tokio::sync::watch;
-
 pub(crate) use self::api::ApiSource;
 pub(crate) use self::files::FileSource;
-pub(crate) use self::manifest::HASH;
-
-/// The sources that have completed their initial sync. Until all have, an unknown pod cannot be treated as an orphan.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Synced {
-    pub api: bool,
-    pub files: bool,
-}
-
-impl Synced {
-    /// Returns true if all sources have synced.
-    pub fn is_complete(self) -> bool {
-        self.api && self.files
-    }
-}
-
-/// Publishes the sync state of the sources.
-pub(crate) type Progress = watch::Sender<Synced>;

@@ -15,9 +15,9 @@ use super::{
 };
 use crate::clock;
 use crate::disk::{self, Usage};
-use crate::handle::PodView;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
+use crate::pod_view::PodView;
 
 /// Time for which a summary is cached.
 const AGE_MAX: Duration = Duration::from_secs(2);

@@ -15,8 +15,8 @@ use engenho_podspec::resize::Change;
 use engenho_podspec::status::Failure;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
-use super::backoff::Backoff;
 use super::runtime_status::{ContainerInstance, RuntimeStatus};
+use crate::backoff::Backoff;
 use crate::prober::{Health, ProbeResult};
 
 /// Identifies a container by its list in the pod spec and its index in that list.

@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::pods::backoff::INITIAL_MS;
+use crate::backoff::INITIAL_MS;
 use crate::pods::containers;
 
 /// An owned `SyncInput`.

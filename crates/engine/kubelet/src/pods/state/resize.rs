@@ -19,9 +19,9 @@ use crate::cgroups::Cgroups;
 use crate::checkpoint::PodCheckpoint;
 use crate::clock;
 use crate::events::Recorder;
-use crate::handle::PodView;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
+use crate::pod_view::PodView;
 use crate::pods::runtime_status::RuntimeStatus;
 use crate::qos::QosCgroups;
 

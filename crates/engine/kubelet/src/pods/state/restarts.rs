@@ -7,9 +7,9 @@ use engenho_apimachinery::duration::format_truncated;
 use engenho_podspec::status::Waiting;
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::backoff::Backoff;
 use crate::clock;
 use crate::events::{Kind, Recorder};
-use crate::pods::backoff::Backoff;
 use crate::pods::containers::{self, PodContainer};
 use crate::pods::format_pod;
 use crate::pods::runtime_status::ContainerInstance;

@@ -28,8 +28,8 @@ use self::reader::LogReader;
 use self::watcher::LogWatcher;
 use super::response::{Body, RequestError};
 use super::{Inner, Target, uid_of};
-use crate::handle::LookupError;
 use crate::pod_cache::PodCache;
+use crate::pod_view::LookupError;
 
 /// Target size of a response chunk, in bytes.
 const PIECE_BYTES: usize = 64 * 1024;

@@ -1,0 +1,93 @@
+//! Mirror client: creates and deletes the mirror pods of static pods.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::{Node, Pod};
+use kube::api::{Api, DeleteParams, PostParams, Preconditions};
+use tokio::sync::watch;
+
+use crate::mirror_pods::{MirrorPods, Step, mirror_of, mirrored};
+use crate::pod_cache::PodCache;
+use crate::source_sync::Progress;
+use crate::status_manager::StatusManager;
+
+/// Delay before a failed create or delete is retried.
+const RETRY: Duration = Duration::from_secs(10);
+
+/// Creates and deletes mirror pods in the API server.
+pub(crate) struct MirrorClient {
+    pub client: kube::Client,
+    pub mirror_pods: Arc<MirrorPods>,
+    pub pod_cache: Arc<PodCache>,
+    pub status_manager: Arc<StatusManager>,
+    pub node_object: watch::Receiver<Option<Arc<Node>>>,
+}
+
+impl MirrorClient {
+    /// Records an observed mirror pod, and rewrites its status if that differs from the static pod's.
+    pub fn observed(&self, mirror: &Pod) {
+        self.mirror_pods.seen(mirror);
+        let view = mirrored(mirror).and_then(|uid| self.pod_cache.get(uid));
+        if let Some((view, status)) = view.as_ref().and_then(|view| Some((view, view.pod.status.as_ref()?))) {
+            self.status_manager.compare(&view.pod, mirror, status);
+        }
+    }
+
+    /// Reconciles the mirror pods until the future is dropped.
+    pub async fn run(self: Arc<Self>, progress: Arc<Progress>) {
+        let mut synced = progress.subscribe();
+        // The existing mirror pods are unknown until the pod informer has synced.
+        if synced.wait_for(|synced| synced.api).await.is_err() {
+            return;
+        }
+        loop {
+            let mut has_failed = false;
+            for step in self.mirror_pods.plan() {
+                if let Err(error) = self.execute(&step).await {
+                    tracing::debug!(%error, "failed to create or delete mirror pod; retrying");
+                    has_failed = true;
+                }
+            }
+            let wake = self.mirror_pods.changed();
+            if has_failed {
+                let _ = tokio::time::timeout(RETRY, wake).await;
+            } else {
+                wake.await;
+            }
+        }
+    }
+
+    async fn execute(&self, step: &Step) -> Result<(), kube::Error> {
+        let api = |namespace: &str| Api::<Pod>::namespaced(self.client.clone(), namespace);
+        match step {
+            Step::Delete(uid, mirror) => {
+                let now = DeleteParams {
+                    grace_period_seconds: Some(0),
+                    preconditions: Some(Preconditions {
+                        uid: Some(uid.clone()),
+                        resource_version: None,
+                    }),
+                    ..DeleteParams::default()
+                };
+                match api(&mirror.namespace).delete(&mirror.name, &now).await {
+                    Err(kube::Error::Api(status)) if status.code == 404 || status.code == 409 => {}
+                    other => drop(other?),
+                }
+                self.mirror_pods.forget(uid);
+            }
+            Step::Create(pod) => {
+                let node = self.node_object.borrow().clone();
+                let mirror = mirror_of(pod, node.as_deref());
+                let namespace = pod.metadata.namespace.as_deref().unwrap_or("default");
+                let created = api(namespace).create(&PostParams::default(), &mirror).await?;
+                self.mirror_pods.seen(&created);
+                let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+                if let Some(status) = self.pod_cache.get(uid).and_then(|view| view.pod.status.clone()) {
+                    self.status_manager.set(pod, status);
+                }
+            }
+        }
+        Ok(())
+    }
+}
