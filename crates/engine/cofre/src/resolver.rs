@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use engenho_apiserver::extension::Loopback;
+use foundation::task;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
@@ -118,7 +119,7 @@ impl Resolver {
     fn close(&mut self) {
         for source in std::mem::take(&mut self.sources).into_values() {
             if let (Ok(OpenSource::Vault(session)), Ok(runtime)) = (source, tokio::runtime::Handle::try_current()) {
-                runtime.spawn(session.log_out(self.server.clone()));
+                task::isolated("Vault logout", session.log_out(self.server.clone())).spawn_on(&runtime);
             }
         }
         self.secrets.clear();

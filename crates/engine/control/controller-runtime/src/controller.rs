@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_store::{KeyRange, Store};
+use foundation::Backoff;
 use futures_util::future::{BoxFuture, Either, pending, select};
 use tokio::sync::watch;
 use tokio::time::sleep;
@@ -183,8 +184,9 @@ impl SingletonRunner {
     }
 }
 
+/// Returns the delay after a failure that follows `failures` earlier ones.
 fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << failures.min(10)).min(BACKOFF_MAX)
+    Backoff::new(BACKOFF_MIN, BACKOFF_MAX).delay(failures.saturating_add(1))
 }
 
 async fn signalled(signal: &mut Option<watch::Receiver<u64>>) {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_apiserver::ApiServer;
 use engenho_store::StoreClient;
-use futures_util::future::BoxFuture;
+use foundation::task::Task;
 use revoada_core::env::Clock;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -14,7 +14,7 @@ use crate::client::Client;
 use crate::controller::{Controller, DynController, SingletonRunner};
 use crate::health::{ControllerHealth, HealthRegistry};
 use crate::members::Members;
-use crate::panics::stop_all;
+use crate::panics::stopping_all;
 use crate::quarantine::Quarantine;
 use crate::reconciler::{DynReconciler, Reconciler, Runner};
 use crate::recorder::{EventRecorder, Sink};
@@ -103,8 +103,8 @@ pub struct Manager {
     context: ControllerContext,
     stop: CancellationToken,
     tasks: TaskTracker,
-    /// Tasks that [`run`](Self::run) spawns, in order. Boxed, so that spawning is compiled once.
-    runnables: Vec<BoxFuture<'static, ()>>,
+    /// Tasks that [`run`](Self::run) spawns, in order.
+    runnables: Vec<Task<()>>,
 }
 
 impl Manager {
@@ -145,7 +145,7 @@ impl Manager {
             context: self.context.clone(),
         };
         let task = runner.run(controller, self.stop.clone());
-        self.runnables.push(Box::pin(task));
+        self.runnables.push(stopping_all(&self.stop, name, task));
     }
 
     /// Adds a keyed reconciler with its own work queue and workers.
@@ -157,21 +157,30 @@ impl Manager {
         let runner = Arc::new(Runner::new(name, reconciler, &self.context));
         for _ in 0..workers {
             let task = Arc::clone(&runner).work(self.stop.clone());
-            self.runnables.push(Box::pin(task));
+            self.runnables.push(stopping_all(&self.stop, name, task));
         }
     }
 
-    /// Adds a background task. The task must exit promptly when its token is cancelled.
+    /// Like [`add_named_task`](Self::add_named_task), under the name "controller task".
     pub fn add_task<F: Future<Output = ()> + Send + 'static>(&mut self, task: impl FnOnce(CancellationToken) -> F) {
+        self.add_named_task("controller task", task);
+    }
+
+    /// Adds a background task. The task must exit promptly when its token is cancelled. Its panic stops all controllers.
+    pub fn add_named_task<F: Future<Output = ()> + Send + 'static>(
+        &mut self,
+        name: &'static str,
+        task: impl FnOnce(CancellationToken) -> F,
+    ) {
         let task = task(self.stop.clone());
-        self.runnables.push(Box::pin(task));
+        self.runnables.push(stopping_all(&self.stop, name, task));
     }
 
     /// Starts the cache, the event sink and all controllers. A panic outside a reconcile cancels the stop token.
     pub fn run(self) -> ManagerHandle {
         let ControllerContext { cache, deps, sink, .. } = self.context.clone();
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
+        let informers = async move {
             let work = async {
                 // This replica must apply the writes of earlier leaders before the cache is filled.
                 while let Err(error) = deps.store.linearizable(crate::controller::CATCH_UP).await {
@@ -179,16 +188,18 @@ impl Manager {
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
                 }
                 cache.list_and_watch().await;
+                tracing::info!("informer cache stopped because the store was closed");
             };
-            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), work))).await;
-        });
+            stop.run_until_cancelled(work).await;
+        };
+        stopping_all(&self.stop, "informer cache", informers).spawn_tracked(&self.tasks);
         let stop = self.stop.clone();
-        self.tasks.spawn(async move {
-            stop.run_until_cancelled(Box::pin(stop_all(stop.clone(), sink.run())))
-                .await;
-        });
+        let events = async move {
+            stop.run_until_cancelled(sink.run()).await;
+        };
+        stopping_all(&self.stop, "controller event sink", events).spawn_tracked(&self.tasks);
         for task in self.runnables {
-            self.tasks.spawn(stop_all(self.stop.clone(), task));
+            task.spawn_tracked(&self.tasks);
         }
         ManagerHandle { context: self.context }
     }

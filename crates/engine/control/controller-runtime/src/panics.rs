@@ -1,7 +1,9 @@
 //! Panic recovery. A panic in a reconcile fails that reconcile; a panic anywhere else stops all controllers.
 
 use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
 
+use foundation::task::{self, Task};
 use futures_util::FutureExt as _;
 use tokio_util::sync::CancellationToken;
 
@@ -15,11 +17,14 @@ pub(crate) async fn as_error<T>(reconcile: impl Future<Output = Result<T, Contro
         .unwrap_or(Err(ControlError::Panicked))
 }
 
-/// Cancels `stop` if `task` panics, which notifies the owner of the controllers.
-pub(crate) async fn stop_all(stop: CancellationToken, task: impl Future<Output = ()>) {
-    if AssertUnwindSafe(task).catch_unwind().await.is_err() {
-        stop.cancel();
-    }
+/// Returns a critical task whose panic cancels `stop`, which notifies the owner of the controllers.
+pub(crate) fn stopping_all(
+    stop: &CancellationToken,
+    name: &'static str,
+    future: impl Future<Output = ()> + Send + 'static,
+) -> Task<()> {
+    let stop = stop.clone();
+    task::critical(name, future).reporting_to(Arc::new(move |_: &'static str| stop.cancel()))
 }
 
 #[cfg(test)]
@@ -33,9 +38,10 @@ mod tests {
             let failed = as_error::<()>(async { panic!("in a reconcile") }).await;
             assert!(matches!(failed, Err(ControlError::Panicked)));
         };
-        stop_all(stop.clone(), worker).await;
+        stopping_all(&stop, "worker", worker).spawn().await.unwrap();
         assert!(!stop.is_cancelled());
-        stop_all(stop.clone(), async { panic!("in the cache") }).await;
+        let cache = stopping_all(&stop, "cache", async { panic!("in the cache") });
+        assert!(cache.spawn().await.unwrap_err().is_panic());
         assert!(stop.is_cancelled());
     }
 }

@@ -45,7 +45,9 @@ pub fn add_load_balancer(manager: &mut Manager) {
     let balancer = load_balancer::NodeLoadBalancer::new(&manager.context().clone());
     let following = balancer.follow_ports();
     manager.add_reconciler(balancer);
-    manager.add_task(|stop| async move { stop.run_until_cancelled(following).await.unwrap_or(()) });
+    manager.add_named_task("load balancer port watch", |stop| async move {
+        stop.run_until_cancelled(following).await.unwrap_or(())
+    });
 }
 
 /// Adds the controller of the Service `kube-dns`. If `is_wanted` is false, the controller deletes the Service that it

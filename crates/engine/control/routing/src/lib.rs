@@ -66,7 +66,7 @@ pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Op
         options.load_balancer,
     );
     let allocations = allocator.allocations();
-    manager.add_task(|stop| allocator.triggers(stop));
+    manager.add_named_task("address allocator trigger", |stop| allocator.triggers(stop));
     manager.add_controller(allocator);
     if !options.gateway {
         feed.set_config(&Default::default());
@@ -76,11 +76,11 @@ pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Op
     manager.add_controller(install::Installer::new(&context));
     manager.add_reconciler(status::Writer::new(&context, Arc::clone(&statuses)));
     let issuer = acme::Issuer::new(&context, orders.subscribe(), hosts.clone(), Arc::clone(&feed));
-    manager.add_task(|stop| issuer.triggers(stop));
+    manager.add_named_task("ACME issuer trigger", |stop| issuer.triggers(stop));
     manager.add_controller(issuer);
     let owners = watch::Sender::new(None);
     let recorder = host_records::Recorder::new(&context, owners.subscribe());
-    manager.add_task(|stop| recorder.triggers(stop));
+    manager.add_named_task("host record trigger", |stop| recorder.triggers(stop));
     manager.add_controller(recorder);
     let outputs = planner::Outputs {
         feed: Arc::clone(&feed),
@@ -90,7 +90,7 @@ pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Op
         owners,
     };
     let planner = planner::Planner::new(&context, hosts, allocations, outputs);
-    manager.add_task(|stop| planner.triggers(stop));
+    manager.add_named_task("route planner trigger", |stop| planner.triggers(stop));
     manager.add_controller(planner);
     feed
 }

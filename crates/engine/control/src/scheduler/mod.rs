@@ -17,6 +17,7 @@ use engenho_controller_runtime::{
 use engenho_scheduler::{
     Cluster, Config, Decision, NodeVerdict, QueueStats, SchedulingQueue, awaits_claims, explain, schedule,
 };
+use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -128,7 +129,7 @@ impl Scheduler {
                 health.clear_stuck(NAME, &change.key);
             }
         });
-        manager.add_task(|stop| Arc::clone(&scheduler).run(stop));
+        manager.add_named_task("scheduling loop", |stop| Arc::clone(&scheduler).run(stop));
         scheduler
     }
 
@@ -248,7 +249,8 @@ impl Scheduler {
                 cluster.assume(&pod, &placement.node, &placement.volumes);
                 cluster.devices.assume(&placement.claims);
                 drop(state);
-                in_flight.spawn(async move { this.bind(&pod, &placement).await }.instrument(span));
+                let binding = async move { this.bind(&pod, &placement).await };
+                task::isolated("binding cycle", binding.instrument(span)).spawn_in(in_flight);
             }
             Decision::Unschedulable(refusal) => {
                 span.record("outcome", "unschedulable");
@@ -260,7 +262,8 @@ impl Scheduler {
                     engenho_scheduler::Nominated::Unchanged => {}
                 }
                 drop(state);
-                in_flight.spawn(async move { this.handle_failure(&pod, refusal).await }.instrument(span));
+                let handler = async move { this.handle_failure(&pod, refusal).await };
+                task::isolated("scheduling failure handler", handler.instrument(span)).spawn_in(in_flight);
             }
         }
     }

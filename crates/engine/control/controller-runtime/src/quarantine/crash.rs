@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::{self, Thread};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use foundation::task;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::os;
@@ -89,9 +90,7 @@ pub fn install(dir: &Path) -> io::Result<()> {
     let name = format!("{}-{}", unix_ms(SystemTime::now()), std::process::id());
     let file = File::options().append(true).create_new(true).open(dir.join(name))?;
     let statm = File::open("/proc/self/statm")?;
-    let watchdog = thread::Builder::new()
-        .name("crash-watchdog".to_owned())
-        .spawn(move || RECORDER.wait().watch(&statm))?;
+    let watchdog = task::Thread::critical("crash-watchdog").spawn(move || RECORDER.wait().watch(&statm))?;
     RECORDER.get_or_init(|| Recorder {
         file: Mutex::new(file),
         watchdog: watchdog.thread().clone(),

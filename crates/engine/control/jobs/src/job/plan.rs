@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use foundation::Backoff;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::indexes::Indexes;
@@ -13,8 +15,7 @@ use crate::pods;
 /// Maximum number of Pods created or deleted in one step.
 const PODS_MAX: usize = 500;
 /// Initial and maximum backoff after a Pod failure.
-const BACKOFF_MIN_MS: u64 = 10_000;
-const BACKOFF_MAX_MS: u64 = 600_000;
+const BACKOFF: Backoff = Backoff::new(Duration::from_secs(10), Duration::from_secs(600));
 
 /// A Pod to be created.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,13 +192,10 @@ fn wait(tally: &JobState<'_>) -> u64 {
 
 /// Returns the remaining backoff after `failures` failures, the last at `last`. The backoff doubles with each failure.
 fn remaining(failures: i32, last: u64, now: u64) -> u64 {
-    let Some(doubled) = u32::try_from(failures)
-        .ok()
-        .and_then(|failures| failures.checked_sub(1))
-    else {
+    let Ok(failures @ 1..) = u32::try_from(failures) else {
         return 0;
     };
-    let wait = BACKOFF_MIN_MS.saturating_mul(1 << doubled.min(16)).min(BACKOFF_MAX_MS);
+    let wait = BACKOFF.delay(failures).as_millis() as u64;
     last.saturating_add(wait).saturating_sub(now)
 }
 

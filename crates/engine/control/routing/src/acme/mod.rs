@@ -18,6 +18,7 @@ use engenho_controller_runtime::{
     ControlError, Controller, ControllerContext, EventKind, EventRecorder, Key, Requeue, TypedClient,
 };
 use engenho_gateway_config::KeyPair;
+use foundation::task;
 use futures_util::FutureExt;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret};
@@ -250,7 +251,7 @@ impl Issuer {
         }
         let (orderer, trigger, (sender, result)) =
             (Arc::clone(&self.orderer), self.trigger.clone(), oneshot::channel());
-        let task = tokio::spawn(async move {
+        let ordering = task::isolated("ACME order", async move {
             let issuing = AssertUnwindSafe(Box::pin(orderer.issue(&order, &server, &gateway, secret.as_deref())));
             let _ = sender.send(
                 match tokio::time::timeout(ORDER_DEADLINE, issuing.catch_unwind()).await {
@@ -266,7 +267,7 @@ impl Issuer {
             Running {
                 of,
                 result,
-                _task: AbortOnDropHandle::new(task),
+                _task: AbortOnDropHandle::new(ordering.spawn()),
             },
         );
         BACKOFF_MAX

@@ -1,13 +1,16 @@
 //! Exponential backoff for replacing failed daemon Pods, which a kubelet may reject every time.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 const FIRST_MS: u64 = 1_000;
 const LONGEST_MS: u64 = 15 * 60 * 1_000;
+const DELAYS: foundation::Backoff =
+    foundation::Backoff::new(Duration::from_millis(FIRST_MS), Duration::from_millis(LONGEST_MS));
 
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    ms: u64,
+    failures: u32,
     since_unix_ms: u64,
 }
 
@@ -25,18 +28,19 @@ impl Backoff {
             .retain(|_, wait| now_unix_ms.saturating_sub(wait.since_unix_ms) < 2 * LONGEST_MS);
         let Some(wait) = self.waits.get_mut(what) else {
             let wait = Wait {
-                ms: FIRST_MS,
+                failures: 1,
                 since_unix_ms: now_unix_ms,
             };
             self.waits.insert(what.to_owned(), wait);
             return Ok(());
         };
-        let left_ms = (wait.since_unix_ms + wait.ms).saturating_sub(now_unix_ms);
+        let delay_ms = DELAYS.delay(wait.failures).as_millis() as u64;
+        let left_ms = (wait.since_unix_ms + delay_ms).saturating_sub(now_unix_ms);
         if left_ms > 0 {
             return Err(left_ms);
         }
         *wait = Wait {
-            ms: (wait.ms * 2).min(LONGEST_MS),
+            failures: wait.failures.saturating_add(1),
             since_unix_ms: now_unix_ms,
         };
         Ok(())
