@@ -14,6 +14,7 @@ use rustls::sign::CertifiedKey;
 use serde_json::{Value, json};
 use x509_parser::extensions::GeneralName;
 
+use crate::endpoint_slices::slices_of;
 use crate::translate::{Certificate, Cluster};
 
 /// Largest certificate chain or CA bundle.
@@ -29,18 +30,6 @@ pub struct CachedCluster {
     /// Checking an RSA key or a large bundle takes milliseconds.
     certificates: Checked<Arc<Certificate>>,
     bundles: Checked<Arc<str>>,
-}
-
-/// Returns the key of the Service that a slice belongs to.
-pub fn service_of(slice: &EndpointSlice) -> Option<Key> {
-    Some(Key::new(slice.metadata.namespace.as_deref()?, slice.index_value()?))
-}
-
-/// Returns the slices of a Service.
-pub fn slices_of(cache: &Cache, service: &Key) -> Vec<Arc<EndpointSlice>> {
-    let mut slices = cache.by_index::<EndpointSlice>(&service.name);
-    slices.retain(|slice| slice.metadata.namespace.as_deref() == Some(&service.namespace));
-    slices
 }
 
 impl CachedCluster {

@@ -13,8 +13,9 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
+use crate::names::SYSTEM;
 use crate::translate::owners::Records;
-use crate::{SYSTEM, Trigger};
+use crate::trigger::Trigger;
 
 /// The start of a ConfigMap's name. The namespace follows.
 const PREFIX: &str = "engenho-hosts.";

@@ -11,14 +11,18 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::acme::Order;
 use crate::addresses::plan::{Allocations, Request};
 use crate::addresses::services::is_balancer;
 use crate::api::Id;
-use crate::cluster::{CachedCluster, service_of};
+use crate::cluster::CachedCluster;
+use crate::endpoint_slices::service_of;
+use crate::feed::Feed;
+use crate::host::Host;
+use crate::order::Order;
 use crate::translate::owners::Records;
 use crate::translate::{Network, Translator};
-use crate::{Feed, Host, Trigger, host_records, publish, status};
+use crate::trigger::{Trigger, publish};
+use crate::{host_records, status};
 
 /// The receivers of a plan.
 pub struct Outputs {

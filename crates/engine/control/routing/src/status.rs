@@ -14,10 +14,8 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use crate::api::{Id, Kind};
+use crate::names::EVENT_USER;
 use crate::translate::report::{Problem, Report, Status};
-
-/// The user of this crate's Events.
-pub const EVENT_USER: &str = "system:engenho:control";
 
 /// Warnings for one namespace in each period. All controllers share one queue of Events, which drops what does not fit.
 const EVENTS_MAX: u32 = 50;

@@ -7,8 +7,9 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use crate::controllers::Options;
+use crate::host::Host;
 use crate::testing::{ACME_RESPONSES, acme_order};
-use crate::{Host, Options};
 
 fn ingresses(namespace: &str) -> String {
     format!("/apis/networking.k8s.io/v1/namespaces/{namespace}/ingresses")
@@ -37,7 +38,9 @@ fn lead(world: &World, hosts: &watch::Sender<Vec<Host>>, term: u64) -> Term {
         gateway: true,
         load_balancer: false,
     };
-    world.run(term, |manager| drop(crate::add(manager, hosts.subscribe(), options)))
+    world.run(term, |manager| {
+        drop(crate::controllers::add(manager, hosts.subscribe(), options))
+    })
 }
 
 fn one_member() -> watch::Sender<Vec<Host>> {

@@ -17,7 +17,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::Feed;
+use crate::feed::Feed;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -8,7 +8,7 @@ pub mod client;
 pub mod plan;
 mod quota;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,13 +29,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use self::client::Server;
 use self::quota::Quotas;
-use crate::api::Id;
-use crate::status::{EVENT_PERIOD, EVENT_USER, EventQuota, reference};
+use crate::feed::Feed;
+use crate::host::{Health, Host};
+use crate::names::{EVENT_USER, SYSTEM};
+use crate::order::{ANNOTATION, Order};
+use crate::status::{EVENT_PERIOD, EventQuota, reference};
 use crate::translate::report::Problem;
-use crate::{Feed, Health, Host, SYSTEM, Trigger};
+use crate::trigger::Trigger;
 
-/// Asks for certificates on a Gateway, ListenerSet or Ingress. On a Secret, it holds the directory that issued it.
-pub const ANNOTATION: &str = "engenho.io/acme";
 /// The ConfigMap in kube-system with the server's settings.
 const SETTINGS: &str = "engenho-acme";
 const ORDER_DEADLINE: Duration = Duration::from_secs(180);
@@ -45,23 +46,6 @@ const BACKOFF_MAX: Duration = Duration::from_secs(4 * 3_600);
 /// Orders in progress, for one namespace and for the cluster.
 const RUNNING_PER_NAMESPACE_MAX: usize = 2;
 const RUNNING_MAX: usize = 64;
-
-pub fn is_wanted(annotations: &BTreeMap<String, String>) -> bool {
-    annotations.get(ANNOTATION).is_some_and(|value| value == "true")
-}
-
-/// An object's wish for a certificate.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Order {
-    pub owner: Id,
-    pub uid: Arc<str>,
-    pub secret: Key,
-    pub hosts: BTreeSet<String>,
-    /// Names a host that was left out of `hosts`, because it belongs to another namespace.
-    pub foreign: Option<String>,
-    /// The frontends that answer challenges; `None` if the Gateway has no HTTP listener.
-    pub gateway: Option<String>,
-}
 
 /// The last failure for one Secret. It applies while the order and the server stay the same.
 struct Failure {

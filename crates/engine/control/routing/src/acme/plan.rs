@@ -7,8 +7,9 @@ use engenho_controller_runtime::Key;
 use k8s_openapi::api::core::v1::Secret;
 use x509_parser::extensions::GeneralName;
 
+use super::SETTINGS;
 use super::client::Server;
-use super::{ANNOTATION, Order, SETTINGS};
+use crate::order::{ANNOTATION, Order};
 use crate::translate::owners::SHARE;
 
 /// Let's Encrypt's limit.

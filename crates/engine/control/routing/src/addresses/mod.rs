@@ -24,9 +24,11 @@ use tokio_util::sync::CancellationToken;
 
 use self::plan::{Allocations, Assignment, Request, View};
 use self::pool::Pool;
-use crate::cluster::service_of;
-use crate::status::EVENT_USER;
-use crate::{Feed, Health, Host, SYSTEM, Trigger, publish};
+use crate::endpoint_slices::service_of;
+use crate::feed::Feed;
+use crate::host::{Health, Host};
+use crate::names::{EVENT_USER, SYSTEM};
+use crate::trigger::{Trigger, publish};
 
 const API_VIP_KEY: &str = "api-vip";
 const LEASE_PREFIX: &str = "engenho-address-";

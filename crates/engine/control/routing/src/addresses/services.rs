@@ -6,7 +6,7 @@ use engenho_controller_runtime::{Cache, Key, times};
 use k8s_openapi::api::core::v1::{LoadBalancerIngress, Service};
 
 use super::plan::{Need, Request};
-use crate::cluster::slices_of;
+use crate::endpoint_slices::slices_of;
 
 /// Annotations that ask for specific addresses, comma-separated. The second eases a move from MetalLB.
 const ADDRESS_ANNOTATIONS: [&str; 2] = ["engenho.io/load-balancer-ips", "metallb.io/loadBalancerIPs"];

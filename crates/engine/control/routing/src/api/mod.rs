@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use self::gateway::{BackendTlsPolicy, Gateway, GatewayClass, ListenerSet, ReferenceGrant};
 use self::route::Route;
-use crate::translate::guards;
+use crate::guards;
 
 pub const GROUP: &str = "gateway.networking.k8s.io";
 /// Prefixes of the annotations that are kept, besides those for proxies and those that restrict access.

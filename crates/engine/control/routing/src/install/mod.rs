@@ -6,7 +6,7 @@ use engenho_controller_runtime::{Client, ControlError, Controller, ControllerCon
 use serde_json::{Value, json};
 
 use crate::api::GROUP;
-use crate::{CLASS, CONTROLLER};
+use crate::names::{CLASS, CONTROLLER};
 
 const SCHEMAS: &str = include_str!("crds.yaml");
 const CRDS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";

@@ -15,7 +15,7 @@ use super::guards;
 use super::report::Problem;
 use super::rules::check_path;
 
-pub const PREFIX: &str = "nginx.ingress.kubernetes.io/";
+pub const PREFIX: &str = crate::guards::NGINX;
 /// Prefixes of the unsupported annotations that restrict access.
 const GUARDS: [&str; 7] = [
     "auth-",

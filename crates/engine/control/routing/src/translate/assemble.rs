@@ -16,10 +16,10 @@ use super::report::{Condition, LISTED_MAX, ListenerStatus, Problem, Report, Stat
 use super::routes::RoutePlan;
 use super::sites::Sites;
 use super::{Network, Plan};
-use crate::acme::{self, Order};
 use crate::addresses::plan::{Need, Request, Shortage};
 use crate::api::{GROUP, Id, Kind, Objects, Reference};
 use crate::host::{Health, Host};
+use crate::order::{Order, is_wanted};
 
 /// The owner of the address of all Ingresses.
 const INGRESS_OWNER: &str = "IngressClass/engenho";
@@ -301,7 +301,7 @@ impl Assembly<'_> {
         let object = &gateway.object;
         for (id, uid, _) in sets
             .chain([(&object.id, &object.uid, &object.annotations)])
-            .filter(|(.., annotations)| acme::is_wanted(annotations))
+            .filter(|(.., annotations)| is_wanted(annotations))
         {
             let own = gateway
                 .listeners
@@ -395,9 +395,13 @@ impl Assembly<'_> {
                 warnings,
             };
             self.plan.reports.insert(object.id.clone(), Report::new(object, status));
-            for tls in object.spec.tls.iter().flatten().filter(|_| {
-                is_served && slot.is_whole() && !slot.plan.is_canary && acme::is_wanted(&object.annotations)
-            }) {
+            for tls in object
+                .spec
+                .tls
+                .iter()
+                .flatten()
+                .filter(|_| is_served && slot.is_whole() && !slot.plan.is_canary && is_wanted(&object.annotations))
+            {
                 if let Some(name) = tls.secret_name.as_deref().filter(|name| !name.is_empty()) {
                     let (secret, hosts) = (
                         Key::new(object.namespace(), name),

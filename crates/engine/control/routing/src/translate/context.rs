@@ -15,9 +15,9 @@ use super::listeners::{self, Listener};
 use super::owners::Claim;
 use super::report::{Condition, Problem};
 use super::{Cluster, guards};
-use crate::CONTROLLER;
 use crate::api::gateway::{self as api, BackendTlsPolicy, Namespaces};
 use crate::api::{GROUP, Id, Kind, Object, Objects, Reference, Table};
+use crate::names::CONTROLLER;
 
 /// A Gateway of one of this controller's classes.
 pub struct Gateway {

@@ -21,7 +21,7 @@ use super::owners::{Claim, wildcard_of};
 use super::report::Problem;
 use super::sites::HostRoute;
 use crate::api::{Id, Kind, Object, Objects};
-use crate::{CLASS, CONTROLLER};
+use crate::names::{CLASS, CONTROLLER};
 
 /// The name of the shared frontends, and the ids of their listeners.
 pub const GATEWAY: &str = "ingress";

@@ -11,9 +11,11 @@ mod backends;
 pub mod budget;
 mod closure;
 mod context;
-pub mod guards;
+mod guards;
 mod ingress;
 mod listeners;
+#[cfg(any(test, feature = "testing"))]
+pub mod offline;
 pub mod owners;
 pub mod report;
 mod routes;
@@ -44,11 +46,11 @@ use self::owners::{Claimant, Owners, Records, SHARE};
 use self::report::Report;
 use self::routes::RoutePlan;
 use self::sites::Sites;
-use crate::CONTROLLER;
-use crate::acme::Order;
 use crate::addresses::plan::{Allocations, Request};
 use crate::api::{Id, Kind, Object, Objects};
 use crate::host::Host;
+use crate::names::CONTROLLER;
+use crate::order::Order;
 
 /// The built-in objects that routes refer to.
 pub trait Cluster {

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
-use crate::SYSTEM;
+use crate::names::SYSTEM;
 
 /// On the owner's object, the namespaces that may use its hosts as if they owned them, or `*`. No other may then add
 /// paths. On an IngressClass, the default.

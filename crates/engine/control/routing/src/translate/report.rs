@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::CONTROLLER;
 use crate::api::{GROUP, Kind, Object, Reference};
+use crate::names::CONTROLLER;
 
 /// Maximum length of a message.
 const MESSAGE_CHARS_MAX: usize = 1_024;

@@ -10,8 +10,8 @@ use engenho_gateway_config::{
 use super::ingress::{GATEWAY, HTTP_LISTENER, HTTPS_LISTENER, IngressPlan, Tls};
 use super::owners::{Access, Owners, SHARE, wildcard_of};
 use super::report::Problem;
-use crate::SYSTEM;
 use crate::api::Id;
+use crate::names::SYSTEM;
 
 /// Certificates for one name. More than one is useful only for different key types.
 const CERTIFICATES_MAX: usize = 4;

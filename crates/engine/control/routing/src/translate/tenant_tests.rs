@@ -6,9 +6,9 @@ use engenho_gateway_config::{
 use proptest::prelude::*;
 use serde_json::json;
 
+use super::offline::Offline;
 use super::report::Status;
 use super::*;
-use crate::testing::Offline;
 
 const MIB: usize = 1 << 20;
 const NGINX: &str = annotations::PREFIX;

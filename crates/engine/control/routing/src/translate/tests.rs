@@ -3,9 +3,9 @@
 use engenho_gateway_config::{Filter, Route};
 use serde_json::json;
 
+use super::offline::Offline;
 use super::report::Problem;
 use super::*;
-use crate::testing::Offline;
 
 fn id(kind: Kind, name: &str) -> Id {
     let is_global = matches!(kind, Kind::GatewayClass | Kind::IngressClass);

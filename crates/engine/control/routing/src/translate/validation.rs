@@ -10,8 +10,8 @@ use engenho_gateway_config::{self as config, Attachment, Entries, Entry, OWNED_L
 use super::admission::Slot;
 use super::owners::{Access, Owners};
 use super::routes::RoutePlan;
-use crate::SYSTEM;
 use crate::api::Id;
+use crate::names::SYSTEM;
 
 /// The host names of one namespace.
 #[derive(Default)]

@@ -1,0 +1,60 @@
+//! The list of controllers to start, and their wiring.
+
+use std::sync::Arc;
+
+use engenho_controller_runtime::Manager;
+use tokio::sync::watch;
+
+use crate::feed::Feed;
+use crate::host::Host;
+use crate::{acme, addresses, host_records, install, planner, status};
+
+/// The parts to run.
+#[derive(Debug, Clone, Copy)]
+pub struct Options {
+    /// Serve Gateways and Ingresses.
+    pub gateway: bool,
+    /// Give LoadBalancer Services addresses from the pool.
+    pub load_balancer: bool,
+}
+
+/// Adds the controllers of one term. `hosts` are the cluster's members.
+pub fn add(manager: &mut Manager, hosts: watch::Receiver<Vec<Host>>, options: Options) -> Arc<Feed> {
+    let (context, feed) = (manager.context().clone(), Arc::new(Feed::default()));
+    let requests = watch::Sender::new((!options.gateway).then(Vec::new));
+    let allocator = addresses::Allocator::new(
+        &context,
+        hosts.clone(),
+        requests.subscribe(),
+        &feed,
+        options.load_balancer,
+    );
+    let allocations = allocator.allocations();
+    manager.add_named_task("address allocator trigger", |stop| allocator.triggers(stop));
+    manager.add_controller(allocator);
+    if !options.gateway {
+        feed.set_config(&Default::default());
+        return feed;
+    }
+    let (statuses, orders) = (Arc::new(status::Wanted::default()), watch::Sender::new(Vec::new()));
+    manager.add_controller(install::Installer::new(&context));
+    manager.add_reconciler(status::Writer::new(&context, Arc::clone(&statuses)));
+    let issuer = acme::Issuer::new(&context, orders.subscribe(), hosts.clone(), Arc::clone(&feed));
+    manager.add_named_task("ACME issuer trigger", |stop| issuer.triggers(stop));
+    manager.add_controller(issuer);
+    let owners = watch::Sender::new(None);
+    let recorder = host_records::Recorder::new(&context, owners.subscribe());
+    manager.add_named_task("host record trigger", |stop| recorder.triggers(stop));
+    manager.add_controller(recorder);
+    let outputs = planner::Outputs {
+        feed: Arc::clone(&feed),
+        statuses,
+        requests,
+        orders,
+        owners,
+    };
+    let planner = planner::Planner::new(&context, hosts, allocations, outputs);
+    manager.add_named_task("route planner trigger", |stop| planner.triggers(stop));
+    manager.add_controller(planner);
+    feed
+}

@@ -1,0 +1,28 @@
+//! Certificate orders, which the translator derives from objects and the ACME controller places.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use engenho_controller_runtime::Key;
+
+use crate::api::Id;
+
+/// Asks for certificates on a Gateway, ListenerSet or Ingress. On a Secret, it holds the directory that issued it.
+pub const ANNOTATION: &str = "engenho.io/acme";
+
+pub fn is_wanted(annotations: &BTreeMap<String, String>) -> bool {
+    annotations.get(ANNOTATION).is_some_and(|value| value == "true")
+}
+
+/// An object's request for a certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Order {
+    pub owner: Id,
+    pub uid: Arc<str>,
+    pub secret: Key,
+    pub hosts: BTreeSet<String>,
+    /// Names a host that was left out of `hosts`, because it belongs to another namespace.
+    pub foreign: Option<String>,
+    /// The frontends that answer challenges; `None` if the Gateway has no HTTP listener.
+    pub gateway: Option<String>,
+}

@@ -1,0 +1,123 @@
+//! The translator without a cluster, for tests and fuzz targets.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use engenho_controller_runtime::Key;
+use engenho_gateway_config::{Entries, KeyPair};
+use k8s_openapi::api::core::v1::Service;
+use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+
+use super::{Certificate, Cluster, Network, Plan, Translator};
+use crate::addresses::plan::Allocations;
+use crate::api::{Id, Kind};
+use crate::host::Host;
+use crate::names::{CLASS, CONTROLLER};
+
+/// A cluster in which names say what the objects are.
+///
+/// The Service `web-N` has 16 ports and N endpoints. The Secret `tls-NAME` has a certificate for NAME, in which `_` stands
+/// for `*`. The ConfigMap `ca-N` has N bytes of CAs.
+#[derive(Default)]
+struct Named(Mutex<BTreeMap<usize, Arc<str>>>);
+
+fn number(key: &Key, prefix: &str) -> Option<usize> {
+    key.name
+        .strip_prefix(prefix)?
+        .parse()
+        .ok()
+        .filter(|number| *number <= 512 * 1024)
+}
+
+impl Cluster for Named {
+    fn namespace_labels(&self, namespace: &str) -> Value {
+        json!({"name": namespace})
+    }
+
+    fn service(&self, key: &Key) -> Option<Arc<Service>> {
+        static SERVICE: std::sync::LazyLock<Arc<Service>> = std::sync::LazyLock::new(|| {
+            let ports = (80..96).map(|port| json!({"name": format!("p{port}"), "port": port}));
+            let service = json!({"metadata": {}, "spec": {"ports": Value::from_iter(ports)}});
+            Arc::new(serde_json::from_value(service).unwrap_or_default())
+        });
+        number(key, "web-").map(|_| Arc::clone(&SERVICE))
+    }
+
+    fn endpoint_slices(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
+        let hundred = Arc::new(EndpointSlice {
+            endpoints: vec![Endpoint::default(); 100],
+            ..EndpointSlice::default()
+        });
+        vec![hundred; number(service, "web-").unwrap_or(0) / 100]
+    }
+
+    fn certificate(&self, secret: &Key) -> Result<Arc<Certificate>, String> {
+        let name = secret
+            .name
+            .strip_prefix("tls-")
+            .ok_or("no such Secret")?
+            .replace('_', "*");
+        Ok(Arc::new(Certificate::new(
+            KeyPair::default(),
+            [name.as_str()].into_iter(),
+        )))
+    }
+
+    fn ca_bundle(&self, config_map: &Key) -> Result<Arc<str>, String> {
+        let bytes = number(config_map, "ca-").ok_or("no such ConfigMap")?;
+        Ok(Arc::clone(
+            self.0.lock().entry(bytes).or_insert_with(|| "a".repeat(bytes).into()),
+        ))
+    }
+}
+
+/// A translator with the classes `engenho`, and one member.
+pub struct Offline {
+    pub(crate) translator: Translator,
+    cluster: Named,
+}
+
+impl Default for Offline {
+    fn default() -> Self {
+        let mut translator = Translator::default();
+        let class =
+            json!({"metadata": {}, "spec": {"controller": CONTROLLER, "controllerName": CONTROLLER}}).to_string();
+        for kind in [Kind::GatewayClass, Kind::IngressClass] {
+            translator.apply(&Id::new(kind, "", CLASS), Some(class.as_bytes()));
+        }
+        Self {
+            translator,
+            cluster: Named::default(),
+        }
+    }
+}
+
+impl Offline {
+    /// Stores or removes the object with a key such as `networking.k8s.io/ingresses/NAMESPACE/NAME`.
+    pub fn apply(&mut self, key: &str, json: Option<&[u8]>) {
+        if let Some(id) = Id::of_storage_key(&format!("/registry/{key}")) {
+            self.translator.apply(&id, json);
+        }
+    }
+
+    pub(crate) fn plan(&mut self) -> Plan {
+        let hosts = [Host {
+            addresses: vec![[192, 0, 2, 1].into()],
+            serves_gateways: true,
+            ..Host::default()
+        }];
+        let network = Network {
+            hosts: &hosts,
+            allocations: &Allocations::default(),
+            balancers: &[],
+        };
+        self.translator.plan(&self.cluster, &network)
+    }
+
+    /// Returns the configuration for the members.
+    pub fn entries(&mut self) -> Entries {
+        self.plan().entries
+    }
+}
