@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_backup::Manifest;
+use engenho_snapshot::Manifest;
 use futures_util::future::LocalBoxFuture;
 use http::{Method, Request, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};

@@ -7,8 +7,16 @@ use std::rc::Rc;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 
-use super::Passphrases;
-use super::passphrase::{WORK_MAX, WORK_RANDOM};
+use super::{Passphrase, Passphrases};
+
+/// scrypt work factor (log2) for a user-chosen passphrase. It takes 128 MiB of memory.
+const WORK_CHOSEN: u8 = 17;
+
+/// scrypt work factor for a derived passphrase, whose 256 random bits cannot be guessed.
+const WORK_RANDOM: u8 = 10;
+
+/// Highest accepted work factor, which is that of the `age` command. It takes 256 MiB of memory.
+const WORK_MAX: u8 = 18;
 
 /// Length of the beginning of a file that holds the header (150 bytes) and the nonce.
 pub(super) const HEAD_BYTES: usize = 256;
@@ -31,6 +39,24 @@ pub fn work_factor(head: &[u8]) -> Option<u32> {
     work.parse()
         .ok()
         .filter(|_| version == "age-encryption.org/v1" && is_complete)
+}
+
+/// Returns the age recipient that encrypts with `passphrase`.
+pub(super) fn recipient(passphrase: &Passphrase) -> age::scrypt::Recipient {
+    let mut recipient = age::scrypt::Recipient::new(passphrase.text().to_owned().into());
+    recipient.set_work_factor(if passphrase.is_random() {
+        WORK_RANDOM
+    } else {
+        WORK_CHOSEN
+    });
+    recipient
+}
+
+fn identity(passphrase: &Passphrase) -> age::scrypt::Identity {
+    let mut identity = age::scrypt::Identity::new(passphrase.text().to_owned().into());
+    // The default depends on this machine's speed, and would reject files from a faster one.
+    identity.set_max_work_factor(WORK_MAX);
+    identity
 }
 
 /// The plaintext of a snapshot. Reading it to its end authenticates the whole file.
@@ -65,7 +91,7 @@ pub(super) fn decrypt(mut input: impl Read + 'static, path: &Path, passphrases: 
     for (position, passphrase) in passphrases.iter().take(attempts).enumerate() {
         // A wrong passphrase is detected within the head, so `input` stays unread.
         let decryptor = age::Decryptor::new(Cursor::new(head.clone()).chain(input.clone()));
-        let identity = passphrase.identity();
+        let identity = identity(passphrase);
         match decryptor.and_then(|decryptor| decryptor.decrypt(std::iter::once(&identity as &dyn age::Identity))) {
             Ok(reader) => {
                 return Ok(Plaintext {

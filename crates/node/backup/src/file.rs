@@ -8,15 +8,15 @@ use std::path::Path;
 use anyhow::{Context, Result, anyhow, bail};
 use engenho_member::keys::ClusterKeys;
 use engenho_member::os::OsClock;
+use engenho_snapshot::{Input, LostWrites, Manifest};
 use engenho_store::Store;
 use revoada::backup::StateSnapshot;
 use revoada_core::env::Clock;
 use revoada_core::key::SecretKey;
-use revoada_core::{ClusterId, Hash32, format};
+use revoada_core::{Hash32, format};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::input::Input;
 use super::{Passphrase, Passphrases, envelope, target};
 
 /// Version of this file format.
@@ -24,51 +24,6 @@ const FORMAT: u32 = 1;
 
 /// Maximum length of a JSON line, in bytes.
 const LINE_BYTES_MAX: u64 = 16 << 20;
-
-/// Metadata of a snapshot.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct Manifest {
-    /// Version of the file format.
-    pub format: u32,
-    /// Format level of the cluster.
-    pub format_level: u32,
-    /// ID of the cluster.
-    pub cluster_id: ClusterId,
-    /// The cluster's recovery epoch.
-    pub epoch: u64,
-    /// Name of the member that saved the snapshot. A restore continues as this member.
-    pub member: String,
-    /// Names of all members.
-    pub members: Vec<String>,
-    /// Version of engenho that saved the snapshot.
-    pub version: String,
-    /// Creation time, in milliseconds since the Unix epoch.
-    pub created_ms: u64,
-    /// Index of the last included log entry.
-    pub log_index: u64,
-    /// Revision of the store when the save began.
-    pub revision: u64,
-    /// Number of keys when the save began.
-    pub keys: u64,
-    /// True if a quorum confirmed that the snapshot contains every acknowledged write.
-    pub confirmed: bool,
-    /// The missing writes, if the snapshot was salvaged from a damaged replica.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lost: Option<LostWrites>,
-}
-
-/// The writes that could not be salvaged.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct LostWrites {
-    /// Number of log entries. There may have been more if the damage reaches the end of the log.
-    pub entries: u64,
-    /// The first keys written by those lost entries that are still readable.
-    pub keys: Vec<String>,
-    /// Total number of such keys.
-    pub key_count: usize,
-}
 
 /// The manifest fields that every format version has.
 #[derive(Deserialize)]
@@ -138,7 +93,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
         let file = tempfile::Builder::new()
             .prefix(&target::temporary_prefix(member))
             .tempfile_in(dir)?;
-        let recipient = passphrase.recipient();
+        let recipient = envelope::recipient(passphrase);
         let encryptor = age::Encryptor::with_recipients(std::iter::once(&recipient as &dyn age::Recipient))?;
         let mut out = encryptor.wrap_output(BufWriter::new(file.as_file()))?;
         writeln!(out, "{}", serde_json::to_string(&manifest)?)?;

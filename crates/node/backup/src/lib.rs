@@ -3,7 +3,6 @@
 
 mod envelope;
 mod file;
-mod input;
 pub mod offline;
 mod passphrase;
 mod restore;
@@ -12,9 +11,10 @@ pub mod s3;
 mod schedule;
 mod target;
 
+pub use engenho_snapshot::{LastSnapshot, LostWrites, Manifest, Passphrase, SnapshotFile};
 pub use envelope::work_factor;
-pub use file::{LostWrites, Manifest, inspect, inspect_plaintext, inspect_with};
-pub use passphrase::{Passphrase, Passphrases};
-pub use retention::{SnapshotFile, list};
-pub use schedule::{LastSnapshot, SnapshotConfig, Snapshots};
+pub use file::{inspect, inspect_plaintext, inspect_with};
+pub use passphrase::Passphrases;
+pub use retention::list;
+pub use schedule::{SnapshotConfig, Snapshots};
 pub use target::kept_path;

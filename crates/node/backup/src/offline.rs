@@ -14,9 +14,9 @@ use futures_util::future::LocalBoxFuture;
 use revoada::backup::Salvaged;
 use revoada_log::{Disk, OsDisk};
 
-use super::Passphrase;
-use super::file::{self, LostWrites, Manifest, Source};
+use super::file::{self, Source};
 pub use super::restore::{Restore, Restored, require_complete};
+use super::{LostWrites, Manifest, Passphrase};
 
 /// Maximum number of lost keys listed in the manifest of a salvaged snapshot.
 const LOST_KEYS_MAX: usize = 1_000;

@@ -1,25 +1,10 @@
 //! Passphrases of snapshot files, and the history of the generated ones.
 
-use std::io::Read;
 use std::path::Path;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use engenho_member::keys::{ClusterKeys, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
-use serde::{Deserialize, Serialize};
-
-use super::input::Input;
-
-/// Maximum size of a passphrase file, in bytes.
-const FILE_BYTES_MAX: u64 = 4096;
-
-/// scrypt work factor (log2) for a user-chosen passphrase. It takes 128 MiB of memory.
-const WORK_CHOSEN: u8 = 17;
-
-/// scrypt work factor for a derived passphrase, whose 256 random bits cannot be guessed.
-pub(super) const WORK_RANDOM: u8 = 10;
-
-/// Highest accepted work factor, which is that of the `age` command. It takes 256 MiB of memory.
-pub(super) const WORK_MAX: u8 = 18;
+use engenho_snapshot::{Passphrase, read_passphrase_file};
 
 /// Maximum number of earlier passphrases in a list.
 const HISTORY_MAX: usize = 1_000;
@@ -30,90 +15,25 @@ const GENERATED_DIGITS: usize = 64;
 /// Maximum size of a list of generated passphrases, in bytes.
 const LIST_BYTES_MAX: u64 = 128 << 10;
 
-/// A passphrase. It has no `Debug`, so that it cannot reach a log.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Passphrase {
-    text: String,
-    #[serde(skip)]
-    is_random: bool,
+/// Derives the passphrase of scheduled snapshots from the cluster's keys. It is the same on every replica.
+pub(super) fn of_cluster(keys: &ClusterKeys) -> Passphrase {
+    of_key(&keys.newest_encryption_key())
 }
 
-impl Passphrase {
-    /// Reads a file. A byte order mark and trailing line breaks are not part of the passphrase.
-    pub fn read(path: &Path) -> Result<Self> {
-        Self::parse(&read_limited(path, FILE_BYTES_MAX)?, path)
-    }
-
-    fn parse(raw: &[u8], path: &Path) -> Result<Self> {
-        let text = str::from_utf8(raw).ok().filter(|text| !text.contains('\0'));
-        let text = text.map(|text| text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']));
-        let fault = match text {
-            _ if raw.len() as u64 > FILE_BYTES_MAX => "is longer than 4096 bytes",
-            None => "is not UTF-8 text",
-            Some(text) if text.trim().is_empty() => "is empty",
-            Some(text) => {
-                let (text, is_random) = (text.to_owned(), false);
-                return Ok(Self { text, is_random });
-            }
-        };
-        bail!(
-            "the passphrase file {} {fault}: give a UTF-8 file that holds only the passphrase",
-            path.display()
-        )
-    }
-
-    /// Derives the passphrase of scheduled snapshots from the cluster's keys. It is the same on every replica.
-    pub(super) fn of_cluster(keys: &ClusterKeys) -> Self {
-        Self::of_key(&keys.newest_encryption_key())
-    }
-
-    fn of_key(encryption_key: &str) -> Self {
-        let key = blake3::derive_key("engenho 2026 snapshot passphrase v1", encryption_key.as_bytes());
-        Self {
-            text: data_encoding::HEXLOWER.encode(&key),
-            is_random: true,
-        }
-    }
-
-    pub(super) fn text(&self) -> &str {
-        &self.text
-    }
-
-    pub(super) fn recipient(&self) -> age::scrypt::Recipient {
-        let mut recipient = age::scrypt::Recipient::new(self.text.clone().into());
-        recipient.set_work_factor(if self.is_random { WORK_RANDOM } else { WORK_CHOSEN });
-        recipient
-    }
-
-    pub(super) fn identity(&self) -> age::scrypt::Identity {
-        let mut identity = age::scrypt::Identity::new(self.text.clone().into());
-        // The default depends on this machine's speed, and would reject files from a faster one.
-        identity.set_max_work_factor(WORK_MAX);
-        identity
-    }
-}
-
-/// Reads one byte more than `bytes_max` at most.
-fn read_limited(path: &Path, bytes_max: u64) -> Result<Vec<u8>> {
-    let mut raw = Vec::new();
-    Input::open(path)
-        .and_then(|file| file.take(bytes_max + 1).read_to_end(&mut raw))
-        .with_context(|| format!("failed to read the passphrase file {}: check its path", path.display()))?;
-    Ok(raw)
+fn of_key(encryption_key: &str) -> Passphrase {
+    let key = blake3::derive_key("engenho 2026 snapshot passphrase v1", encryption_key.as_bytes());
+    Passphrase::random(data_encoding::HEXLOWER.encode(&key))
 }
 
 fn generated(line: &str) -> Option<Passphrase> {
     let is_generated = line.len() == GENERATED_DIGITS && line.bytes().all(|byte| byte.is_ascii_hexdigit());
-    is_generated.then(|| Passphrase {
-        text: line.to_owned(),
-        is_random: false,
-    })
+    is_generated.then(|| Passphrase::new(line.to_owned()))
 }
 
 /// Returns the generated passphrases in a file, which may be missing or partly damaged.
 fn read_generated(path: &Path) -> Result<Vec<Passphrase>> {
     let raw = match path.is_file() {
-        true => read_limited(path, LIST_BYTES_MAX)?,
+        true => read_passphrase_file(path, LIST_BYTES_MAX)?,
         false => Vec::new(),
     };
     Ok(String::from_utf8_lossy(&raw).lines().filter_map(generated).collect())
@@ -137,12 +57,12 @@ impl Passphrases {
     /// Reads a file with one passphrase, or with one generated passphrase on each line. Adds the generated ones in
     /// `FILE.previous`, and the earlier ones of the member in `data_dir` if the file has that member's current one.
     pub fn read(path: &Path, data_dir: &Path) -> Result<Self> {
-        let mut all = Self::parse(&read_limited(path, LIST_BYTES_MAX)?, path)?;
+        let mut all = Self::parse(&read_passphrase_file(path, LIST_BYTES_MAX)?, path)?;
         // These files are optional, and may belong to another user.
         let optional = |path: &Path| read_generated(path).unwrap_or_default();
         all.extend(optional(&path.with_added_extension("previous")));
         let current = optional(&data_dir.join(SNAPSHOT_PASSPHRASE_FILE));
-        if current.iter().any(|current| current.text == all.first.text) {
+        if current.iter().any(|current| current.text() == all.first.text()) {
             all.extend(optional(&data_dir.join(PREVIOUS_PASSPHRASES_FILE)));
         }
         Ok(all)
@@ -175,9 +95,9 @@ impl Passphrases {
     /// Returns the current passphrase of automatic snapshots, followed by those of the retained encryption keys and
     /// those that the member in `data_dir` has recorded.
     pub(super) fn of_member(keys: &ClusterKeys, data_dir: &Path) -> Result<Self> {
-        let mut all = Self::from(Passphrase::of_cluster(keys));
+        let mut all = Self::from(of_cluster(keys));
         all.extend(read_generated(&data_dir.join(SNAPSHOT_PASSPHRASE_FILE))?);
-        all.extend(keys.encryption_key_history().iter().map(|key| Passphrase::of_key(key)));
+        all.extend(keys.encryption_key_history().iter().map(|key| of_key(key)));
         all.extend(read_generated(&data_dir.join(PREVIOUS_PASSPHRASES_FILE))?);
         Ok(all)
     }
@@ -194,7 +114,7 @@ impl Passphrases {
                 .flat_map(|passphrase| [passphrase.text(), "\n"])
                 .collect();
             let path = data_dir.join(name);
-            if read_limited(&path, LIST_BYTES_MAX).ok().as_deref() != Some(text.as_bytes()) {
+            if read_passphrase_file(&path, LIST_BYTES_MAX).ok().as_deref() != Some(text.as_bytes()) {
                 engenho_pki::write_private(&path, text.as_bytes())
                     .with_context(|| format!("failed to write {}", path.display()))?;
             }
@@ -212,10 +132,10 @@ impl Passphrases {
     }
 
     pub(super) fn extend(&mut self, more: impl IntoIterator<Item = Passphrase>) {
-        let mut known: std::collections::BTreeSet<String> = self.iter().map(|known| known.text.clone()).collect();
+        let mut known: std::collections::BTreeSet<String> = self.iter().map(|known| known.text().to_owned()).collect();
         let new = more
             .into_iter()
-            .filter(|passphrase| known.insert(passphrase.text.clone()));
+            .filter(|passphrase| known.insert(passphrase.text().to_owned()));
         self.others.extend(new.take(HISTORY_MAX - self.others.len()));
     }
 }
@@ -224,32 +144,15 @@ impl Passphrases {
 pub(crate) mod tests {
     use super::*;
 
-    fn read(content: &[u8]) -> Result<String> {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(file.path(), content).unwrap();
-        Passphrase::read(file.path()).map(|passphrase| passphrase.text)
-    }
-
-    #[test]
-    fn bom_and_line_endings_are_stripped_and_invalid_files_rejected() {
-        for saved in ["a b", "a b\n", "a b\r\n", "\u{feff}a b\r\n\r\n"] {
-            assert_eq!(read(saved.as_bytes()).unwrap(), "a b");
-        }
-        for (saved, fault) in [
-            (&b" \n"[..], "empty"),
-            (b"\xff\xfea\0", "UTF-8"),
-            (&[b'a'; 5000], "longer"),
-        ] {
-            assert!(read(saved).unwrap_err().to_string().contains(fault));
-        }
-    }
-
     pub(crate) fn keys() -> ClusterKeys {
         ClusterKeys::generate("c", "10.96.0.0/16", "10.244.0.0/16").unwrap()
     }
 
     fn texts(passphrases: &Passphrases) -> Vec<String> {
-        passphrases.iter().map(|passphrase| passphrase.text.clone()).collect()
+        passphrases
+            .iter()
+            .map(|passphrase| passphrase.text().to_owned())
+            .collect()
     }
 
     #[test]
@@ -257,13 +160,13 @@ pub(crate) mod tests {
         let dir = tempfile::tempdir().unwrap();
         let (dir, mut expected) = (dir.path(), Vec::new());
         for keys in [keys(), keys(), keys()] {
-            expected.insert(0, Passphrase::of_cluster(&keys).text);
+            expected.insert(0, of_cluster(&keys).text().to_owned());
             for _restart in 0..2 {
                 Passphrases::of_member(&keys, dir).unwrap().record(dir).unwrap();
             }
         }
         let (current, copy) = (dir.join(SNAPSHOT_PASSPHRASE_FILE), dir.join("copy"));
-        assert_eq!(Passphrase::read(&current).unwrap().text, expected[0]);
+        assert_eq!(Passphrase::read(&current).unwrap().text(), expected[0]);
         assert_eq!(texts(&Passphrases::read(&current, &copy).unwrap()), expected);
         std::fs::write(&copy, &expected[0]).unwrap();
         assert_eq!(texts(&Passphrases::read(&copy, dir).unwrap()), expected);

@@ -18,9 +18,9 @@ use revoada_core::env::Clock;
 use revoada_core::key::SecretKey;
 use revoada_log::OsDisk;
 
-use super::file::{self, DecryptedSnapshot, Manifest};
+use super::file::{self, DecryptedSnapshot};
 use super::retention::file_time;
-use super::{Passphrase, Passphrases};
+use super::{Manifest, Passphrase, Passphrases};
 
 /// Entries that do not count as a use of the data directory.
 const IGNORED: [&str; 7] = [

@@ -3,52 +3,14 @@
 //! Directories and buckets are shared, and member names repeat across clusters. A member therefore counts and deletes
 //! only the snapshots whose names carry its own name, cluster and epoch.
 
-use std::path::{Path, PathBuf};
-use std::time::UNIX_EPOCH;
+use std::path::Path;
 
 use engenho_host::text::rfc3339;
+use engenho_snapshot::SnapshotFile;
 use revoada::MembershipView;
 use revoada_core::{ClusterId, Hash32};
-use serde::{Deserialize, Serialize};
 
 pub(super) const EXTENSION: &str = "snapshot";
-
-/// A snapshot that is dated further ahead than this was saved before the clock was set back.
-const FUTURE_MS: u64 = 60 * 60 * 1000;
-
-/// A snapshot file.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct SnapshotFile {
-    /// Path, or S3 URL.
-    pub path: PathBuf,
-    /// Modification time, in milliseconds since the Unix epoch.
-    pub created_ms: u64,
-    /// Size of the file.
-    pub bytes: u64,
-}
-
-impl SnapshotFile {
-    pub(super) fn at(path: PathBuf) -> Option<Self> {
-        let metadata = path.metadata().ok().filter(std::fs::Metadata::is_file)?;
-        let created_ms = metadata.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
-        let bytes = metadata.len();
-        Some(Self {
-            path,
-            created_ms,
-            bytes,
-        })
-    }
-
-    pub(super) fn name(&self) -> &str {
-        self.path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
-    }
-
-    /// Returns a key that sorts the oldest snapshot first.
-    pub(super) fn order(&self, now_ms: u64) -> (bool, u64) {
-        (self.created_ms <= now_ms.saturating_add(FUTURE_MS), self.created_ms)
-    }
-}
 
 /// Returns the snapshots in `dir`, oldest first.
 pub fn list(dir: &Path) -> std::io::Result<Vec<SnapshotFile>> {
@@ -168,19 +130,5 @@ mod tests {
         }
         let unlabelled = "auto.n1.20270115T080000.123Z.snapshot";
         assert!(own.is_unlabelled(unlabelled) && !own.contains(unlabelled));
-    }
-
-    #[test]
-    fn snapshot_from_before_the_clock_was_set_back_is_not_the_newest() {
-        let order = |created_ms| {
-            let (path, bytes) = (PathBuf::new(), 0);
-            SnapshotFile {
-                path,
-                created_ms,
-                bytes,
-            }
-            .order(FUTURE_MS)
-        };
-        assert!([order(9 * FUTURE_MS), order(1), order(FUTURE_MS + 1)].is_sorted());
     }
 }

@@ -9,15 +9,15 @@ use anyhow::{Context, Result};
 use engenho_host::failure::refused;
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
+use engenho_snapshot::{LastSnapshot, Manifest, SnapshotSaver};
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::rotation::{KeyVersion, Phase};
-use serde::{Deserialize, Serialize};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
-use super::file::{self, Manifest, Source};
+use super::file::{self, Source};
 use super::retention::{EpochId, Series};
 use super::s3::S3;
 use super::{Passphrase, Passphrases, SnapshotFile, list, target};
@@ -49,16 +49,6 @@ pub struct SnapshotConfig {
     pub s3: Option<Arc<S3>>,
 }
 
-/// The results of this member's snapshots.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub struct LastSnapshot {
-    /// The latest successful snapshot.
-    pub last: Option<SnapshotFile>,
-    /// The error of the latest automatic snapshot, if it failed or cannot be opened.
-    pub error: Option<String>,
-}
-
 /// The result of opening the newest automatic snapshot. It holds until the file or the current passphrase changes.
 struct Verdict {
     file: SnapshotFile,
@@ -84,6 +74,16 @@ pub struct Snapshots {
     unreadable: Mutex<Option<String>>,
     /// Epochs of the local snapshots whose names have none; `None` if they cannot be opened.
     unlabelled: Mutex<BTreeMap<String, Option<EpochId>>>,
+}
+
+impl SnapshotSaver for Snapshots {
+    fn is_possible(&self) -> bool {
+        Snapshots::is_possible(self)
+    }
+
+    fn save_automatic(&self) -> BoxFuture<'_, Result<()>> {
+        Snapshots::save_automatic(self)
+    }
 }
 
 impl Snapshots {

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use engenho_host::text;
+use engenho_snapshot::Input;
 use revoada_core::{ClusterId, MemberId};
 
 use super::envelope::{self, AGE_MAGIC};
-use super::input::Input;
 use super::retention::file_time;
 use super::{Passphrases, SnapshotFile, file};
 

@@ -4,7 +4,7 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use anyhow::{Context, Result};
-use engenho_member::announce::OwnAddresses;
+use engenho_announce::OwnAddresses;
 use ipnet::IpNet;
 
 /// Maximum number of addresses that a member announces.

@@ -1,6 +1,6 @@
 //! Publisher of this member's gossip announcement.
 
-use engenho_member::announce::NodeAnnouncement;
+use engenho_announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::{Announcement, Member};
 

@@ -5,9 +5,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
-use anyhow::{Context, Result, bail};
-use engenho_member::copy;
-use engenho_member::os::OsEntropy;
+use anyhow::{Context, Result, anyhow, bail};
 use futures_util::future::LocalBoxFuture;
 use revoada::member::TrustFileError;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
@@ -83,14 +81,15 @@ pub fn first_key(data_dir: &Path) -> Result<SecretKey> {
         return Ok(key);
     }
     let mut seed = [0; 32];
-    OsEntropy.fill_checked(&mut seed)?;
+    getrandom::fill(&mut seed).map_err(|error| anyhow!("failed to read the system's random source: {error}"))?;
     Ok(SecretKey::from_bytes(&seed))
 }
 
 /// Writes the key file and its copy, unless they already contain the key.
 pub fn store_key(data_dir: &Path, key: &SecretKey) -> Result<()> {
     let path = data_dir.join(KEY_FILE);
-    copy::write(&path, &[], key.expose_bytes()).with_context(|| format!("failed to write {}", path.display()))
+    engenho_keyfile::write(&path, &[], key.expose_bytes())
+        .with_context(|| format!("failed to write {}", path.display()))
 }
 
 /// Returns the keys in the file and in its copy.
@@ -99,7 +98,7 @@ fn read_keys(path: &Path) -> Result<Vec<SecretKey>> {
         Err(error) if error.kind() == ErrorKind::NotFound => None,
         read => Some(read.with_context(|| format!("failed to read {}", path.display()))?),
     };
-    let seeds = file.into_iter().chain(copy::read(path, &[]));
+    let seeds = file.into_iter().chain(engenho_keyfile::read(path, &[]));
     let seeds = seeds.filter_map(|seed| <[u8; 32]>::try_from(seed).ok());
     Ok(seeds.map(|seed| SecretKey::from_bytes(&seed)).collect())
 }

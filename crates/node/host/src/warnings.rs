@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_member::announce::NodeAnnouncement;
+use engenho_announce::NodeAnnouncement;
 use parking_lot::Mutex;
 use revoada::Member;
 

@@ -4,9 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use engenho_admin::api::{BinaryRow, BlobPeers, Failure, FailureKind, ImageEvent, ImagePeers, ImageRequest, ImageRow};
 use engenho_content::{ContentError, Image, Progress};
 use engenho_cri::{Runtime as PodRuntime, v1};
+use engenho_host::failure::{Failure, FailureKind};
+use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow};
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};
 use futures_util::FutureExt;

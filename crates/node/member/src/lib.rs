@@ -8,13 +8,11 @@ pub mod announce;
 pub mod api;
 pub mod certificates;
 mod compat;
-pub mod copy;
 pub mod etcd;
 pub mod keys;
 mod leader;
 pub mod os;
 pub mod passthrough;
-pub mod ports;
 mod proxy_certificates;
 pub mod revocation;
 pub mod rotation;
@@ -22,7 +20,9 @@ pub mod tls;
 
 use std::sync::Arc;
 
+pub use engenho_announce::ports;
 use engenho_control::Settings;
+pub use engenho_keyfile as copy;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 

@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use engenho_admin::api::UpgradeStatus;
-use engenho_backup::Snapshots;
 use engenho_host::failure::refused;
 use engenho_host::machine_info::architecture;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
+use engenho_snapshot::SnapshotSaver;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
 use revoada_core::chain::{Build, UpgradeStep};
@@ -39,7 +39,7 @@ const HEALTH_DEADLINE: Duration = Duration::from_secs(10);
 /// The upgrade service of one member.
 pub struct Upgrades {
     member: Member,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<dyn SnapshotSaver>,
     data_dir: PathBuf,
     own_hash: OnceCell<Hash32>,
     /// Held while binaries are staged for a new rollout, so that the cleanup of the previous rollout does not remove
@@ -49,7 +49,7 @@ pub struct Upgrades {
 
 impl Upgrades {
     /// Creates the service. [`Upgrades::lead`] and [`Upgrades::follow`] are its tasks.
-    pub fn new(member: Member, snapshots: Arc<Snapshots>, data_dir: &Path) -> Self {
+    pub fn new(member: Member, snapshots: Arc<impl SnapshotSaver>, data_dir: &Path) -> Self {
         Self {
             member,
             snapshots,

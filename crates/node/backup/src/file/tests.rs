@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use revoada_core::ClusterId;
 
 use super::*;
 use crate::passphrase::tests::keys;
@@ -33,11 +34,11 @@ pub fn lines(cluster: u8) -> String {
 }
 
 pub fn passphrase() -> Passphrase {
-    Passphrase::of_cluster(&keys())
+    crate::passphrase::of_cluster(&keys())
 }
 
 pub fn encrypted(plaintext: &str, passphrase: &Passphrase) -> Vec<u8> {
-    age::encrypt(&passphrase.recipient(), plaintext.as_bytes()).unwrap()
+    age::encrypt(&envelope::recipient(passphrase), plaintext.as_bytes()).unwrap()
 }
 
 fn refusal(content: &[u8], passphrase: &Passphrase) -> String {

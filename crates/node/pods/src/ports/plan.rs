@@ -7,7 +7,7 @@ use engenho_engine::network::Protocol;
 use engenho_engine::proxy::{Destination, Holder, Reserved};
 use engenho_host::addresses::HostAddress;
 use engenho_member::announce::NodeAnnouncement;
-use engenho_member::ports::{OVERLAY_PORTS, PortReport, Ports, api_address, member_ports};
+use engenho_member::ports::{MESH_PORT, OVERLAY_PORTS, PortReport, Ports, api_address, member_ports};
 use revoada::Announcement;
 use revoada_mesh::discovery::{BEACON_GROUP_V4, BEACON_GROUP_V6, BEACON_PORT};
 
@@ -18,8 +18,6 @@ use crate::slot::ClusterNetwork;
 const PORTS_MAX: usize = 64;
 /// Maximum number of addresses of each kind that are taken from one member.
 const ADDRESSES_MAX: usize = 16;
-/// Default UDP port of the mesh.
-const MESH_PORT: u16 = 7443;
 
 /// This host.
 #[derive(Debug, Default)]

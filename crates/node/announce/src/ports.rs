@@ -3,14 +3,15 @@
 use std::net::SocketAddr;
 
 use revoada::Announcement;
+use revoada_mesh::discovery::BEACON_PORT;
 use serde::{Deserialize, Serialize};
 
-use crate::announce::NodeAnnouncement;
+use crate::NodeAnnouncement;
 
+/// Default UDP port of the mesh.
+pub const MESH_PORT: u16 = 7443;
 /// UDP ports of the VXLAN and WireGuard overlays.
 pub const OVERLAY_PORTS: [u16; 2] = [8472, 8473];
-/// UDP port of discovery beacons.
-const BEACON_PORT: u16 = 26_471;
 /// TCP and UDP port of the cluster DNS server.
 const DNS_PORT: u16 = 10_253;
 /// TCP ports of a member that runs pods: kube-proxy's status, the kubelet, DNS, kube-proxy's health, HTTP contracts.

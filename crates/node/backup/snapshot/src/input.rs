@@ -16,13 +16,15 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 const POLL: Duration = Duration::from_millis(1);
 
-pub(super) struct Input {
+/// A file, pipe or device that is open for reading.
+pub struct Input {
     file: File,
     /// True for a FIFO that has delivered nothing yet. Without a writer, it reads like an empty file.
     awaits_writer: bool,
 }
 
 impl Input {
+    /// Opens `path` without waiting for a writer.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
         let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);

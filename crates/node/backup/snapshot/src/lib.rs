@@ -1,0 +1,23 @@
+//! The parts of a snapshot that need no running member: its manifest, file metadata and passphrase. The admin API and
+//! upgrades use them, and `engenho-backup` saves and restores.
+
+mod input;
+mod manifest;
+mod passphrase;
+mod saved;
+
+use futures_util::future::BoxFuture;
+
+pub use input::Input;
+pub use manifest::{LostWrites, Manifest};
+pub use passphrase::{Passphrase, read_passphrase_file};
+pub use saved::{LastSnapshot, SnapshotFile};
+
+/// Saves automatic snapshots of a member's replica, for example before an upgrade.
+pub trait SnapshotSaver: Send + Sync + 'static {
+    /// Returns whether this member has a replica and the cluster's keys.
+    fn is_possible(&self) -> bool;
+
+    /// Saves a snapshot into the configured directory, and removes this member's oldest ones.
+    fn save_automatic(&self) -> BoxFuture<'_, anyhow::Result<()>>;
+}
