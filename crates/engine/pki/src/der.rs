@@ -2,6 +2,7 @@
 
 use rcgen::SigningKey;
 use rustls_pki_types::CertificateDer;
+use x509_parser::asn1_rs::Header;
 use x509_parser::prelude::{FromDer, X509Certificate};
 use yasna::DERWriter;
 use yasna::models::ObjectIdentifier;
@@ -59,7 +60,8 @@ pub(crate) fn with_subject(
     let old = parsed.subject().as_raw();
     // Both are slices of the certificate, so their distance is the offset of the subject.
     let at = (old.as_ptr() as usize).checked_sub(tbs.as_ptr() as usize)?;
-    let content_at = tbs.len() - content_of(tbs)?.len();
+    let (content, _) = Header::from_der(tbs).ok()?;
+    let content_at = tbs.len() - content.len();
     let (before, after) = (tbs.get(content_at..at)?, tbs.get(at + old.len()..)?);
     let tbs = yasna::construct_der(|writer| {
         writer.write_sequence(|fields| {
@@ -70,11 +72,4 @@ pub(crate) fn with_subject(
     });
     let signature = key.sign(&tbs).ok()?;
     Some(CertificateDer::from(signed_certificate(&tbs, &signature)))
-}
-
-/// Returns the content of an encoded value, without its tag and length.
-fn content_of(tlv: &[u8]) -> Option<&[u8]> {
-    let first = *tlv.get(1)?;
-    let head = if first < 0x80 { 2 } else { 2 + usize::from(first & 0x7f) };
-    tlv.get(head..)
 }

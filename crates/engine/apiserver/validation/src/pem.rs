@@ -2,6 +2,10 @@
 
 use base64::Engine as _;
 use base64::engine::{GeneralPurpose, GeneralPurposeConfig};
+use x509_parser::asn1_rs::{FromBer as _, Header};
+
+/// A tag, the size of the length, and a length of four bytes.
+const HEADER_BYTES_MAX: usize = 6;
 
 /// Go's `base64.StdEncoding`, which requires padding and ignores the unused bits of the last digit.
 const GO_STANDARD: GeneralPurpose = GeneralPurpose::new(
@@ -92,21 +96,16 @@ pub fn is_signed_structure(bytes: &[u8]) -> bool {
     inner.is_empty()
 }
 
-/// Reads one DER element and returns its tag, its content and the remaining bytes.
+/// Reads one DER element and returns its tag, its content and the remaining bytes. The tag must fit in one byte, and the
+/// length in four. The length need not be in its shortest form.
 pub fn element(bytes: &[u8]) -> Option<(u8, &[u8], &[u8])> {
-    let (tag, rest) = bytes.split_first()?;
-    let (first, rest) = rest.split_first()?;
-    let (length, rest) = match first {
-        short @ 0..=0x7f => (usize::from(*short), rest),
-        0x81..=0x84 => {
-            let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
-            let length = digits.iter().fold(0_usize, |n, b| (n << 8) | usize::from(*b));
-            (length, rest)
-        }
-        _ => return None,
-    };
-    let (content, rest) = rest.split_at_checked(length)?;
-    Some((*tag, content, rest))
+    let (rest, header) = Header::from_ber(bytes).ok()?;
+    let &[tag] = header.raw_tag()? else { return None };
+    if bytes.len() - rest.len() > HEADER_BYTES_MAX {
+        return None;
+    }
+    let (content, rest) = rest.split_at_checked(header.length().definite().ok()?)?;
+    Some((tag, content, rest))
 }
 
 #[cfg(test)]
@@ -140,6 +139,38 @@ mod tests {
         assert!(is_signed_structure(&[0x30, 7, 0x30, 0, 0x30, 0, 3, 1, 0]));
         assert!(!is_signed_structure(&[0x30, 8, 0x30, 0, 0x30, 0, 3, 1, 0]));
         assert!(!is_signed_structure(b"x") && !is_signed_structure(&[]));
+    }
+
+    #[test]
+    fn element_accepts_definite_lengths_of_up_to_four_bytes() {
+        for size in 0..=4 {
+            let mut bytes = vec![0xa1];
+            if size > 0 {
+                bytes.push(0x80 | size);
+                bytes.resize(usize::from(size) + 1, 0);
+            }
+            bytes.extend([2, 7, 8, 9]);
+            assert_eq!(element(&bytes), Some((0xa1, &[7, 8][..], &[9][..])), "{bytes:?}");
+        }
+        assert_eq!(element(&[0, 0]), Some((0, &[][..], &[][..])));
+    }
+
+    #[test]
+    fn element_rejects_malformed_headers_and_short_content() {
+        let malformed: [&[u8]; 9] = [
+            &[],
+            &[0x30],
+            &[0x30, 2, 0],
+            &[0x30, 0x82, 0],
+            &[0x30, 0x80, 0, 0],
+            &[0x30, 0x84, 0xff, 0xff, 0xff, 0xff, 0],
+            &[0x30, 0x85, 0, 0, 0, 0, 1, 0],
+            &[0x30, 0xff, 0],
+            &[0x3f, 0x10, 0],
+        ];
+        for bytes in malformed {
+            assert_eq!(element(bytes), None, "{bytes:?}");
+        }
     }
 
     proptest! {
