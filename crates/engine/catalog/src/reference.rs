@@ -4,13 +4,13 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-/// Loads a document by its path in the reference directory. If the directory is missing, prints a notice and returns
+/// Loads a document by its path in the reference directory. If the directory is missing, reports a skip and returns
 /// `None`, so that tests run only the checks that need no reference.
 pub(crate) fn json(path: &str) -> Option<Value> {
     // Tests run in their package's directory.
     let root = PathBuf::from("../../../../shared/k8s-1.34");
     if !root.is_dir() {
-        println!("not compared: {path} (no reference data at {})", root.display());
+        println!("skipped: there is no reference data at {}", root.join(path).display());
         return None;
     }
     let bytes = std::fs::read(root.join(path)).unwrap_or_else(|error| panic!("{path}: {error}"));

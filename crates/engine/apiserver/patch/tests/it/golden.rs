@@ -19,7 +19,7 @@ fn recordings() -> Option<PathBuf> {
     if folder.is_dir() {
         return Some(folder);
     }
-    eprintln!("skipped: there are no recordings at {}", folder.display());
+    println!("skipped: there is no reference data at {}", folder.display());
     None
 }
 

@@ -13,7 +13,7 @@ const ENCODED_DIFFERENTLY: [(&str, &str); 0] = [];
 fn codec_matches_upstream_vectors() {
     let folder = Path::new("../../../../../shared/k8s-1.34/wire");
     if !folder.is_dir() {
-        println!("skipped: there are no vectors at {}", folder.display());
+        println!("skipped: there is no reference data at {}", folder.display());
         return;
     }
     let (mut met, mut unknown, mut faults) = (0, Vec::new(), Vec::new());
