@@ -10,6 +10,8 @@
 //! The modules below are listed from the top layer down, and none imports from a group above its own. `cargo xtask
 //! tidy` fails on an import cycle between them.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 // Listener and entry points.
 pub mod bootstrap;
 pub mod listener;

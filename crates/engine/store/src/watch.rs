@@ -180,7 +180,13 @@ impl Watcher {
                     oldest: self.store.compacted(),
                 })
             }
-            Err(_) => Err(WatchError::Closed),
+            Err(error) => {
+                // Otherwise the runtime is shutting down.
+                if error.is_panic() {
+                    tracing::error!(%error, "failed to read events from the history; closing the watch");
+                }
+                Err(WatchError::Closed)
+            }
         }
     }
 }

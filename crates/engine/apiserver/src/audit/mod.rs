@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 
 use engenho_audit::Policy;
+use foundation::task::Thread;
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{IntCounter, IntCounterVec, Registry};
@@ -76,8 +77,7 @@ impl AuditLog {
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let writer = {
             let (counters, queued_bytes) = (counters.clone(), Arc::clone(&queued_bytes));
-            std::thread::Builder::new()
-                .name("audit".into())
+            Thread::critical("audit")
                 .spawn(move || write(files, &receiver, &counters, &queued_bytes))
                 .map_err(|source| AuditLogError::Thread { source })?
         };

@@ -22,6 +22,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use foundation::task;
 use futures_util::future::BoxFuture;
 use http::{Request, Response, header};
 use http_body_util::BodyExt as _;
@@ -192,7 +193,7 @@ impl Listener {
                 let _ = stream.set_nodelay(true);
                 let listener = self.clone();
                 let stop = stop.clone();
-                connections.spawn(async move {
+                task::isolated("API connection", async move {
                     match listener.options.passthrough.as_ref().filter(|hook| hook.is_active()) {
                         Some(hook) => stop.run_until_cancelled(hook.pass(stream)).await.unwrap_or(()),
                         None => {
@@ -202,7 +203,8 @@ impl Listener {
                         }
                     }
                     drop(permit);
-                });
+                })
+                .spawn_tracked(&connections);
             }
             connections.close();
             if tokio::time::timeout(self.options.drain_timeout, connections.wait())
@@ -306,7 +308,7 @@ impl Listener {
                 && let Err(status) = status::check_length(length)
                 && !passes_through(&request)
             {
-                tokio::spawn(discard(request.into_body()));
+                task::isolated("request body drain", discard(request.into_body())).spawn();
                 return status.into_response();
             }
             let begun = tokio::time::Instant::now();

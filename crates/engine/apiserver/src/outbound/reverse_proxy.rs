@@ -1,5 +1,6 @@
 //! Reverse proxy: streams a client's request and the backend's response, and relays upgraded connections.
 
+use foundation::task;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
@@ -120,13 +121,14 @@ impl ProxyRequest {
         let protocol = response.headers().get(header::UPGRADE).cloned();
         let backend = hyper::upgrade::on(&mut response);
         let drain = egress.drain.clone();
-        tokio::spawn(async move {
+        task::isolated("upgraded API connection", async move {
             let _guard = guard;
             tokio::select! {
                 () = join(client, backend) => {}
                 () = drain.cancelled() => {}
             }
-        });
+        })
+        .spawn();
         strip_hops(response.headers_mut());
         mark_upgrade(response.headers_mut(), protocol);
         Ok((response, None))

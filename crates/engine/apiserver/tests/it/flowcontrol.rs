@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apiserver::{ApiServer, Body, Identity, Options, body};
+use foundation::Wait;
 use http::Response;
 use http_body_util::{BodyExt, StreamBody};
 use serde_json::{Value, json};
@@ -91,14 +92,19 @@ async fn occupy(api: &ApiServer) -> tokio::task::JoinHandle<Response<Body>> {
         let api = api.clone();
         async move { api.handle(slow).await }
     });
-    for _ in 0..400 {
-        let table = dump(api, "dump_requests").await;
-        if table.lines().any(|line| line.starts_with("tiny,")) {
-            return task;
-        }
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
-    panic!("the request is never executed");
+    let wait = Wait::new("the request to be executed", Duration::from_secs(2));
+    until_dumped(wait, api, "dump_requests", |_| true).await;
+    task
+}
+
+/// Waits until the dump `name` has a row of the level `tiny` that satisfies `condition`.
+async fn until_dumped(wait: Wait, api: &ApiServer, name: &str, condition: fn(&str) -> bool) {
+    let attempt = move || async move {
+        let table = dump(api, name).await;
+        let is_found = table.lines().any(|line| line.starts_with("tiny,") && condition(line));
+        is_found.then_some(())
+    };
+    wait.every(Duration::from_millis(5)).until_some(attempt).await.unwrap();
 }
 
 async fn dump(api: &ApiServer, name: &str) -> String {
@@ -176,13 +182,8 @@ async fn full_level_with_queues_delays_requests() {
         let api = w.api.clone();
         async move { api.handle(bob("GET", CMS)).await }
     });
-    while !dump(&w.api, "dump_queues")
-        .await
-        .lines()
-        .any(|line| line.starts_with("tiny,") && line.contains(" 1,"))
-    {
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+    let wait = Wait::new("the request to be queued", Duration::from_secs(30));
+    until_dumped(wait, &w.api, "dump_queues", |row| row.contains(" 1,")).await;
     assert!(!waiting.is_finished());
     held.abort();
     let result = tokio::time::timeout(Duration::from_secs(5), waiting).await;

@@ -1,5 +1,7 @@
 //! In-process integration tests of the API server, over a single-replica store.
 
+#![allow(clippy::disallowed_methods)]
+
 mod aggregation;
 mod audit;
 mod authorization;

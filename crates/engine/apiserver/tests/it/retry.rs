@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apiserver::{ApiServer, Attempt, Body, RemoteApi, RemoteError, Router, Target, send_as};
+use foundation::Wait;
 use http::{HeaderMap, Request, Response};
 use http_body_util::BodyExt;
 use parking_lot::Mutex;
@@ -430,12 +431,8 @@ fn slow(w: &World) -> (ApiServer, Arc<GatedConsensus>) {
 }
 
 async fn until_waiting(held: &GatedConsensus, count: u64) {
-    let waiting = async {
-        while *held.waiting.lock() < count {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(5), waiting).await.unwrap();
+    let wait = Wait::new("held proposals", Duration::from_secs(5)).every(Duration::from_millis(1));
+    wait.until_true(|| *held.waiting.lock() >= count).await.unwrap();
 }
 
 #[tokio::test]

@@ -3,6 +3,8 @@
 //!
 //! The provider is called when the file is opened and when the KEK changes, never when the file is written.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod kms;
 mod provider;
 #[cfg(test)]

@@ -1,5 +1,7 @@
 //! Integration tests of certificates, kubeconfigs and encryption at rest.
 
+#![allow(clippy::disallowed_methods)]
+
 mod certificates;
 mod encryption;
 mod kubeconfigs;

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use engenho_etcd_wire::{mvccpb, v3electionpb as election, v3lockpb as lock};
 use engenho_store::KeyRange;
+use foundation::task;
 use futures_util::StreamExt;
 use tonic::{Request, Response, Status};
 
@@ -49,7 +50,8 @@ impl Drop for ContenderGuard {
     fn drop(&mut self) {
         if let (Some((replica, contender)), Ok(runtime)) = (self.0.take(), tokio::runtime::Handle::try_current()) {
             // One attempt, with a timeout. If it fails, the key is deleted when its lease expires.
-            runtime.spawn(async move { replica.if_held(&contender, delete(contender.key.clone())).await });
+            let leaving = async move { replica.if_held(&contender, delete(contender.key.clone())).await };
+            task::isolated("etcd contender cleanup", leaving).spawn_on(&runtime);
         }
     }
 }
@@ -117,7 +119,7 @@ impl Replica {
                 lease,
             },
         );
-        let joining = tokio::spawn(async move {
+        let joining = task::isolated("etcd contender registration", async move {
             replica.step(put(own.key.clone(), value, lease)).await?;
             let rev = replica
                 .store()
@@ -128,7 +130,7 @@ impl Replica {
             let own = election::LeaderKey { rev, ..own };
             Ok::<_, Status>((ContenderGuard(Some((replica, own.clone()))), own))
         });
-        let (mut contender, own) = joining.await.map_err(|_| status::STOPPED)??;
+        let (mut contender, own) = joining.spawn().await.map_err(|_| status::STOPPED)??;
         loop {
             let queue = self.contenders(&own.name, SortOrder::Descend, own.rev).await?;
             if queue.kvs.first().is_none_or(|last| last.key != own.key) {

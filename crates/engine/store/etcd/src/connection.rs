@@ -11,6 +11,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
@@ -110,7 +111,7 @@ impl Etcd {
                         calls.push(call);
                     } else {
                         while tasks.try_join_next().is_some() {}
-                        tasks.spawn(call);
+                        task::isolated("etcd call", call).spawn_in(&mut tasks);
                     }
                     taken += 1;
                     if taken == BURST_MAX {

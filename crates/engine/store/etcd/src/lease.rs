@@ -1,6 +1,7 @@
 //! etcd's Lease service. Keep-alives go through the Raft log, so every replica can report a lease's remaining TTL.
 
 use engenho_store::{StoreCommand, StoreResponse};
+use foundation::task;
 use futures_util::{StreamExt, TryStreamExt};
 use tonic::{Code, Request, Response, Status, Streaming};
 
@@ -70,7 +71,8 @@ impl pb::lease_server::Lease for Replica {
         let replica = self.clone();
         // Spawn tasks, so that proposals finish even if the client does not read its responses.
         let kept = request.into_inner().map_ok(move |req| {
-            let keeping = tokio_util::task::AbortOnDropHandle::new(tokio::spawn(replica.clone().keep_alive(req.id)));
+            let keeping = task::isolated("etcd lease keep-alive", replica.clone().keep_alive(req.id));
+            let keeping = tokio_util::task::AbortOnDropHandle::new(keeping.spawn());
             async move { keeping.await.map_err(|_| status::STOPPED)? }
         });
         Ok(Response::new(kept.try_buffered(KEEP_ALIVES_MAX).boxed()))

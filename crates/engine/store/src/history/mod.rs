@@ -17,6 +17,7 @@ use std::sync::{Arc, Weak};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use foundation::task::Thread;
 use parking_lot::{Condvar, Mutex, RwLock};
 
 use self::compact::Compaction;
@@ -149,10 +150,7 @@ impl History {
         if path.is_some() {
             shared.queue.lock().busy = true;
             let theirs = shared.clone();
-            match std::thread::Builder::new()
-                .name("store-history".to_owned())
-                .spawn(move || write_loop(&theirs))
-            {
+            match Thread::critical("store-history").spawn(move || write_loop(&theirs)) {
                 Ok(handle) => writer = Some(handle),
                 Err(error) => {
                     tracing::error!(%error, "failed to spawn the MVCC history writer; going on without history");

@@ -343,6 +343,7 @@ async fn rewrite_page(rewriter: Rewriter, response: Response<Body>) -> Response<
     let bytes = page.clone();
     // Rewriting a large page would block the runtime.
     let changed = tokio::task::spawn_blocking(move || rewriter.page(&bytes, encoding, PAGE_BYTES_MAX)).await;
+    let changed = changed.inspect_err(|error| tracing::warn!(%error, "failed to rewrite the links of a proxied page"));
     let page = changed.ok().flatten().map_or(page, Bytes::from);
     parts.headers.remove(header::CONTENT_LENGTH);
     Response::from_parts(parts, body::full(page))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::{Sink, SinkExt as _, StreamExt as _};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
@@ -94,12 +95,13 @@ impl Handshake {
             headers.insert(header::SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(protocol));
         }
         let is_base64 = self.protocol == Some(BASE64);
-        tokio::spawn(async move {
+        task::isolated("pod log WebSocket", async move {
             tokio::select! {
                 () = serve(self.upgrade, log, is_base64) => {}
                 () = drain.cancelled() => {}
             }
-        });
+        })
+        .spawn();
         response
     }
 }

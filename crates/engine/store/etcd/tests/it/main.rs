@@ -1,5 +1,7 @@
 //! In-process tests of the etcd services. The binary's differential tests compare the KV service with a real etcd.
 
+#![allow(clippy::disallowed_methods)]
+
 mod connection;
 
 use std::sync::Arc;
