@@ -181,7 +181,9 @@ async fn export(args: ChainExportArgs, target: &Target) -> Result<(), CommandErr
     if args.out.as_os_str() == "-" {
         return print(&json);
     }
-    revoada_log::write_file(&revoada_log::OsDisk, &args.out, json.as_bytes()).map_err(|error| {
+    let written = std::fs::create_dir_all(args.out.with_file_name(""))
+        .and_then(|()| foundation::file::replace(&args.out, &json, foundation::file::PRIVATE));
+    written.map_err(|error| {
         CommandError::failed(
             format!("failed to write {}: {error}", args.out.display()),
             "set --out to a file in a writable directory",

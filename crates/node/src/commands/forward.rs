@@ -10,6 +10,7 @@ use anyhow::{Context, Result, ensure};
 use engenho_admin::Target;
 use engenho_admin::remote::KubeContext;
 use engenho_engine::pki::Kubeconfig;
+use foundation::task;
 use futures_util::future::select_ok;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -95,7 +96,9 @@ pub async fn forward(target: &Target) -> Result<(), CommandError> {
     let accept = async {
         loop {
             match listener.accept().await {
-                Ok((stream, _)) => drop(tokio::spawn(relay(stream, current.subscribe()))),
+                Ok((stream, _)) => {
+                    drop(task::isolated("forwarder connection", relay(stream, current.subscribe())).spawn())
+                }
                 Err(_) => sleep(CHECK / 10).await,
             }
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use engenho_apiconfig::file::read_text;
 use engenho_host::identity;
 use engenho_host::systemd::{notify, with_watchdog};
+use foundation::task::{self, Thread};
 use revoada_core::ticket::{TICKET_TEXT_BYTES_MAX, Ticket, TicketError};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
@@ -164,7 +165,7 @@ fn serve(
     }
     let mut is_removed = false;
     let ended = runtime.block_on(async {
-        tokio::spawn(follow_signals(Arc::clone(&progress), stop.clone())?);
+        task::critical("signal handler", follow_signals(Arc::clone(&progress), stop.clone())?).spawn();
         let source = ConfigSource {
             arguments: std::env::args_os().collect(),
             effective,
@@ -246,7 +247,7 @@ fn follow_stdin(stop: CancellationToken) -> Result<(), CommandError> {
         while std::io::stdin().read(&mut buffer).is_ok_and(|read| read > 0) {}
         stop.cancel();
     };
-    let thread = std::thread::Builder::new().name("stdin".into()).spawn(watch);
+    let thread = Thread::critical("stdin").spawn(watch);
     thread.map(drop).map_err(|error| {
         CommandError::failed(
             format!("failed to start a thread: {error}"),

@@ -1,5 +1,7 @@
 //! Round trips over the admin socket against a fake member, and the command errors that result.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;

@@ -7,20 +7,18 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use foundation::task::{self, ThreadPool};
 use revoada::CallHandler;
 use revoada_core::MemberId;
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 use tokio_util::task::AbortOnDropHandle;
 
 /// Bounds of the number of worker threads. With two, heartbeats go on while entries are applied.
 const WORKERS_MIN: usize = 2;
 const WORKERS_MAX: usize = 8;
 
-/// The consensus threads. Dropping this shuts them down.
-pub struct ConsensusThreads {
-    pub handle: Handle,
-    runtime: Option<Runtime>,
-}
+/// The consensus threads. Dropping this shuts them down without waiting, so call `Member::shutdown` first.
+pub struct ConsensusThreads(ThreadPool);
 
 impl ConsensusThreads {
     /// Starts one worker thread for every two CPUs.
@@ -31,19 +29,12 @@ impl ConsensusThreads {
             .thread_name("consensus")
             .enable_all()
             .build()?;
-        Ok(Self {
-            handle: runtime.handle().clone(),
-            runtime: Some(runtime),
-        })
+        Ok(Self(ThreadPool::new(runtime)))
     }
-}
 
-impl Drop for ConsensusThreads {
-    /// Does not wait, because `Member::shutdown` has done so.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
+    /// Returns the handle of their runtime.
+    pub fn handle(&self) -> &Handle {
+        self.0.handle()
     }
 }
 
@@ -61,9 +52,8 @@ impl CallHandler for OffloadedCalls {
 
     async fn call(&self, peer: MemberId, method: &str, payload: Bytes) -> Result<Bytes, String> {
         let (calls, method) = (Arc::clone(&self.calls), method.to_owned());
-        let call = self
-            .runtime
-            .spawn(async move { calls.call(peer, &method, payload).await });
+        let call = async move { calls.call(peer, &method, payload).await };
+        let call = task::isolated("offloaded mesh call", call).spawn_on(&self.runtime);
         AbortOnDropHandle::new(call).await.map_err(|error| error.to_string())?
     }
 }

@@ -12,11 +12,13 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context as _, Result};
+use engenho_attest::Attestation;
 use engenho_host::process_metrics;
 use engenho_images::ImageService;
 use engenho_member::api::{LocalApi, Stores};
 use engenho_member::certificates::Certificates;
 use engenho_pods::KubeletSlot;
+use foundation::task;
 use revoada::Member;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -41,6 +43,7 @@ pub struct Metrics {
     content: Arc<ImageService>,
     kubelet: Arc<KubeletSlot>,
     snapshots: Arc<engenho_backup::Snapshots>,
+    attestation: Arc<Attestation>,
     data_dir: std::path::PathBuf,
 }
 
@@ -60,6 +63,7 @@ impl Metrics {
             content: Arc::clone(&pods.images),
             kubelet: Arc::clone(&cx.kubelet),
             snapshots: Arc::clone(&maintenance.snapshots),
+            attestation: Arc::clone(&control_plane.attestation),
             data_dir: cx.data_dir.path().to_owned(),
         })
     }
@@ -68,7 +72,12 @@ impl Metrics {
     pub async fn start(self: Arc<Self>, cx: &Context<'_>) {
         let Some(address) = cx.config.metrics else { return };
         match bind(address).await {
-            Ok(listener) => cx.member.spawn(serve(listener, self, cx.ending.clone())),
+            Ok(listener) => {
+                let (listener, stop) = (Arc::new(listener), cx.ending.clone());
+                let start = move || serve(Arc::clone(&listener), Arc::clone(&self), stop.clone());
+                cx.member
+                    .run(task::restarting("metrics listener", cx.ending.clone(), start));
+            }
             // Members on one machine share the default port, and the first one gets it.
             Err(error) => tracing::warn!(error = %format!("{error:#}"), "metrics endpoint is disabled"),
         }
@@ -91,7 +100,8 @@ impl Metrics {
         if let Some(controllers) = self.local.controllers() {
             control::collect(&mut out, &controllers);
         }
-        lifecycle::collect(&mut out, &status, &self.snapshots.last());
+        lifecycle::collect(&mut out, &status, &self.snapshots.last(), &self.attestation.alarms());
+        lifecycle::collect_task_panics(&mut out);
         if let Some(parts) = self.kubelet.get() {
             network::collect_dns(&mut out, parts.dns.map(|dns| dns.read()).unwrap_or_default());
             network::collect_proxy(&mut out, parts.proxy.stats());
@@ -107,7 +117,7 @@ impl Metrics {
 }
 
 /// Responds to every request, whatever its path, with the metrics. Runs until `stop`.
-async fn serve(listener: TcpListener, of: Arc<Metrics>, stop: CancellationToken) {
+async fn serve(listener: Arc<TcpListener>, of: Arc<Metrics>, stop: CancellationToken) {
     loop {
         let accepted = tokio::select! {
             accepted = listener.accept() => accepted,

@@ -8,6 +8,7 @@ pub mod config;
 mod consensus_threads;
 pub mod etcd;
 mod exit;
+mod halt;
 mod host;
 mod metrics;
 pub mod reload;

@@ -1,10 +1,13 @@
 //! Start-up and shutdown of the layers below the components: data directory, identity, sockets, mesh and consensus.
 
+use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result};
+use engenho_engine::peers::Socket;
 use engenho_host::address_book::read_book;
+use engenho_host::addresses::MemberAddresses;
 use engenho_host::announcer::Announcer;
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
@@ -14,13 +17,17 @@ use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
 use engenho_member::os::{OsClock, OsEntropy};
+use foundation::file;
 use revoada::quic::serve_joins;
-use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust};
+use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust, MembershipView};
+use revoada_core::MemberId;
 use revoada_core::env::Clock;
+use revoada_core::key::SecretKey;
 use revoada_core::policy::Policy;
-use revoada_log::{LogOptions, OsDisk};
+use revoada_log::LogOptions;
 use revoada_mesh::{DiscoveryConfig, Identity as MeshIdentity, Mesh, MeshConfig, QuicMesh};
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio_util::context::TokioContext;
 use tokio_util::sync::CancellationToken;
 
@@ -28,11 +35,15 @@ use super::calls::MeshCallHandler;
 use super::components::Context;
 use super::config::RunConfig;
 use super::consensus_threads::{ConsensusThreads, OffloadedCalls};
+use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, exit};
 use crate::output::progress::Progress;
+
+/// File in the data directory with the peers' addresses.
+pub(super) const ADDRESS_BOOK: &str = "peers.json";
 
 /// Maximum time for shutdown, after which the remaining work is abandoned.
 const STOP_DEADLINE: Duration = Duration::from_secs(9);
@@ -48,173 +59,56 @@ pub async fn run(
     stop: CancellationToken,
 ) -> Result<ExitReason> {
     let started = Instant::now();
-    let data_dir = DataDir::open(&config.data_dir)?;
-    engenho_backup::offline::require_complete(data_dir.path())?;
-    data_dir.make_room_to_start();
+    let data_dir = open_data_dir(&config)?;
     let paths = Paths::choose(data_dir.path(), config.standard_paths)?;
-    let (key, stored) = match identity::load(data_dir.path()).await? {
-        Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
-        None => (identity::first_key(data_dir.path())?, None),
-    };
-    identity::store_key(data_dir.path(), &key)?;
-    let me = key.member_id();
+    let (key, stored) = load_identity(&data_dir).await?;
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
-    let api_listener = listen::bind("the API", "--api", config.api).await?;
-    let etcd_listener = match config.etcd.address {
-        Some(address) => Some(listen::bind("etcd", "--etcd", address).await?),
-        None => None,
-    };
-    let api_address = api_listener
-        .local_addr()
-        .context("failed to get the API listener's address")?;
-    let member_file = data_dir.join(revoada::MEMBER_FILE);
-    let key_store = KeyStore::open_protected(data_dir.path(), me, &config.key_protection).await;
-    let key_store = Arc::new(key_store.map_err(|error| refused(format!("{error:#}")))?);
+    let tcp = TcpListeners::bind(&config).await?;
+    let key_store = open_key_store(&config, &data_dir, &key).await?;
     let initial = bootstrap::bootstrap(&config, &key, stored, &key_store, progress.as_ref()).await?;
 
     // The founding view is also found after a crash during the first start.
     let is_founding = initial.known.version().index == 0;
-    let name = initial.name;
-    let witness = initial
-        .known
-        .chain()
-        .member(&me)
-        .is_some_and(|admitted| admitted.witness);
-    let trust = Arc::new(MemberTrust::new(
-        me,
-        data_dir.disk(),
-        &member_file,
-        initial.known,
-        VERSION,
-        &name,
-    ));
-    let book_path = data_dir.join("peers.json");
-    let mut mesh_config = MeshConfig::new(
-        MeshIdentity::from_secret(key.expose_bytes()),
-        config.mesh,
-        Arc::clone(&trust) as Arc<dyn revoada_mesh::Trust>,
-        Arc::new(OsClock),
+    let admitted = initial.known.chain().member(&key.member_id());
+    let startup = Startup {
+        config: &config,
+        data_dir: &data_dir,
+        name: &initial.name,
+        is_witness: admitted.is_some_and(|admitted| admitted.witness),
+        key,
         boot,
-    );
-    mesh_config.address_book = read_book(&book_path);
-    mesh_config.discovery = config.discovery.then(|| DiscoveryConfig {
-        loopback_only: config.mesh.ip().is_loopback(),
-        ..DiscoveryConfig::default()
-    });
+    };
+    let trust = startup.trust(initial.known);
     let consensus = ConsensusThreads::start().context("failed to start the consensus threads")?;
-    let mesh = {
-        let _entered = consensus.handle.enter();
-        Arc::new(QuicMesh::bind(mesh_config)?)
-    };
-    let mut tls_san = config.live.tls_san.clone();
-    tls_san.extend(config.traffic.api_vip.map(|address| address.to_string()));
-    let found = addresses::find(
-        &config.advertise,
-        &config.node_ips,
-        &tls_san,
-        mesh.local_addr(),
-        api_address,
-    )?;
-    for (peer, known) in initial.peers {
-        mesh.update_addresses(peer, known);
-    }
-    for address in &config.peers {
-        for peer in revoada_mesh::Trust::members(trust.as_ref()) {
-            mesh.add_address(peer, *address, revoada_mesh::AddressSource::Given);
-        }
-    }
+    let mesh = startup.bind_mesh(&trust, &consensus)?;
+    let found = startup.find_addresses(&mesh, &tcp)?;
+    startup.add_peers(&mesh, &trust, initial.peers);
 
-    let content_threads = ImageThreads::start().context("failed to start the image threads")?;
-    let (content_socket, content_address) = match witness {
-        true => (None, None),
-        false => {
-            engenho_images::bind(
-                config.content.sharing,
-                config.mesh,
-                &key,
-                &found.own,
-                &content_threads.handle,
-            )
-            .await?
-        }
-    };
-    let listeners = Listeners {
-        mesh: mesh.local_addr(),
-        api: api_address,
-        etcd: etcd_listener.as_ref().map(TcpListener::local_addr).transpose()?,
-        content: content_address,
-        is_witness: witness,
-    };
-    let mut announcement = Announcement {
-        name: name.clone(),
-        zone: config.zone.clone(),
-        version: VERSION.to_owned(),
-        commit: COMMIT.to_owned(),
-        ..Announcement::default()
-    };
-    let mut extra = announce::find(&config);
-    // A witness never starts a kubelet, whatever `--runtime` is.
-    extra.agent = extra.agent.filter(|_| !witness);
-    extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&key));
-    listeners.announce(&config, &found, &mut announcement, &mut extra);
-    announcement.extra = serde_json::to_string(&extra)?;
-    let announced = announcement.clone();
+    let image_threads = ImageThreads::start().context("failed to start the image threads")?;
+    let (image_socket, image_address) = startup.bind_images(&found, &image_threads.handle).await?;
+    let listeners = startup.listeners(&mesh, &tcp, image_address)?;
+    let announcement = startup.announcement(&listeners, &found)?;
 
     let stores = Arc::new(Stores::default());
-    let calls = Arc::new(MeshCallHandler {
-        member: OnceLock::new(),
-        local: OnceLock::new(),
-        key_store: Arc::clone(&key_store),
-        data_dir: config.data_dir.clone(),
-        traffic: Arc::default(),
-        attestation: OnceLock::new(),
-    });
-    let hook = Arc::clone(&mesh);
-    let options = MemberOptions {
-        key,
-        dir: config.data_dir.clone(),
-        announcement,
-        timing: config.timing,
-        levels: revoada_core::format::SUPPORTED,
-        policy: Policy::default(),
-        disk: data_dir.disk(),
-        log: LogOptions::default(),
-        clock: Arc::new(OsClock),
-        entropy: Arc::new(OsEntropy),
-        application: Arc::clone(&stores) as Arc<dyn revoada::ApplicationFactory>,
-        calls: Arc::new(OffloadedCalls {
-            calls: Arc::clone(&calls) as Arc<dyn CallHandler>,
-            runtime: tokio::runtime::Handle::current(),
-        }),
-        trust_changed: Arc::new(move || hook.trust_changed()),
-    };
+    let calls = startup.call_handler(&key_store);
+    let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
     progress.step("starting consensus");
     let start = Member::start(options, initial.start, Arc::clone(&mesh) as Arc<dyn Mesh>, trust, boot);
-    let member = TokioContext::new(start, consensus.handle.clone()).await?;
+    let member = TokioContext::new(start, consensus.handle().clone()).await?;
+    let _halt_guard = HaltGuard::install(&member).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    if is_founding {
-        let raised = member.set_initial_level(config.format_level).await;
-        raised.context("failed to set the format level of the new cluster")?;
-    }
-    // A restored member is the only voter, and need not wait for anyone before it serves. `Maintenance` does the rest.
-    if member.membership_view().config().voters.iter().eq([&me]) {
-        let _ = tokio::time::timeout(REAPPLY_DEADLINE, member.reapply_revocations()).await;
-    }
+    startup.prepare_cluster(&member, is_founding).await?;
     serve_joins(&member, Arc::clone(&mesh), VERSION);
 
+    let announcer = Announcer::new(member.clone(), announcement);
     let context = Context {
         config: &config,
         data_dir: &data_dir,
-        name: &name,
-        is_witness: witness,
+        name: startup.name,
+        is_witness: startup.is_witness,
         member: member.clone(),
-        host: Arc::new(HostMonitor::new(
-            &config,
-            listeners,
-            found,
-            Announcer::new(member.clone(), announced),
-        )),
+        host: Arc::new(HostMonitor::new(&config, listeners, found, announcer)),
         paths,
         key_store,
         stores,
@@ -225,22 +119,234 @@ pub async fn run(
     };
     let sockets = Sockets {
         mesh: Arc::clone(&mesh),
-        api: api_listener,
-        etcd: etcd_listener,
-        images: content_socket,
-        image_threads: content_threads.handle.clone(),
+        api: tcp.api,
+        etcd: tcp.etcd,
+        images: image_socket,
+        image_threads: image_threads.handle.clone(),
     };
     let result = serve(context, sockets, &calls, source, stop, started).await;
-    let book = mesh.address_book().to_json();
-    if let Err(error) = revoada_log::write_file(&OsDisk, &book_path, book.as_bytes()) {
-        tracing::warn!(%error, "failed to save peer addresses");
-    }
-    let stopping = async {
-        member.shutdown().await;
-        mesh.shutdown().await;
+    startup.shut_down(&member, &mesh).await;
+    exit::unless_halted(&member, result?)
+}
+
+/// Locks the data directory, and checks that no restore into it was interrupted.
+fn open_data_dir(config: &RunConfig) -> Result<DataDir> {
+    let data_dir = DataDir::open(&config.data_dir)?;
+    engenho_backup::offline::require_complete(data_dir.path())?;
+    data_dir.make_room_to_start();
+    Ok(data_dir)
+}
+
+/// Returns the member's key, which the first start creates. A member of a cluster also has a membership view, and a
+/// reason if it is fenced.
+async fn load_identity(data_dir: &DataDir) -> Result<(SecretKey, Option<(MembershipView, Option<String>)>)> {
+    let (key, stored) = match identity::load(data_dir.path()).await? {
+        Some(identity) => (identity.key, Some((identity.known, identity.fenced))),
+        None => (identity::first_key(data_dir.path())?, None),
     };
-    if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_err() {
-        tracing::warn!("shutdown timed out; all acknowledged writes are on disk");
+    identity::store_key(data_dir.path(), &key)?;
+    Ok((key, stored))
+}
+
+async fn open_key_store(config: &RunConfig, data_dir: &DataDir, key: &SecretKey) -> Result<Arc<KeyStore>> {
+    let key_store = KeyStore::open_protected(data_dir.path(), key.member_id(), &config.key_protection).await;
+    Ok(Arc::new(key_store.map_err(|error| refused(format!("{error:#}")))?))
+}
+
+/// The TCP listeners. They are bound before the member joins, so that a port in use does not consume a ticket.
+struct TcpListeners {
+    api: TcpListener,
+    api_address: SocketAddr,
+    etcd: Option<TcpListener>,
+}
+
+impl TcpListeners {
+    async fn bind(config: &RunConfig) -> Result<Self> {
+        let api = listen::bind("the API", "--api", config.api).await?;
+        let etcd = match config.etcd.address {
+            Some(address) => Some(listen::bind("etcd", "--etcd", address).await?),
+            None => None,
+        };
+        let api_address = api.local_addr().context("failed to get the API listener's address")?;
+        Ok(Self { api, api_address, etcd })
     }
-    result
+}
+
+/// A member that knows its cluster. The methods are the further steps of [`run`], in their order.
+struct Startup<'a> {
+    config: &'a RunConfig,
+    data_dir: &'a DataDir,
+    /// The member's name in the chain.
+    name: &'a str,
+    is_witness: bool,
+    key: SecretKey,
+    boot: u64,
+}
+
+impl Startup<'_> {
+    fn trust(&self, known: MembershipView) -> Arc<MemberTrust> {
+        let (me, path) = (self.key.member_id(), self.data_dir.join(revoada::MEMBER_FILE));
+        Arc::new(MemberTrust::new(
+            me,
+            self.data_dir.disk(),
+            &path,
+            known,
+            VERSION,
+            self.name,
+        ))
+    }
+
+    /// Binds the mesh, whose tasks run on the consensus threads.
+    fn bind_mesh(&self, trust: &Arc<MemberTrust>, consensus: &ConsensusThreads) -> Result<Arc<QuicMesh>> {
+        let config = self.config;
+        let mut mesh_config = MeshConfig::new(
+            MeshIdentity::from_secret(self.key.expose_bytes()),
+            config.mesh,
+            Arc::clone(trust) as Arc<dyn revoada_mesh::Trust>,
+            Arc::new(OsClock),
+            self.boot,
+        );
+        mesh_config.address_book = read_book(&self.data_dir.join(ADDRESS_BOOK));
+        mesh_config.discovery = config.discovery.then(|| DiscoveryConfig {
+            loopback_only: config.mesh.ip().is_loopback(),
+            ..DiscoveryConfig::default()
+        });
+        let _entered = consensus.handle().enter();
+        Ok(Arc::new(QuicMesh::bind(mesh_config)?))
+    }
+
+    /// Returns the addresses and names at which others reach this member.
+    fn find_addresses(&self, mesh: &QuicMesh, tcp: &TcpListeners) -> Result<MemberAddresses> {
+        let config = self.config;
+        let mut tls_san = config.live.tls_san.clone();
+        tls_san.extend(config.traffic.api_vip.map(|address| address.to_string()));
+        addresses::find(
+            &config.advertise,
+            &config.node_ips,
+            &tls_san,
+            mesh.local_addr(),
+            tcp.api_address,
+        )
+    }
+
+    /// Gives the mesh the peers' addresses from the join and from the configuration.
+    fn add_peers(&self, mesh: &QuicMesh, trust: &MemberTrust, joined: Vec<(MemberId, Vec<SocketAddr>)>) {
+        for (peer, known) in joined {
+            mesh.update_addresses(peer, known);
+        }
+        for address in &self.config.peers {
+            for peer in revoada_mesh::Trust::members(trust) {
+                mesh.add_address(peer, *address, revoada_mesh::AddressSource::Given);
+            }
+        }
+    }
+
+    /// Binds the socket that shares images. A witness has none.
+    async fn bind_images(
+        &self,
+        found: &MemberAddresses,
+        threads: &Handle,
+    ) -> Result<(Option<Socket>, Option<SocketAddr>)> {
+        if self.is_witness {
+            return Ok((None, None));
+        }
+        let config = self.config;
+        engenho_images::bind(config.content.sharing, config.mesh, &self.key, &found.own, threads).await
+    }
+
+    fn listeners(&self, mesh: &QuicMesh, tcp: &TcpListeners, images: Option<SocketAddr>) -> Result<Listeners> {
+        Ok(Listeners {
+            mesh: mesh.local_addr(),
+            api: tcp.api_address,
+            etcd: tcp.etcd.as_ref().map(TcpListener::local_addr).transpose()?,
+            content: images,
+            is_witness: self.is_witness,
+        })
+    }
+
+    /// Returns the first announcement that this member gossips.
+    fn announcement(&self, listeners: &Listeners, found: &MemberAddresses) -> Result<Announcement> {
+        let config = self.config;
+        let mut announcement = Announcement {
+            name: self.name.to_owned(),
+            zone: config.zone.clone(),
+            version: VERSION.to_owned(),
+            commit: COMMIT.to_owned(),
+            ..Announcement::default()
+        };
+        let mut extra = announce::find(config);
+        // A witness never starts a kubelet, whatever `--runtime` is.
+        extra.agent = extra.agent.filter(|_| !self.is_witness);
+        extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&self.key));
+        listeners.announce(config, found, &mut announcement, &mut extra);
+        announcement.extra = serde_json::to_string(&extra)?;
+        Ok(announcement)
+    }
+
+    fn call_handler(&self, key_store: &Arc<KeyStore>) -> Arc<MeshCallHandler> {
+        Arc::new(MeshCallHandler {
+            member: OnceLock::new(),
+            local: OnceLock::new(),
+            key_store: Arc::clone(key_store),
+            data_dir: self.config.data_dir.clone(),
+            traffic: Arc::default(),
+            attestation: OnceLock::new(),
+        })
+    }
+
+    fn member_options(
+        &self,
+        announcement: Announcement,
+        stores: &Arc<Stores>,
+        calls: &Arc<MeshCallHandler>,
+        mesh: &Arc<QuicMesh>,
+    ) -> MemberOptions {
+        let mesh = Arc::clone(mesh);
+        MemberOptions {
+            key: self.key.clone(),
+            dir: self.config.data_dir.clone(),
+            announcement,
+            timing: self.config.timing,
+            levels: revoada_core::format::SUPPORTED,
+            policy: Policy::default(),
+            disk: self.data_dir.disk(),
+            log: LogOptions::default(),
+            clock: Arc::new(OsClock),
+            entropy: Arc::new(OsEntropy),
+            application: Arc::clone(stores) as Arc<dyn revoada::ApplicationFactory>,
+            calls: Arc::new(OffloadedCalls {
+                calls: Arc::clone(calls) as Arc<dyn CallHandler>,
+                runtime: Handle::current(),
+            }),
+            trust_changed: Arc::new(move || mesh.trust_changed()),
+        }
+    }
+
+    /// Makes the writes that a new or restored cluster needs before it serves.
+    async fn prepare_cluster(&self, member: &Member, is_founding: bool) -> Result<()> {
+        if is_founding {
+            let raised = member.set_initial_level(self.config.format_level).await;
+            raised.context("failed to set the format level of the new cluster")?;
+        }
+        // A restored member is the only voter, and need not wait for anyone before it serves. `Maintenance` does the rest.
+        if member.membership_view().config().voters.iter().eq([&member.id()]) {
+            let _ = tokio::time::timeout(REAPPLY_DEADLINE, member.reapply_revocations()).await;
+        }
+        Ok(())
+    }
+
+    /// Saves the peers' addresses, and stops consensus and the mesh.
+    async fn shut_down(&self, member: &Member, mesh: &QuicMesh) {
+        let book = mesh.address_book().to_json();
+        if let Err(error) = file::replace(&self.data_dir.join(ADDRESS_BOOK), book.as_bytes(), file::PRIVATE) {
+            tracing::warn!(%error, "failed to save peer addresses");
+        }
+        let stopping = async {
+            member.shutdown().await;
+            mesh.shutdown().await;
+        };
+        if tokio::time::timeout(STOP_DEADLINE, stopping).await.is_err() {
+            tracing::warn!("shutdown timed out; all acknowledged writes are on disk");
+        }
+    }
 }

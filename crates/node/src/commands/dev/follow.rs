@@ -4,6 +4,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::task;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::output::clean;
@@ -16,7 +17,7 @@ const CHUNK_BYTES: u64 = 256 * 1024;
 /// Prints lines that are appended to the file, until the handle is dropped.
 pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
     let mut position = std::fs::metadata(&path).map_or(0, |metadata| metadata.len());
-    AbortOnDropHandle::new(tokio::spawn(async move {
+    let tail = async move {
         loop {
             if let Ok(lines) = read_lines(&path, &mut position) {
                 for line in lines {
@@ -25,7 +26,8 @@ pub fn follow(name: String, path: PathBuf) -> AbortOnDropHandle<()> {
             }
             tokio::time::sleep(PERIOD).await;
         }
-    }))
+    };
+    AbortOnDropHandle::new(task::critical("dev log tail", tail).spawn())
 }
 
 /// Returns the complete lines after `position`, and advances `position` past them.

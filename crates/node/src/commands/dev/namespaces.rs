@@ -10,6 +10,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_engine::network::Lan;
 use engenho_engine::podspec::parse_resolv_conf;
+use foundation::task::Thread;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use tokio::net::{TcpSocket, TcpStream};
@@ -31,7 +32,7 @@ impl NamespaceThread {
     fn start() -> io::Result<Self> {
         let (sender, jobs) = mpsc::channel::<Box<dyn FnOnce() + Send>>();
         let runtime = tokio::runtime::Handle::current();
-        std::thread::Builder::new().name("machine".into()).spawn(move || {
+        Thread::critical("machine").spawn(move || {
             let _runtime = runtime.enter();
             jobs.into_iter().for_each(|job| job());
         })?;

@@ -5,6 +5,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::task;
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::task::JoinSet;
 use tokio_util::task::AbortOnDropHandle;
@@ -24,7 +25,7 @@ where
 {
     listener.set_nonblocking(true)?;
     let listener = TcpListener::from_std(listener)?;
-    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+    let relay = async move {
         let mut open = JoinSet::new();
         loop {
             let Ok((mut client, _)) = listener.accept().await else {
@@ -35,14 +36,16 @@ where
             while open.try_join_next().is_some() {}
             let server = connect();
             if open.len() < OPEN_MAX {
-                open.spawn(async move {
+                let copy = async move {
                     let mut server = server.await?;
                     client.set_nodelay(true).and(server.set_nodelay(true))?;
                     tokio::io::copy_bidirectional(&mut client, &mut server).await
-                });
+                };
+                task::isolated("dev relay connection", copy).spawn_in(&mut open);
             }
         }
-    })))
+    };
+    Ok(AbortOnDropHandle::new(task::critical("dev TCP relay", relay).spawn()))
 }
 
 /// Relays each DNS query on `socket` to the host's resolver, and the response back.
@@ -53,7 +56,7 @@ pub fn dns(socket: std::net::UdpSocket, resolver: SocketAddr) -> io::Result<Abor
         SocketAddr::V4(_) => SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0)),
         SocketAddr::V6(_) => SocketAddr::from((Ipv6Addr::UNSPECIFIED, 0)),
     };
-    Ok(AbortOnDropHandle::new(tokio::spawn(async move {
+    let relay = async move {
         let mut open = JoinSet::new();
         loop {
             let mut packet = vec![0; DNS_BYTES_MAX];
@@ -70,8 +73,9 @@ pub fn dns(socket: std::net::UdpSocket, resolver: SocketAddr) -> io::Result<Abor
                 socket.send_to(&packet[..length], client).await
             };
             if open.len() < OPEN_MAX {
-                open.spawn(tokio::time::timeout(DNS_DEADLINE, exchange));
+                task::isolated("dev DNS query", tokio::time::timeout(DNS_DEADLINE, exchange)).spawn_in(&mut open);
             }
         }
-    })))
+    };
+    Ok(AbortOnDropHandle::new(task::critical("dev DNS relay", relay).spawn()))
 }

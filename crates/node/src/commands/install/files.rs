@@ -1,8 +1,7 @@
 //! Paths of an installation, and file operations on the running system or under the root of a disk image.
 
-use std::fs::{self, Permissions};
-use std::io::{ErrorKind, Write};
-use std::os::unix::fs::PermissionsExt;
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -59,17 +58,9 @@ impl Root {
         if fs::read(&path).is_ok_and(|old| old == content) {
             return Ok(false);
         }
-        let replace = || {
-            let dir = path.with_file_name("");
-            fs::create_dir_all(&dir)?;
-            let mut file = tempfile::Builder::new().prefix(".engenho-").tempfile_in(&dir)?;
-            file.write_all(content)?;
-            file.as_file().set_permissions(Permissions::from_mode(mode))?;
-            file.as_file().sync_all()?;
-            file.persist(&path)?;
-            fs::File::open(dir)?.sync_all()
-        };
-        replace().with_context(|| format!("failed to write {}", path.display()))?;
+        let replaced =
+            fs::create_dir_all(path.with_file_name("")).and_then(|()| foundation::file::replace(&path, content, mode));
+        replaced.with_context(|| format!("failed to write {}", path.display()))?;
         Ok(true)
     }
 

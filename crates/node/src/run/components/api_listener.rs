@@ -7,6 +7,7 @@ use anyhow::Result;
 use engenho_engine::apiserver::{Listener, ListenerDeps, ListenerOptions, Router};
 use engenho_member::os::OsClock;
 use engenho_member::passthrough::{Splicer, Terminator};
+use foundation::task;
 use tokio::net::TcpListener;
 use tokio::task::JoinHandle;
 
@@ -77,11 +78,11 @@ impl ApiListener {
     /// Accepts connections on `socket` until the components stop.
     pub fn start(self, cx: &Context<'_>, socket: TcpListener) -> RunningListener {
         let (listener, stop) = (self.terminator.listener.clone(), cx.ending.clone());
-        let task = tokio::spawn(async move {
+        let serving = async move {
             listener.serve(socket, stop).await;
-        });
+        };
         RunningListener {
-            task,
+            task: task::critical("API listener", serving).spawn(),
             _terminator: self.terminator,
         }
     }

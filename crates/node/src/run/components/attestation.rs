@@ -13,6 +13,7 @@ use engenho_host::runtime::Runtime;
 use engenho_images::ImageService;
 use engenho_kensa::{ApiFacts, AuditFacts, FileFacts, FileRole, KubeletFacts, MemberFacts};
 use engenho_sekiban::ImageAccess;
+use foundation::file;
 use revoada_core::Class;
 use serde_json::Value;
 
@@ -108,13 +109,7 @@ pub fn start(cx: &Context<'_>, control_plane: &ControlPlane, api: &ReloadableCon
                 ..Default::default()
             },
         };
-        let write = || {
-            anyhow::Ok(revoada_log::write_file(
-                &revoada_log::OsDisk,
-                &path,
-                export.to_json()?.as_bytes(),
-            )?)
-        };
+        let write = || anyhow::Ok(file::replace(&path, export.to_json()?, file::PRIVATE)?);
         if let Err(error) = write() {
             tracing::error!(%error, "failed to save the proof of a fork; run `engenho chain export`");
         }

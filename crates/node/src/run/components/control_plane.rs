@@ -145,8 +145,10 @@ impl ControlPlane {
     pub async fn close_audit_log(&self) {
         if let Some(audit) = self.observers.audit.clone() {
             let closing = tokio::task::spawn_blocking(move || audit.close());
-            if tokio::time::timeout(AUDIT_CLOSE_DEADLINE, closing).await.is_err() {
-                tracing::warn!("timed out flushing the audit log; its last events may be lost");
+            match tokio::time::timeout(AUDIT_CLOSE_DEADLINE, closing).await {
+                Ok(Ok(())) => {}
+                Ok(Err(error)) => tracing::error!(%error, "failed to flush the audit log; its last events may be lost"),
+                Err(_) => tracing::warn!("timed out flushing the audit log; its last events may be lost"),
             }
         }
     }
