@@ -120,7 +120,8 @@ pub struct StoreFlags {
     pub lease_reads: bool,
 
     /// Minimum Raft election timeout in milliseconds (300 to 10000), raised automatically on slow disks and networks;
-    /// failover takes 3 to 4 times as long [must match on all members]
+    /// replacing a crashed leader takes little more than this, and an unresponsive one 3 to 4 times as long [must match
+    /// on all members]
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(300..=10_000))]
     pub election_timeout_ms: u64,
 
