@@ -225,9 +225,16 @@ impl MemberProcess {
         if self.flags.iter().any(|flag| flag.starts_with("--api-vip")) {
             api.set_ip(Ipv4Addr::UNSPECIFIED.into());
         }
+        if !self
+            .flags
+            .iter()
+            .any(|flag| flag.split('=').next() == Some("--metrics"))
+        {
+            child.args(["--metrics", "off"]);
+        }
         child
             .args(["--name", &self.name, "--runtime", &self.runtime])
-            .args(["--metrics", "off", "--log", "text"])
+            .args(["--log", "text"])
             .args(["--api", &api.to_string()])
             .args(["--mesh", &self.addresses.mesh.to_string()])
             .args(&self.flags)

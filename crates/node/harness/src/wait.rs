@@ -1,10 +1,11 @@
 //! Polling for a condition, with a deadline.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::bail;
+use foundation::Wait;
 
-/// Calls `ask` every 50 ms until it returns `Ok`. After the deadline, fails with the last error.
+/// Calls `ask` every 50 ms until it returns `Ok`. Fails with the error of the first attempt that began after the
+/// deadline, so a stalled machine alone does not fail it.
 pub async fn eventually<T>(
     what: &str,
     deadline: Duration,
@@ -18,19 +19,7 @@ pub async fn eventually_every<T>(
     what: &str,
     deadline: Duration,
     interval: Duration,
-    mut ask: impl AsyncFnMut() -> anyhow::Result<T>,
+    ask: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let started = Instant::now();
-    loop {
-        match ask().await {
-            Ok(answer) => return Ok(answer),
-            Err(reason) if started.elapsed() >= deadline => {
-                bail!(
-                    "{what}: not within {:.1} s; last error: {reason:#}",
-                    deadline.as_secs_f64()
-                )
-            }
-            Err(_) => tokio::time::sleep(interval).await,
-        }
-    }
+    Ok(Wait::new(what, deadline).every(interval).until(ask).await?)
 }
