@@ -52,12 +52,20 @@ impl WindowClamp {
         if round_trip > NEARBY {
             return Ok(None);
         }
-        let window_bytes = window_bytes(round_trip).try_into().map_err(io::Error::other)?;
-        os::clamp_window(&socket, window_bytes)?;
-        Ok(Some(WindowClamp { socket, window_bytes }))
+        WindowClamp::new(socket, round_trip).map(Some)
     }
 
-    /// Reapplies the clamp. Call it after each read: the kernel lifts the clamp whenever it grows the receive buffer.
+    fn new(socket: TcpStream, round_trip: Duration) -> io::Result<WindowClamp> {
+        let window_bytes: i32 = window_bytes(round_trip).try_into().map_err(io::Error::other)?;
+        // A read that grows the buffer lifts the clamp to the buffer's size, and an advertised window cannot be taken
+        // back. A fixed buffer of four windows bounds the window however late the clamp is renewed.
+        os::fix_receive_buffer(&socket, window_bytes.saturating_mul(2))?;
+        os::clamp_window(&socket, window_bytes)?;
+        Ok(WindowClamp { socket, window_bytes })
+    }
+
+    /// Reapplies the clamp. Call it after each read: the kernel lifts the clamp whenever its estimate of the buffer's
+    /// overhead changes.
     pub(super) fn renew(&self) {
         // The call succeeded before, and the next read reports a closed connection.
         let _ = os::clamp_window(&self.socket, self.window_bytes);
@@ -87,7 +95,7 @@ fn find(local: SocketAddr, remote: SocketAddr) -> io::Result<TcpStream> {
 
 #[cfg(test)]
 mod tests {
-    use std::io::{BufRead as _, BufReader, Write as _};
+    use std::io::{BufRead as _, BufReader, Read as _, Write as _};
     use std::net::TcpListener;
     use std::sync::mpsc;
 
@@ -118,6 +126,23 @@ mod tests {
             }
         }
         Ok(())
+    }
+
+    #[test]
+    fn window_is_bounded_even_if_the_clamp_is_not_renewed() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        let _clamp = WindowClamp::new(client.try_clone().unwrap(), Duration::ZERO).unwrap();
+        let mut blob = client.take(2000 * PIECE.len() as u64);
+        let reader = std::thread::spawn(move || io::copy(&mut blob, &mut io::sink()));
+        let mut largest = 0;
+        for _ in 0..2000 {
+            server.write_all(&PIECE).unwrap();
+            largest = os::info(&server).unwrap().tcpi_snd_wnd.max(largest);
+        }
+        reader.join().unwrap().unwrap();
+        assert!(largest <= 256 << 10, "{largest}");
     }
 
     #[tokio::test]

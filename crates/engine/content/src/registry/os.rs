@@ -6,7 +6,9 @@ use std::io;
 use std::net::TcpStream;
 use std::os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd, RawFd};
 
-use libc::{IPPROTO_TCP, TCP_INFO, TCP_WINDOW_CLAMP, c_int, socklen_t, tcp_info};
+use libc::{
+    IPPROTO_TCP, SO_RCVBUF, SO_RCVBUFFORCE, SOL_SOCKET, TCP_INFO, TCP_WINDOW_CLAMP, c_int, socklen_t, tcp_info,
+};
 
 /// Duplicates the descriptor that currently has this number.
 pub(super) fn duplicate(number: RawFd) -> io::Result<OwnedFd> {
@@ -41,9 +43,19 @@ pub(super) fn info(socket: &TcpStream) -> io::Result<tcp_info> {
 
 /// Limits the advertised receive window (`TCP_WINDOW_CLAMP`) without shrinking the receive buffer.
 pub(super) fn clamp_window(socket: &TcpStream, window_bytes: c_int) -> io::Result<()> {
-    let (value, bytes) = ((&raw const window_bytes).cast(), size_of::<c_int>() as socklen_t);
-    // SAFETY: the kernel reads `bytes` bytes, which is the size of the integer at `value`.
-    match unsafe { libc::setsockopt(socket.as_raw_fd(), IPPROTO_TCP, TCP_WINDOW_CLAMP, value, bytes) } {
+    set_option(socket, IPPROTO_TCP, TCP_WINDOW_CLAMP, window_bytes)
+}
+
+/// Fixes the receive buffer at twice `bytes`, which ends its automatic growth. Without `CAP_NET_ADMIN`, `bytes` is
+/// limited to `net.core.rmem_max`. See socket(7).
+pub(super) fn fix_receive_buffer(socket: &TcpStream, bytes: c_int) -> io::Result<()> {
+    set_option(socket, SOL_SOCKET, SO_RCVBUFFORCE, bytes).or_else(|_| set_option(socket, SOL_SOCKET, SO_RCVBUF, bytes))
+}
+
+fn set_option(socket: &TcpStream, level: c_int, option: c_int, value: c_int) -> io::Result<()> {
+    let bytes = size_of::<c_int>() as socklen_t;
+    // SAFETY: the kernel reads `bytes` bytes, which is the size of `value`.
+    match unsafe { libc::setsockopt(socket.as_raw_fd(), level, option, (&raw const value).cast(), bytes) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
