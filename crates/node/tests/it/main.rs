@@ -3,6 +3,8 @@
 //! Each test has its own cluster, except those of `pods::shared_cluster`, and up to four run in parallel.
 //! docs/TESTING.md lists which guarantee is checked where.
 
+#![allow(clippy::disallowed_methods)]
+
 mod access;
 mod attest;
 mod bad_input;

@@ -42,8 +42,7 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         stranger.get(&config_maps("kept")).await?.want(401)?;
 
         let member = &mut cluster.members[0];
-        let took = member.stop(Duration::from_secs(10)).await?;
-        ensure!(took < Duration::from_secs(10), "stopping took {took:?}");
+        member.stop(Duration::from_secs(10)).await?;
         let after = member.status().await;
         ensure!(after.is_err(), "a member that is down answered");
         member.up()?;

@@ -27,6 +27,9 @@ pub const RESUME: Duration = Duration::from_secs(10);
 /// Maximum time for a cluster to reach its formation.
 pub const SETTLED: Duration = Duration::from_secs(90);
 
+/// Deadline against a hang, for something that takes a moment on an idle machine.
+pub const HANG: Duration = Duration::from_secs(60);
+
 /// Maximum number of concurrent tests. They mostly wait, but their members miss heartbeats on a saturated machine.
 const SLOTS: u32 = 4;
 static FREE: Semaphore = Semaphore::const_new(SLOTS as usize);
@@ -138,4 +141,20 @@ pub fn require_no_errors(member: &engenho_harness::MemberProcess) -> anyhow::Res
         Some(line) => anyhow::bail!("{} logged an error: {line}", member.name),
         None => Ok(()),
     }
+}
+
+/// Fails unless the member's metric `engenho_alarms` has `count` alarms of this kind.
+pub async fn require_alarm_metric(
+    member: &engenho_harness::MemberProcess,
+    kind: &str,
+    count: usize,
+) -> anyhow::Result<()> {
+    let metrics = engenho_admin::Client::new(member.data_dir())
+        .diagnostics()
+        .await?
+        .metrics;
+    let series = Vec::from_iter(metrics.lines().filter(|line| line.starts_with("engenho_alarms")));
+    let wanted = format!("engenho_alarms{{kind=\"{kind}\"}} {count}");
+    ensure!(series.contains(&wanted.as_str()), "no {wanted} in {series:?}");
+    Ok(())
 }

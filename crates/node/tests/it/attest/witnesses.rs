@@ -6,7 +6,7 @@ use revoada_core::chain::note::{NoteKey, NoteKeyKind};
 use serde_json::{Value, json};
 
 use super::{Shell, assert_contains, cli, cli_json, offline};
-use crate::support::{READY, SETTLED, binary, side_by_side};
+use crate::support::{READY, SETTLED, binary, require_alarm_metric, side_by_side};
 
 const WITNESSES: &str = "/apis/revoada.engenho.io/v1alpha1/chainwitnesses";
 
@@ -129,6 +129,7 @@ fn litewitness_cosigns_and_refuses_a_fork() {
         append_block(&cluster, "none", "auto").await?;
         until_reason(member, "Inconsistent").await?;
         assert_eq!(cli_json(member, "status").await?["alarms"][0]["kind"], "WitnessRefused");
+        require_alarm_metric(member, "WitnessRefused", 1).await?;
         assert_contains(
             &cli(member, &verify).await?.refused(1)?,
             "has cosigned 2 blocks, but the chain has 3",

@@ -10,7 +10,7 @@ use engenho_harness::{CliOutput, Cluster, MemberProcess, eventually, free_port, 
 use tokio::process::Command;
 
 use super::{populate, start, verify};
-use crate::support::{READY, SETTLED, binary, side_by_side};
+use crate::support::{READY, SETTLED, binary, require_alarm_metric, side_by_side};
 
 const FOLDER: &str = "s3://backups/a cluster";
 
@@ -67,7 +67,7 @@ fn snapshots_are_uploaded_pruned_and_restored() {
         eventually("the missing server is an alarm", READY, async || {
             let error = error().await?.to_string();
             ensure!(error.contains(&endpoint) && !error.contains("Signature"), "{error}");
-            Ok(())
+            require_alarm_metric(&member, "SnapshotFailed", 1).await
         })
         .await?;
 

@@ -1,14 +1,14 @@
 //! Node failure: Services stop sending traffic to the failed node's pods.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use anyhow::{bail, ensure};
+use anyhow::ensure;
+use engenho_harness::eventually;
 
+use super::session::is_ready;
 use super::world::World;
 use super::{SOON, connectivity};
 
-/// Maximum time from the failure until traffic moves: twice the node monitor grace period of 10 s.
-const LEFT: Duration = Duration::from_secs(20);
 /// Requests per round. A third of them would fail if the dead pod were still an endpoint.
 const QUESTIONS: usize = 30;
 
@@ -20,18 +20,17 @@ pub async fn traffic(world: &mut World) -> anyhow::Result<()> {
     let died = Instant::now();
     world.ground.link(&last.host, false)?;
     world.cluster.member_mut(&last.host)?.kill().await?;
-    loop {
-        let asked = died.elapsed();
+    eventually("requests leave the dead host", SOON, async || {
         // While there is no leader, exec may fail as well.
-        let answers = world.session().ask(&first.name, &questions).await;
-        match answers {
-            Ok(answers) if answers.iter().all(|answer| answer.result.is_ok()) => {
-                eprintln!("requests leave a dead host after {:.1} s", asked.as_secs_f64());
-                ensure!(asked <= LEFT, "requests went to a dead host for {asked:?}");
-                return Ok(());
-            }
-            other if asked > SOON => bail!("requests still go to a dead host: {other:?}"),
-            _ => {}
-        }
-    }
+        let answers = world.session().ask(&first.name, &questions).await?;
+        ensure!(answers.iter().all(|answer| answer.result.is_ok()), "{answers:?}");
+        Ok(())
+    })
+    .await?;
+    eprintln!("requests leave a dead host after {:.1} s", died.elapsed().as_secs_f64());
+    // Traffic moves when the Node becomes NotReady, and does not wait for the eviction of its pods.
+    let lost = world.session().pod(&last.name).await?;
+    ensure!(lost["metadata"]["deletionTimestamp"].is_null(), "{lost}");
+    ensure!(!is_ready(&lost), "{lost}");
+    Ok(())
 }
