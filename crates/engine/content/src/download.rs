@@ -252,7 +252,7 @@ fn write(
             return Ok(Outcome::Mismatch(found));
         }
         part.file.sync_all()?;
-        files::rename(&path, &store.blobs.path(digest))?;
+        foundation::file::rename(&path, &store.blobs.path(digest))?;
         Ok(Outcome::Complete)
     };
     write().map_err(|error| {

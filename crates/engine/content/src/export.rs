@@ -5,6 +5,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use foundation::file::{PRIVATE, Staged};
 use serde_json::json;
 use tar::{Builder, EntryType, Header};
 use tokio_util::sync::CancellationToken;
@@ -12,26 +13,21 @@ use tokio_util::sync::CancellationToken;
 use crate::digest::Digest;
 use crate::error::ContentError;
 use crate::manifest::MANIFEST_BYTES_MAX;
+use crate::store::Store;
 use crate::store::records::Image;
-use crate::store::{Store, files};
 
 /// Writes `image` to `path`, which is replaced only once the archive is complete. Blocks.
 pub(crate) fn export(store: &Store, image: &Image, path: &Path, stop: &CancellationToken) -> Result<(), ContentError> {
     let document = store.blobs.read(&image.manifest, MANIFEST_BYTES_MAX)?;
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".part");
-    let part = path.with_file_name(name);
     let write = || {
-        write(store, image, &document, files::create(&part)?, stop)?;
-        files::rename(&part, path)
+        let archive = Staged::create(path, PRIVATE)?;
+        write(store, image, &document, archive.as_file(), stop)?;
+        archive.commit()
     };
-    write().map_err(|error| {
-        let _ = files::remove(&part);
-        ContentError::io("failed to write", path, error)
-    })
+    write().map_err(|error| ContentError::io("failed to write", path, error))
 }
 
-fn write(store: &Store, image: &Image, document: &[u8], file: File, stop: &CancellationToken) -> io::Result<()> {
+fn write(store: &Store, image: &Image, document: &[u8], file: &File, stop: &CancellationToken) -> io::Result<()> {
     let blob = |digest: &Digest| format!("blobs/{}/{}", digest.algorithm(), digest.hex());
     let document_value: serde_json::Value = serde_json::from_slice(document)?;
     let media_type = document_value
@@ -75,7 +71,7 @@ fn write(store: &Store, image: &Image, document: &[u8], file: File, stop: &Cance
         let size = content.metadata()?.len();
         archive.append_data(&mut header(size), blob(digest), CancellableReader { content, stop })?;
     }
-    archive.into_inner()?.sync_all()
+    archive.finish()
 }
 
 fn header(size: u64) -> Header {

@@ -30,6 +30,8 @@
 //! | `signatures` | cosign signatures, which are stored and shared but not verified |
 //! | `gc`, `last_copy` | image garbage collection; protection of images that exist nowhere else |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod blocking;
 mod compat;
 mod digest;

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{StreamExt as _, TryFutureExt as _};
@@ -169,7 +170,7 @@ impl Mirror {
         if pulls.len() < PULLS_MAX {
             pulls
                 .entry(reference)
-                .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(pulling)));
+                .or_insert_with(|| AbortOnDropHandle::new(task::isolated("registry mirror pull", pulling).spawn()));
         }
     }
 

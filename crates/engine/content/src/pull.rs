@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use foundation::task;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use futures_util::{FutureExt as _, StreamExt as _, TryStreamExt as _, stream};
 use parking_lot::Mutex;
@@ -125,7 +126,7 @@ impl Pulls {
         let (progress, seen) = watch::channel(Progress::default());
         let work = pull(inner.clone(), reference, credentials, progress).boxed();
         let future = match &inner.options.threads {
-            Some(threads) => AbortOnDropHandle::new(threads.spawn(work))
+            Some(threads) => AbortOnDropHandle::new(task::isolated("image pull", work).spawn_on(threads))
                 .map(|ended| ended.map_err(|error| ContentError::Interrupted(error.to_string()))?)
                 .boxed(),
             None => work,

@@ -2,13 +2,14 @@
 
 use std::collections::HashSet;
 use std::io;
-use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use bao_tree::blake3;
+use foundation::file::Staged;
 use futures_util::future::BoxFuture;
 use revoada_core::MemberId;
 use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt as _;
 
 use crate::exchange::Exchange;
 use crate::wire::{self, Request};
@@ -100,14 +101,15 @@ impl Exchange {
                 source.short()
             )));
         }
-        let (file, unfinished) = tempfile::NamedTempFile::new_in(to.with_file_name(""))?.into_parts();
-        let mut file = tokio::fs::File::from(file);
+        let staged = Staged::create(to, 0o755)?;
+        let mut file = tokio::fs::File::from_std(staged.as_file().try_clone()?);
         self.receive_all((source, response), (binary.hash, binary.bytes), &mut file, &|done| {
             report(binary.bytes, done)
         })
         .await?;
-        file.set_permissions(std::fs::Permissions::from_mode(0o755)).await?;
-        file.sync_all().await?;
-        Ok(unfinished.persist(to)?)
+        file.flush().await?;
+        // A file that is open for writing cannot be executed.
+        drop(file);
+        tokio::task::spawn_blocking(move || staged.commit()).await?
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_content::{Digest, Images, Peers, Reference};
+use foundation::task;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -183,8 +184,11 @@ impl Exchange {
     /// Serves other members until the stop token is cancelled.
     pub fn run(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
-            self.spawn(Arc::clone(&self).accept());
-            self.spawn(Arc::clone(&self).sweep());
+            let accept = self.until_stopped(Arc::clone(&self).accept());
+            task::critical("content exchange accept loop", accept).spawn_tracked(&self.tasks);
+            let exchange = Arc::clone(&self);
+            let sweep = move || exchange.until_stopped(Arc::clone(&exchange).sweep());
+            task::restarting("content exchange sweeper", self.stop.clone(), sweep).spawn_tracked(&self.tasks);
             self.tasks.close();
             self.tasks.wait().await;
             if let Some(piece_store) = self.piece_store.lock().await.take() {
@@ -274,9 +278,16 @@ impl Exchange {
         self.socket.id()
     }
 
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks
-            .spawn(self.stop.clone().run_until_cancelled_owned(Box::pin(task)));
+    /// Runs the work for one connection, request or blob.
+    pub(crate) fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        task::isolated(name, self.until_stopped(work)).spawn_tracked(&self.tasks);
+    }
+
+    fn until_stopped(&self, work: impl Future<Output = ()> + Send + 'static) -> BoxFuture<'static, ()> {
+        let (stop, work) = (self.stop.clone(), Box::pin(work));
+        Box::pin(async move {
+            stop.run_until_cancelled(work).await;
+        })
     }
 
     fn piece_store_dir(&self) -> PathBuf {

@@ -20,6 +20,8 @@
 //! | `watch_events` | distribution of large watch events, such as ConfigMaps that many nodes watch |
 //! | `binary` | distribution of the engenho binary |
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod binary;
 mod compat;
 mod exchange;

@@ -64,7 +64,7 @@ impl Exchange {
                 continue;
             };
             let exchange = Arc::clone(&self);
-            self.spawn(async move {
+            self.spawn("content exchange connection", async move {
                 if let Ok(Ok(connection)) = timeout(HANDSHAKE_DEADLINE, incoming).await {
                     drop(handshake);
                     exchange.serve_connection(connection).await;
@@ -80,7 +80,7 @@ impl Exchange {
                 return;
             };
             let exchange = Arc::clone(&self);
-            self.spawn(async move {
+            self.spawn("content exchange request", async move {
                 let mut requester = Requester {
                     id,
                     stream,
@@ -246,7 +246,7 @@ impl Exchange {
             return None;
         }
         let (exchange, (trying, tried)) = (Arc::clone(self), oneshot::channel());
-        self.spawn(async move {
+        self.spawn("layer hashing", async move {
             let added = async { exchange.piece_store().await?.add(&digest, &path).await }.await;
             drop(trying);
             if let Err(error) = added {

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use foundation::Backoff;
 use http::header::RETRY_AFTER;
 use http::{HeaderMap, StatusCode};
 
 /// Maximum number of retries of a request that was throttled or timed out.
 const RETRIES_MAX: u32 = 3;
-/// Delay before the first retry, unless the registry sends `Retry-After`. It doubles with each retry.
-const FIRST_DELAY: Duration = Duration::from_millis(250);
+/// Delays before the retries, unless the registry sends `Retry-After`.
+const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), DELAY_MAX);
 /// A longer `Retry-After` fails the pull, so that the pod shows the reason while it backs off.
 const DELAY_MAX: Duration = Duration::from_secs(10);
 
@@ -27,7 +28,7 @@ pub(super) fn delay(status: StatusCode, headers: &HeaderMap, retries: u32, is_la
     let asked = headers
         .get(RETRY_AFTER)
         .and_then(|value| value.to_str().ok()?.trim().parse().ok());
-    let delay = asked.map_or(FIRST_DELAY * (1 << retries), Duration::from_secs);
+    let delay = asked.map_or(BACKOFF.delay(retries + 1), Duration::from_secs);
     (delay <= DELAY_MAX).then_some(delay)
 }
 

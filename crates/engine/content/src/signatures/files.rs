@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::file;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -36,13 +37,14 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Option<T> {
 pub(super) fn write(path: &Path, value: &impl Serialize) -> Result<(), ContentError> {
     let write = || {
         path.parent().map_or(Ok(()), fs::create_dir_all)?;
-        files::replace(path, &serde_json::to_vec(value)?)
+        file::replace(path, serde_json::to_vec(value)?, file::PRIVATE)
     };
     write().map_err(|error| ContentError::io("failed to write", path, error))
 }
 
 /// Removes old files. One that cannot be removed is tried again at the next garbage collection.
 pub(crate) fn remove_unused(store: &Store) {
+    let _ = file::remove_leftovers(&store.dir().join(DIRECTORY));
     for entry in fs::read_dir(store.dir().join(DIRECTORY))
         .into_iter()
         .flatten()

@@ -11,6 +11,7 @@ mod tags;
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use foundation::task;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
@@ -146,7 +147,7 @@ impl Images {
             return;
         }
         let images = self.clone();
-        tokio::spawn(async move {
+        task::isolated("image signature copy", async move {
             let all = [
                 images.signatures(&subject).await,
                 images.peer_signatures(&subject).await,
@@ -155,7 +156,8 @@ impl Images {
             if let Err(error) = images.keep_signatures(&subject, all).await {
                 tracing::warn!(%subject, %error, "failed to store the signatures of a pulled image");
             }
-        });
+        })
+        .spawn();
     }
 
     pub(crate) async fn ask_peers<T: DeserializeOwned>(&self, question: &str) -> Vec<T> {

@@ -79,7 +79,7 @@ impl Blobs {
             let mut file = files::create(&new)?;
             file.write_all(content)?;
             file.sync_all()?;
-            files::rename(&new, &self.path(digest))
+            foundation::file::rename(&new, &self.path(digest))
         };
         write().map_err(|error| {
             let _ = files::remove(&new);
@@ -91,7 +91,7 @@ impl Blobs {
     pub(crate) fn adopt(&self, file: &Path, digest: &Digest) -> Result<(), ContentError> {
         let io = |error| ContentError::io("failed to store", file, error);
         fs::File::open(file).and_then(|file| file.sync_all()).map_err(io)?;
-        files::rename(file, &self.path(digest)).map_err(io)
+        foundation::file::rename(file, &self.path(digest)).map_err(io)
     }
 
     /// Hard links a verified file into the store, and removes any partial download of the blob.

@@ -1,20 +1,9 @@
-//! Atomic, crash-safe file operations.
+//! Private files, bounded reads and idempotent removal.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Read};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-
-/// Replaces a file atomically. After a crash it has either the old or the new content.
-pub(crate) fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(".new");
-    let new = path.with_file_name(name);
-    let mut file = create(&new)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    rename(&new, path)
-}
 
 /// Creates or truncates a file, with mode 0600.
 pub(crate) fn create(path: &Path) -> io::Result<File> {
@@ -24,15 +13,6 @@ pub(crate) fn create(path: &Path) -> io::Result<File> {
         .truncate(true)
         .mode(0o600)
         .open(path)
-}
-
-/// Renames a synced file, and syncs the target directory.
-pub(crate) fn rename(from: &Path, to: &Path) -> io::Result<()> {
-    fs::rename(from, to)?;
-    match to.parent() {
-        Some(folder) => File::open(folder)?.sync_all(),
-        None => Ok(()),
-    }
 }
 
 /// Reads a whole file, or fails if it is larger than `bytes_max`.

@@ -4,6 +4,8 @@
 use std::io;
 use std::path::Path;
 
+use foundation::file;
+
 use super::files;
 use super::records::{Image, Records};
 use crate::digest::Digest;
@@ -35,7 +37,7 @@ pub(super) fn load(dir: &Path, is_whole: impl Fn(&Image) -> bool) -> Result<(Rec
                 has_copy = copy.is_some(),
                 "image records file is corrupt; renaming it to images.json.damaged"
             );
-            files::rename(&path, &dir.join("images.json.damaged"))
+            file::rename(&path, &dir.join("images.json.damaged"))
                 .map_err(|error| ContentError::io("failed to rename", &path, error))?;
             Records::default()
         }
@@ -58,10 +60,11 @@ pub(super) fn save(dir: &Path, records: &Records) -> Result<(), ContentError> {
     let path = dir.join(FILE);
     let write = || {
         let content = serde_json::to_vec(records)?;
-        files::replace(&path, &content)?;
-        files::replace(
+        file::replace(&path, &content, file::PRIVATE)?;
+        file::replace(
             &dir.join(COPY),
-            &[Digest::of(&content).hex().as_bytes(), b"\n", &content].concat(),
+            [Digest::of(&content).hex().as_bytes(), b"\n", &content].concat(),
+            file::PRIVATE,
         )
     };
     write().map_err(|error| ContentError::io("failed to write", &path, error))

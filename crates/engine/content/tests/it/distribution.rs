@@ -2,10 +2,11 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_content::testing::TestImage;
 use engenho_content::{ContentError, Credentials};
+use foundation::Wait;
 use reqwest::header::{CONTENT_TYPE, LOCATION};
 use reqwest::{Client, StatusCode};
 
@@ -62,11 +63,10 @@ impl Server {
             client: Client::new(),
             _dir: dir,
         };
-        let deadline = Instant::now() + Duration::from_secs(30);
-        while server.client.get(server.url("")).send().await.is_err() {
-            assert!(Instant::now() < deadline, "timed out waiting for the registry");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let wait = Wait::new("the registry", Duration::from_secs(30));
+        wait.until(async || server.client.get(server.url("")).send().await)
+            .await
+            .unwrap();
         Some(server)
     }
 

@@ -1,5 +1,7 @@
 //! Integration tests of the image store: pulls from an in-process registry, imports and overlayfs mounts.
 
+#![allow(clippy::disallowed_methods)]
+
 mod distribution;
 mod gc;
 mod import_export;

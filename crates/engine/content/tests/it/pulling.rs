@@ -1,10 +1,11 @@
 //! Image pulls: deduplication of requests, verification, and resuming after an interruption.
 
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_content::testing::{Faults, ImageBuilder, TestImage, TestRegistry};
 use engenho_content::{ContentError, Images, ImagesOptions, Progress};
+use foundation::Wait;
 use tokio::sync::watch;
 
 use crate::{entries, is_root, options, store, two_layers};
@@ -146,11 +147,10 @@ async fn layer_is_unpacked_during_download_and_discarded_on_failure() {
     });
     let until = async |is_wanted: &dyn Fn(u64) -> bool| {
         let bytes = |work: &std::path::PathBuf| std::fs::metadata(work.join("below")).map_or(0, |file| file.len());
-        let started = Instant::now();
-        while !is_wanted(entries(dir.path(), "work").iter().map(bytes).sum()) {
-            assert!(started.elapsed() < Duration::from_secs(60));
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        let wait = Wait::new("the size of the unpacked file", Duration::from_secs(60)).every(Duration::from_millis(10));
+        wait.until_true(|| is_wanted(entries(dir.path(), "work").iter().map(bytes).sum()))
+            .await
+            .unwrap();
     };
     tokio::select! {
         pulled = images.pull(&name, None, None) => panic!("{pulled:?}"),
@@ -203,7 +203,6 @@ async fn download_resumes_after_sigkill() {
         .stdout(Stdio::null())
         .spawn()
         .unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
     let arrived = || {
         let partial = std::fs::read_dir(dir.path().join("partial"))
             .into_iter()
@@ -214,10 +213,8 @@ async fn download_resumes_after_sigkill() {
             .max()
             .unwrap_or(0)
     };
-    while arrived() < 400_000 {
-        assert!(Instant::now() < deadline, "timed out waiting for the partial download");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    let wait = Wait::new("the partial download", Duration::from_secs(60)).every(Duration::from_millis(10));
+    wait.until_true(|| arrived() >= 400_000).await.unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
 

@@ -1,5 +1,7 @@
 //! Integration tests of image stores that share content over real iroh endpoints on loopback.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -10,6 +12,7 @@ use std::time::Duration;
 use engenho_content::testing::{Faults, TestImage, TestRegistry};
 use engenho_content::{Credentials, Digest, GcPolicy, Images, ImagesOptions, Workloads};
 use engenho_peers::{Exchange, Members, Peer, Recipients, Socket};
+use foundation::Wait;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use revoada_core::MemberId;
@@ -139,12 +142,10 @@ impl World {
 }
 
 async fn until(is_so: impl Fn() -> bool) {
-    let waiting = async {
-        while !is_so() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), waiting).await.unwrap();
+    Wait::new("a condition", Duration::from_secs(60))
+        .until_true(is_so)
+        .await
+        .unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
