@@ -22,7 +22,7 @@ use crate::catalog::Catalog;
 use crate::resource::{GroupVersionKind, Resource, SchemaSource, Subresource, Verb, VerbSet};
 use crate::schema::{SchemaType, definitions};
 
-static TABLE: &str = include_str!("../data/kinds.txt");
+pub(crate) const TABLE: &str = include_str!("../data/kinds.txt");
 
 /// Builds the catalog of the built-in resources.
 pub(crate) fn builtin() -> Catalog {

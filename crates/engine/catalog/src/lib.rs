@@ -7,6 +7,7 @@
 pub mod boot;
 pub mod catalog;
 mod compat;
+pub mod declarations;
 pub mod discovery;
 mod kinds;
 pub mod openapi;

@@ -1,11 +1,12 @@
 //! Property tests: defaulting is idempotent for every kind and any JSON.
 
+use engenho_catalog::declarations::{self, Key};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
 use crate::apply;
 
-/// All kinds that have defaults.
+/// Kinds that are known to have defaults.
 const KINDS: [(&str, &str, &str); 41] = [
     ("", "v1", "pods"),
     ("", "v1", "podtemplates"),
@@ -150,9 +151,16 @@ fn any_json() -> impl Strategy<Value = Value> {
     })
 }
 
+fn kinds_with_defaults() -> Vec<Key> {
+    let declared = declarations::iter(crate::DEFAULTS).filter_map(|(key, rules)| rules.map(|_| *key));
+    declared
+        .chain([("authentication.k8s.io", "v1", "tokenrequests")])
+        .collect()
+}
+
 proptest! {
     #[test]
-    fn defaulting_is_idempotent(kind in prop::sample::select(&KINDS[..]), mut once in any_json()) {
+    fn defaulting_is_idempotent(kind in prop::sample::select(kinds_with_defaults()), mut once in any_json()) {
         let (group, version, plural) = kind;
         apply(group, version, plural, &mut once);
         let mut twice = once.clone();

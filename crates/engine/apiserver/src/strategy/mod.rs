@@ -13,7 +13,8 @@ mod rbac;
 pub(crate) mod services;
 
 use async_trait::async_trait;
-use engenho_catalog::Resource;
+use engenho_catalog::declarations::{self, Declared};
+use engenho_catalog::{Resource, declared};
 use engenho_strategy::{Request, User};
 use serde_json::Value;
 
@@ -87,18 +88,17 @@ struct NoHooks;
 
 impl Hooks for NoHooks {}
 
+/// The `hooks` field of each kind's declaration.
+const HOOKS: Declared<Option<&dyn Hooks>> = declared!(hooks);
+
 /// Returns the hooks of a resource.
 pub(crate) fn hooks(resource: &Resource) -> &'static dyn Hooks {
-    match (&*resource.group, &*resource.plural) {
-        _ if resource.is_custom() => &custom::CustomResources,
-        ("", "namespaces") => &protected::Namespaces,
-        ("", "pods") => &pods::Pods,
-        ("", "services") => &services::Services,
-        ("apiextensions.k8s.io", "customresourcedefinitions") => &custom::Definitions,
-        ("coordination.k8s.io", "leases") => &leases::Leases,
-        ("rbac.authorization.k8s.io", _) => &rbac::Rbac,
-        ("scheduling.k8s.io", "priorityclasses") => &protected::PriorityClasses,
-        _ => &NoHooks,
+    if resource.is_custom() {
+        return &custom::CustomResources;
+    }
+    match declarations::find(HOOKS, &resource.group, &resource.version, &resource.plural) {
+        Some(Some(hooks)) => *hooks,
+        Some(None) | None => &NoHooks,
     }
 }
 

@@ -20,7 +20,7 @@ mod events;
 mod field;
 mod flowcontrol;
 mod gojson;
-mod groups;
+mod kinds;
 pub mod labels;
 pub mod names;
 mod networking;
@@ -53,103 +53,28 @@ pub fn service_addresses(service: &Value) -> Vec<FieldError> {
 }
 
 /// Validates an object on create. The object must already be defaulted.
-pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
-    let rules: fn(&Value) -> Vec<FieldError> = match (group, plural) {
-        ("", "bindings") => core::create_binding,
-        ("", "configmaps") => core::config::create_config_map,
-        ("", "endpoints") => core::endpoints::create,
-        ("", "events") => core::event::create,
-        ("", "limitranges") => core::limits::create_range,
-        ("", "namespaces") => core::namespace::create,
-        ("", "nodes") => core::node::create,
-        ("", "persistentvolumeclaims") => core::claim::create,
-        ("", "persistentvolumes") => core::persistent_volume::create,
-        ("", "pods") => core::pod::create,
-        ("", "podtemplates") => core::pod::create_template,
-        ("", "replicationcontrollers") => core::replication::create,
-        ("", "resourcequotas") => core::limits::create_quota,
-        ("", "secrets") => core::config::create_secret,
-        ("", "services") => core::service::create,
-        ("apps", "controllerrevisions") => apps::revision::create,
-        ("apps", "daemonsets") => apps::daemon_set::create,
-        ("apps", "deployments") => apps::deployment::create,
-        ("apps", "replicasets") => apps::replica_set::create,
-        ("apps", "statefulsets") => apps::stateful_set::create,
-        ("batch", "cronjobs") => batch::cron_job::create,
-        ("batch", "jobs") => batch::job::create,
-        _ => match groups::create(group, plural) {
-            Some(rules) => rules,
-            None => return Vec::new(),
-        },
-    };
-    rules(object)
+pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
+    let rules = kinds::of(group, version, plural).create;
+    rules.map_or_else(Vec::new, |rules| rules(object))
 }
 
 /// Validates an update from `old` to `new`.
-pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-    let rules: fn(&Value, &Value) -> Vec<FieldError> = match (group, plural) {
-        ("", "configmaps") => core::config::update_config_map,
-        ("", "endpoints") => core::endpoints::update,
-        ("", "events") => core::event::update,
-        ("", "limitranges") => core::limits::update_range,
-        ("", "nodes") => core::node::update,
-        ("", "persistentvolumeclaims") => core::claim::update,
-        ("", "persistentvolumes") => core::persistent_volume::update,
-        ("", "pods") => core::pod::update::update,
-        ("", "podtemplates") => core::pod::update_template,
-        ("", "replicationcontrollers") => core::replication::update,
-        ("", "resourcequotas") => core::limits::update_quota,
-        ("", "secrets") => core::config::update_secret,
-        ("", "services") => core::service::update,
-        ("apps", "controllerrevisions") => apps::revision::update,
-        ("apps", "daemonsets") => apps::daemon_set::update,
-        ("apps", "deployments") => apps::deployment::update,
-        ("apps", "replicasets") => apps::replica_set::update,
-        ("apps", "statefulsets") => apps::stateful_set::update,
-        ("batch", "cronjobs") => batch::cron_job::update,
-        ("batch", "jobs") => batch::job::update,
-        _ => match groups::update(group, plural) {
-            Some(rules) => rules,
-            None => return Vec::new(),
-        },
-    };
-    rules(new, old)
+pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+    let rules = kinds::of(group, version, plural).update;
+    rules.map_or_else(Vec::new, |rules| rules(new, old))
 }
 
 /// Validates an update through a subresource. If the subresource has its own kind (`binding`, `eviction`), `new` is the
 /// request body.
 pub fn update_subresource(
     group: &str,
-    _version: &str,
+    version: &str,
     plural: &str,
     subresource: &str,
     new: &Value,
     old: &Value,
 ) -> Vec<FieldError> {
-    let rules: fn(&Value, &Value) -> Vec<FieldError> = match (group, plural, subresource) {
-        ("", "namespaces", "finalize") => core::namespace::finalize,
-        ("", "namespaces", "status") => core::namespace::update_status,
-        ("", "nodes", "status") => core::node::update_status,
-        ("", "persistentvolumeclaims", "status") => core::claim::update_status,
-        ("", "pods", "binding") => core::bind,
-        ("", "pods", "ephemeralcontainers") => core::pod::update::ephemeral_containers,
-        ("", "pods", "resize") => core::pod::resize::update,
-        ("", "pods", "status") => core::pod::status::update,
-        ("", "replicationcontrollers", "scale") => core::scale,
-        ("", "replicationcontrollers", "status") => core::replication::update_status,
-        ("", "resourcequotas", "status") => core::limits::update_quota_status,
-        ("", "serviceaccounts", "token") => core::token,
-        ("", "services", "status") => core::service::update_status,
-        ("apps", "daemonsets", "status") => apps::daemon_set::update_status,
-        ("apps", "deployments", "status") => apps::deployment::update_status,
-        ("apps", "replicasets", "status") => core::replication::update_status,
-        ("apps", "deployments" | "replicasets" | "statefulsets", "scale") => core::scale,
-        ("apps", "statefulsets", "status") => apps::stateful_set::update_status,
-        ("batch", "jobs", "status") => batch::job_status::update,
-        _ => match groups::update_subresource(group, plural, subresource) {
-            Some(rules) => rules,
-            None => return Vec::new(),
-        },
-    };
-    rules(new, old)
+    let mut subresources = kinds::of(group, version, plural).subresources.iter();
+    let found = subresources.find(|(name, _)| *name == subresource);
+    found.map_or_else(Vec::new, |(_, rules)| rules(new, old))
 }

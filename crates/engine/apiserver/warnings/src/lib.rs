@@ -20,83 +20,61 @@ mod properties;
 
 use std::collections::BTreeSet;
 
+use engenho_catalog::declarations::{self, Declared};
+use engenho_catalog::declared;
 use serde_json::Value;
 
 pub use self::pod::apparmor::profile as apparmor_profile;
 
-/// Returns the warnings for a create. The object must already be defaulted and admitted.
-pub fn create(group: &str, _version: &str, plural: &str, object: &Value) -> Vec<String> {
-    let rules: fn(&Value) -> Vec<String> = match (group, plural) {
-        ("", "endpoints") => network::endpoints,
-        ("", "nodes") => cluster::node,
-        ("", "persistentvolumeclaims") => storage::claim,
-        ("", "persistentvolumes") => storage::volume,
-        ("", "pods") => pod::create,
-        ("", "podtemplates") => workloads::create_pod_template,
-        ("", "replicationcontrollers") => workloads::create,
-        ("", "secrets") => secret::warnings,
-        ("", "serviceaccounts") => cluster::create_account,
-        ("", "services") => network::service,
-        ("apiextensions.k8s.io", "customresourcedefinitions") => custom::create_definition,
-        ("apps", "daemonsets") => workloads::create_daemon_set,
-        ("apps", "deployments" | "replicasets") => workloads::create,
-        ("apps", "statefulsets") => workloads::create_stateful_set,
-        ("batch", "cronjobs") => workloads::create_cron_job,
-        ("batch", "jobs") => workloads::create_job,
-        ("discovery.k8s.io", "endpointslices") => network::create_slice,
-        ("networking.k8s.io", "ingresses") => network::create_ingress,
-        ("networking.k8s.io", "networkpolicies") => network::policy,
-        ("node.k8s.io", "runtimeclasses") => cluster::runtime_class,
-        ("storage.k8s.io", "csistoragecapacities") => storage::capacity,
-        ("storage.k8s.io", "storageclasses") => storage::class,
-        _ => return Vec::new(),
+/// The warnings of one kind.
+struct Warnings {
+    create: Option<fn(&Value) -> Vec<String>>,
+    /// Takes the new object, then the stored one.
+    update: Option<fn(&Value, &Value) -> Vec<String>>,
+    /// The subresources that warn, by name.
+    subresources: &'static [(&'static str, fn(&Value) -> Vec<String>)],
+}
+
+impl Warnings {
+    const NONE: Self = Self {
+        create: None,
+        update: None,
+        subresources: &[],
     };
-    unique(rules(object))
+}
+
+/// The `warnings` field of each kind's declaration.
+const WARNINGS: Declared<Warnings> = declared!(warnings);
+
+/// Returns the warnings of a kind. One that is not built in has none.
+fn of(group: &str, version: &str, plural: &str) -> &'static Warnings {
+    declarations::find(WARNINGS, group, version, plural).unwrap_or(&Warnings::NONE)
+}
+
+/// Returns the warnings for a create. The object must already be defaulted and admitted.
+pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<String> {
+    let rules = of(group, version, plural).create;
+    rules.map_or_else(Vec::new, |rules| unique(rules(object)))
 }
 
 /// Returns the warnings for an update. Kinds that warn only on a spec change detect it by comparing generations.
-pub fn update(group: &str, _version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
-    let rules: fn(&Value, &Value) -> Vec<String> = match (group, plural) {
-        ("", "endpoints") => |new, _| network::endpoints(new),
-        ("", "nodes") => |new, _| cluster::node(new),
-        ("", "persistentvolumeclaims") => |new, _| storage::claim(new),
-        ("", "persistentvolumes") => |new, _| storage::volume(new),
-        ("", "podtemplates") => workloads::update_pod_template,
-        ("", "replicationcontrollers") => workloads::update_replication_controller,
-        ("", "secrets") => |new, _| secret::warnings(new),
-        ("", "serviceaccounts") => cluster::update_account,
-        ("", "services") => |new, _| network::service(new),
-        ("apiextensions.k8s.io", "customresourcedefinitions") => custom::update_definition,
-        ("apps", "daemonsets") => workloads::update_daemon_set,
-        ("apps", "deployments" | "replicasets") => workloads::update,
-        ("apps", "statefulsets") => workloads::update_stateful_set,
-        ("batch", "cronjobs") => workloads::update_cron_job,
-        ("batch", "jobs") => workloads::update_job,
-        ("discovery.k8s.io", "endpointslices") => |new, _| network::slice_addresses(new),
-        ("networking.k8s.io", "networkpolicies") => |new, _| network::policy(new),
-        ("node.k8s.io", "runtimeclasses") => |new, _| cluster::runtime_class(new),
-        ("storage.k8s.io", "csistoragecapacities") => |new, _| storage::capacity(new),
-        ("storage.k8s.io", "storageclasses") => |new, _| storage::class(new),
-        _ => return Vec::new(),
-    };
-    unique(rules(new, old))
+pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
+    let rules = of(group, version, plural).update;
+    rules.map_or_else(Vec::new, |rules| unique(rules(new, old)))
 }
 
 /// Returns the warnings for an update through a subresource.
 pub fn update_subresource(
     group: &str,
-    _version: &str,
+    version: &str,
     plural: &str,
     subresource: &str,
     new: &Value,
     _old: &Value,
 ) -> Vec<String> {
-    let rules: fn(&Value) -> Vec<String> = match (group, plural, subresource) {
-        ("", "pods", "status") => pod::update_status,
-        ("", "services", "status") | ("networking.k8s.io", "ingresses", "status") => network::load_balancer_status,
-        _ => return Vec::new(),
-    };
-    unique(rules(new))
+    let mut subresources = of(group, version, plural).subresources.iter();
+    let found = subresources.find(|(name, _)| *name == subresource);
+    found.map_or_else(Vec::new, |(_, rules)| unique(rules(new)))
 }
 
 /// Returns the warnings for a create or update of a custom resource.

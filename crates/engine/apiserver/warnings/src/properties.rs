@@ -1,44 +1,18 @@
 //! Property tests: computing warnings never panics, on any input.
 
+use engenho_catalog::declarations;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use crate::{create, custom_resource, dedup_owner_references, update, update_subresource};
-
-const KINDS: [(&str, &str); 25] = [
-    ("", "configmaps"),
-    ("", "endpoints"),
-    ("", "nodes"),
-    ("", "persistentvolumeclaims"),
-    ("", "persistentvolumes"),
-    ("", "pods"),
-    ("", "podtemplates"),
-    ("", "replicationcontrollers"),
-    ("", "secrets"),
-    ("", "serviceaccounts"),
-    ("", "services"),
-    ("apiextensions.k8s.io", "customresourcedefinitions"),
-    ("apps", "daemonsets"),
-    ("apps", "deployments"),
-    ("apps", "replicasets"),
-    ("apps", "statefulsets"),
-    ("batch", "cronjobs"),
-    ("batch", "jobs"),
-    ("discovery.k8s.io", "endpointslices"),
-    ("networking.k8s.io", "ingresses"),
-    ("networking.k8s.io", "networkpolicies"),
-    ("node.k8s.io", "runtimeclasses"),
-    ("storage.k8s.io", "csistoragecapacities"),
-    ("storage.k8s.io", "storageclasses"),
-    ("example.com", "widgets"),
-];
+use crate::{WARNINGS, create, custom_resource, dedup_owner_references, update, update_subresource};
 
 fn every_rule(new: &Value, old: &Value) {
-    for (group, plural) in KINDS {
+    let builtin = declarations::iter(WARNINGS).map(|(key, _)| *key);
+    for (group, version, plural) in builtin.chain([("example.com", "v1", "widgets")]) {
         let all = [
-            create(group, "v1", plural, new),
-            update(group, "v1", plural, new, old),
-            update_subresource(group, "v1", plural, "status", new, old),
+            create(group, version, plural, new),
+            update(group, version, plural, new, old),
+            update_subresource(group, version, plural, "status", new, old),
             custom_resource(new, Some(old)),
         ];
         assert!(all.iter().flatten().all(|warning| !warning.is_empty()));

@@ -5,56 +5,67 @@ use serde_json::Value;
 use super::Row;
 use super::format::{containers, labels, selector};
 
-pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    let number = |path: &str| Value::from(row.int(path));
+pub(super) fn deployment(row: &Row<'_>) -> Vec<Value> {
     let [names, images] = containers(row.at("spec.template.spec"));
-    let chosen = selector(row.at("spec.selector"));
-    let (name, age) = (row.name(), row.age());
-    let ready = || {
-        Value::from(format!(
-            "{}/{}",
-            row.int("status.readyReplicas"),
-            row.int("spec.replicas")
-        ))
-    };
-    Some(match plural {
-        "deployments" => vec![
-            name,
-            ready(),
-            number("status.updatedReplicas"),
-            number("status.availableReplicas"),
-            age,
-            names,
-            images,
-            chosen,
-        ],
-        "replicasets" => vec![
-            name,
-            number("spec.replicas"),
-            number("status.replicas"),
-            number("status.readyReplicas"),
-            age,
-            names,
-            images,
-            chosen,
-        ],
-        "statefulsets" => vec![name, ready(), age, names, images],
-        "daemonsets" => vec![
-            name,
-            number("status.desiredNumberScheduled"),
-            number("status.currentNumberScheduled"),
-            number("status.numberReady"),
-            number("status.updatedNumberScheduled"),
-            number("status.numberAvailable"),
-            labels(row.at("spec.template.spec.nodeSelector")),
-            age,
-            names,
-            images,
-            chosen,
-        ],
-        "controllerrevisions" => vec![name, controller(row).into(), number("revision"), age],
-        _ => return None,
-    })
+    vec![
+        row.name(),
+        ready(row),
+        row.int("status.updatedReplicas").into(),
+        row.int("status.availableReplicas").into(),
+        row.age(),
+        names,
+        images,
+        selector(row.at("spec.selector")),
+    ]
+}
+
+pub(super) fn replica_set(row: &Row<'_>) -> Vec<Value> {
+    let [names, images] = containers(row.at("spec.template.spec"));
+    vec![
+        row.name(),
+        row.int("spec.replicas").into(),
+        row.int("status.replicas").into(),
+        row.int("status.readyReplicas").into(),
+        row.age(),
+        names,
+        images,
+        selector(row.at("spec.selector")),
+    ]
+}
+
+pub(super) fn stateful_set(row: &Row<'_>) -> Vec<Value> {
+    let [names, images] = containers(row.at("spec.template.spec"));
+    vec![row.name(), ready(row), row.age(), names, images]
+}
+
+pub(super) fn daemon_set(row: &Row<'_>) -> Vec<Value> {
+    let [names, images] = containers(row.at("spec.template.spec"));
+    vec![
+        row.name(),
+        row.int("status.desiredNumberScheduled").into(),
+        row.int("status.currentNumberScheduled").into(),
+        row.int("status.numberReady").into(),
+        row.int("status.updatedNumberScheduled").into(),
+        row.int("status.numberAvailable").into(),
+        labels(row.at("spec.template.spec.nodeSelector")),
+        row.age(),
+        names,
+        images,
+        selector(row.at("spec.selector")),
+    ]
+}
+
+pub(super) fn controller_revision(row: &Row<'_>) -> Vec<Value> {
+    vec![
+        row.name(),
+        controller(row).into(),
+        row.int("revision").into(),
+        row.age(),
+    ]
+}
+
+fn ready(row: &Row<'_>) -> Value {
+    format!("{}/{}", row.int("status.readyReplicas"), row.int("spec.replicas")).into()
 }
 
 /// Formats the controller owner reference, such as `deployment.apps/web`.

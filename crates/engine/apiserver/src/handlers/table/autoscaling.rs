@@ -5,10 +5,7 @@ use serde_json::Value;
 use super::Row;
 use super::format::int_or_string;
 
-pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    if plural != "horizontalpodautoscalers" {
-        return None;
-    }
+pub(super) fn autoscaler(row: &Row<'_>) -> Vec<Value> {
     let reference = format!(
         "{}/{}",
         row.text("spec.scaleTargetRef.kind"),
@@ -18,7 +15,7 @@ pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
         Value::Null => "<unset>".to_owned(),
         number => number.to_string(),
     };
-    Some(vec![
+    vec![
         row.name(),
         reference.into(),
         targets(row).into(),
@@ -26,7 +23,7 @@ pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
         row.int("spec.maxReplicas").into(),
         row.int("status.currentReplicas").into(),
         row.age(),
-    ])
+    ]
 }
 
 /// Formats the current and target values of the first two metrics, and the number of further ones.

@@ -7,15 +7,7 @@ use super::format::{containers, or_none, selector};
 use super::{Row, age};
 use crate::base::times;
 
-pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    match plural {
-        "jobs" => Some(job(row)),
-        "cronjobs" => Some(cron_job(row)),
-        _ => None,
-    }
-}
-
-fn job(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn job(row: &Row<'_>) -> Vec<Value> {
     let succeeded = row.int("status.succeeded");
     let completions = match row.at("spec.completions").as_i64() {
         Some(wanted) => format!("{succeeded}/{wanted}"),
@@ -64,7 +56,7 @@ fn job(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn cron_job(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn cron_job(row: &Row<'_>) -> Vec<Value> {
     let suspended = match row.at("spec.suspend").as_bool() {
         Some(true) => "True",
         Some(false) => "False",

@@ -4,68 +4,85 @@ use engenho_apimachinery::json::count;
 use serde_json::Value;
 
 use super::format::{access_modes, containers, labels, limited, or_none, or_unset, texts};
-use super::{Row, misc, pod};
-use crate::base::object;
+use super::{Row, misc};
 
-pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    let (name, age) = (row.name(), row.age());
-    Some(match plural {
-        "componentstatuses" => {
-            let condition = &row.object["conditions"][0];
-            let text = |key: &str| Value::from(condition[key].as_str().unwrap_or_default());
-            let health = if condition["status"] == "True" {
-                "Healthy"
-            } else {
-                "Unhealthy"
-            };
-            vec![row.name(), health.into(), text("message"), text("error")]
-        }
-        "pods" => pod::cells(row),
-        "nodes" => node(row),
-        "services" => service(row),
-        "events" => misc::event(
-            row,
-            "involvedObject",
-            "message",
-            "source",
-            ["firstTimestamp", "lastTimestamp", "count"],
-        ),
-        "namespaces" => vec![name, row.text("status.phase").into(), age],
-        "configmaps" => vec![name, (count(row.at("data")) + count(row.at("binaryData"))).into(), age],
-        "secrets" => vec![name, row.text("type").into(), count(row.at("data")).into(), age],
-        "serviceaccounts" => vec![name, count(row.at("secrets")).into(), age],
-        "endpoints" => vec![name, endpoints(row.at("subsets")).into(), age],
-        "persistentvolumes" => volume(row),
-        "persistentvolumeclaims" => claim(row),
-        "replicationcontrollers" => {
-            let [names, images] = containers(row.at("spec.template.spec"));
-            let number = |path: &str| Value::from(row.int(path));
-            let selector = labels(row.at("spec.selector"));
-            vec![
-                name,
-                number("spec.replicas"),
-                number("status.replicas"),
-                number("status.readyReplicas"),
-                age,
-                names,
-                images,
-                selector,
-            ]
-        }
-        "podtemplates" => {
-            let [names, images] = containers(row.at("template.spec"));
-            vec![name, names, images, labels(row.at("template.metadata.labels"))]
-        }
-        "resourcequotas" => {
-            let (requests, limits) = quota(row);
-            vec![name, requests.into(), limits.into(), age]
-        }
-        "limitranges" => vec![name, object::creation_timestamp(row.object).into()],
-        _ => return None,
-    })
+pub(super) fn component_status(row: &Row<'_>) -> Vec<Value> {
+    let condition = &row.object["conditions"][0];
+    let text = |key: &str| Value::from(condition[key].as_str().unwrap_or_default());
+    let health = if condition["status"] == "True" {
+        "Healthy"
+    } else {
+        "Unhealthy"
+    };
+    vec![row.name(), health.into(), text("message"), text("error")]
 }
 
-fn node(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn event(row: &Row<'_>) -> Vec<Value> {
+    misc::event(
+        row,
+        "involvedObject",
+        "message",
+        "source",
+        ["firstTimestamp", "lastTimestamp", "count"],
+    )
+}
+
+pub(super) fn namespace(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), row.text("status.phase").into(), row.age()]
+}
+
+pub(super) fn config_map(row: &Row<'_>) -> Vec<Value> {
+    vec![
+        row.name(),
+        (count(row.at("data")) + count(row.at("binaryData"))).into(),
+        row.age(),
+    ]
+}
+
+pub(super) fn secret(row: &Row<'_>) -> Vec<Value> {
+    vec![
+        row.name(),
+        row.text("type").into(),
+        count(row.at("data")).into(),
+        row.age(),
+    ]
+}
+
+pub(super) fn service_account(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), count(row.at("secrets")).into(), row.age()]
+}
+
+pub(super) fn endpoints(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), addresses(row.at("subsets")).into(), row.age()]
+}
+
+pub(super) fn replication_controller(row: &Row<'_>) -> Vec<Value> {
+    let [names, images] = containers(row.at("spec.template.spec"));
+    let number = |path: &str| Value::from(row.int(path));
+    let selector = labels(row.at("spec.selector"));
+    vec![
+        row.name(),
+        number("spec.replicas"),
+        number("status.replicas"),
+        number("status.readyReplicas"),
+        row.age(),
+        names,
+        images,
+        selector,
+    ]
+}
+
+pub(super) fn pod_template(row: &Row<'_>) -> Vec<Value> {
+    let [names, images] = containers(row.at("template.spec"));
+    vec![row.name(), names, images, labels(row.at("template.metadata.labels"))]
+}
+
+pub(super) fn resource_quota(row: &Row<'_>) -> Vec<Value> {
+    let (requests, limits) = quota(row);
+    vec![row.name(), requests.into(), limits.into(), row.age()]
+}
+
+pub(super) fn node(row: &Row<'_>) -> Vec<Value> {
     let mut conditions = row.at("status.conditions").as_array().into_iter().flatten();
     let ready = conditions.rfind(|c| c["type"] == "Ready");
     let mut status = match ready.map(|c| c["status"] == "True") {
@@ -113,7 +130,7 @@ fn node(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn service(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn service(row: &Row<'_>) -> Vec<Value> {
     let kind = row.text("spec.type");
     let external_ips = texts(row.at("spec.externalIPs"));
     let external = match kind {
@@ -160,7 +177,7 @@ fn service(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn endpoints(subsets: &Value) -> String {
+fn addresses(subsets: &Value) -> String {
     let mut all = Vec::new();
     for subset in subsets.as_array().into_iter().flatten() {
         for address in subset["addresses"].as_array().into_iter().flatten() {
@@ -189,7 +206,7 @@ fn phase<'a>(row: &'a Row<'_>) -> &'a str {
     }
 }
 
-fn volume(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn volume(row: &Row<'_>) -> Vec<Value> {
     let claim = row.at("spec.claimRef");
     let claim = match claim {
         Value::Null => String::new(),
@@ -214,7 +231,7 @@ fn volume(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn claim(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn claim(row: &Row<'_>) -> Vec<Value> {
     let bound = !row.text("spec.volumeName").is_empty();
     let (capacity, modes) = if bound {
         (

@@ -7,94 +7,122 @@ use super::format::{int_or_string, or_unset};
 use super::{Row, age};
 use crate::base::object;
 
-pub(super) fn cells(group: &str, plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    let (name, age) = (row.name(), row.age());
-    Some(match (group, plural) {
-        ("events.k8s.io", "events") => event(
-            row,
-            "regarding",
-            "note",
-            "deprecatedSource",
-            ["deprecatedFirstTimestamp", "deprecatedLastTimestamp", "deprecatedCount"],
-        ),
-        ("coordination.k8s.io", "leases") => vec![name, row.text("spec.holderIdentity").into(), age],
-        ("node.k8s.io", "runtimeclasses") => vec![name, row.text("handler").into(), age],
-        ("policy", "poddisruptionbudgets") => {
-            let or_na = |path: &str| match row.at(path) {
-                Value::Null => Value::from("N/A"),
-                value => int_or_string(value).into(),
-            };
-            let allowed = row.int("status.disruptionsAllowed").into();
-            vec![
-                name,
-                or_na("spec.minAvailable"),
-                or_na("spec.maxUnavailable"),
-                allowed,
-                age,
-            ]
+pub(super) fn event_v1(row: &Row<'_>) -> Vec<Value> {
+    event(
+        row,
+        "regarding",
+        "note",
+        "deprecatedSource",
+        ["deprecatedFirstTimestamp", "deprecatedLastTimestamp", "deprecatedCount"],
+    )
+}
+
+pub(super) fn lease(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), row.text("spec.holderIdentity").into(), row.age()]
+}
+
+pub(super) fn runtime_class(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), row.text("handler").into(), row.age()]
+}
+
+pub(super) fn disruption_budget(row: &Row<'_>) -> Vec<Value> {
+    let or_na = |path: &str| match row.at(path) {
+        Value::Null => Value::from("N/A"),
+        value => int_or_string(value).into(),
+    };
+    let allowed = row.int("status.disruptionsAllowed").into();
+    vec![
+        row.name(),
+        or_na("spec.minAvailable"),
+        or_na("spec.maxUnavailable"),
+        allowed,
+        row.age(),
+    ]
+}
+
+pub(super) fn name_and_creation_time(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), object::creation_timestamp(row.object).into()]
+}
+
+pub(super) fn priority_class(row: &Row<'_>) -> Vec<Value> {
+    let policy = match row.text("preemptionPolicy") {
+        "" => "PreemptLowerPriority",
+        policy => policy,
+    };
+    let default = row.at("globalDefault").as_bool().unwrap_or(false);
+    vec![
+        row.name(),
+        row.int("value").into(),
+        default.into(),
+        row.age(),
+        policy.into(),
+    ]
+}
+
+pub(super) fn webhook_configuration(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), count(row.at("webhooks")).into(), row.age()]
+}
+
+pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
+    let (version, kind) = (row.text("spec.paramKind.apiVersion"), row.text("spec.paramKind.kind"));
+    let shown = if kind.is_empty() {
+        String::new()
+    } else {
+        format!("{version}/{kind}")
+    };
+    vec![
+        row.name(),
+        count(row.at("spec.validations")).into(),
+        or_unset(&shown),
+        row.age(),
+    ]
+}
+
+pub(super) fn admission_policy_binding(row: &Row<'_>) -> Vec<Value> {
+    let (namespace, param) = (row.text("spec.paramRef.namespace"), row.text("spec.paramRef.name"));
+    let shown = match (row.at("spec.paramRef").is_null(), namespace) {
+        (true, _) => String::new(),
+        (false, "") => format!("*/{param}"),
+        (false, namespace) => format!("{namespace}/{param}"),
+    };
+    vec![
+        row.name(),
+        row.text("spec.policyName").into(),
+        or_unset(&shown),
+        row.age(),
+    ]
+}
+
+pub(super) fn name_and_age(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), row.age()]
+}
+
+pub(super) fn resource_claim(row: &Row<'_>) -> Vec<Value> {
+    let mut states = Vec::new();
+    if !row.text("metadata.deletionTimestamp").is_empty() {
+        states.push("deleted");
+    }
+    if row.at("status.allocation").is_null() {
+        if row.text("metadata.deletionTimestamp").is_empty() {
+            states.push("pending");
         }
-        ("rbac.authorization.k8s.io", "rolebindings" | "clusterrolebindings") => binding(row),
-        ("rbac.authorization.k8s.io", "roles" | "clusterroles") | ("apiextensions.k8s.io", _) => {
-            vec![name, object::creation_timestamp(row.object).into()]
+    } else {
+        states.push("allocated");
+        if count(row.at("status.reservedFor")) > 0 {
+            states.push("reserved");
         }
-        ("scheduling.k8s.io", "priorityclasses") => {
-            let policy = match row.text("preemptionPolicy") {
-                "" => "PreemptLowerPriority",
-                policy => policy,
-            };
-            let default = row.at("globalDefault").as_bool().unwrap_or(false);
-            vec![name, row.int("value").into(), default.into(), age, policy.into()]
-        }
-        ("certificates.k8s.io", "certificatesigningrequests") => signing_request(row),
-        ("apiregistration.k8s.io", "apiservices") => api_service(row),
-        ("admissionregistration.k8s.io", "mutatingwebhookconfigurations" | "validatingwebhookconfigurations") => {
-            vec![name, count(row.at("webhooks")).into(), age]
-        }
-        ("admissionregistration.k8s.io", "validatingadmissionpolicies") => {
-            let (version, kind) = (row.text("spec.paramKind.apiVersion"), row.text("spec.paramKind.kind"));
-            let shown = if kind.is_empty() {
-                String::new()
-            } else {
-                format!("{version}/{kind}")
-            };
-            vec![name, count(row.at("spec.validations")).into(), or_unset(&shown), age]
-        }
-        ("admissionregistration.k8s.io", "validatingadmissionpolicybindings") => {
-            let (namespace, param) = (row.text("spec.paramRef.namespace"), row.text("spec.paramRef.name"));
-            let shown = match (row.at("spec.paramRef").is_null(), namespace) {
-                (true, _) => String::new(),
-                (false, "") => format!("*/{param}"),
-                (false, namespace) => format!("{namespace}/{param}"),
-            };
-            vec![name, row.text("spec.policyName").into(), or_unset(&shown), age]
-        }
-        ("resource.k8s.io", "deviceclasses" | "resourceclaimtemplates") => vec![name, age],
-        ("resource.k8s.io", "resourceclaims") => {
-            let mut states = Vec::new();
-            if !row.text("metadata.deletionTimestamp").is_empty() {
-                states.push("deleted");
-            }
-            if row.at("status.allocation").is_null() {
-                if row.text("metadata.deletionTimestamp").is_empty() {
-                    states.push("pending");
-                }
-            } else {
-                states.push("allocated");
-                if count(row.at("status.reservedFor")) > 0 {
-                    states.push("reserved");
-                }
-            }
-            vec![name, states.join(",").into(), age]
-        }
-        ("resource.k8s.io", "resourceslices") => vec![
-            name,
-            or_unset(row.text("spec.nodeName")),
-            row.text("spec.driver").into(),
-            row.text("spec.pool.name").into(),
-            age,
-        ],
-        _ => return None,
-    })
+    }
+    vec![row.name(), states.join(",").into(), row.age()]
+}
+
+pub(super) fn resource_slice(row: &Row<'_>) -> Vec<Value> {
+    vec![
+        row.name(),
+        or_unset(row.text("spec.nodeName")),
+        row.text("spec.driver").into(),
+        row.text("spec.pool.name").into(),
+        row.age(),
+    ]
 }
 
 /// Prints an Event of the core group or of `events.k8s.io`. The arguments are the field names in which the two differ.
@@ -152,7 +180,7 @@ pub(super) fn event(row: &Row<'_>, about: &str, message: &str, source: &str, tim
     ]
 }
 
-fn binding(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn binding(row: &Row<'_>) -> Vec<Value> {
     let (mut users, mut groups, mut accounts) = (Vec::new(), Vec::new(), Vec::new());
     for subject in row.at("subjects").as_array().into_iter().flatten() {
         let name = subject["name"].as_str().unwrap_or_default().to_owned();
@@ -177,7 +205,7 @@ fn binding(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn signing_request(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn signing_request(row: &Row<'_>) -> Vec<Value> {
     let conditions = row.at("status.conditions").as_array().into_iter().flatten();
     let mut states: Vec<&str> = Vec::new();
     for condition in conditions {
@@ -211,7 +239,7 @@ fn signing_request(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn api_service(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn api_service(row: &Row<'_>) -> Vec<Value> {
     let service = match row.at("spec.service") {
         Value::Null => "Local".to_owned(),
         s => format!(

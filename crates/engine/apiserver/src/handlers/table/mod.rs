@@ -18,8 +18,9 @@ mod storage;
 use std::cell::Cell;
 
 use engenho_apimachinery::json::at;
-use engenho_catalog::Resource;
+use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::table::{Column, columns};
+use engenho_catalog::{Resource, declared};
 use serde_json::{Map, Value, json};
 
 use crate::base::object;
@@ -51,7 +52,11 @@ impl<'a> Row<'a> {
 
     /// Returns the cells of a built-in kind, one for each column.
     fn cells(&self, resource: &Resource, columns: &[Column]) -> Vec<Value> {
-        let mut cells = cells(&resource.group, &resource.plural, self).unwrap_or_else(|| generic(columns, self));
+        let printer = declarations::find(PRINTERS, &resource.group, &resource.version, &resource.plural);
+        let mut cells = match printer {
+            Some(Some(printer)) => printer(self),
+            Some(None) | None => generic(columns, self),
+        };
         cells.resize(columns.len(), "".into());
         cells
     }
@@ -89,19 +94,11 @@ impl<'a> Row<'a> {
     }
 }
 
-/// Returns an object's cells in column order; `None` for kinds without a printer.
-fn cells(group: &str, plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    match group {
-        "" => core::cells(plural, row),
-        "apps" => apps::cells(plural, row),
-        "autoscaling" => autoscaling::cells(plural, row),
-        "batch" => batch::cells(plural, row),
-        "networking.k8s.io" | "discovery.k8s.io" => networking::cells(plural, row),
-        "storage.k8s.io" => storage::cells(plural, row),
-        "flowcontrol.apiserver.k8s.io" => flowcontrol::cells(plural, row),
-        _ => misc::cells(group, plural, row),
-    }
-}
+/// Returns an object's cells in column order.
+type Printer = fn(&Row<'_>) -> Vec<Value>;
+
+/// The `table` field of each kind's declaration.
+const PRINTERS: Declared<Option<Printer>> = declared!(table);
 
 /// The `includeObject` parameter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -309,4 +306,33 @@ fn generic(columns: &[Column], row: &Row<'_>) -> Vec<Value> {
             _ => "".into(),
         })
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_kind_that_is_listed_has_a_printer() {
+        for ((group, version, plural), printer) in declarations::iter(PRINTERS) {
+            let resource = engenho_catalog::Catalog::builtin()
+                .resource(group, version, plural)
+                .unwrap();
+            let is_listed = resource.verbs.contains(engenho_catalog::Verb::List);
+            assert_eq!(printer.is_some(), is_listed, "{group}/{version} {plural}");
+        }
+    }
+
+    /// A row can be cached only if the age is its one cell that depends on the time.
+    #[test]
+    fn printers_read_the_age_once() {
+        let object = json!({"metadata": {"name": "a"}});
+        for ((_, _, plural), printer) in declarations::iter(PRINTERS) {
+            let row = Row::new(&object, 0);
+            if let Some(printer) = printer.filter(|_| *plural != "events") {
+                assert!(printer(&row).contains(&json!("a")), "{plural}");
+                assert_eq!(row.relative_times.get(), usize::from(row.has_age.get()), "{plural}");
+            }
+        }
+    }
 }

@@ -5,41 +5,45 @@ use serde_json::Value;
 use super::Row;
 use super::format::{limited, or_none, selector, texts};
 
-pub(super) fn cells(plural: &str, row: &Row<'_>) -> Option<Vec<Value>> {
-    let (name, age) = (row.name(), row.age());
-    Some(match plural {
-        "ingresses" => ingress(row),
-        "ingressclasses" => {
-            let parameters = row.at("spec.parameters");
-            let text = |key: &str| parameters[key].as_str().unwrap_or_default();
-            let shown = match (text("kind"), text("apiGroup")) {
-                ("", _) => String::new(),
-                (kind, "") => format!("{kind}/{}", text("name")),
-                (kind, group) => format!("{kind}.{group}/{}", text("name")),
-            };
-            vec![name, row.text("spec.controller").into(), or_none(&shown), age]
-        }
-        "networkpolicies" => vec![name, selector(row.at("spec.podSelector")), age],
-        "servicecidrs" => vec![name, texts(row.at("spec.cidrs")).join(",").into(), age],
-        "ipaddresses" => {
-            let parent = row.at("spec.parentRef");
-            let text = |key: &str| parent[key].as_str().unwrap_or_default();
-            let resource = match text("group") {
-                "" => text("resource").to_owned(),
-                group => format!("{}.{group}", text("resource")),
-            };
-            let shown = match text("namespace") {
-                "" => format!("{resource}/{}", text("name")),
-                namespace => format!("{resource}/{namespace}/{}", text("name")),
-            };
-            vec![name, shown.into()]
-        }
-        "endpointslices" => endpoint_slice(row),
-        _ => return None,
-    })
+pub(super) fn ingress_class(row: &Row<'_>) -> Vec<Value> {
+    let parameters = row.at("spec.parameters");
+    let text = |key: &str| parameters[key].as_str().unwrap_or_default();
+    let shown = match (text("kind"), text("apiGroup")) {
+        ("", _) => String::new(),
+        (kind, "") => format!("{kind}/{}", text("name")),
+        (kind, group) => format!("{kind}.{group}/{}", text("name")),
+    };
+    vec![
+        row.name(),
+        row.text("spec.controller").into(),
+        or_none(&shown),
+        row.age(),
+    ]
 }
 
-fn ingress(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn network_policy(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), selector(row.at("spec.podSelector")), row.age()]
+}
+
+pub(super) fn service_cidr(row: &Row<'_>) -> Vec<Value> {
+    vec![row.name(), texts(row.at("spec.cidrs")).join(",").into(), row.age()]
+}
+
+pub(super) fn ip_address(row: &Row<'_>) -> Vec<Value> {
+    let parent = row.at("spec.parentRef");
+    let text = |key: &str| parent[key].as_str().unwrap_or_default();
+    let resource = match text("group") {
+        "" => text("resource").to_owned(),
+        group => format!("{}.{group}", text("resource")),
+    };
+    let shown = match text("namespace") {
+        "" => format!("{resource}/{}", text("name")),
+        namespace => format!("{resource}/{namespace}/{}", text("name")),
+    };
+    vec![row.name(), shown.into()]
+}
+
+pub(super) fn ingress(row: &Row<'_>) -> Vec<Value> {
     let rules = row.at("spec.rules").as_array().into_iter().flatten();
     let hosts: Vec<String> = rules
         .filter_map(|r| r["host"].as_str().filter(|h| !h.is_empty()).map(str::to_owned))
@@ -67,7 +71,7 @@ fn ingress(row: &Row<'_>) -> Vec<Value> {
     ]
 }
 
-fn endpoint_slice(row: &Row<'_>) -> Vec<Value> {
+pub(super) fn endpoint_slice(row: &Row<'_>) -> Vec<Value> {
     let ports: Vec<String> = row
         .at("ports")
         .as_array()
