@@ -1,4 +1,7 @@
 //! Parser of `/proc/self/mountinfo`.
+//!
+//! A missed mount would let a removal enter it. The procfs crate is therefore not used: it leaves the octal escapes in
+//! mount points, and rejects the whole table if one line is not UTF-8.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -164,6 +167,16 @@ mod tests {
         assert_eq!(undone, ["nfs4", "tmpfs"]);
         assert_eq!(at(&mounts, Path::new("/var/lib/a b")).unwrap().fs_type, "tmpfs");
         assert!(at(&mounts, Path::new("/var")).is_none());
+    }
+
+    #[test]
+    fn mount_points_keep_bytes_that_are_not_utf8() {
+        let mounts = parse(b"30 21 0:25 /\xfe /a\xff\\134040 rw - tmpfs \xfd rw\n31 21 0:26 / /b rw - tmpfs  rw\n");
+        let points: Vec<_> = mounts
+            .into_iter()
+            .map(|mount| mount.point.into_os_string().into_vec())
+            .collect();
+        assert_eq!(points, [b"/a\xff\\040".to_vec(), b"/b".to_vec()]);
     }
 
     proptest! {

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::task;
 use rustix::fs::statvfs;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
@@ -49,8 +50,9 @@ pub(crate) async fn of(inner: &Arc<Inner>, pod_uid: &str, up: &ReadyVolume) -> O
                 () = renew(&inner, &pod_uid, &up, measuring) => {}
             }
         };
+        let measurement = task::isolated("volume usage measurement", work).spawn_tracked(&tasks);
         // On timeout the measurement continues, and serves the next caller.
-        drop(timeout(WAIT_MAX, tasks.spawn(work)).await);
+        drop(timeout(WAIT_MAX, measurement).await);
     }
     up.meter.last.lock().clone()
 }

@@ -1,5 +1,6 @@
 //! Fake CSI driver for tests, backed by directories and loop devices.
 
+#![allow(clippy::disallowed_methods)]
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc)]
 
 use std::fs;

@@ -5,6 +5,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use foundation::task;
 use futures_util::future::join_all;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
@@ -131,12 +132,15 @@ impl Volumes {
             if made.is_ok() && refresh::is_needed(&state) {
                 let ended = slot.frozen.child_token();
                 let following = refresh::run(inner.this.clone(), slot.clone(), ended.clone());
-                inner.tasks.spawn(following);
+                task::isolated("pod volume refresh", following).spawn_tracked(&inner.tasks);
                 state.follower = Some(ended.drop_guard());
             }
             made
         };
-        match self.inner.tasks.spawn(work).await {
+        match task::isolated("pod volume setup", work)
+            .spawn_tracked(&self.inner.tasks)
+            .await
+        {
             Ok(made) => made,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => Err(failed(&VolumeError::Stopped.to_string())),
@@ -214,7 +218,10 @@ impl Volumes {
             }
             undone
         };
-        match self.inner.tasks.spawn(work).await {
+        match task::isolated("pod volume teardown", work)
+            .spawn_tracked(&self.inner.tasks)
+            .await
+        {
             Ok(undone) => undone,
             Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
             Err(_) => Err(VolumeError::Stopped),

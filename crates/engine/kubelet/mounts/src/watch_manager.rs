@@ -7,6 +7,7 @@ use std::pin::pin;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use foundation::task;
 use futures_util::StreamExt;
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolume, Secret};
 use k8s_openapi::api::storage::v1::CSIDriver;
@@ -127,12 +128,13 @@ impl<K: Kind> WatchManager<K> {
         let stop = self.stop.child_token();
         let api = K::api(self.client.clone(), namespace);
         let (object, ended) = (name.to_owned(), stop.clone());
-        self.tasks.spawn(async move {
+        task::isolated("volume source watch", async move {
             tokio::select! {
                 () = ended.cancelled() => {}
                 () = follow(api, &object, &send) => {}
             }
-        });
+        })
+        .spawn_tracked(&self.tasks);
         let entry = Arc::new(ObjectWatch {
             name: name.to_owned(),
             state,

@@ -1,13 +1,16 @@
 //! `vol_data.json`: per-volume CSI metadata in upstream's format.
 
 use std::fs;
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use foundation::file;
 use serde::{Deserialize, Serialize};
 
 use super::names;
 use crate::VolumeError;
+use crate::blocking::blocking;
 use crate::layout::VOLUME_DATA;
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 
@@ -45,18 +48,24 @@ impl VolumeData {
         names::unique(&self.driver_name, &self.volume_handle)
     }
 
-    /// Writes `vol_data.json` atomically into `dir`, creating the directory if necessary. The content is fsynced, because
-    /// the driver needs it to release the volume after a power failure.
-    pub fn save(&self, dir: &Path) -> Result<(), VolumeError> {
+    /// Writes `vol_data.json` into `dir` so that it survives a power failure, after which the driver needs it to release
+    /// the volume.
+    pub async fn persist(&self, dir: &Path) -> Result<(), VolumeError> {
+        // Not on the blocking pool: the write of a cancelled setup must not continue while the volume is torn down.
+        self.save(dir)?;
+        let dir = dir.to_owned();
+        blocking(move || sync_ancestors(&dir)).await
+    }
+
+    /// Replaces `vol_data.json` in `dir`, creating the directory if necessary.
+    fn save(&self, dir: &Path) -> Result<(), VolumeError> {
         make_dir(dir, GROUP_MAY_ENTER)?;
-        let (path, new) = (dir.join(VOLUME_DATA), dir.join(".vol_data.new"));
+        let path = dir.join(VOLUME_DATA);
         let text = serde_json::to_vec(self).map_err(|error| VolumeError::Invalid(error.to_string()))?;
         if fs::read(&path).is_ok_and(|old| old == text) {
             return Ok(());
         }
-        let written = fs::File::create(&new).and_then(|mut file| file.write_all(&text).and_then(|()| file.sync_data()));
-        written.map_err(VolumeError::io("write", &new))?;
-        fs::rename(&new, &path).map_err(VolumeError::io("write", &path))
+        file::replace(&path, text, file::PUBLIC).map_err(VolumeError::io("write", &path))
     }
 
     /// Reads `vol_data.json` from `dir`. Returns `None` if the file does not exist, or lost its content in a power
@@ -81,6 +90,18 @@ impl VolumeData {
     }
 }
 
+/// Syncs `dir` and the directories above it on the same file system, because any of them may be new.
+fn sync_ancestors(dir: &Path) -> Result<(), VolumeError> {
+    let device = fs::metadata(dir).map_err(VolumeError::io("access", dir))?.dev();
+    for above in dir.ancestors() {
+        if !fs::metadata(above).is_ok_and(|found| found.dev() == device) {
+            break;
+        }
+        file::sync_directory(above).map_err(VolumeError::io("sync", above))?;
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -97,6 +118,19 @@ mod tests {
         assert_eq!(VolumeData::load(&below).unwrap(), None);
         data.save(&below).unwrap();
         assert_eq!(VolumeData::load(&below).unwrap(), Some(data));
+    }
+
+    #[tokio::test]
+    async fn vol_data_is_persisted_in_new_directories() {
+        let dir = tempfile::tempdir().unwrap();
+        let below = dir.path().join("a/b");
+        let data = VolumeData {
+            driver_name: "d".to_owned(),
+            ..VolumeData::default()
+        };
+        data.persist(&below).await.unwrap();
+        assert_eq!(VolumeData::load(&below).unwrap(), Some(data));
+        assert_eq!(fs::read_dir(&below).unwrap().count(), 1);
     }
 
     #[test]

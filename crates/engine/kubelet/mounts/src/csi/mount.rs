@@ -207,13 +207,13 @@ impl Csi {
         let pod = self.layout.pod(pods::uid(request.pod));
         let path = self.staging_path(volume, spec_name);
         if volume.is_device {
-            data.save(&self.layout.device_data(spec_name))?;
+            data.persist(&self.layout.device_data(spec_name)).await?;
             link(
                 &self.target(pods::uid(request.pod), spec_name, true),
                 &pod.device(CSI, spec_name),
             )?;
         } else {
-            data.save(&pod.volume(CSI, spec_name))?;
+            data.persist(&pod.volume(CSI, spec_name)).await?;
         }
         if volume.is_ephemeral {
             return Ok(None);
@@ -225,7 +225,7 @@ impl Csi {
                 volume_handle: data.volume_handle.clone(),
                 ..VolumeData::default()
             };
-            staged.save(path.parent().unwrap_or(&path))?;
+            staged.persist(path.parent().unwrap_or(&path)).await?;
         }
         self.in_use.set_staged(&data.unique_name(), true);
         if !driver.can(NodeCapability::StageUnstageVolume) {

@@ -8,6 +8,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::Backoff;
 use futures_util::future::join_all;
 use parking_lot::RwLock;
 use tokio::time::Instant;
@@ -24,9 +25,8 @@ use crate::plugins::{PluginHandler, PluginInfo};
 
 const CSI: &str = "CSIPlugin";
 const CALL_MAX: Duration = Duration::from_secs(10);
-/// Bounds of the exponential backoff between attempts.
-const RETRY_MIN: Duration = Duration::from_millis(500);
-const RETRY_MAX: Duration = Duration::from_secs(120);
+/// Delays between attempts.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(120));
 /// Maximum interval between directory rescans.
 const RESCAN_INTERVAL: Duration = Duration::from_secs(60);
 const SOCKETS_MAX: usize = 256;
@@ -158,7 +158,7 @@ pub(crate) async fn watch_plugins(
 }
 
 fn pause(failures: u32) -> Duration {
-    RETRY_MIN.saturating_mul(1 << failures.min(16)).min(RETRY_MAX)
+    RETRY_BACKOFF.delay(failures.saturating_add(1))
 }
 
 /// Syncs `known` with the directory, and returns the drivers whose sockets were removed or replaced.

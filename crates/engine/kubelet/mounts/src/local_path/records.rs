@@ -1,8 +1,8 @@
 //! The node's records of local-path volumes: one JSON file per volume whose directory has existed here.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{self, File};
-use std::io::{ErrorKind, Write};
+use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
@@ -14,7 +14,7 @@ use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 
 const EXTENSION: &str = "json";
 
-/// Serialises the writes of volume setup and of the reclaim loop, which use the same temporary file.
+/// Serialises the writes of volume setup and of the reclaim loop, so that [`Records::replace`] loses no update.
 static WRITING: parking_lot::Mutex<()> = parking_lot::Mutex::new(());
 
 /// On-disk record of a local-path volume.
@@ -93,18 +93,15 @@ impl Records {
     }
 
     fn write(&self, name: &str, record: &Record) -> Result<(), VolumeError> {
-        let (file, new) = (self.file(name), self.dir.join(format!(".{name}.new")));
+        let file = self.file(name);
         make_dir(&self.dir, GROUP_MAY_ENTER)?;
-        let write = || {
-            let mut written = File::create(&new)?;
-            written.write_all(&serde_json::to_vec(record)?)?;
-            written.sync_all()?;
-            fs::rename(&new, &file)
-        };
+        let write = || foundation::file::replace(&file, serde_json::to_vec(record)?, foundation::file::PUBLIC);
         write().map_err(VolumeError::io("write", &file))
     }
 
     pub fn remove(&self, name: &str) -> Result<(), VolumeError> {
+        // No later write of this record removes what an interrupted one left.
+        foundation::file::remove_leftovers(&self.dir).map_err(VolumeError::io("read", &self.dir))?;
         let file = self.file(name);
         match fs::remove_file(&file) {
             Err(error) if error.kind() != ErrorKind::NotFound => Err(VolumeError::io("remove", &file)(error)),

@@ -1,5 +1,7 @@
 //! Tests of volumes on the real kernel, with a fake API server and CSI driver. Each test has its own mount namespace.
 
+#![allow(clippy::disallowed_methods)]
+
 mod api;
 mod csi;
 mod dirs;
@@ -15,6 +17,7 @@ use std::time::Duration;
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_mounts::{VolumeEvent, Volumes, VolumesOptions};
+use foundation::Wait;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -178,14 +181,6 @@ fn mounts_below(dir: &Path) -> BTreeSet<PathBuf> {
 }
 
 /// Polls until a condition holds.
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let waits = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    assert!(
-        tokio::time::timeout(LIMIT, waits).await.is_ok(),
-        "timed out waiting for {what}"
-    );
+async fn until(what: &str, holds: impl FnMut() -> bool) {
+    Wait::new(what, LIMIT).until_true(holds).await.unwrap();
 }
