@@ -4,6 +4,7 @@ use std::io;
 use std::pin::Pin;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::{StreamExt, future, stream};
 use serde::Deserialize;
 use tokio::io::AsyncRead;
@@ -72,7 +73,7 @@ pub(crate) async fn command(url: &str, wanted: StreamOptions) -> Result<Session,
     let (mut exit, told) = oneshot::channel();
     session.exit = told;
     // The task ends with the connection, or when every part of the session has been dropped.
-    tokio::spawn(async move {
+    task::isolated("CRI streaming session", async move {
         let ended = async move {
             let status = tokio::select! {
                 status = text(status) => status,
@@ -84,7 +85,8 @@ pub(crate) async fn command(url: &str, wanted: StreamOptions) -> Result<Session,
             });
         };
         future::join(connection.run(inputs, outputs), ended).await;
-    });
+    })
+    .spawn();
     Ok(session)
 }
 
@@ -100,7 +102,11 @@ pub(crate) async fn port(url: &str, port: u16) -> Result<Pin<Box<dyn Duplex>>, R
     let (ours, theirs) = tokio::io::duplex(WRITE_BYTES);
     let input = (output.0, bytes_of(theirs));
     // The task ends with the connection, or when the reader is dropped.
-    tokio::spawn(connection.run(vec![input], vec![errors, output]));
+    task::isolated(
+        "CRI port-forward connection",
+        connection.run(vec![input], vec![errors, output]),
+    )
+    .spawn();
 
     // A refused connection is reported only at the end, on the error stream.
     let problem = stream::once(async move { text_of(&mut problems).await }).filter_map(|text| {

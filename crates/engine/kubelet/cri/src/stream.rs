@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use foundation::task;
 use futures_util::{Stream, StreamExt, future, stream};
 use http::{Request, StatusCode, Uri, header};
 use hyper::body::Body;
@@ -83,7 +84,7 @@ impl Connection {
             .await
             .map_err(|error| failed(&error))?;
         // The task ends with the upgrade, or when `sender` is dropped.
-        tokio::spawn(connection.with_upgrades());
+        task::isolated("CRI connection upgrade", connection.with_upgrades()).spawn();
         let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
         if response.status() != StatusCode::SWITCHING_PROTOCOLS {
             let (status, mut body) = (response.status(), response.into_body());

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
+use foundation::task::Thread;
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, setns, unshare};
 
@@ -28,7 +29,7 @@ const TEST_IDS: (u32, u32) = (65_536, 65_536);
 
 /// Runs `work` on a throwaway thread, so that its namespace changes affect no other code.
 fn on_own_thread<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
-    let thread = std::thread::Builder::new().name("namespaces".to_owned()).spawn(work)?;
+    let thread = Thread::isolated("namespaces").spawn(work)?;
     thread
         .join()
         .unwrap_or_else(|_| Err(io::Error::other("namespace thread panicked")))

@@ -6,6 +6,7 @@ use std::io;
 use std::path::Path;
 
 use engenho_cri::v1;
+use foundation::file;
 use prost::Message;
 
 /// Persistent state of a sandbox.
@@ -87,9 +88,7 @@ pub(crate) fn write(path: &Path, record: &impl Message) -> io::Result<()> {
 
 /// Replaces a file atomically. A failure, such as a full disk, leaves no temporary file.
 pub(crate) fn replace(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
-    let new = path.with_extension("new");
-    let replaced = fs::write(&new, content).and_then(|()| fs::rename(&new, path));
-    replaced.inspect_err(|_| drop(fs::remove_file(&new)))
+    file::replace_volatile(path, content, file::PUBLIC)
 }
 
 #[cfg(test)]
@@ -110,6 +109,6 @@ mod tests {
         let path = dir.path().join("record");
         std::fs::create_dir(&path).expect("a directory in the file's place");
         assert!(super::replace(&path, "content").is_err());
-        assert!(!path.with_extension("new").exists());
+        assert_eq!(std::fs::read_dir(dir.path()).expect("a directory").count(), 1);
     }
 }

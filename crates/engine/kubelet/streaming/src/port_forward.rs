@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engenho_cri::Runtime;
 use engenho_cri::spdy::Reason;
+use foundation::task;
 use futures_util::future;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
@@ -65,7 +66,8 @@ pub(crate) async fn serve(
                     for output in [&data.1, &errors] {
                         let _ = output.send(Bytes::copy_from_slice(&port.to_le_bytes())).await;
                     }
-                    running.spawn(forward(target.clone(), port, data, errors));
+                    task::isolated("WebSocket port forward", forward(target.clone(), port, data, errors))
+                        .spawn_in(&mut running);
                 }
                 while running.join_next().await.is_some() {}
             };
@@ -155,7 +157,8 @@ impl StreamPairs {
             && let Some(half) = self.halves.remove(&request)
             && let (Some((port, data)), Some(errors)) = (half.data, half.errors)
         {
-            self.running.spawn(forward(self.target.clone(), port, data, errors));
+            task::isolated("SPDY port forward", forward(self.target.clone(), port, data, errors))
+                .spawn_in(&mut self.running);
         }
     }
 

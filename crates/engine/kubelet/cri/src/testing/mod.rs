@@ -3,11 +3,14 @@
 //! [`run`] runs each check in its own sandboxes, prints the result, and panics at the end if any check failed. It needs
 //! root and an image built by [`image::archive`]. `CRI_ONLY=exec` runs only the checks whose names contain `exec`.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
+use foundation::Wait;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, stream};
 
@@ -370,16 +373,7 @@ fn lines(log: &Path) -> Vec<Line> {
 }
 
 /// Polls `attempt` until it returns a value.
-async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + CHANGE_TIMEOUT;
-    loop {
-        if let Some(found) = attempt().await {
-            return found;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {CHANGE_TIMEOUT:?} waiting for {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl FnMut() -> F) -> T {
+    let wait = Wait::new(what, CHANGE_TIMEOUT).every(Duration::from_millis(50));
+    wait.until_some(attempt).await.unwrap()
 }

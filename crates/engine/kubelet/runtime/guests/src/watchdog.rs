@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
+use foundation::task::Thread;
 use tokio::runtime::{Builder, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -36,7 +37,7 @@ pub async fn within<T>(limit: Duration, work: impl Future<Output = Result<T>>) -
 /// Runs a program on another thread, which may still run when this returns.
 pub fn watch(limit: Option<Duration>, program: impl FnOnce() -> Result<i32> + Send + 'static) -> Result<i32> {
     let (result, ended) = tokio::sync::oneshot::channel();
-    std::thread::Builder::new()
+    Thread::isolated("guest program")
         .stack_size(STACK_BYTES)
         .spawn(move || result.send(program()))?;
     runtime()?.block_on(within(limit.unwrap_or(Duration::MAX), async {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::{RuntimeError, v1};
+use foundation::task;
 use tokio::time::timeout;
 
 use super::sandboxes::{clear_run_dir, new_id, remove_dir, unexpected};
@@ -187,14 +188,15 @@ impl Embedded {
         );
         let (cgroups, group) = (self.0.cgroups.clone(), container.record.lock().group.clone());
         let container = container.clone();
-        self.0.tasks.spawn(async move {
+        task::isolated("exited container cleanup", async move {
             let _guard = container.op_lock.lock().await;
             let run = container.dirs.run.clone();
             let clear = move || cgroups.remove(&group).and_then(|()| clear_run_dir(&run));
             if let Err(error) = blocking(move || clear().map_err(error_context("failed to clean up container"))).await {
                 tracing::warn!(container = %container.id, %error, "failed to clean up exited container");
             }
-        });
+        })
+        .spawn_tracked(&self.0.tasks);
     }
 
     pub(super) async fn end_container(&self, container: &Arc<Container>, grace: Duration) -> Result<(), RuntimeError> {

@@ -20,6 +20,7 @@ use async_trait::async_trait;
 use engenho_content::Images;
 use engenho_cri::{Duplex, Events, Runtime, RuntimeError, Session, v1};
 use engenho_sync::try_blocking;
+use foundation::task;
 use futures_util::future::BoxFuture;
 use futures_util::stream;
 use parking_lot::RwLock;
@@ -142,7 +143,9 @@ impl Embedded {
         &self,
         work: impl Future<Output = Result<T, RuntimeError>> + Send + 'static,
     ) -> Result<T, RuntimeError> {
-        let done = self.0.tasks.spawn(work).await;
+        let done = task::isolated("container runtime call", work)
+            .spawn_tracked(&self.0.tasks)
+            .await;
         done.unwrap_or_else(|error| Err(RuntimeError::Failed(format!("container runtime task failed: {error}"))))
     }
 

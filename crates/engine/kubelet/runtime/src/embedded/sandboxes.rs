@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::{RuntimeError, v1};
+use foundation::task;
 use tokio::time::timeout;
 
 use super::state::{self, Lifecycle, Sandbox, UNKNOWN_EXIT_CODE, namespaces, pod_cgroup, shares_processes};
@@ -263,7 +264,7 @@ impl Embedded {
         let mut connection = timeout(RESPONSE_TIMEOUT, self.listen(sandbox)).await??;
         sandbox.watched.send_replace(true);
         let (runtime, sandbox, stop) = (self.clone(), sandbox.clone(), self.0.options.stop.clone());
-        self.0.tasks.spawn(async move {
+        task::critical("pod shim watch", async move {
             loop {
                 let answer = tokio::select! {
                     answer = connection.next() => answer,
@@ -277,7 +278,8 @@ impl Embedded {
             }
             runtime.handle_shim_exit(&sandbox);
             sandbox.watched.send_replace(false);
-        });
+        })
+        .spawn_tracked(&self.0.tasks);
         Ok(())
     }
 
@@ -316,10 +318,11 @@ impl Embedded {
             // The container exited before StartContainer returned. Wait for that call, so that its event is published
             // first.
             let runtime = self.clone();
-            self.0.tasks.spawn(async move {
+            task::isolated("early container exit", async move {
                 drop(container.op_lock.lock().await);
                 runtime.ended(&container, exit);
-            });
+            })
+            .spawn_tracked(&self.0.tasks);
         }
     }
 

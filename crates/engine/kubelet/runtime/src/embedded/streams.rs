@@ -12,6 +12,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use engenho_cri::{Duplex, RuntimeError, Session, TerminalSize, v1};
+use foundation::task;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::unix::pipe;
@@ -215,7 +216,7 @@ impl Embedded {
     ) -> oneshot::Receiver<Result<i32, RuntimeError>> {
         let (told, exit) = oneshot::channel();
         let stop = self.0.options.stop.clone();
-        self.0.tasks.spawn(async move {
+        task::isolated("exec session", async move {
             let resize = async {
                 if let Some((terminal, mut sizes)) = terminal {
                     while let Some(size) = sizes.recv().await {
@@ -236,7 +237,8 @@ impl Embedded {
             };
             // The receiver may have been dropped.
             let _ = told.send(code);
-        });
+        })
+        .spawn_tracked(&self.0.tasks);
         exit
     }
 
@@ -278,7 +280,7 @@ impl Embedded {
         let (told, exit) = oneshot::channel();
         let (resize, mut sizes) = mpsc::channel::<TerminalSize>(4);
         let stop = self.0.options.stop.clone();
-        self.0.tasks.spawn(async move {
+        task::isolated("attach session", async move {
             let mut open = true;
             let end = loop {
                 tokio::select! {
@@ -297,7 +299,8 @@ impl Embedded {
                 }
             };
             let _ = told.send(end);
-        });
+        })
+        .spawn_tracked(&self.0.tasks);
         Ok(Session {
             stdin: stdin.map(|stream| Box::pin(stream) as _),
             stdout: stdout.map(|stream| Box::pin(stream) as _),

@@ -6,13 +6,14 @@
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Seek, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, SystemTime};
 
 use engenho_cri::v1;
+use foundation::file::{self, Staged};
 use parking_lot::Mutex;
 use rustix::process::{Gid, Resource, Rlimit, Uid, setrlimit};
 
@@ -96,13 +97,12 @@ impl CodeCache {
             .ok_or(io::ErrorKind::TimedOut)?;
         if touch().is_err() && !failures.contains(&entry) {
             DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
+            file::remove_leftovers(&self.dir)?;
+            // The temporary file of earlier releases.
+            let _ = fs::remove_file(self.dir.join("partial"));
             self.evict()?;
             program.rewind()?;
-            let partial = self.dir.join("partial");
-            // A compiler that has outlived an earlier member may still write to the old file.
-            let _ = fs::remove_file(&partial);
-            let output = File::create_new(&partial)?;
-            output.set_permissions(fs::Permissions::from_mode(0o444))?;
+            let output = Staged::create(&entry, 0o444)?;
             let mut compiler = Command::new("/proc/self/exe");
             compiler
                 .arg0("engenho")
@@ -110,12 +110,12 @@ impl CodeCache {
                 .env_clear();
             if compiler
                 .stdin(program)
-                .stdout(output.try_clone()?)
+                .stdout(output.as_file().try_clone()?)
                 .stderr(Stdio::null())
                 .status()?
                 .success()
             {
-                output.sync_all().and_then(|()| fs::rename(partial, &entry))?;
+                output.commit()?;
             } else {
                 failures.insert(0, entry.clone());
                 failures.truncate(FAILURES_KEPT);

@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use engenho_content::testing::ImageBuilder;
 use engenho_content::{Images, ImagesOptions};
 use engenho_cri::{Runtime, v1};
 use engenho_runtime::{Embedded, EmbeddedOptions, NetworkError, PodNetwork, SandboxNetwork};
+use foundation::Wait;
 use tempfile::TempDir;
 
 /// Timeout of every wait.
@@ -310,18 +311,8 @@ pub fn words(words: &[&str]) -> Vec<String> {
 }
 
 /// Polls `attempt` until it returns a value.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut attempt: impl FnMut() -> F) -> T {
-    let deadline = Instant::now() + TIMEOUT;
-    loop {
-        if let Some(found) = attempt().await {
-            return found;
-        }
-        assert!(
-            Instant::now() < deadline,
-            "timed out after {TIMEOUT:?} waiting for {what}"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, attempt: impl FnMut() -> F) -> T {
+    Wait::new(what, TIMEOUT).until_some(attempt).await.unwrap()
 }
 
 /// Returns the cgroup hierarchy that has the pids controller.

@@ -1,5 +1,7 @@
 //! Tests of the streaming server with well-behaved and misbehaving clients, against local processes.
 
+#![allow(clippy::disallowed_methods)]
+
 mod commands;
 mod hostile;
 mod kubectl;

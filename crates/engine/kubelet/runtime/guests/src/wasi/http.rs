@@ -8,6 +8,7 @@ use std::thread::Thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use foundation::task;
 use hyper::body::Incoming;
 use hyper::{Request, Response, StatusCode, header};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -60,7 +61,8 @@ pub async fn serve(host: Host, proxy: ProxyPre<State>) -> Result<i32> {
         .await
         .with_context(|| format!("failed to listen on port {port}"))?;
     let engine = host.engine.clone();
-    let ticker = std::thread::Builder::new()
+    task::set_failure_handler(Arc::new(exit));
+    let ticker = task::Thread::critical("wasi ticker")
         .spawn(move || tick(&engine))?
         .thread()
         .clone();
@@ -87,11 +89,16 @@ pub async fn serve(host: Host, proxy: ProxyPre<State>) -> Result<i32> {
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), service),
         );
-        tokio::spawn(async move { drop((connection.await, permit)) });
+        task::isolated("wasi:http connection", async move { drop((connection.await, permit)) }).spawn();
     }
     drop(listener);
     open.shutdown().await;
     Ok(0)
+}
+
+/// Ends the container's process when the ticker has panicked, because no request could be interrupted any more.
+fn exit(_task: &'static str) {
+    std::process::exit(1);
 }
 
 fn tick(engine: &wasmtime::Engine) {
@@ -123,12 +130,13 @@ impl Server {
             .or_insert(header::HeaderValue::from_static("localhost"));
         let (respond, response) = oneshot::channel();
         // The guest goes on after the response's head, to write its body.
-        tokio::spawn(async move {
+        task::isolated("wasi:http request", async move {
             let line = format!("{} {:?}", request.method(), request.uri().path());
             if let Err(error) = self.limited(self.call(request, respond)).await {
                 eprintln!("{line} failed: {error:#}");
             }
-        });
+        })
+        .spawn();
         let response = response.await.ok().and_then(|set| {
             set.inspect_err(|code| eprintln!("the component responded with {code}"))
                 .ok()
