@@ -258,6 +258,7 @@ async fn watch_services(client: kube::Client, mut writer: Writer<Service>) {
             Err(error) => tracing::debug!(%error, "failed to watch Services; retrying"),
         }
     }
+    unreachable!("the Service watch ended, although its backoff has no limit");
 }
 
 async fn watch_node(client: kube::Client, name: String, own: watch::Sender<Option<Arc<Node>>>) {
@@ -275,4 +276,5 @@ async fn watch_node(client: kube::Client, name: String, own: watch::Sender<Optio
             Err(error) => tracing::debug!(%error, "failed to watch the Node; retrying"),
         }
     }
+    unreachable!("the Node watch ended, although its backoff has no limit");
 }

@@ -3,17 +3,22 @@
 //! The rules are those of client-go's `flowcontrol.Backoff`, with the delays of upstream's kubelet.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::clock;
 
 /// Initial delay between restarts of a container, and between pulls of an image.
 pub const INITIAL_MS: u64 = 10_000;
 /// Maximum delay.
 pub const LONGEST_MS: u64 = 300_000;
+const DELAYS: foundation::Backoff =
+    foundation::Backoff::new(Duration::from_millis(INITIAL_MS), Duration::from_millis(LONGEST_MS));
 /// Number of entries at which expired ones are dropped.
 const ENTRIES_MAX: usize = 4096;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Entry {
-    delay_ms: u64,
+    failures: u32,
     since_ms: u64,
 }
 
@@ -26,7 +31,9 @@ pub struct Backoff {
 impl Backoff {
     /// Returns the current delay of a key, or 0 if it never failed.
     pub fn delay_ms(&self, name: &str) -> u64 {
-        self.entries.get(name).map_or(0, |entry| entry.delay_ms)
+        self.entries
+            .get(name)
+            .map_or(0, |entry| clock::millis(DELAYS.delay(entry.failures)))
     }
 
     /// Returns the time at which the back-off ends, for a failure at `event_ms`.
@@ -46,12 +53,12 @@ impl Backoff {
         if self.entries.len() >= ENTRIES_MAX {
             self.entries.retain(|_, entry| !Self::is_expired(*entry, now_ms));
         }
-        let delay_ms = match self.entries.get(name) {
-            Some(entry) if !Self::is_expired(*entry, event_ms) => (entry.delay_ms * 2).min(LONGEST_MS),
-            _ => INITIAL_MS,
+        let failures = match self.entries.get(name) {
+            Some(entry) if !Self::is_expired(*entry, event_ms) => entry.failures.saturating_add(1),
+            _ => 1,
         };
         let entry = Entry {
-            delay_ms,
+            failures,
             since_ms: now_ms,
         };
         self.entries.insert(name.to_owned(), entry);

@@ -3,12 +3,12 @@
 //! Checkpoints let pods start after a reboot while the API server is still unavailable, and keep a terminal pod from
 //! running twice. A power failure leaves the new version of a checkpoint or the previous one, never a torn file.
 
-use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use engenho_podspec::IdRange;
 use engenho_podspec::resize::ResourceAllocation;
+use foundation::file;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
@@ -55,6 +55,8 @@ impl CheckpointStore {
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         use std::os::unix::fs::DirBuilderExt;
         std::fs::DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        file::remove_leftovers(&dir)?;
+        // Earlier releases named their temporary files `UID.new`.
         for path in std::fs::read_dir(&dir)?.flatten().map(|entry| entry.path()) {
             if path.extension().is_some_and(|extension| extension == "new") {
                 std::fs::remove_file(path)?;
@@ -74,14 +76,7 @@ impl CheckpointStore {
         let Some(path) = self.path(uid) else {
             return Err(io::Error::other(format!("invalid pod UID {uid:?}")));
         };
-        let text = serde_json::to_vec(checkpoint)?;
-        let new = path.with_extension("new");
-        let mut options = std::fs::OpenOptions::new();
-        let mut file = options.create(true).write(true).truncate(true).mode(0o600).open(&new)?;
-        // Without the fsync, the rename can reach the disk before the content.
-        let written = file.write_all(&text).and_then(|()| file.sync_data());
-        let replaced = written.and_then(|()| std::fs::rename(&new, &path));
-        replaced.inspect_err(|_| drop(std::fs::remove_file(&new)))
+        file::replace(&path, serde_json::to_vec(checkpoint)?, file::PRIVATE)
     }
 
     /// Deletes a pod's checkpoint.
@@ -125,10 +120,10 @@ mod tests {
     #[test]
     fn file_of_an_interrupted_write_is_removed_at_the_next_start() {
         let dir = tempfile::tempdir().unwrap();
-        let names = ["a.new", "a.json"].map(|name| dir.path().join(name));
+        let names = ["a.new", ".b.json.0.engenho-tmp", "a.json"].map(|name| dir.path().join(name));
         names.iter().for_each(|name| std::fs::write(name, "{").unwrap());
         CheckpointStore::open(dir.path().to_owned()).unwrap();
-        assert_eq!(names.map(|name| name.exists()), [false, true]);
+        assert_eq!(names.map(|name| name.exists()), [false, false, true]);
     }
 
     #[test]

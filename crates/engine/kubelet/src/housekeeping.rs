@@ -9,6 +9,7 @@ use engenho_mounts::Volumes;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::blocking;
 use crate::dra::Dra;
 use crate::images::gc::ImageGc;
 use crate::logs;
@@ -21,6 +22,7 @@ const IMAGE_GC_PERIOD: Duration = Duration::from_secs(300);
 const ORPHANS_PERIOD: Duration = Duration::from_secs(600);
 
 /// The housekeeping loop and its dependencies.
+#[derive(Clone)]
 pub(crate) struct Housekeeping {
     pub workers: Arc<PodWorkers>,
     pub image_gc: Arc<ImageGc>,
@@ -67,8 +69,8 @@ impl Housekeeping {
             self.workers.terminate_if_orphaned(pod);
         }
         if let Some(links) = self.log_links.clone() {
-            let removed = tokio::task::spawn_blocking(move || logs::remove_dead_links(&links)).await;
-            if let Ok(Err(error)) = removed
+            let removed = blocking::run("log symlink cleanup", move || logs::remove_dead_links(&links)).await;
+            if let Some(Err(error)) = removed
                 && error.kind() != std::io::ErrorKind::NotFound
             {
                 tracing::debug!(%error, "failed to remove dangling container log symlinks");

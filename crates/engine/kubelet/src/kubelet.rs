@@ -8,7 +8,7 @@ use std::time::Duration;
 use engenho_cri::Runtime;
 use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesOptions};
 use engenho_podspec::CgroupVersion;
-use futures_util::FutureExt;
+use foundation::task;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
@@ -100,10 +100,10 @@ impl Kubelet {
         let components = Components::new(options, volume_events, tasks.clone())?;
         let workers = components.pod_workers(store, checkpoints);
         let handle = components.handle(workers.clone());
-        let until = stop.clone();
-        tasks.spawn(async move {
-            until.run_until_cancelled(components.run(workers, events)).await;
-        });
+        let startup = stop
+            .clone()
+            .run_until_cancelled_owned(Box::pin(components.run(workers, events)));
+        task::critical("kubelet startup", startup).spawn_tracked(&tasks);
         Ok(Self { handle, tasks, stop })
     }
 
@@ -157,9 +157,9 @@ impl Components {
         let (client, settings, dir, stop) = (options.client, options.settings, options.dir, options.stop);
         let metrics = Arc::new(Metrics::new()?);
         let (recorder, recording) = Recorder::new(client.clone(), settings.name.clone(), stop.clone());
-        tasks.spawn(recording);
+        task::critical("kubelet event recorder", recording).spawn_tracked(&tasks);
         let (objects, informers) = ApiObjects::new(client.clone(), settings.name.clone(), stop.clone());
-        tasks.spawn(informers);
+        task::critical("kubelet Service and Node informers", informers).spawn_tracked(&tasks);
         let devices = DeviceManager::new(dir.join("device-plugins"), stop.clone());
         let volumes = Volumes::new(VolumesOptions {
             dir: dir.clone(),
@@ -344,12 +344,15 @@ impl Components {
     async fn run(self, workers: Arc<PodWorkers>, volume_events: mpsc::Receiver<VolumeEvent>) {
         let (volumes, dra, stop) = (self.volumes.clone(), self.dra.clone(), self.stop.clone());
         // The volume manager must finish by itself: cancelling it would leave its own tasks behind.
-        self.tasks.spawn(async move {
+        let volume_manager = async move {
             let handlers = [dra.plugin_handler()];
             volumes.run_with_plugins(&handlers, stop).await;
-        });
+        };
+        // Neither can start afresh: one owns the plugin registrations, the other the statuses in flight.
+        task::critical("kubelet volume manager", volume_manager).spawn_tracked(&self.tasks);
         let (status_manager, stop) = (self.status_manager.clone(), self.stop.clone());
-        self.tasks.spawn(async move { status_manager.run(stop).await });
+        let writes = async move { status_manager.run(stop).await };
+        task::critical("kubelet status manager", writes).spawn_tracked(&self.tasks);
 
         self.wait_for_runtime().await;
         let settings = self.node.settings();
@@ -361,12 +364,28 @@ impl Components {
         }
         self.qos.update().await;
         workers.restore().await;
-        for task in self.loops(workers, volume_events) {
-            let stop = self.stop.clone();
-            self.tasks.spawn(async move {
-                stop.run_until_cancelled(task).await;
-            });
-        }
+        self.start_loops(workers, volume_events);
+    }
+
+    /// Runs a loop that cannot start afresh, until the kubelet stops.
+    fn critical(&self, name: &'static str, run: BoxFuture<'static, ()>) {
+        task::critical(name, self.stop.clone().run_until_cancelled_owned(run)).spawn_tracked(&self.tasks);
+    }
+
+    /// Runs a loop until the kubelet stops. After a panic, it starts again from a clone of `state`.
+    fn restarting<S, F>(&self, name: &'static str, state: S, run: impl Fn(S) -> F + Send + 'static)
+    where
+        S: Clone + Send + 'static,
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let stop = self.stop.clone();
+        let start = move || {
+            let (stop, run) = (stop.clone(), Box::pin(run(state.clone())));
+            async move {
+                stop.run_until_cancelled(run).await;
+            }
+        };
+        task::restarting(name, self.stop.clone(), start).spawn_tracked(&self.tasks);
     }
 
     /// Retries until the container runtime responds, and records its name and version.
@@ -387,12 +406,8 @@ impl Components {
         }
     }
 
-    /// Returns the loops that run until the kubelet stops.
-    fn loops(
-        &self,
-        workers: Arc<PodWorkers>,
-        volume_events: mpsc::Receiver<VolumeEvent>,
-    ) -> Vec<BoxFuture<'static, ()>> {
+    /// Starts the loops that run until the kubelet stops.
+    fn start_loops(&self, workers: Arc<PodWorkers>, volume_events: mpsc::Receiver<VolumeEvent>) {
         let progress: Arc<Progress> = Arc::new(watch::channel(Synced::default()).0);
         let mirror_client = Arc::new(MirrorClient {
             client: self.client.clone(),
@@ -466,24 +481,30 @@ impl Components {
             log_links: self.log_links.clone(),
             progress: progress.clone(),
         };
-        vec![
-            record_volume_events(self.recorder.clone(), volume_events).boxed(),
-            self.devices.clone().run().boxed(),
-            pod_resources
-                .run(self.dir.join("pod-resources"), self.stop.clone())
-                .boxed(),
-            self.qos.clone().run().boxed(),
-            workers.retry_deferred_resizes().boxed(),
-            oom::run(self.recorder.clone(), self.node.name()).boxed(),
-            api_source.run().boxed(),
-            file_source.run().boxed(),
-            mirror_client.run(progress).boxed(),
-            pleg.run().boxed(),
-            node_status.run().boxed(),
-            eviction.run().boxed(),
-            log_rotator.run().boxed(),
-            housekeeping.run().boxed(),
-        ]
+        let volume_events = record_volume_events(self.recorder.clone(), volume_events);
+        self.critical("kubelet volume event recorder", Box::pin(volume_events));
+        self.critical("kubelet device manager", Box::pin(self.devices.clone().run()));
+        let state = (pod_resources, self.dir.join("pod-resources"), self.stop.clone());
+        self.restarting("kubelet pod resources server", state, |(lister, dir, stop)| {
+            lister.run(dir, stop)
+        });
+        self.restarting("kubelet QoS cgroup updater", self.qos.clone(), QosCgroups::run);
+        self.restarting("kubelet resize retry loop", workers, PodWorkers::retry_deferred_resizes);
+        let state = (self.recorder.clone(), self.node.name());
+        self.restarting("kubelet OOM watcher", state, |(recorder, node)| {
+            oom::run(recorder, node)
+        });
+        self.restarting("kubelet pod informer", api_source, sources::ApiSource::run);
+        self.restarting("kubelet static pod source", file_source, sources::FileSource::run);
+        let state = (mirror_client, progress);
+        self.restarting("kubelet mirror client", state, |(client, progress)| {
+            client.run(progress)
+        });
+        self.restarting("kubelet PLEG", pleg, Pleg::run);
+        self.restarting("kubelet node status updater", node_status, NodeStatusUpdater::run);
+        self.restarting("kubelet eviction manager", eviction, EvictionManager::run);
+        self.restarting("kubelet log rotator", log_rotator, LogRotator::run);
+        self.restarting("kubelet housekeeping", housekeeping, Housekeeping::run);
     }
 }
 

@@ -24,8 +24,11 @@
 //!
 //! Containers keep running when the kubelet stops or the API server is unavailable.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 mod api_objects;
 mod backoff;
+mod blocking;
 mod cgroups;
 mod checkpoint;
 mod clock;

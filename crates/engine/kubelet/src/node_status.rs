@@ -27,6 +27,7 @@ const NAMES_MAX: usize = 5;
 const SHUTTING_DOWN: &str = "node is shutting down";
 
 /// Keeps the [`NodeStatusReport`](crate::node_report::NodeStatusReport) up to date.
+#[derive(Clone)]
 pub(crate) struct NodeStatusUpdater {
     pub runtime: Arc<dyn Runtime>,
     pub node: Arc<NodeState>,

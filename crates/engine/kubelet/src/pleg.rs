@@ -46,6 +46,7 @@ impl LastRelist {
 type PodState = Vec<(String, i32)>;
 
 /// The pod lifecycle event generator.
+#[derive(Clone)]
 pub(crate) struct Pleg {
     pub runtime: Arc<dyn Runtime>,
     pub workers: Arc<PodWorkers>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use engenho_podspec::cgroups;
 use tokio::sync::Notify;
 
+use crate::blocking;
 use crate::cgroups::Cgroups;
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
@@ -52,7 +53,7 @@ impl QosCgroups {
         let tiers = cgroups::tiers(views.iter().map(|view| &*view.allocated), &settings);
         let groups = self.cgroups.clone();
         let write = move || tiers.iter().try_for_each(|(name, values)| groups.make(name, values));
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
+        if let Some(Err(error)) = blocking::run("QoS cgroup update", write).await {
             tracing::warn!(%error, "failed to update the QoS cgroups");
         }
     }

@@ -1,5 +1,7 @@
 //! Fake device plugin for tests.
 
+#![allow(clippy::disallowed_methods)]
+
 use std::path::Path;
 use std::pin::Pin;
 

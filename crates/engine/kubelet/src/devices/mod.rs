@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use engenho_cri::v1;
 use engenho_podspec::Devices as CriDevices;
+use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -110,7 +111,7 @@ impl DeviceManager {
     pub async fn run(self: Arc<Self>) {
         let known = self.pool.lock().resources();
         for resource in known {
-            tokio::spawn(self.clone().remove_later(resource));
+            task::isolated("device plugin expiry", self.clone().remove_later(resource)).spawn();
         }
         while !self.stop.is_cancelled() {
             if let Err(error) = self.serve().await {
@@ -335,7 +336,10 @@ impl Registration for Registrar {
         }
         let (devices, socket, options) = (devices.clone(), devices.dir.join(name), request.options);
         // The plugin may start serving its socket only after it receives this response.
-        tokio::spawn(async move { devices.connect(resource, &socket, options).await });
+        task::isolated("device plugin connection", async move {
+            devices.connect(resource, &socket, options).await
+        })
+        .spawn();
         Ok(Response::new(Empty {}))
     }
 }

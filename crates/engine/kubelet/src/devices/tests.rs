@@ -1,5 +1,6 @@
 use std::pin::Pin;
 
+use foundation::Wait;
 use futures_util::{Stream, StreamExt};
 use serde_json::json;
 use tokio_stream::wrappers::{UnixListenerStream, WatchStream};
@@ -103,12 +104,8 @@ impl Fixture {
     /// Starts and registers a plugin. Its ListAndWatch stream ends when the sender is dropped.
     async fn plug(&self, devices: &watch::Sender<DeviceList>) {
         // The kubelet removes sockets that exist before it listens.
-        let listens = async {
-            while !self.dir.path().join(SOCKET).exists() {
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        tokio::time::timeout(TIMEOUT, listens).await.unwrap();
+        let wait = Wait::new("the registration socket", TIMEOUT).every(Duration::from_millis(5));
+        wait.until_true(|| self.dir.path().join(SOCKET).exists()).await.unwrap();
         let socket = self.dir.path().join("fake.sock");
         let _ = std::fs::remove_file(&socket);
         let incoming = UnixListenerStream::new(UnixListener::bind(&socket).unwrap());
@@ -126,15 +123,9 @@ impl Fixture {
     async fn register(&self, version: &str, resource: &str, endpoint: &str) -> Result<(), String> {
         let socket = format!("unix:{}", self.dir.path().join(SOCKET).display());
         let kubelet = tonic::transport::Endpoint::from_shared(socket).unwrap();
-        let connect = async {
-            loop {
-                if let Ok(channel) = kubelet.connect().await {
-                    return RegistrationClient::new(channel);
-                }
-                tokio::time::sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let mut client = tokio::time::timeout(TIMEOUT, connect).await.unwrap();
+        let wait = Wait::new("a connection to the kubelet", TIMEOUT).every(Duration::from_millis(5));
+        let channel = wait.until_some(|| async { kubelet.connect().await.ok() }).await;
+        let mut client = RegistrationClient::new(channel.unwrap());
         let request = RegisterRequest {
             version: version.to_owned(),
             endpoint: endpoint.to_owned(),

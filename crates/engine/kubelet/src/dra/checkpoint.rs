@@ -1,11 +1,11 @@
 //! The DRA checkpoint: the claims in use, in one file that is replaced atomically and synced to disk.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use foundation::file;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::claims::Claims;
@@ -61,18 +61,7 @@ impl Checkpoint {
             return Ok(());
         }
         written.clear();
-        let path = self.dir.join(FILE);
-        let new = path.with_extension("new");
-        let mut file = File::options()
-            .create(true)
-            .write(true)
-            .truncate(true)
-            .mode(0o600)
-            .open(&new)?;
-        file.write_all(&content)?;
-        file.sync_all()?;
-        fs::rename(&new, &path)?;
-        File::open(&self.dir)?.sync_all()?;
+        file::replace(&self.dir.join(FILE), &content, file::PRIVATE)?;
         *written = content;
         Ok(())
     }

@@ -17,6 +17,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_sync::{KeyGuard, KeyedMutex};
+use foundation::task;
 use k8s_openapi::api::core::v1::{Container, Node, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::api::Api;
@@ -84,7 +85,11 @@ impl Dra {
         let wiper = SliceWiper::new(client.clone(), options.node);
         let plugins = Plugins::new(wiper.clone(), WIPE_DELAY, tasks.clone(), stop.clone());
         let wipe = async move { wiper.wipe(None).await };
-        tasks.spawn(stop.clone().run_until_cancelled_owned(wipe));
+        task::isolated(
+            "initial ResourceSlice wipe",
+            stop.clone().run_until_cancelled_owned(wipe),
+        )
+        .spawn_tracked(&tasks);
         let checkpoint = Checkpoint::load(options.dir);
         metrics.set_in_use(&checkpoint.claims().count_by_driver());
         Ok(Arc::new(Self {
@@ -243,10 +248,11 @@ impl Dra {
         calls: impl Future<Output = Result<(), String>> + Send + 'static,
     ) -> Result<(), String> {
         let calls = self.stop.clone().run_until_cancelled_owned(Box::pin(calls));
-        let task = self.tasks.spawn(async move {
+        let task = task::isolated("DRA driver call", async move {
             let _locks = locks;
             calls.await
-        });
+        })
+        .spawn_tracked(&self.tasks);
         let result = task.await.map_err(|error| error.to_string())?;
         result.unwrap_or_else(|| Err("the kubelet is stopping".to_owned()))
     }

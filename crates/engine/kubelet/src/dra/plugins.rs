@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_mounts::{PluginHandler, PluginInfo};
+use foundation::task;
 use http_body_util::Empty;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
@@ -74,7 +75,7 @@ impl Plugins {
             state.wipes.remove(driver);
         } else if !state.wipes.contains_key(driver) {
             let name = driver.to_owned();
-            let task = self.spawn(move |this, cancel| async move {
+            let task = self.spawn("ResourceSlice wipe", move |this, cancel| async move {
                 tokio::time::sleep(this.wipe_delay).await;
                 tracing::info!(
                     driver = name,
@@ -121,14 +122,14 @@ impl Plugins {
     }
 
     /// Runs a task until the returned guard is dropped or the kubelet stops.
-    fn spawn<F>(&self, task: impl FnOnce(Arc<Self>, CancellationToken) -> F) -> DropGuard
+    fn spawn<F>(&self, name: &'static str, start: impl FnOnce(Arc<Self>, CancellationToken) -> F) -> DropGuard
     where
         F: Future<Output = ()> + Send + 'static,
     {
         let cancel = self.stop.child_token();
         if let Some(this) = self.this.upgrade() {
-            let task = task(this, cancel.clone());
-            self.tasks.spawn(cancel.clone().run_until_cancelled_owned(task));
+            let work = cancel.clone().run_until_cancelled_owned(start(this, cancel.clone()));
+            task::isolated(name, work).spawn_tracked(&self.tasks);
         }
         cancel.drop_guard()
     }
@@ -173,7 +174,9 @@ impl PluginHandler for Plugins {
             info,
             client,
             is_connected: false,
-            _monitor: self.spawn(|this, cancel| this.monitor(socket.to_owned(), endpoint, cancel)),
+            _monitor: self.spawn("DRA plugin monitor", |this, cancel| {
+                this.monitor(socket.to_owned(), endpoint, cancel)
+            }),
         });
         self.sync_wipe(&mut state, &driver);
         Ok(())
@@ -260,12 +263,8 @@ mod tests {
                     .choose("gpu")
                     .is_some_and(|one| one.socket == Path::new(instance) && one.is_connected == is_connected)
             };
-            let chosen = async {
-                while !is_chosen() {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-            };
-            tokio::time::timeout(DEADLINE, chosen).await.unwrap();
+            let wait = foundation::Wait::new("the choice of an instance", DEADLINE).every(Duration::from_millis(5));
+            wait.until_true(is_chosen).await.unwrap();
         }
 
         fn is_wipe_pending(&self) -> bool {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::Backoff;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::resource::v1::ResourceSlice;
 use kube::api::{Api, DeleteParams, ListParams};
@@ -10,8 +11,7 @@ use tokio::sync::watch;
 
 use super::API_TIMEOUT;
 
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(300));
 /// About eight hours.
 const ATTEMPTS_MAX: u32 = 100;
 
@@ -39,7 +39,7 @@ impl SliceWiper {
         };
         let api = Api::<ResourceSlice>::all(self.client.clone());
         let (delete, list) = (DeleteParams::default(), ListParams::default().fields(&selector));
-        let mut delay = RETRY_MIN;
+        let mut backoff = RETRY_BACKOFF;
         for _ in 0..ATTEMPTS_MAX {
             let error = match tokio::time::timeout(API_TIMEOUT, api.delete_collection(&delete, &list)).await {
                 Ok(Ok(_)) => return,
@@ -47,8 +47,7 @@ impl SliceWiper {
                 Err(error) => error.to_string(),
             };
             tracing::debug!(selector, error, "failed to delete ResourceSlices; retrying");
-            tokio::time::sleep(delay).await;
-            delay = (delay * 2).min(RETRY_MAX);
+            tokio::time::sleep(backoff.next_delay()).await;
         }
         tracing::warn!(selector, "failed to delete ResourceSlices; giving up");
     }

@@ -36,6 +36,7 @@ const CLEANUP_MS: u64 = 30_000;
 const GRACE_S: u32 = 1;
 
 /// The eviction manager and its dependencies.
+#[derive(Clone)]
 pub(crate) struct EvictionManager {
     pub workers: Arc<PodWorkers>,
     pub pod_cache: Arc<PodCache>,

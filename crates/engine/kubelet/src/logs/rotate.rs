@@ -10,9 +10,11 @@ use engenho_cri::v1::ContainerState;
 use engenho_cri::{Runtime, RuntimeError};
 use flate2::Compression;
 use flate2::write::GzEncoder;
+use foundation::file::{self, Staged};
 use k8s_openapi::jiff::Timestamp;
 
 use super::rotated_files;
+use crate::blocking;
 use crate::pod_cache::PodCache;
 use crate::source_sync::Progress;
 
@@ -39,6 +41,7 @@ impl Default for LogRotation {
 }
 
 /// Rotates the logs of running containers.
+#[derive(Clone)]
 pub(crate) struct LogRotator {
     pub runtime: Arc<dyn Runtime>,
     pub pod_cache: Arc<PodCache>,
@@ -79,7 +82,7 @@ impl LogRotator {
 
 /// Rotates the oversized logs among these, one at a time. `logs` holds the ID and log path of each running container.
 async fn rotate_all(runtime: &Arc<dyn Runtime>, rotation: LogRotation, logs: Vec<(String, PathBuf)>) {
-    let long = tokio::task::spawn_blocking(move || {
+    let long = blocking::run("log size check", move || {
         let is_long = |log: &PathBuf| std::fs::metadata(log).is_ok_and(|metadata| metadata.len() > rotation.bytes_max);
         let long = logs.into_iter().filter(|(_, log)| is_long(log));
         long.collect::<Vec<_>>()
@@ -121,6 +124,8 @@ async fn rotate(runtime: &Arc<dyn Runtime>, rotation: LogRotation, id: &str, log
 
 /// Removes the oldest rotated files and compresses the others, to make room for one more.
 fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
+    log.parent().map_or(Ok(()), file::remove_leftovers)?;
+    // Earlier releases named their temporary files `*.tmp`.
     let (torn, mut old): (Vec<_>, Vec<_>) = rotated_files(log)?
         .into_iter()
         .partition(|path| path.extension().is_some_and(|extension| extension == "tmp"));
@@ -141,12 +146,11 @@ fn make_room(log: &Path, files_max: usize) -> io::Result<()> {
 }
 
 fn compress(path: &Path) -> io::Result<()> {
-    let (new, packed) = (with_suffix(path, "tmp"), with_suffix(path, "gz"));
-    // Compress fast, because the live log grows until this is done.
-    let mut encoder = GzEncoder::new(File::create(&new)?, Compression::fast());
+    let packed = Staged::create(&with_suffix(path, "gz"), file::PUBLIC)?;
+    // Compress fast and without fsync, because the live log grows until this is done.
+    let mut encoder = GzEncoder::new(packed, Compression::fast());
     io::copy(&mut File::open(path)?, &mut encoder)?;
-    encoder.finish()?;
-    std::fs::rename(new, packed)?;
+    encoder.finish()?.commit_volatile()?;
     std::fs::remove_file(path)
 }
 

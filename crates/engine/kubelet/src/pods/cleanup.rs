@@ -8,6 +8,7 @@ use engenho_mounts::Volumes;
 use engenho_podspec::cgroups;
 use tokio::sync::Notify;
 
+use crate::blocking;
 use crate::cgroups::Cgroups;
 use crate::checkpoint::CheckpointStore;
 use crate::devices::DeviceManager;
@@ -53,7 +54,7 @@ impl PodCleanup {
             .start_timer();
         let groups = self.cgroups.clone();
         let remove = move || names.iter().try_for_each(|name| groups.remove(name));
-        let removed = tokio::task::spawn_blocking(remove).await;
+        let removed = blocking::run("pod cgroup removal", remove).await;
         timer.observe_duration();
         removed.unwrap_or(Ok(())).map_err(|error| error.to_string())?;
         self.devices.release(uid);

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use engenho_podspec::status::Failure;
 use engenho_podspec::{AdmissionError, POD_TOO_LARGE, check_size, is_static};
+use foundation::task;
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
@@ -201,13 +202,14 @@ impl PodWorkers {
         };
         self.workers.lock().insert(uid.clone(), handle);
         let workers = self.clone();
-        self.tasks.spawn(async move {
+        let supervisor = async move {
             // The inner task contains a panic, so that it stops neither the pod nor the kubelet.
-            match tokio::spawn(run).await {
+            match task::isolated("kubelet pod worker", run).spawn().await {
                 Ok(()) => workers.worker_finished(&uid).await,
                 Err(error) => workers.worker_panicked(uid, &error).await,
             }
-        });
+        };
+        task::isolated("kubelet pod worker supervisor", supervisor).spawn_tracked(&self.tasks);
     }
 
     /// Replaces a worker that panicked. The pod keeps running meanwhile.

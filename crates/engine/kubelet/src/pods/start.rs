@@ -20,6 +20,7 @@ use super::containers::PodContainer;
 use super::format_pod;
 use super::runtime_status::RuntimeStatus;
 use crate::api_objects::ApiObjects;
+use crate::blocking;
 use crate::devices::DeviceManager;
 use crate::dra::Dra;
 use crate::events::{Kind, Recorder};
@@ -239,11 +240,11 @@ impl ContainerStarter {
         let pod_name = pod.metadata.name.as_deref().unwrap_or_default();
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let name = logs::link_name(pod_name, namespace, container, id);
-        let linked = tokio::task::spawn_blocking(move || {
+        let linked = blocking::run("log symlink creation", move || {
             std::fs::create_dir_all(&dir)?;
             std::os::unix::fs::symlink(log, dir.join(name))
         });
-        if let Ok(Err(error)) = linked.await {
+        if let Some(Err(error)) = linked.await {
             tracing::debug!(container, %error, "failed to create container log symlink");
         }
     }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::Runtime;
+use foundation::task;
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, MissedTickBehavior, interval};
@@ -138,9 +139,10 @@ impl Prober {
                 &stop_on_termination
             };
             let (stop, started_ms, is_old) = (stop.clone(), probed.started_ms, probed.before.is_some());
-            tokio::spawn(async move {
+            task::isolated("kubelet probe worker", async move {
                 stop.run_until_cancelled(task.run(started_ms, is_old)).await;
-            });
+            })
+            .spawn();
         }
         Running {
             health,

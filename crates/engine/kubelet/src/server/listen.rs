@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::task;
 use futures_util::future::BoxFuture;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
@@ -74,10 +75,11 @@ impl Server {
                 }
             };
             let (server, tls, stop) = (self.clone(), tls.clone(), stop.clone());
-            connections.spawn(async move {
+            task::isolated("kubelet API connection", async move {
                 let _permit = permit;
                 stop.run_until_cancelled(server.secure(tcp, tls)).await;
-            });
+            })
+            .spawn_tracked(connections);
         }
     }
 

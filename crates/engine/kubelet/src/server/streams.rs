@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use engenho_cri::v1::{AttachRequest, ExecRequest};
 use engenho_streaming::{Command, Limits, Pod, Streams, Upgrade, command, forward};
+use foundation::task;
 use http::{Request, Response, StatusCode};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -106,10 +107,11 @@ impl Inner {
     fn begin(&self, upgrade: Upgrade, permit: OwnedSemaphorePermit) -> Response<Body> {
         let Upgrade { response, serving } = upgrade;
         let stop = self.deps().stop.clone();
-        self.deps().tasks.spawn(async move {
+        task::isolated("kubelet streaming connection", async move {
             let _permit = permit;
             stop.run_until_cancelled(serving).await;
-        });
+        })
+        .spawn_tracked(&self.deps().tasks);
         response.map(|()| full(""))
     }
 

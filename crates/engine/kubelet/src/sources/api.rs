@@ -23,6 +23,7 @@ const CONFIRM_RETRY: Duration = Duration::from_secs(1);
 const STALE_READ: &str = "stale read:";
 
 /// The source of the pods that the API server has bound to this node.
+#[derive(Clone)]
 pub(crate) struct ApiSource {
     pub client: kube::Client,
     pub node_name: String,
@@ -69,6 +70,7 @@ impl ApiSource {
                 Err(error) => tracing::debug!(%error, "failed to watch pods; existing pods keep running"),
             }
         }
+        unreachable!("the pod watch ended, although its backoff has no limit");
     }
 
     /// Adds the UIDs from a consistent list, if `listed` lacks a pod that has a worker. A streaming list may come from a

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use engenho_podspec::is_static;
+use engenho_sync::run_blocking;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::manifest;
@@ -25,6 +26,7 @@ const MANIFESTS_MAX: usize = 1024;
 type Stamp = (SystemTime, u64);
 
 /// The source of static pods.
+#[derive(Clone)]
 pub(crate) struct FileSource {
     /// The manifest directory; `None` disables static pods.
     pub dir: Option<PathBuf>,
@@ -45,17 +47,18 @@ impl FileSource {
         loop {
             let (path, node) = (dir.clone(), self.node_name.clone());
             let before = std::mem::take(&mut known);
-            let read = tokio::task::spawn_blocking(move || read_all(&path, &node, before)).await;
+            let read = run_blocking(move || read_all(&path, &node, before)).await;
             match read {
-                Ok(Ok(all)) => {
+                Some(Ok(all)) => {
                     known = all;
                     self.apply(&known).await;
                     self.progress.send_modify(|synced| synced.files = true);
                 }
-                Ok(Err(error)) => {
+                Some(Err(error)) => {
                     tracing::warn!(dir = %dir.display(), %error, "failed to read the static pod directory")
                 }
-                Err(_) => return,
+                // The process is exiting.
+                None => return,
             }
             tokio::time::sleep(PERIOD).await;
         }

@@ -13,6 +13,7 @@ use super::{
     ClaimReference, ContainerStats, CpuStats, FsStats, InterfaceStats, MemoryStats, NetworkStats, NodeStats,
     PodReference, PodStats, ProcessStats, RuntimeStats, Summary, VolumeStats, node,
 };
+use crate::blocking;
 use crate::clock;
 use crate::disk::{self, Usage};
 use crate::node_state::NodeState;
@@ -216,7 +217,7 @@ impl StatsProvider {
         let counted = DiskUsage {
             at: Instant::now(),
             volumes,
-            logs: tokio::task::spawn_blocking(count).await.unwrap_or_default(),
+            logs: blocking::run("log usage scan", count).await.unwrap_or_default(),
         };
         self.disks.lock().insert(uid, counted.clone());
         counted

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::Backoff;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
@@ -24,9 +25,8 @@ use crate::mirror_pods::MirrorPods;
 const PARALLEL_MAX: usize = 16;
 /// Timeout of one write. The write is then retried.
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Initial and maximum delay between retries.
-const RETRY_MS: u64 = 500;
-const RETRY_MS_MAX: u64 = 10_000;
+/// Delays between retries.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(10));
 /// Delay for a status that only reports ContainerCreating or PodInitializing, since a newer one usually follows soon.
 const CREATING_DELAY_MS: u64 = 250;
 
@@ -191,9 +191,8 @@ impl StatusManager {
         entry.is_writing = false;
         if let Some(problem) = problem {
             tracing::debug!(uid = job.uid, problem, "failed to update pod status; retrying");
-            let delay_ms = (RETRY_MS << entry.tries.min(10)).min(RETRY_MS_MAX);
             entry.tries += 1;
-            entry.until_ms = clock::now_ms() + delay_ms;
+            entry.until_ms = clock::now_ms() + clock::millis(RETRY_BACKOFF.delay(entry.tries));
             entry.status = entry.status.take().or(job.status);
         } else if entry.status.is_none() && entry.is_last == job.is_last {
             waiting.remove(&job.uid);

@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 
+use foundation::Wait;
 use futures_util::FutureExt;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::BodyExt;
@@ -80,12 +81,8 @@ fn phase(phase: &str) -> PodStatus {
 }
 
 async fn settled(statuses: &StatusManager, is_so: impl Fn(&StatusManager) -> bool) {
-    let wait = async {
-        while !is_so(statuses) {
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(30), wait).await.unwrap();
+    let wait = Wait::new("the status writes", Duration::from_secs(30)).every(Duration::from_millis(5));
+    wait.until_true(|| is_so(statuses)).await.unwrap();
 }
 
 #[tokio::test]

@@ -1,5 +1,7 @@
 //! Integration tests of the kubelet, against an in-memory container runtime and a fake API server.
 
+#![allow(clippy::disallowed_methods)]
+
 mod api;
 mod deletion;
 mod devices;
@@ -16,8 +18,8 @@ use std::time::Duration;
 
 use engenho_kubelet::{Kubelet, KubeletOptions, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
+use foundation::Wait;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
 use self::api::Api;
@@ -173,11 +175,7 @@ fn remove_groups(dir: &std::path::Path) {
 }
 
 async fn until(what: &str, is_so: impl Fn() -> bool) {
-    let deadline = Instant::now() + DEADLINE;
-    while !is_so() {
-        assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        sleep(Duration::from_millis(20)).await;
-    }
+    Wait::new(what, DEADLINE).until_true(is_so).await.unwrap();
 }
 
 fn pod(name: &str, spec: Value) -> Value {

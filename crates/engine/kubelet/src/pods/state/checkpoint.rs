@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::probes::health_from_status;
 use super::resize::ResizeState;
+use crate::blocking;
 use crate::checkpoint::{CheckpointStore, PodCheckpoint};
 use crate::devices::{DeviceManager, PodDevices};
 use crate::prober::Health;
@@ -87,10 +88,10 @@ impl CheckpointState {
             devices: current.devices.clone(),
         };
         let (store, pod_uid) = (self.deps.store.clone(), uid.to_owned());
-        match tokio::task::spawn_blocking(move || store.save(&pod_uid, &checkpoint)).await {
-            Ok(Ok(())) => self.saved = Some(current),
-            Ok(Err(error)) => tracing::warn!(uid, %error, "failed to write pod checkpoint"),
-            Err(_) => {}
+        match blocking::run("pod checkpoint write", move || store.save(&pod_uid, &checkpoint)).await {
+            Some(Ok(())) => self.saved = Some(current),
+            Some(Err(error)) => tracing::warn!(uid, %error, "failed to write pod checkpoint"),
+            None => {}
         }
     }
 }

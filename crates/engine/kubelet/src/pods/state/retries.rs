@@ -1,6 +1,9 @@
 //! Retry delays for the failed steps of a pod sync. The back-off of crashing containers is in `restarts`.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
+
+use foundation::Backoff;
 
 use crate::clock;
 
@@ -8,6 +11,7 @@ use crate::clock;
 const RETRY_MS: u64 = 500;
 /// Maximum of that delay.
 pub(crate) const RETRY_MS_MAX: u64 = 30_000;
+const STEP_BACKOFF: Backoff = Backoff::new(Duration::from_millis(RETRY_MS), Duration::from_millis(RETRY_MS_MAX));
 /// Default delay before a container that failed to start is retried, in milliseconds.
 const CONTAINER_RETRY_MS: u64 = 10_000;
 
@@ -29,9 +33,8 @@ impl Retries {
     /// Counts a failure of a step and returns its next retry time, for a caller that waits by itself.
     pub fn next_retry_ms(&mut self, step: &'static str) -> u64 {
         let failures = self.failures.entry(step).or_default();
-        let delay_ms = (RETRY_MS << (*failures).min(10)).min(RETRY_MS_MAX);
         *failures += 1;
-        clock::now_ms() + delay_ms
+        clock::now_ms() + clock::millis(STEP_BACKOFF.delay(*failures))
     }
 
     /// Delays a failed step, with exponential back-off.

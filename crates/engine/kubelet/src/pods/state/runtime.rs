@@ -9,6 +9,7 @@ use engenho_podspec::status::message_source;
 use engenho_podspec::{ContainerRecord, POD_UID, container_hash};
 use k8s_openapi::api::core::v1::Pod;
 
+use crate::blocking;
 use crate::logs;
 use crate::pods::containers::{self, PodContainer};
 use crate::pods::runtime_status::{ContainerInstance, RuntimeStatus, is_ready};
@@ -93,7 +94,10 @@ impl RuntimeState {
             let id = &instance.status.id;
             if instance.state() == ContainerState::ContainerExited && !self.termination_messages.contains_key(id) {
                 let source = message_source(&instance.status);
-                let message = tokio::task::spawn_blocking(move || logs::read_termination_message(&source)).await;
+                let message = blocking::run("termination message read", move || {
+                    logs::read_termination_message(&source)
+                })
+                .await;
                 self.termination_messages
                     .insert(id.clone(), message.unwrap_or_default());
             }
@@ -220,8 +224,8 @@ async fn remove_container(runtime: &dyn Runtime, instance: &ContainerInstance) -
         Err(error) => return Err(error),
     }
     if !log.is_empty() {
-        let removed = tokio::task::spawn_blocking(move || logs::remove(log.as_ref())).await;
-        if let Ok(Err(error)) = removed {
+        let removed = blocking::run("container log removal", move || logs::remove(log.as_ref())).await;
+        if let Some(Err(error)) = removed {
             tracing::debug!(%error, "failed to remove container log");
         }
     }

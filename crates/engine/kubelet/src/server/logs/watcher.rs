@@ -35,6 +35,11 @@ impl LogWatcher {
 
     /// Returns when the log may have changed.
     pub async fn next(&self) {
+        self.next_within(PERIOD_WATCHED).await;
+    }
+
+    /// `period` is the longest wait for an inotify event.
+    async fn next_within(&self, period: Duration) {
         let Some((watch, _)) = &self.0 else {
             return tokio::time::sleep(PERIOD).await;
         };
@@ -51,7 +56,7 @@ impl LogWatcher {
             }
             std::future::pending().await
         };
-        let _ = tokio::time::timeout(PERIOD_WATCHED, told).await;
+        let _ = tokio::time::timeout(period, told).await;
     }
 }
 
@@ -64,8 +69,6 @@ fn watch(folder: &Path) -> io::Result<AsyncFd<OwnedFd>> {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::*;
 
     #[tokio::test]
@@ -77,9 +80,8 @@ mod tests {
         let other = LogWatcher::of(dir.path(), &permits);
         assert!(watcher.0.is_some() && other.0.is_none());
         std::fs::write(dir.path().join("a"), "b").unwrap();
-        let begun = Instant::now();
-        watcher.next().await;
-        assert!(begun.elapsed() < PERIOD_WATCHED);
+        let told = watcher.next_within(Duration::from_secs(3600));
+        tokio::time::timeout(Duration::from_secs(60), told).await.unwrap();
         other.next().await;
     }
 }
