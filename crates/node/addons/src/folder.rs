@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
+use foundation::file;
 
 use crate::manifest::FILE_BYTES_MAX;
 use crate::secret;
@@ -121,7 +122,11 @@ impl Folder {
 
     /// Writes one of the manager's own files.
     pub fn write_state(&self, name: &str, content: &[u8]) -> Result<()> {
-        revoada_log::write_file(&revoada_log::OsDisk, &self.0.join(name), content)
+        let path = self.0.join(name);
+        // The temporary file of earlier releases.
+        let _ = fs::remove_file(path.with_extension("tmp"));
+        fs::create_dir_all(&self.0)
+            .and_then(|()| file::replace(&path, content, file::PRIVATE))
             .with_context(|| format!("failed to write {name}"))
     }
 
@@ -151,7 +156,7 @@ impl Folder {
             self.archive(to, name, now_ms)?;
         }
         fs::rename(self.0.join(from), self.0.join(to)).with_context(|| format!("failed to write {to}"))?;
-        Ok(fs::File::open(&self.0)?.sync_all()?)
+        Ok(file::sync_directory(&self.0)?)
     }
 
     fn create(&self, subdirectory: &str) -> Result<PathBuf> {

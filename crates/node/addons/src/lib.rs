@@ -22,6 +22,7 @@ use std::time::Duration;
 use engenho_apiserver::{Identity, body, send_as};
 use engenho_host::warnings::Warnings;
 use engenho_member::api::ApiRouter;
+use foundation::Backoff;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
@@ -53,7 +54,8 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
         };
         let mut changes = watch();
         let mut tick = Box::pin(member.tick(Duration::ZERO));
-        let (mut seen, mut due, mut pause, mut is_used) = (None, None, INTERVAL, false);
+        let (mut seen, mut due, mut is_used) = (None, None, false);
+        let mut backoff = Backoff::new(INTERVAL, RETRY_MAX);
         let (mut syncer, mut pruner, mut pruner_term) = (Syncer::default(), Pruner::default(), None);
         let started = Instant::now();
         let now = || Now {
@@ -106,7 +108,8 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
                 if pruner_term != Some((term, origin.clone())) {
                     (pruner, pruner_term) = (Pruner::new(origin.clone()), Some((term, origin)));
                 }
-                (seen, due, pause) = (state, Some(Instant::now()), INTERVAL);
+                (seen, due) = (state, Some(Instant::now()));
+                backoff.reset();
                 continue;
             }
             if !is_used || !router.is_open() || due.take_if(|due| *due <= Instant::now()).is_none() {
@@ -146,6 +149,7 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
                 anyhow::Ok((needs_retry?, next))
             };
             let outcome = tokio::time::timeout(RECONCILE_DEADLINE, Box::pin(pass)).await;
+            let pause = backoff.next_delay();
             let (needs_retry, next) = match outcome.unwrap_or_else(|late| Err(late.into())) {
                 Ok(outcome) => {
                     warnings.set("add-on sync", Vec::new());
@@ -163,11 +167,9 @@ pub fn run(member: Member, router: Arc<ApiRouter>, dir: PathBuf, warnings: Arc<W
                 .chain(needs_retry.then_some(pause))
                 .min()
                 .map(|wait| Instant::now() + wait);
-            pause = if needs_retry {
-                (pause * 2).min(RETRY_MAX)
-            } else {
-                INTERVAL
-            };
+            if !needs_retry {
+                backoff.reset();
+            }
         }
     })
 }

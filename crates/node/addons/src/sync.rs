@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, anyhow, bail, ensure};
+use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 
@@ -12,11 +13,6 @@ use crate::plan::Pending;
 use crate::prune::Now;
 use crate::secret::{self, Addon, Stored, Upload};
 
-/// State file with the hash of each file at its last synchronisation. It is inside the directory, so that a lost
-/// directory is downloaded again and does not count as the removal of every file.
-const STATE: &str = ".synced.json";
-/// State file with the epoch that [`STATE`] refers to.
-const ORIGIN: &str = ".synced-with";
 /// Time for which a file must be missing to count as removed. Editors rename a file away while they save it.
 const MISSING_S: u64 = 3;
 /// Maximum number of warnings of each type.
@@ -108,8 +104,8 @@ impl Syncer {
             return Ok(None);
         }
         let stored: BTreeMap<String, String> =
-            serde_json::from_slice(&folder.read(STATE).unwrap_or_default()).unwrap_or_default();
-        let origin = folder.read(ORIGIN).ok();
+            serde_json::from_slice(&folder.read(ADDON_HASHES_FILE).unwrap_or_default()).unwrap_or_default();
+        let origin = folder.read(ADDON_EPOCH_FILE).ok();
         // With another origin, a difference does not show which side is newer, and absence is no removal.
         let is_foreign = origin.as_ref().is_some_and(|origin| origin != current.as_bytes());
         let before = if is_foreign { BTreeMap::new() } else { stored.clone() };
@@ -161,10 +157,10 @@ impl Syncer {
             problems.extend(done.err().map(|error| format!("add-on {name}: {error:#}")));
         }
         if base != stored {
-            folder.write_state(STATE, &serde_json::to_vec(&base)?)?;
+            folder.write_state(ADDON_HASHES_FILE, &serde_json::to_vec(&base)?)?;
         }
         if is_foreign || (origin.is_none() && !base.is_empty()) {
-            folder.write_state(ORIGIN, current.as_bytes())?;
+            folder.write_state(ADDON_EPOCH_FILE, current.as_bytes())?;
         }
 
         problems.extend(conflicts.iter().map(|name| {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
@@ -126,10 +127,11 @@ async fn accept(listener: UnixListener, api: Arc<dyn AdminApi>, stop: Cancellati
         match accepted {
             Ok((stream, _)) if is_trusted(&stream) => {
                 let (api, stop) = (Arc::clone(&api), stop.clone());
-                connections.spawn(async move {
+                task::isolated("admin API connection", async move {
                     let _permit = permit;
                     serve_connection(stream, api, stop).await;
-                });
+                })
+                .spawn_tracked(&connections);
             }
             Ok(_) => tracing::warn!("rejected a connection to the admin socket from another user"),
             Err(error) => {

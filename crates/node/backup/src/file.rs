@@ -1,7 +1,6 @@
 //! The snapshot file format: an age-encrypted stream of a JSON line with the manifest, a JSON line with the keys, and
 //! the replicated state.
 
-use std::fs::File;
 use std::io::{self, BufRead, BufWriter, Read, Write};
 use std::path::Path;
 
@@ -90,6 +89,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
     let mut write = || -> Result<()> {
         let member = source.key.member_id();
         target::remove_leftovers(dir, member);
+        // Hosts that share the directory may not see each other's locks, so the name says whose temporary file it is.
         let file = tempfile::Builder::new()
             .prefix(&target::temporary_prefix(member))
             .tempfile_in(dir)?;
@@ -105,8 +105,7 @@ pub(super) fn save(mut source: Source<'_>, path: &Path, passphrase: &Passphrase)
         let generated = Passphrases::of_member(&secrets.cluster_keys, source.data_dir).ok();
         passphrases.extend(generated.iter().flat_map(Passphrases::iter).cloned());
         target::keep_foreign(path, manifest.cluster_id, &passphrases)?;
-        file.persist(path)?;
-        Ok(File::open(dir)?.sync_all()?)
+        Ok(foundation::file::rename(file.path(), path)?)
     };
     write().with_context(|| {
         format!(

@@ -10,8 +10,10 @@ use anyhow::{Context, Result};
 use engenho_host::data_dir::DataDir;
 use engenho_host::failure::refused;
 use engenho_host::identity;
+use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE, ADDONS_DIR};
 use engenho_member::keys::{KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
 use engenho_member::os::OsClock;
+use foundation::file::{PRIVATE, sync_directory};
 use futures_util::future::LocalBoxFuture;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
 use revoada_core::env::Clock;
@@ -55,10 +57,6 @@ const STAGING_PREFIX: &str = ".restore-";
 
 /// File that exists while the data directory holds parts of two states.
 const INCOMPLETE_FILE: &str = "restore-incomplete";
-
-/// The add-on synchronisation's hashes of the files, and the epoch that they refer to.
-const ADDON_HASHES: &str = "addons/.synced.json";
-const ADDON_EPOCH: &str = "addons/.synced-with";
 
 /// Fails if a restore into `data_dir` was interrupted. A member would otherwise create a new cluster there.
 pub fn require_complete(data_dir: &Path) -> Result<()> {
@@ -163,7 +161,7 @@ impl<'a> Restore<'a> {
         identity::store_key(dir, &key)?;
         KeyStore::open(dir, me)?.save(secrets.cluster_keys)?;
         if !secrets.peers.is_empty() {
-            revoada_log::write_file(&OsDisk, &dir.join("peers.json"), secrets.peers.as_bytes())?;
+            foundation::file::replace(&dir.join("peers.json"), &secrets.peers, PRIVATE)?;
         }
         let now_ms = OsClock.unix_ms();
         let revocations = revoada::backup::keep_superseded(Arc::new(OsDisk), data_dir, known, &view, now_ms);
@@ -225,16 +223,16 @@ fn member_file(data_dir: &Path) -> Option<MembershipView> {
 /// Assigns add-on hashes without an epoch, as earlier builds write them, to a past one. The snapshot's older files would
 /// otherwise count as edits and removals, and replace the member's without a conflict.
 fn mark_addons_as_stale(data_dir: &Path) -> io::Result<()> {
-    let epoch = data_dir.join(ADDON_EPOCH);
-    match data_dir.join(ADDON_HASHES).exists() && !epoch.exists() {
-        true => revoada_log::write_file(&OsDisk, &epoch, b"before a restore"),
+    let addons = data_dir.join(ADDONS_DIR);
+    let epoch = addons.join(ADDON_EPOCH_FILE);
+    match addons.join(ADDON_HASHES_FILE).exists() && !epoch.exists() {
+        true => foundation::file::replace(&epoch, b"before a restore", PRIVATE),
         false => Ok(()),
     }
 }
 
 /// Moves the state in `data_dir` to `old_dir`, and the one in `staging` into its place. Returns false if there was none.
 fn swap(data_dir: &Path, staging: &Path, old_dir: &Path) -> io::Result<bool> {
-    let sync = |dir: &Path| File::open(dir)?.sync_all();
     let marker = data_dir.join(INCOMPLETE_FILE);
     let mut old = names(data_dir)?;
     old.retain(is_state);
@@ -243,7 +241,7 @@ fn swap(data_dir: &Path, staging: &Path, old_dir: &Path) -> io::Result<bool> {
     }
     let was_incomplete = marker.exists();
     File::create(&marker)?;
-    sync(data_dir)?;
+    sync_directory(data_dir)?;
     for (moved, name) in old.iter().enumerate() {
         if let Err(error) = std::fs::rename(data_dir.join(name), old_dir.join(name)) {
             // A mount point can never be moved, so the old member must remain able to start.
@@ -251,7 +249,7 @@ fn swap(data_dir: &Path, staging: &Path, old_dir: &Path) -> io::Result<bool> {
                 std::fs::rename(old_dir.join(name), data_dir.join(name))?;
             }
             std::fs::remove_dir(old_dir)?;
-            sync(data_dir)?;
+            sync_directory(data_dir)?;
             if !was_incomplete {
                 std::fs::remove_file(&marker)?;
             }
@@ -261,14 +259,14 @@ fn swap(data_dir: &Path, staging: &Path, old_dir: &Path) -> io::Result<bool> {
         }
     }
     if !old.is_empty() {
-        sync(old_dir)?;
+        sync_directory(old_dir)?;
     }
     for name in names(staging)? {
         std::fs::rename(staging.join(&name), data_dir.join(&name))?;
     }
-    sync(data_dir)?;
+    sync_directory(data_dir)?;
     std::fs::remove_file(marker)?;
-    sync(data_dir).map(|()| !old.is_empty())
+    sync_directory(data_dir).map(|()| !old.is_empty())
 }
 
 fn names(dir: &Path) -> io::Result<Vec<OsString>> {
@@ -311,15 +309,16 @@ mod tests {
     #[test]
     fn addon_hashes_get_an_epoch_only_if_they_have_none() {
         let root = tempfile::tempdir().unwrap();
+        let addons = root.path().join(ADDONS_DIR);
         let epoch_after_restore = || {
             mark_addons_as_stale(root.path()).unwrap();
-            std::fs::read_to_string(root.path().join(ADDON_EPOCH)).ok()
+            std::fs::read_to_string(addons.join(ADDON_EPOCH_FILE)).ok()
         };
         assert_eq!(epoch_after_restore(), None);
-        std::fs::create_dir(root.path().join("addons")).unwrap();
-        std::fs::write(root.path().join(ADDON_HASHES), "{}").unwrap();
+        std::fs::create_dir(&addons).unwrap();
+        std::fs::write(addons.join(ADDON_HASHES_FILE), "{}").unwrap();
         assert!(epoch_after_restore().is_some());
-        std::fs::write(root.path().join(ADDON_EPOCH), "known").unwrap();
+        std::fs::write(addons.join(ADDON_EPOCH_FILE), "known").unwrap();
         assert_eq!(epoch_after_restore().as_deref(), Some("known"));
     }
 

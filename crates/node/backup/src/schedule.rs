@@ -10,6 +10,7 @@ use engenho_host::failure::refused;
 use engenho_member::api::{Stores, member_name};
 use engenho_member::keys::KeyStore;
 use engenho_snapshot::{LastSnapshot, Manifest, SnapshotSaver};
+use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -364,6 +365,7 @@ impl Snapshots {
     async fn follow_uploads(&self) {
         let Some(s3) = &self.config.s3 else { return };
         let (mut uploaded, mut pause) = (None, TICK);
+        let mut backoff = Backoff::new(2 * TICK, PAUSE);
         loop {
             tokio::time::sleep(pause).await;
             let newest = self.automatic().pop();
@@ -373,8 +375,11 @@ impl Snapshots {
             let result = self.upload(s3, &saved.path).await;
             self.record_result(&result);
             match result {
-                Ok(()) => (uploaded, pause) = (newest, TICK),
-                Err(_) => pause = PAUSE.min(pause * 2),
+                Ok(()) => {
+                    (uploaded, pause) = (newest, TICK);
+                    backoff.reset();
+                }
+                Err(_) => pause = backoff.next_delay(),
             }
         }
     }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_admin::remote::KubeContext;
+use foundation::task;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -103,7 +104,7 @@ impl Console {
             let connection = hyper::server::conn::http1::Builder::new()
                 .timer(TokioTimer::new())
                 .serve_connection(TokioIo::new(stream), service);
-            tokio::spawn(async move { drop((connection.await, permit)) });
+            task::isolated("console connection", async move { drop((connection.await, permit)) }).spawn();
         }
     }
 

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use foundation::file;
 use futures_util::future::BoxFuture;
-use revoada_log::OsDisk;
 use revoada_mesh::{AddressBook, QuicMesh};
 use tokio_util::sync::CancellationToken;
 
@@ -32,6 +32,8 @@ pub fn remember_peers(
     stop: CancellationToken,
 ) -> BoxFuture<'static, ()> {
     Box::pin(async move {
+        // The temporary file of earlier releases.
+        let _ = std::fs::remove_file(path.with_extension("tmp"));
         let mut last = Vec::new();
         let mut written_at = Instant::now();
         loop {
@@ -56,9 +58,8 @@ pub fn remember_peers(
                 continue;
             }
             let (path, content) = (path.clone(), book.to_json());
-            let written =
-                tokio::task::spawn_blocking(move || revoada_log::write_file(&OsDisk, &path, content.as_bytes())).await;
-            if let Ok(Err(error)) = written {
+            let written = tokio::task::spawn_blocking(move || file::replace(&path, content, file::PRIVATE)).await;
+            if let Err(error) = written.unwrap_or_else(|error| Err(error.into())) {
                 tracing::warn!(%error, "failed to save peer addresses");
             }
             last = addresses;

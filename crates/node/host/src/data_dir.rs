@@ -110,8 +110,10 @@ impl DataDir {
         Box::pin(async move {
             loop {
                 let disk = disk.clone();
-                if let Ok(Err(error)) = tokio::task::spawn_blocking(move || disk.refill()).await {
-                    tracing::debug!(%error, "failed to refill the disk space reserve");
+                match tokio::task::spawn_blocking(move || disk.refill()).await {
+                    Ok(Ok(())) => {}
+                    Ok(Err(error)) => tracing::debug!(%error, "failed to refill the disk space reserve"),
+                    Err(error) => tracing::warn!(%error, "failed to refill the disk space reserve"),
                 }
                 tokio::time::sleep(REFILL_INTERVAL).await;
             }

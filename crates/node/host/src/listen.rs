@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use anyhow::Result;
+use foundation::task;
 use revoada::Member;
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
@@ -37,7 +38,8 @@ pub async fn bind(what: &str, flag: &str, address: SocketAddr) -> Result<TcpList
     })
 }
 
-/// Spawns a task that serves each connection from `next`. Cancelling `stop` closes all connections.
+/// Spawns a task that serves each connection from `next`. `what` names the task. Cancelling `stop` closes all
+/// connections.
 pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static>(
     member: &Member,
     what: &'static str,
@@ -53,12 +55,12 @@ pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static
                     let serving = stop
                         .child_token()
                         .run_until_cancelled_owned(Box::pin(serve(connection)));
-                    tasks.spawn(async move {
+                    tasks.run(task::isolated("accepted connection", async move {
                         if let Some(Err(error)) = serving.await {
                             tracing::debug!(error = %format!("{error:#}"), "connection to {what} failed");
                         }
                         drop(permit);
-                    });
+                    }));
                 }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a connection to {what}");
@@ -67,5 +69,5 @@ pub fn accept<C: Send + 'static, F: Future<Output = Result<()>> + Send + 'static
             }
         }
     });
-    member.spawn(async move { accepting.await.unwrap_or_default() });
+    member.run(task::critical(what, async move { accepting.await.unwrap_or_default() }));
 }

@@ -1,6 +1,8 @@
-//! Host paths and cgroups of the kubelet, the container runtime and the pod network.
+//! Host paths and cgroups of the kubelet, the container runtime, the pod network and the add-ons.
 
 use std::path::{Path, PathBuf};
+
+use foundation::file;
 
 use crate::failure::refused;
 
@@ -8,6 +10,14 @@ use crate::failure::refused;
 const DEFAULT_DATA_DIR: &str = "/var/lib/engenho";
 /// Marker file in the data directory that records `--standard-paths`.
 const STANDARD_MARK: &str = "standard-paths";
+
+/// The add-ons directory, within the data directory.
+pub const ADDONS_DIR: &str = "addons";
+/// File with the hash of each add-on file at its last synchronisation. It is inside [`ADDONS_DIR`], so that a lost
+/// directory is downloaded again and does not count as the removal of every file.
+pub const ADDON_HASHES_FILE: &str = ".synced.json";
+/// File in [`ADDONS_DIR`] with the epoch that [`ADDON_HASHES_FILE`] refers to.
+pub const ADDON_EPOCH_FILE: &str = ".synced-with";
 
 /// Directories and cgroups of the kubelet, the container runtime and the pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -52,7 +62,8 @@ impl Paths {
                 paths.kubelet.display()
             )));
         }
-        revoada_log::write_file(&revoada_log::OsDisk, &data_dir.join(STANDARD_MARK), b"")?;
+        std::fs::create_dir_all(data_dir)?;
+        file::replace(&data_dir.join(STANDARD_MARK), b"", file::PRIVATE)?;
         Ok(Self::new(data_dir))
     }
 

@@ -10,6 +10,7 @@ use engenho_host::failure::{Failure, FailureKind};
 use engenho_images_api::{BinaryRow, BlobPeers, ImageEvent, ImagePeers, ImageRequest, ImageRow};
 use engenho_member::api::member_name;
 use engenho_peers::{Binary, Exchange};
+use foundation::task;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
@@ -245,8 +246,8 @@ async fn import(
         .map_err(refused)?;
     if let Ok(exchange) = exchange(content).await {
         for image in &taken {
-            let prepared = content.threads.spawn(exchange.clone().prepare(image.clone()));
-            prepared.await.map_err(failed)?;
+            let preparing = task::isolated("image sharing preparation", exchange.clone().prepare(image.clone()));
+            preparing.spawn_on(&content.threads).await.map_err(failed)?;
         }
     }
     let name = |image: &Arc<Image>| image.names.first().cloned().unwrap_or_else(|| image.id.to_string());

@@ -1,6 +1,8 @@
 //! A member's image store, peer-to-peer image sharing, and the registry mirror for containerd. They run even on members
 //! without pods.
 
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
+
 pub mod admin;
 mod config;
 pub mod mirror;
@@ -23,6 +25,7 @@ use engenho_host::runtime::Runtime;
 use engenho_member::announce::{NodeAnnouncement, OwnAddresses};
 use engenho_member::api::ApiRouter;
 use engenho_peers::{Exchange, Members, Peer, Socket};
+use foundation::task;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
 use revoada_core::key::SecretKey;
@@ -64,7 +67,8 @@ pub fn bind<'a>(
         let bind = async |address| {
             // Bind on the image threads, because the socket's tasks run on the runtime that creates it.
             let key = key.clone();
-            threads.spawn(async move { Socket::bind(&key, address).await }).await?
+            let binding = async move { Socket::bind(&key, address).await };
+            task::isolated("image sharing bind", binding).spawn_on(threads).await?
         };
         let socket = match bind(address).await {
             // With several members on one host, only the first gets the default port.
@@ -177,10 +181,13 @@ impl ImageService {
             workloads: Arc::new(ClusterWorkloads::new(member.clone())),
             open: OnceCell::new(),
         });
-        let collecting = member
-            .stop_token()
-            .run_until_cancelled_owned(Arc::clone(&content).collect_garbage());
-        member.spawn(async move { collecting.await.unwrap_or_default() });
+        let (service, stop) = (Arc::clone(&content), member.stop_token());
+        member.run(task::restarting("image garbage collection", stop.clone(), move || {
+            let collecting = stop
+                .clone()
+                .run_until_cancelled_owned(Arc::clone(&service).collect_garbage());
+            async move { collecting.await.unwrap_or_default() }
+        }));
         content
     }
 
@@ -252,8 +259,10 @@ impl ImageService {
                 Arc::new(ClusterMembers(self.member.clone())),
                 self.member.stop_token(),
             );
-            let running = self.threads.spawn(Arc::clone(&exchange).run());
-            self.member.spawn(async move { running.await.unwrap_or_default() });
+            let running = task::critical("image exchange", Arc::clone(&exchange).run()).spawn_on(&self.threads);
+            // The member's shutdown waits for the exchange, which reports its own failure.
+            let ended = async move { running.await.unwrap_or_default() };
+            self.member.run(task::isolated("image exchange shutdown", ended));
             exchange
         });
         if self.is_mirror()

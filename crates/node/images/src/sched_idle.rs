@@ -10,6 +10,7 @@ use std::io;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
+use foundation::task::Thread;
 use libc::{SCHED_IDLE, SCHED_OTHER};
 use procfs::process::Process;
 use rustix::process::{getpriority_process, setpriority_process};
@@ -27,16 +28,14 @@ const FALLBACK_PERIOD: Duration = Duration::from_secs(60);
 /// Monitors the threads of this process that have the nice value `nice`, until the returned sender is dropped.
 pub(super) fn watch(nice: i32) -> io::Result<mpsc::Sender<()>> {
     let (watched, dropped) = mpsc::channel();
-    std::thread::Builder::new()
-        .name("content-watch".to_owned())
-        .spawn(move || {
-            let mut watch = match StarvationMonitor::new(nice) {
-                Ok(watch) => watch,
-                Err(error) => return tracing::debug!(%error, "failed to enable SCHED_IDLE for image threads"),
-            };
-            while dropped.recv_timeout(watch.check(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
-            watch.set(SCHED_OTHER);
-        })?;
+    Thread::critical("content-watch").spawn(move || {
+        let mut watch = match StarvationMonitor::new(nice) {
+            Ok(watch) => watch,
+            Err(error) => return tracing::debug!(%error, "failed to enable SCHED_IDLE for image threads"),
+        };
+        while dropped.recv_timeout(watch.check(Instant::now())) == Err(RecvTimeoutError::Timeout) {}
+        watch.set(SCHED_OTHER);
+    })?;
     Ok(watched)
 }
 
@@ -55,7 +54,7 @@ impl StarvationMonitor {
             setpriority_process(None, nice)?;
             set_policy(0, SCHED_IDLE).and_then(|()| set_policy(0, SCHED_OTHER))
         };
-        let tried = std::thread::Builder::new().spawn(try_it)?.join();
+        let tried = Thread::isolated("content-probe").spawn(try_it)?.join();
         tried.map_err(|_| anyhow::anyhow!("a thread panicked"))??;
         let process = Process::myself()?;
         anyhow::ensure!(process.schedstat()?.pcount > 0, "the kernel does not provide schedstat");

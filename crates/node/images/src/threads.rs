@@ -2,8 +2,9 @@
 
 use std::io;
 
+use foundation::task::ThreadPool;
 use rustix::process::{getpriority_process, setpriority_process};
-use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::runtime::{Builder, Handle};
 
 /// Increment of the nice value, which gives the threads a tenth of another thread's CPU share. With a smaller share,
 /// pulls nearly stop while the CPUs are busy.
@@ -12,11 +13,12 @@ const NICE_MAX: i32 = 19;
 /// Maximum number of worker threads. A connection uses one thread at a time, and a member has few busy connections.
 const WORKERS_MAX: usize = 4;
 
-/// The image threads. Dropping this shuts them down.
+/// The image threads. Dropping this shuts them down without waiting for running tasks, because the image store is
+/// crash-safe.
 pub struct ImageThreads {
     /// Handle of the runtime. Threads that its tasks start inherit the nice value.
     pub handle: Handle,
-    runtime: Option<Runtime>,
+    _pool: ThreadPool,
     _watched: std::sync::mpsc::Sender<()>,
 }
 
@@ -34,17 +36,8 @@ impl ImageThreads {
             .build()?;
         Ok(Self {
             handle: runtime.handle().clone(),
-            runtime: Some(runtime),
+            _pool: ThreadPool::new(runtime),
             _watched: super::sched_idle::watch(nice)?,
         })
-    }
-}
-
-impl Drop for ImageThreads {
-    /// Does not wait for running tasks, because the image store is crash-safe.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
     }
 }

@@ -24,6 +24,7 @@ use engenho_apiserver::{
 use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
 use engenho_store::{Store, StoreClient, StoreOptions};
+use foundation::task;
 use http::{HeaderName, Method, Request, Response, header};
 use hyper::client::conn::http2::SendRequest;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -528,14 +529,14 @@ impl MeshApi {
             .await
             .map_err(|error| error.to_string())?;
         let stop = self.member.stop_token();
-        self.member.spawn(async move {
+        self.member.run(task::isolated("API forwarding connection", async move {
             tokio::select! {
                 ended = connection => if let Err(error) = ended {
                     tracing::debug!(%error, "connection for forwarding API requests failed");
                 },
                 () = stop.cancelled() => {}
             }
-        });
+        }));
         self.sessions.lock().insert(peer, session.clone());
         Ok(session)
     }

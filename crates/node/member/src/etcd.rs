@@ -8,6 +8,7 @@ use anyhow::{Result, bail};
 use engenho_apiserver::{Body, Connection, ServeOptions, body, serve_corked, serve_stream};
 use engenho_etcd::{Cluster, ClusterMember, Etcd, EtcdOptions};
 use engenho_store::{Store, StoreClient};
+use foundation::task;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use http::{Request, Response};
@@ -86,7 +87,9 @@ impl Service {
         let (etcd, commits) = Etcd::new(client, Arc::new(Replicas(member.clone())), options);
         let ended = member.stop_token().child_token();
         let commits = ended.clone().run_until_cancelled_owned(commits);
-        member.spawn(async move { commits.await.unwrap_or_default() });
+        member.run(task::critical("etcd commit loop", async move {
+            commits.await.unwrap_or_default()
+        }));
         (
             Self {
                 etcd,

@@ -8,6 +8,7 @@ use engenho_control::{
     NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
 };
 use engenho_store::StoreClient;
+use foundation::task;
 use parking_lot::Mutex;
 use revoada::{Alarm, Member, PeerState};
 use revoada_core::Role;
@@ -58,7 +59,9 @@ pub async fn run(
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
             let facts = Arc::new(MemberNodes::new(member.clone(), settings.node_monitor_grace_period));
-            tasks.spawn(Arc::clone(&facts).follow(ending.clone()));
+            let (nodes, until) = (Arc::clone(&facts), ending.clone());
+            let follow = move || Arc::clone(&nodes).follow(until.clone());
+            task::restarting("member Node data", ending.clone(), follow).spawn_tracked(&tasks);
             let deps = ControlDeps {
                 api,
                 store: StoreClient::new(store, member.consensus()),

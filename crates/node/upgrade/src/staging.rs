@@ -2,15 +2,15 @@
 //!
 //! Transfers use the mesh and not peer-to-peer image sharing, which witnesses and members with `--content off` lack.
 
-use std::os::unix::fs::{FileExt, PermissionsExt};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use foundation::file::{self, Staged};
 use futures_util::future::BoxFuture;
 use revoada::Member;
 use revoada_core::{Hash32, MemberId};
-use tempfile::NamedTempFile;
 
 use super::binary;
 
@@ -21,6 +21,8 @@ pub const METHOD_PART: &str = "upgrade-part";
 const PART_BYTES: usize = 1 << 20;
 const PART_DEADLINE: Duration = Duration::from_secs(60);
 const BINARY_BYTES_MAX: u64 = 2 << 30;
+/// Mode of a staged binary.
+const EXECUTABLE: u32 = 0o755;
 
 /// Returns the directory of staged binaries.
 pub(super) fn dir(data_dir: &Path) -> PathBuf {
@@ -32,27 +34,24 @@ pub(super) fn path(data_dir: &Path, hash: Hash32) -> PathBuf {
     dir(data_dir).join(hash.to_string())
 }
 
-fn temporary(data_dir: &Path) -> Result<NamedTempFile> {
+/// Creates the temporary file of the binary with this hash.
+fn temporary(data_dir: &Path, hash: Hash32) -> Result<Staged> {
     let dir = dir(data_dir);
-    let created = std::fs::create_dir_all(&dir).and_then(|()| NamedTempFile::new_in(&dir));
-    created.with_context(|| format!("failed to create a file in {}", dir.display()))
+    let create = || {
+        std::fs::create_dir_all(&dir)?;
+        file::remove_leftovers(&dir)?;
+        Staged::create(&path(data_dir, hash), EXECUTABLE)
+    };
+    create().with_context(|| format!("failed to create a file in {}", dir.display()))
 }
 
-/// Verifies a complete file, makes it executable and renames it to its hash.
-async fn publish(data_dir: &Path, file: NamedTempFile, expected: Option<Hash32>) -> Result<Hash32> {
-    let hash = binary::hash(file.path()).await?;
+/// Verifies a complete file and puts it in place. This closes it, so that it can be executed.
+async fn publish(file: Staged, expected: Hash32) -> Result<()> {
     ensure!(
-        expected.is_none_or(|expected| expected == hash),
+        binary::hash(file.path()).await? == expected,
         "the file has another hash"
     );
-    let target = path(data_dir, hash);
-    let persist = move || {
-        file.as_file().set_permissions(std::fs::Permissions::from_mode(0o755))?;
-        file.as_file().sync_all()?;
-        anyhow::Ok(file.into_temp_path().persist(target)?)
-    };
-    tokio::task::spawn_blocking(persist).await??;
-    Ok(hash)
+    Ok(tokio::task::spawn_blocking(move || file.commit()).await??)
 }
 
 /// Stages a local file and returns its hash.
@@ -63,16 +62,17 @@ pub(super) async fn add(data_dir: &Path, source: &Path) -> Result<Hash32> {
         "{} is larger than 2 GiB: give an engenho binary",
         source.display()
     );
-    let file = temporary(data_dir)?;
-    let copied = tokio::fs::copy(source, file.path()).await;
-    copied.with_context(|| {
+    let cannot_copy = || {
         format!(
             "failed to copy {} into {}: check the free space",
             source.display(),
             data_dir.display()
         )
-    })?;
-    publish(data_dir, file, None).await
+    };
+    let hash = binary::hash(source).await.with_context(cannot_copy)?;
+    let file = temporary(data_dir, hash)?;
+    tokio::fs::copy(source, file.path()).await.with_context(cannot_copy)?;
+    publish(file, hash).await.map(|()| hash)
 }
 
 /// Fetches a binary from any live member that has it, unless it is staged already.
@@ -95,12 +95,12 @@ pub(super) async fn fetch(member: &Member, data_dir: &Path, hash: Hash32) -> Res
 }
 
 async fn fetch_from(member: &Member, peer: MemberId, data_dir: &Path, hash: Hash32) -> Result<()> {
-    let (file, mut offset) = (temporary(data_dir)?, 0_u64);
+    let (file, mut offset) = (temporary(data_dir, hash)?, 0_u64);
     loop {
         let request = [&hash.0[..], &offset.to_le_bytes()].concat();
         let part = member.call(peer, METHOD_PART, request.into(), PART_DEADLINE).await?;
         if part.is_empty() {
-            return publish(data_dir, file, Some(hash)).await.map(drop);
+            return publish(file, hash).await;
         }
         let (out, at) = (file.as_file().try_clone()?, offset);
         offset += part.len() as u64;
@@ -123,4 +123,27 @@ pub fn answer_part<'a>(data_dir: &'a Path, request: &'a [u8]) -> BoxFuture<'a, R
         };
         tokio::task::spawn_blocking(read).await?
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn only_a_binary_with_the_expected_hash_stays_staged() {
+        let root = tempfile::tempdir().unwrap();
+        let (data_dir, source) = (root.path(), root.path().join("new"));
+        std::fs::write(&source, "binary").unwrap();
+        let hash = add(data_dir, &source).await.unwrap();
+        assert_eq!(hash, Hash32(blake3::hash(b"binary").into()));
+        let mode = path(data_dir, hash).metadata().unwrap().permissions().mode();
+        assert_eq!(mode & 0o777, EXECUTABLE);
+
+        let other = Hash32([1; 32]);
+        let error = publish(temporary(data_dir, other).unwrap(), other).await.unwrap_err();
+        assert_eq!(error.to_string(), "the file has another hash");
+        assert_eq!(std::fs::read_dir(dir(data_dir)).unwrap().count(), 1);
+    }
 }

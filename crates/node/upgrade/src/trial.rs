@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow};
 use engenho_admin::Client;
+use foundation::file;
 use revoada_core::Role;
 use serde::{Deserialize, Serialize};
 use tempfile::TempPath;
@@ -59,7 +60,8 @@ impl Attempt {
     }
 
     pub fn write(&self, data_dir: &Path) -> std::io::Result<()> {
-        revoada_log::write_file(&revoada_log::OsDisk, &Self::path(data_dir), &serde_json::to_vec(self)?)
+        std::fs::create_dir_all(staging::dir(data_dir))?;
+        file::replace(&Self::path(data_dir), serde_json::to_vec(self)?, file::PRIVATE)
     }
 }
 
@@ -78,7 +80,8 @@ pub(super) fn is_healthy(status: &revoada::Status, is_witness: bool) -> bool {
         })
 }
 
-/// Copies a staged binary next to the installed one, from where it can be run and renamed into place.
+/// Copies a staged binary next to the installed one, from where it can be run and renamed into place. The copy is
+/// closed, because a file that is open for writing cannot be executed, and it outlives this process's `exec`.
 pub(super) fn copy_beside_installed(staged: &Path) -> Result<TempPath> {
     let installed = installed_path()?;
     let dir = installed.parent().context("the binary has no directory")?;
@@ -196,6 +199,8 @@ fn install(candidate: &Path, installed: &Path) -> Result<()> {
     }
     std::fs::rename(candidate, installed).with_context(|| format!("failed to replace {}", installed.display()))?;
     // The binary is in place even if this fails.
-    let _ = std::fs::File::open(installed.with_file_name("")).and_then(|dir| dir.sync_all());
+    if let Err(error) = file::sync_directory(&installed.with_file_name("")) {
+        eprintln!("failed to sync the directory of {}: {error}", installed.display());
+    }
     Ok(())
 }

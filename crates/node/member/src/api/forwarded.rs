@@ -12,6 +12,7 @@ use engenho_apiserver::stale_read::{allow_stale, allows_stale};
 use engenho_apiserver::{
     Attempt, BearerToken, Body, Identity, Peer, ServeOptions, Status, identity_from_headers, roles, serve_stream,
 };
+use foundation::task;
 use http::{HeaderValue, Request, Response};
 use revoada::Member;
 use revoada_core::{Class, MemberId};
@@ -131,7 +132,7 @@ pub async fn serve_forwarded(
     stop: CancellationToken,
 ) {
     let Some(mut streams) = member.take_api_streams() else {
-        return;
+        return tracing::error!("failed to serve forwarded requests: another task has taken their streams");
     };
     loop {
         let next = tokio::select! {
@@ -155,11 +156,11 @@ pub async fn serve_forwarded(
             }
             StreamClass::Store => {
                 if let Some(etcd) = local.etcd() {
-                    member.spawn(async move {
+                    member.run(task::isolated("proxied etcd connection", async move {
                         if let Err(error) = etcd.serve(Box::new(stream)).await {
                             tracing::debug!(peer = %peer.short(), %error, "proxied etcd connection failed");
                         }
-                    });
+                    }));
                 }
                 continue;
             }
@@ -172,11 +173,11 @@ pub async fn serve_forwarded(
             node: node.clone(),
         };
         let stop = stop.clone();
-        member.spawn(async move {
+        member.run(task::isolated("forwarded API connection", async move {
             if let Err(error) = serve_stream(stream, service, &ServeOptions::default(), stop).await {
                 tracing::debug!(peer = %peer.short(), %error, "connection with forwarded API requests failed");
             }
-        });
+        }));
     }
 }
 

@@ -5,6 +5,7 @@ use engenho_apiserver::outbound::reverse_proxy::{is_upgrade, join};
 use engenho_apiserver::retry::take_unclear;
 use engenho_apiserver::stale_read::take_behind;
 use engenho_apiserver::{Body, RemoteError, body};
+use foundation::task;
 use http::{HeaderValue, Request, Response, StatusCode, header};
 use hyper::client::conn::http1::SendRequest;
 use hyper::upgrade::OnUpgrade;
@@ -80,12 +81,12 @@ impl MeshApi {
         } else if let Some(client) = client {
             let replica = hyper::upgrade::on(&mut response);
             let stop = self.member.stop_token();
-            self.member.spawn(async move {
+            self.member.run(task::isolated("upgraded stream relay", async move {
                 tokio::select! {
                     () = join(client, replica) => {}
                     () = stop.cancelled() => {}
                 }
-            });
+            }));
         }
         // Keep the connection open until the response body is dropped.
         Ok(response.map(|answer| body::until_dropped(body::boxed(answer), session)))
@@ -99,14 +100,14 @@ pub async fn session(
 ) -> hyper::Result<SendRequest<Body>> {
     let (session, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     let stop = member.stop_token();
-    member.spawn(async move {
+    member.run(task::isolated("streaming request connection", async move {
         tokio::select! {
             ended = connection.with_upgrades() => if let Err(error) = ended {
                 tracing::debug!(%error, "connection of a forwarded streaming request failed");
             },
             () = stop.cancelled() => {}
         }
-    });
+    }));
     Ok(session)
 }
 
