@@ -9,6 +9,7 @@ use engenho_engine::peers::Recipients;
 use engenho_images::watch_encoding;
 use engenho_member::api::{NodeServices, ResponseEncoder, session};
 use engenho_member::passthrough::Terminator;
+use foundation::task;
 use http::{HeaderValue, Request, Response, header};
 use revoada::Member;
 use revoada_core::{MemberId, Role};
@@ -66,7 +67,8 @@ impl EgressDialer {
             .ok_or_else(|| dial("this member runs no pods".to_owned()))?
             .server;
         let (near, far) = tokio::io::duplex(BUFFER_BYTES);
-        self.member.spawn(async move { server.serve_trusted(far).await });
+        let serving = async move { server.serve_trusted(far).await };
+        self.member.run(task::isolated("local kubelet connection", serving));
         self.exchange(near, request).await
     }
 
@@ -110,15 +112,16 @@ impl NodeServices for EgressDialer {
         let Some(terminator) = self.terminator.get().and_then(std::sync::Weak::upgrade) else {
             return;
         };
-        self.member.spawn(async move {
-            if let Err(error) = terminator.serve(peer, stream).await {
-                tracing::debug!(
-                    peer = %peer.short(),
-                    %error,
-                    "failed to serve a TLS passthrough connection from a node"
-                );
-            }
-        });
+        self.member
+            .run(task::isolated("TLS passthrough connection", async move {
+                if let Err(error) = terminator.serve(peer, stream).await {
+                    tracing::debug!(
+                        peer = %peer.short(),
+                        %error,
+                        "failed to serve a TLS passthrough connection from a node"
+                    );
+                }
+            }));
     }
 
     fn tunnel(&self, peer: MemberId, stream: MeshStream) {
@@ -133,8 +136,8 @@ impl NodeServices for EgressDialer {
             return;
         }
         if let Some(handles) = self.slot.get() {
-            self.member
-                .spawn(async move { handles.server.serve_trusted(stream).await });
+            let serving = async move { handles.server.serve_trusted(stream).await };
+            self.member.run(task::isolated("tunnelled kubelet connection", serving));
         }
     }
 }

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use engenho_engine::network::{CniInstall, ExternalCni, Options};
 use engenho_host::paths::Paths;
 use engenho_host::runtime::Runtime;
+use foundation::file;
 use serde::{Deserialize, Serialize};
 
 /// The components that are not built into engenho.
@@ -50,7 +51,9 @@ impl ExternalComponents {
     /// Saves the record.
     pub fn save(&self, paths: &Paths) -> Result<()> {
         let content = serde_json::to_vec(self)?;
-        revoada_log::write_file(&revoada_log::OsDisk, &paths.external_components, &content)
+        // The temporary file of earlier releases.
+        let _ = std::fs::remove_file(paths.external_components.with_extension("tmp"));
+        file::replace(&paths.external_components, content, file::PRIVATE)
             .with_context(|| format!("failed to write {}", paths.external_components.display()))
     }
 

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use engenho_engine::volumes::local_path::{DEFAULT_ROOT, Inventory};
 use engenho_engine::volumes::{self, Protected};
 use engenho_host::paths::Paths;
+use foundation::task;
 use tokio_util::sync::CancellationToken;
 
 use super::KubeletDeps;
@@ -29,10 +30,10 @@ pub(super) fn start(deps: &KubeletDeps, client: kube::Client, stop: Cancellation
     restored.context("failed to restore the records of local-path volumes")?;
     let (dir, warnings) = (deps.paths.kubelet.clone(), Arc::clone(&deps.warnings));
     let report = Box::new(move |found| warnings.set("volumes", found));
-    deps.member.spawn(async move {
+    deps.member.run(task::critical("local volume reclaimer", async move {
         if let Err(error) = volumes::reclaim_and_report(&dir, vec![DEFAULT_ROOT.into()], client, report, stop).await {
             tracing::warn!(%error, "failed to reclaim the data of deleted PersistentVolumes");
         }
-    });
+    }));
     Ok(())
 }

@@ -29,8 +29,8 @@ pub fn announce(deps: &KubeletDeps, report: KubeletReport) {
 
 /// Reports each change of the kubelet's status. Never returns.
 pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) {
-    let (agent, port) = (&running.agent, running.port);
-    let (mut facts, mut node) = (agent.node_status(), agent.node());
+    let (kubelet, port) = (&running.handle, running.port);
+    let (mut facts, mut node) = (kubelet.node_status(), kubelet.node());
     let nodes: Api<Node> = Api::all(running.client.clone());
     let (mut written, mut written_to) = (Value::Null, None);
     let mut is_starting = true;
@@ -38,12 +38,12 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
         let now = facts.borrow_and_update().clone();
         is_starting &= now.not_ready.is_some();
         announce(deps, report(&now, is_starting, port, deps.content.summary()));
-        let settings = agent.settings();
+        let settings = kubelet.settings();
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
         let seen = seen.unwrap_or_default();
         let changes = allocatable_changes(&seen, &own);
-        agent.set_host_dns(node_settings::host_dns());
+        kubelet.set_host_dns(node_settings::host_dns());
         let problems = condition::problems(deps, running);
         if let Some(patch) = condition::patch(&seen, &problems).map(Patch::Strategic)
             && let Err(error) = nodes
@@ -53,7 +53,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
             tracing::debug!(%error, "failed to write the Node's HostProblem condition");
         }
         deps.warnings.set("host", problems);
-        if status != written || agent.node_uid() != written_to || !changes.is_empty() {
+        if status != written || kubelet.node_uid() != written_to || !changes.is_empty() {
             let mut patch = json!({"status": status});
             for (resource, amount) in changes {
                 patch["status"]["allocatable"][resource] = amount.map(|amount| amount.to_string()).into();
@@ -64,7 +64,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
                 .await
             {
                 Ok(node) => {
-                    agent.reported_in_use(&now.volumes_in_use);
+                    kubelet.reported_in_use(&now.volumes_in_use);
                     (written, written_to) = (status, node.metadata.uid);
                 }
                 Err(error) => tracing::debug!(%error, "failed to update the Node status; retrying"),

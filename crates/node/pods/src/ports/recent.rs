@@ -4,11 +4,11 @@
 //! rollout or a reboot, must still get the port.
 
 use std::collections::BTreeMap;
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 
 use engenho_engine::network::Protocol;
+use foundation::file;
 
 /// Number of checks without a pod after which a port is forgotten: an hour of the member's running time.
 const CHECKS_MAX: u64 = 3_600 / super::INTERVAL.as_secs();
@@ -50,12 +50,8 @@ impl RecentPorts {
         self.unused.retain(|_, checks| *checks < CHECKS_MAX);
         self.is_saved &= self.ports().eq(before);
         if !self.is_saved {
-            let temporary = self.file.with_extension("new");
             let lines = Vec::from_iter(self.ports().map(|(protocol, port)| format!("{port}/{protocol}\n")));
-            let mut file = File::create(&temporary)?;
-            file.write_all(lines.concat().as_bytes())?;
-            file.sync_all()?;
-            std::fs::rename(temporary, &self.file)?;
+            file::replace(&self.file, lines.concat(), file::PUBLIC)?;
             self.is_saved = true;
         }
         Ok(())

@@ -1,0 +1,265 @@
+//! Startup of the pod network, cluster DNS, the Service proxy, the container runtime and the kubelet, in that order.
+
+use std::fs::Permissions;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, bail};
+use engenho_engine::cri::v1::CgroupDriver;
+use engenho_engine::cri::{Client as CriClient, Runtime as PodRuntime};
+use engenho_engine::dns::{Dns, StandIn};
+use engenho_engine::kubelet::{Kubelet, KubeletOptions, Server, ServerOptions};
+use engenho_engine::network::{Encryption, Network};
+use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
+use engenho_engine::runtime::{Embedded, EmbeddedOptions};
+use engenho_host::runtime::{KUBELET_PORT, Runtime};
+use engenho_member::tls;
+use foundation::task;
+use revoada::Member;
+use tokio::net::TcpListener;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+
+use super::external::ExternalComponents;
+use super::slot::{ClusterNetwork, KubeletHandles};
+use super::{
+    KubeletDeps, RunningKubelet, client, condition, dns, encryption, fail, local_volumes, metrics, network,
+    node_settings, ranges,
+};
+
+/// Delay between attempts to reach an external container runtime.
+const RUNTIME_RETRY: Duration = Duration::from_secs(1);
+
+/// Starts all components, which run until `stop`. After an error, `stop` ends those that have started.
+pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKubelet> {
+    let program = std::env::current_exe().context("failed to find the path of the engenho binary")?;
+    let dns_address = node_settings::dns_address(&deps.info.service_cidr)?;
+    let served_dns = (!deps.network.without_dns).then_some(dns_address);
+    let external = prepare_host(deps)?;
+    let network = open_network(deps, &external, &program, served_dns)?;
+
+    let requests = metrics::ClientMetrics::new()?;
+    let reader = client::client(deps, client::network(&deps.member), &requests);
+    let client = client::client(deps, client::node(&deps.name), &requests);
+    follow_cluster(deps, &network, &reader, stop);
+    local_volumes::start(deps, reader.clone(), stop.clone())?;
+    network
+        .bind_service_addresses(served_dns.as_slice())
+        .await
+        .with_context(|| format!("failed to assign the cluster DNS address {dns_address}"))?;
+    let dns = start_dns(deps, served_dns, &reader, stop).await;
+    let dns = dns.context("failed to set up the cluster DNS")?;
+    let proxy = start_proxy(deps, served_dns, reader, client.clone(), stop)?;
+
+    let mut settings = node_settings::settings(deps, dns_address);
+    let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &deps.runtime {
+        Runtime::None => bail!("this member has no container runtime"),
+        Runtime::Cri(socket) => {
+            let client = CriClient::new(&socket.to_string_lossy())?;
+            let driver = stop.run_until_cancelled(cgroup_driver(deps, &client)).await;
+            settings.cgroup_driver = driver.context("the member is shutting down")?;
+            (Arc::new(client), None)
+        }
+        Runtime::Embedded => {
+            let embedded = start_embedded_runtime(deps, &network, &proxy, program, stop).await?;
+            (Arc::new(embedded.clone()), Some(embedded))
+        }
+    };
+    let kubelet = Kubelet::start(KubeletOptions {
+        client: client.clone(),
+        runtime: Arc::clone(&runtime),
+        settings,
+        dir: deps.paths.kubelet.clone(),
+        static_pods: Some(deps.paths.manifests.clone()),
+        log_links: deps.paths.log_links.clone(),
+        tuning: deps.kubelet.tuning.clone(),
+        stop: stop.clone(),
+    })?;
+    metrics::register(kubelet.handle().metrics(), &requests, &deps.renewals)?;
+    let server = Server::new(ServerOptions {
+        kubelet: kubelet.handle(),
+    })?;
+    let listening = listen(deps, &server, stop).await?;
+
+    deps.slot.set(Some(KubeletHandles {
+        kubelet: kubelet.handle(),
+        server,
+        runtime,
+        dns: dns.as_ref().map(|(dns, _)| dns.counters()),
+        proxy: proxy.clone(),
+    }));
+    Ok(RunningKubelet {
+        handle: kubelet.handle(),
+        port: if listening.is_some() { KUBELET_PORT } else { 0 },
+        kubelet,
+        client,
+        network,
+        lasting_problems: condition::lasting_problems(&deps.runtime),
+        listening,
+        dns,
+        proxy,
+        embedded,
+    })
+}
+
+/// Records the external components in use, and creates the run directory.
+fn prepare_host(deps: &KubeletDeps) -> Result<ExternalComponents> {
+    let paths = &deps.paths;
+    let external = ExternalComponents::new(&deps.runtime, deps.network.cni.as_deref());
+    external.save(paths)?;
+    // Pods in user namespaces must be able to traverse this directory.
+    std::fs::create_dir_all(&paths.run)
+        .and_then(|()| std::fs::set_permissions(&paths.run, Permissions::from_mode(0o711)))
+        .with_context(|| format!("failed to create {}", paths.run.display()))?;
+    Ok(external)
+}
+
+/// Opens the pod network. `served_dns` is the cluster DNS address, if this node serves it.
+fn open_network(
+    deps: &KubeletDeps,
+    external: &ExternalComponents,
+    program: &Path,
+    served_dns: Option<IpAddr>,
+) -> Result<Network> {
+    let mut options = external.network_options(&deps.name, &deps.paths, program);
+    (options.direct_routes, options.mtu) = (deps.network.direct_routes, deps.network.mtu);
+    options.dns = served_dns.map(|address| SocketAddr::new(address, dns::PORT));
+    options.service_ranges = ranges(&deps.info.service_cidr);
+    deps.slot.set_cluster_network(ClusterNetwork {
+        dns: served_dns,
+        services: options.service_ranges.clone(),
+    });
+    options.pod_ranges = ranges(&deps.info.pod_cidr);
+    options.encryption = deps.network.is_encrypted.then(Encryption::default);
+    Network::open(options).context("failed to set up the pod network")
+}
+
+/// Starts the tasks that keep the overlay in step with the Nodes, and with the members' addresses and keys.
+fn follow_cluster(deps: &KubeletDeps, network: &Network, reader: &kube::Client, stop: &CancellationToken) {
+    let (reader, ending) = (reader.clone(), stop.clone());
+    let follow_nodes = move |_: Member, network: Network| {
+        let (reader, ending) = (reader.clone(), ending.clone());
+        async move { network.run(reader, ending).await }
+    };
+    spawn_follower("overlay follower", deps, network, stop, follow_nodes);
+    spawn_follower("overlay member addresses", deps, network, stop, network::follow_members);
+    if deps.network.is_encrypted {
+        spawn_follower("WireGuard key follower", deps, network, stop, encryption::follow_keys);
+    }
+}
+
+/// Runs `follow` until `stop`, and again after a panic.
+fn spawn_follower<F: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
+    deps: &KubeletDeps,
+    network: &Network,
+    stop: &CancellationToken,
+    follow: impl Fn(Member, Network) -> F + Send + 'static,
+) {
+    let (member, network, stop) = (deps.member.clone(), network.clone(), stop.clone());
+    deps.member.run(task::restarting(name, stop.clone(), move || {
+        let following = stop
+            .clone()
+            .run_until_cancelled_owned(follow(member.clone(), network.clone()));
+        async move { following.await.unwrap_or_default() }
+    }));
+}
+
+/// Starts the DNS server. If this node serves no DNS, it only stops the stand-in of an earlier run.
+async fn start_dns(
+    deps: &KubeletDeps,
+    served_dns: Option<IpAddr>,
+    reader: &kube::Client,
+    stop: &CancellationToken,
+) -> Result<Option<(Dns, StandIn)>> {
+    let dir = deps.paths.dns();
+    match served_dns {
+        Some(address) => dns::start(&dir, address, reader.clone(), stop).await.map(Some),
+        None => StandIn::dismiss(&dir).await.map(|()| None).map_err(Into::into),
+    }
+}
+
+/// Starts the Service proxy, which watches with `reader` and records Events with `client`.
+fn start_proxy(
+    deps: &KubeletDeps,
+    served_dns: Option<IpAddr>,
+    reader: kube::Client,
+    client: kube::Client,
+    stop: &CancellationToken,
+) -> Result<Proxy> {
+    let options = ProxyOptions {
+        client: reader,
+        node_name: deps.name.clone(),
+        node_addresses: deps.announcer.extra().ips,
+        pod_cidrs: ranges(&deps.info.pod_cidr),
+        local_addresses: Vec::from_iter(served_dns),
+        without_services: deps.network.without_proxy,
+        without_policies: deps.network.without_policies,
+        node_ports: NodePorts::All,
+        stop: stop.clone(),
+    };
+    Proxy::start_with(options, deps.slot.reserved(), Some(client)).context("failed to start the Service proxy")
+}
+
+/// Waits until the external runtime reports its cgroup driver. DNS and the Service proxy are already running meanwhile.
+async fn cgroup_driver(deps: &KubeletDeps, runtime: &CriClient) -> CgroupDriver {
+    let mut is_reported = false;
+    loop {
+        match runtime.cgroup_driver().await {
+            Ok(driver) => return driver,
+            Err(error) if !is_reported => fail(deps, &anyhow!(error).context("container runtime is down")),
+            Err(_) => {}
+        }
+        is_reported = true;
+        tokio::time::sleep(RUNTIME_RETRY).await;
+    }
+}
+
+async fn start_embedded_runtime(
+    deps: &KubeletDeps,
+    network: &Network,
+    proxy: &Proxy,
+    program: PathBuf,
+    stop: &CancellationToken,
+) -> Result<Embedded> {
+    let (paths, images) = (&deps.paths, deps.content.images().await?);
+    let networking = network::SandboxNetworking(network.clone(), proxy.clone(), deps.slot.reserved());
+    let mut options = EmbeddedOptions::new(
+        &paths.containers,
+        paths.run.join("pods"),
+        images,
+        Arc::new(networking),
+        program,
+    );
+    options.cgroup.clone_from(&paths.runtime_cgroup);
+    options.stop = stop.clone();
+    Embedded::start(options)
+        .await
+        .context("failed to start the embedded container runtime")
+}
+
+/// Serves the kubelet's HTTPS port, and returns the task that holds it. Returns `None` if the port cannot be bound.
+async fn listen(deps: &KubeletDeps, server: &Server, stop: &CancellationToken) -> Result<Option<JoinHandle<()>>> {
+    let tls = tls::config(deps.revocations.clone(), Arc::clone(&deps.certificates), b"http/1.1")?;
+    // Fall back to IPv4 on kernels without IPv6.
+    let anywhere =
+        [Ipv6Addr::UNSPECIFIED.into(), Ipv4Addr::UNSPECIFIED.into()].map(|ip| SocketAddr::new(ip, KUBELET_PORT));
+    match TcpListener::bind(&anywhere[..]).await {
+        Ok(listener) => {
+            let (server, stop) = (server.clone(), stop.clone());
+            let serving = async move { server.listen(listener, tls, stop).await };
+            Ok(Some(task::critical("kubelet listener", serving).spawn()))
+        }
+        Err(error) => {
+            tracing::warn!(
+                port = KUBELET_PORT,
+                %error,
+                "failed to bind the kubelet port; the kubelet is reachable only through the API server"
+            );
+            Ok(None)
+        }
+    }
+}
