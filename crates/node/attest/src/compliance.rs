@@ -1,16 +1,41 @@
-//! The facts of a compliance scan that come from the API server: its objects, and its answers to probes.
+//! Compliance scans. Their facts are the API server's objects, its answers to probes, and each member's settings.
 
 use engenho_apimachinery::json::text;
+use engenho_apimachinery::time;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
-use engenho_kensa::{Facts, PREFIXES, Probe};
+use engenho_kensa::{Facts, MemberFacts, PREFIXES, Probe, Report};
+use engenho_member::api::member_name;
+use futures_util::future::join_all;
 use http::Method;
+use revoada::Member;
+use revoada_core::MemberId;
 use serde_json::{Value, json};
 
 /// The name of the objects in probes, which are dry runs.
 const NAME: &str = "engenho-compliance-probe";
 
-pub async fn observe(server: &Loopback) -> Result<Facts, Status> {
+/// Runs a scan. `member_facts` asks one member for its facts.
+pub async fn scan<F: Future<Output = anyhow::Result<MemberFacts>>>(
+    member: &Member,
+    server: &Loopback,
+    member_facts: impl Fn(MemberId) -> F,
+) -> Result<Report, Status> {
+    let mut facts = observe(server).await?;
+    let mut asking = Vec::new();
+    for id in member.membership_view().members() {
+        let (name, answer) = (member_name(member, &id), member_facts(id));
+        asking.push(async move { (name, answer.await.map_err(|error| error.to_string())) });
+    }
+    facts.members = join_all(asking).await.into_iter().collect();
+    Ok(Report::new(
+        &facts,
+        member.cluster().to_string(),
+        time::seconds(server.now_unix_ms()),
+    ))
+}
+
+async fn observe(server: &Loopback) -> Result<Facts, Status> {
     let mut facts = Facts::default();
     for prefix in PREFIXES {
         for object in server.list(prefix)? {

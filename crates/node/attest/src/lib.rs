@@ -2,19 +2,17 @@
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `objects`, `events` | members and blocks in the Kubernetes API; role changes as Events |
+//! | `members` | members and blocks in the Kubernetes API; role changes as Events |
 //! | `witnesses` | checkpoints for outside witnesses |
-//! | `batches`, `retention` | receipts in the chain, and their deletion |
-//! | `compliance` | the facts for a compliance scan |
-//! | `level` | the format level that image policies and secret sources require |
+//! | `receipts` | receipts in the chain, and their deletion |
+//! | `compliance` | compliance scans |
+//! | `extensions` | engenho's own kinds, their admission plugins and the format level that they require |
 //! | `service` | access to all this from any member |
 
-mod batches;
 mod compliance;
-mod events;
-mod level;
-mod objects;
-mod retention;
+mod extensions;
+mod members;
+mod receipts;
 mod service;
 mod witnesses;
 

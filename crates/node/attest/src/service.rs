@@ -4,26 +4,22 @@
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use engenho_apimachinery::json::text;
-use engenho_apimachinery::time;
+use anyhow::{Context, Result};
 use engenho_apiserver::extension::{Extensions, Loopback};
-use engenho_apiserver::object;
 use engenho_controller_runtime::Manager;
 use engenho_kensa::{MemberFacts, Report};
-use engenho_member::api::{LocalApi, member_name};
-use engenho_sekiban::{ImageAccess, ImageAdmission};
+use engenho_member::api::LocalApi;
+use engenho_sekiban::ImageAccess;
 use engenho_tameshi::{Attachments, ReceiptProof};
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use revoada::{Alarm, Member};
 use revoada_core::MemberId;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use tokio::sync::watch;
 
-use crate::batches::Batches;
-use crate::{compliance, events, level, objects, retention, witnesses};
+use crate::receipts::{self, Batches};
+use crate::{compliance, extensions, members, witnesses};
 
 /// The mesh call with which control members put a question.
 pub const METHOD: &str = "attest";
@@ -66,25 +62,7 @@ impl Attestation {
 
     /// Returns engenho's own kinds, with their admission plugins.
     pub fn extensions(&self, images: Arc<dyn ImageAccess>) -> Extensions {
-        Extensions {
-            kinds: vec![
-                include_str!("kinds.yaml"),
-                engenho_sekiban::KINDS,
-                engenho_tameshi::KINDS,
-                engenho_cofre::KINDS,
-                engenho_caixa::KINDS,
-            ],
-            admitters: vec![
-                Arc::new(ImageAdmission::new(images)),
-                Arc::new(engenho_cofre::SecretReferences),
-                Arc::new(witnesses::WitnessValidation),
-                Arc::new(engenho_caixa::Validation),
-                // After the others, so that an invalid object changes nothing.
-                Arc::new(level::RequiredLevel(self.member.clone())),
-            ],
-            handlers: vec![Arc::new(engenho_cofre::SecretReferences)],
-            derived: Some(Arc::new(objects::ClusterObjects(self.member.clone()))),
-        }
+        extensions::all(&self.member, images)
     }
 
     /// Adds the controllers of those kinds for one term.
@@ -98,24 +76,9 @@ impl Attestation {
                 heights.send_if_modified(|height| std::mem::replace(height, now) != now);
             }
         });
-        manager.add_controller(events::MemberEvents {
-            member: member.clone(),
-            client: client.clone(),
-            height: height.clone(),
-            done: 0,
-        });
-        manager.add_controller(witnesses::Publisher {
-            member,
-            client,
-            height,
-            backoff: Duration::ZERO,
-        });
-        manager.add_controller(self.batches(context.deps.api.loopback(), context.deps.term));
-        manager.add_controller(retention::Retention {
-            server: context.deps.api.loopback(),
-            term: context.deps.term,
-            namespaces: Default::default(),
-        });
+        members::add_controller(manager, member.clone(), client.clone(), height.clone());
+        manager.add_controller(witnesses::Publisher::new(member, client, height));
+        receipts::add_controllers(manager, self.batches(context.deps.api.loopback(), context.deps.term));
         engenho_cofre::add(manager);
     }
 
@@ -142,22 +105,11 @@ impl Attestation {
             .context("no leader is known: check `engenho status`")
     }
 
-    fn witnesses(&self) -> Result<Vec<Value>> {
-        Ok(self.server()?.list(witnesses::PREFIX)?.collect::<Result<_, _>>()?)
-    }
-
     /// Returns an alarm for each outside witness that knows another history. A member without a replica has none.
     pub fn alarms(&self) -> Vec<Alarm> {
-        let alarm = |witness: &Value| {
-            let condition = &witness["status"]["conditions"][0];
-            let message = format!(
-                "ChainWitness {}: {}",
-                object::name(witness),
-                text(&condition["message"])
-            );
-            (condition["reason"] == witnesses::INCONSISTENT).then(|| Alarm::new("WitnessRefused", message))
-        };
-        self.witnesses().unwrap_or_default().iter().filter_map(alarm).collect()
+        self.server()
+            .map(|server| witnesses::alarms(&server))
+            .unwrap_or_default()
     }
 
     /// Runs a compliance scan.
@@ -195,17 +147,7 @@ impl Attestation {
         let proofs: Vec<ReceiptProof> = self
             .ask(self.leader()?, Question::Receipts(wanted.clone()), LONG)
             .await?;
-        let last = proofs.iter().map(|proof| proof.status.block).max();
-        let last =
-            last.with_context(|| format!("no receipt matches {wanted:?}: see `kubectl get receipts -o wide`"))?;
-        let mut views = self.member.watch_membership_view();
-        let is_sealed = tokio::time::timeout(3 * SHORT, views.wait_for(|view| view.chain().sealed_height() >= last))
-            .await
-            .is_ok();
-        ensure!(
-            is_sealed,
-            "too few members are alive to seal block {last}: check `engenho status`"
-        );
+        receipts::wait_for_seal(&self.member, &proofs, &wanted).await?;
         Ok(proofs)
     }
 
@@ -223,8 +165,11 @@ impl Attestation {
         Box::pin(async {
             Ok(match serde_json::from_slice(question)? {
                 Question::Facts => serde_json::to_vec(&self.own_facts.get().context("the member is still starting")?()),
-                Question::Scan => serde_json::to_vec(&self.scan_here().await?),
-                Question::Cosigned => serde_json::to_vec(&self.cosigned().await?),
+                Question::Scan => {
+                    let member_facts = |id| self.ask(id, Question::Facts, SHORT);
+                    serde_json::to_vec(&compliance::scan(&self.member, &self.server()?, member_facts).await?)
+                }
+                Question::Cosigned => serde_json::to_vec(&witnesses::cosigned(&self.member, || self.server()).await?),
                 Question::Receipts(wanted) => {
                     let term = self
                         .member
@@ -235,47 +180,5 @@ impl Attestation {
                 }
             }?)
         })
-    }
-
-    /// Returns the cosigned checkpoints, after a short wait for healthy witnesses to catch up with the chain.
-    async fn cosigned(&self) -> Result<Vec<String>> {
-        let started = tokio::time::Instant::now();
-        loop {
-            let (witnesses, height) = (self.witnesses()?, self.member.membership_view().chain().height());
-            let is_behind = |witness: &Value| {
-                witness["status"]["conditions"][0]["status"] == "True" && witness["status"]["blocks"] != height
-            };
-            if started.elapsed() > SHORT || !witnesses.iter().any(is_behind) {
-                return Ok(witnesses
-                    .iter()
-                    .filter_map(|witness| Some(witness["status"]["checkpoint"].as_str()?.to_owned()))
-                    .collect());
-            }
-            tokio::time::sleep(SHORT / 30).await;
-        }
-    }
-
-    async fn scan_here(&self) -> Result<Report> {
-        let server = self.server()?;
-        let mut facts = compliance::observe(&server).await?;
-        let asking = self
-            .member
-            .membership_view()
-            .members()
-            .into_iter()
-            .map(|id| async move {
-                (
-                    member_name(&self.member, &id),
-                    self.ask(id, Question::Facts, SHORT)
-                        .await
-                        .map_err(|error| error.to_string()),
-                )
-            });
-        facts.members = join_all(asking).await.into_iter().collect();
-        Ok(Report::new(
-            &facts,
-            self.member.cluster().to_string(),
-            time::seconds(server.now_unix_ms()),
-        ))
     }
 }

@@ -9,7 +9,8 @@ use revoada_core::chain::Event;
 use serde_json::json;
 use tokio::sync::watch;
 
-use crate::{GROUP, objects};
+use super::objects;
+use crate::GROUP;
 
 /// A new leader records the blocks of this period that its predecessor has missed. It is shorter than an Event's life.
 const CATCH_UP_MS: u64 = 10 * 60 * 1000;

@@ -4,15 +4,13 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use engenho_apimachinery::json::text;
-use engenho_apiserver::extension::{Admitter, VERSION, Write};
-use engenho_apiserver::outbound::url;
-use engenho_apiserver::storage::TxnExtras;
-use engenho_apiserver::{Status, object};
+use engenho_apiserver::extension::VERSION;
+use engenho_apiserver::object;
 use engenho_controller_runtime::{Client, ControlError, Controller, Readiness, Requeue};
 use engenho_store::KeyRange;
 use engenho_tameshi::cosigning;
+use foundation::Backoff;
 use futures_util::future::join_all;
 use revoada::{Member, MembershipView};
 use revoada_core::chain::{Checkpoint, checkpoint};
@@ -20,39 +18,18 @@ use revoada_core::key::SecretKey;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 
+use super::{INCONSISTENT, PREFIX};
 use crate::GROUP;
-
-pub const PREFIX: &str = "/registry/revoada.engenho.io/chainwitnesses/";
-/// The reason in the condition of a witness that knows a different history.
-pub const INCONSISTENT: &str = "Inconsistent";
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(60);
 
-/// Validates ChainWitnesses.
-pub struct WitnessValidation;
-
-#[async_trait]
-impl Admitter for WitnessValidation {
-    fn handles(&self, group: &str, _: &str, subresource: &str) -> bool {
-        group == GROUP && subresource.is_empty()
-    }
-
-    async fn validate(&self, write: &Write<'_>, object: &Value) -> Result<TxnExtras, Status> {
-        url::check_base(text(&object["spec"]["url"])).map_err(|rule| write.invalid(object, "spec.url", rule))?;
-        cosigning::witness_key(text(&object["spec"]["key"]))
-            .map_err(|error| write.invalid(object, "spec.key", &error))?;
-        Ok(TxnExtras::default())
-    }
-}
-
 pub struct Publisher {
-    pub member: Member,
-    pub client: Client,
-    pub height: watch::Receiver<u64>,
-    /// The last delay after a failure.
-    pub backoff: Duration,
+    member: Member,
+    client: Client,
+    height: watch::Receiver<u64>,
+    backoff: Backoff,
 }
 
 fn failure(reason: &'static str, message: impl ToString) -> Readiness {
@@ -82,15 +59,24 @@ impl Controller for Publisher {
         let key = SecretKey::from_bytes(&self.client.cluster_key("engenho-checkpoint-key").await?);
         let results = join_all(witnesses.iter().map(|witness| self.sync(witness, &view, &key))).await;
         if results.into_iter().collect::<Result<Vec<bool>, _>>()?.contains(&false) {
-            self.backoff = (self.backoff * 2).clamp(RETRY_MIN, RETRY_MAX);
-            return Ok(Requeue::After(self.backoff));
+            return Ok(Requeue::After(self.backoff.next_delay()));
         }
-        self.backoff = Duration::ZERO;
+        self.backoff.reset();
         Ok(Requeue::OnChange)
     }
 }
 
 impl Publisher {
+    /// Creates the controller. `height` signals each new block.
+    pub fn new(member: Member, client: Client, height: watch::Receiver<u64>) -> Self {
+        Self {
+            member,
+            client,
+            height,
+            backoff: Backoff::new(RETRY_MIN, RETRY_MAX),
+        }
+    }
+
     /// Returns whether the witness has cosigned the whole chain.
     async fn sync(&self, witness: &Value, view: &MembershipView, key: &SecretKey) -> Result<bool, ControlError> {
         let log_key = checkpoint::log_key(self.member.cluster(), key.member_id());
