@@ -2,6 +2,7 @@
 
 mod backoff;
 pub mod file;
+pub mod helper;
 pub mod task;
 mod wait;
 

@@ -1,0 +1,140 @@
+use std::fs;
+use std::io::{ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::PermissionsExt as _;
+use std::os::unix::net::{UnixDatagram, UnixListener};
+use std::time::Duration;
+
+use rustix::process::{Pid, getpgid};
+
+use super::*;
+use crate::Wait;
+use crate::task::Thread;
+
+const DEADLINE: Duration = Duration::from_secs(30);
+const HELPER: Helper = Helper {
+    subcommand: "test-helper",
+    process_name: c"engenho-test",
+    reaper_name: "test-reaper",
+};
+
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", script, "sh"]);
+    command
+}
+
+/// A zombie keeps its directory in `/proc`.
+fn wait_until_reaped(pid: u32) {
+    let is_gone = || !Path::new(&format!("/proc/{pid}")).exists();
+    let wait = Wait::new("the process to be reaped", DEADLINE);
+    wait.block_until_true(is_gone).unwrap();
+}
+
+#[test]
+fn command_names_the_subcommand_of_the_running_executable() {
+    let command = HELPER.command();
+    assert_eq!(command.get_program(), "/proc/self/exe");
+    assert_eq!(Vec::from_iter(command.get_args()), ["test-helper"]);
+}
+
+#[test]
+fn helper_is_detached_and_reaped() {
+    let dir = tempfile::tempdir().unwrap();
+    let report = dir.path().join("report");
+    let mut command = shell(r#"read line; echo "$line $PWD ${SECRET-unset}" > "$1"; exit 1"#);
+    command.arg(&report).env("SECRET", "set");
+    let (reader, mut writer) = io::pipe().unwrap();
+    let pid = HELPER.spawn(command, reader).unwrap();
+    let group = Pid::from_raw(pid.cast_signed()).unwrap();
+    assert_eq!(getpgid(Some(group)).unwrap(), group);
+    writer.write_all(b"hello\n").unwrap();
+    wait_until_reaped(pid);
+    assert_eq!(fs::read_to_string(report).unwrap(), "hello / unset\n");
+}
+
+#[test]
+fn missing_program_is_an_error() {
+    let dir = tempfile::tempdir().unwrap();
+    let command = HELPER.command_of(&dir.path().join("missing"));
+    let error = HELPER.spawn(command, io::pipe().unwrap().0).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NotFound);
+}
+
+#[test]
+#[allow(clippy::zombie_processes, reason = "the code under test reaps the child")]
+fn inherited_child_is_found_and_reaped() {
+    let mut child = shell("read line").stdin(Stdio::piped()).spawn().unwrap();
+    let pid = Pid::from_child(&child);
+    assert!(reaper::children().unwrap().contains(&pid));
+    reaper::reap(vec![pid]).unwrap();
+    drop(child.stdin.take());
+    wait_until_reaped(child.id());
+}
+
+#[test]
+fn socket_works_in_a_private_directory_with_a_long_name() {
+    let root = tempfile::tempdir().unwrap();
+    let dir = root.path().join("d".repeat(200));
+    let socket = ControlSocket::new(&dir, "helper.sock");
+    assert!(is_absent(&socket.connect(DEADLINE).unwrap_err()));
+    socket.create_directory().unwrap();
+    assert_eq!(fs::metadata(&dir).unwrap().permissions().mode() & 0o777, 0o700);
+    let listener = socket.bind().unwrap();
+    socket.connect(DEADLINE).unwrap().write_all(b"hello").unwrap();
+    let mut request = [0; 5];
+    listener.accept().unwrap().0.read_exact(&mut request).unwrap();
+    assert_eq!(&request, b"hello");
+}
+
+#[test]
+fn socket_of_a_dead_helper_is_absent_and_can_be_bound_again() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = ControlSocket::new(dir.path(), "helper.sock");
+    drop(UnixDatagram::bind(socket.path()).unwrap());
+    // Another test's child shares the socket between its fork and its exec.
+    let wait = Wait::new("the socket to be closed", DEADLINE);
+    wait.block_until_true(|| matches!(socket.send(b"lost"), Ok(false)))
+        .unwrap();
+    let helper = socket.bind_datagram().unwrap();
+    assert!(socket.send(b"hello").unwrap());
+    let mut message = [0; 16];
+    let length = helper.recv(&mut message).unwrap();
+    assert_eq!(&message[..length], b"hello");
+}
+
+#[test]
+fn successor_takes_over_the_name() {
+    let dir = tempfile::tempdir().unwrap();
+    let [current, next] = ["helper.sock", "helper.new"].map(|name| ControlSocket::new(dir.path(), name));
+    let (_old, new) = (current.bind().unwrap(), next.bind().unwrap());
+    next.replace(&current).unwrap();
+    let _client = current.connect(DEADLINE).unwrap();
+    new.set_nonblocking(true).unwrap();
+    new.accept().unwrap();
+    assert!(!next.path().exists());
+}
+
+#[tokio::test]
+async fn call_reaches_a_helper_that_another_process_started() {
+    let dir = tempfile::tempdir().unwrap();
+    let listener = UnixListener::bind(dir.path().join("helper.sock")).unwrap();
+    let echo = move || {
+        let (mut client, mut request) = (listener.accept().unwrap().0, Vec::new());
+        client.read_to_end(&mut request).unwrap();
+        client.write_all(&request).unwrap();
+    };
+    let helper = Thread::isolated("echo").spawn(echo).unwrap();
+    let socket = ControlSocket::new(dir.path(), "helper.sock");
+    assert_eq!(socket.call(b"hello", DEADLINE).await.unwrap(), b"hello");
+    helper.join().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stop_fails_only_for_a_helper_that_stays() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = ControlSocket::new(dir.path(), "helper.sock");
+    socket.stop(b"stop", DEADLINE).await.unwrap();
+    let _stuck = socket.bind().unwrap();
+    let error = socket.stop(b"stop", DEADLINE).await.unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::TimedOut);
+}
