@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
+use foundation::task::Thread;
 use serde::Serialize;
 
 /// Size at which the file is rotated. One earlier file is kept.
@@ -79,9 +80,7 @@ impl AccessLog {
                 let _ = write_batch(&path, first, &records);
             }
         };
-        std::thread::Builder::new()
-            .name("access-log".to_owned())
-            .spawn(writer)?;
+        Thread::critical("access-log").spawn(writer)?;
         Ok(Self(sender))
     }
 

@@ -5,28 +5,25 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bytes::{Buf, Bytes, BytesMut};
 use engenho_gateway_config::{Key, Mode, Socket};
-use socket2::{SockRef, TcpKeepalive};
+use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use crate::access_log::Record;
-use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, Permit, STALL_TIMEOUT};
-use crate::proxy::{self, Client};
-use crate::server::{Shared, Worker};
+use crate::limits::{CONNECT_TIMEOUT, ENDPOINTS_MAX, HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX, Permit};
+use crate::proxy::{self, Client, Worker};
+use crate::shared::Shared;
 use crate::tables::Tables;
 use crate::tables::backend::Backend;
 use crate::tables::route::Route;
+use crate::tcp::{configure, connect};
 
-/// Time for a connection to one endpoint.
-pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of endpoints that are tried for one request or connection.
-pub const ENDPOINTS_MAX: usize = 3;
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0";
 
 /// Serves one connection. A failure only closes it.
@@ -122,24 +119,6 @@ fn original_destination(stream: &TcpStream, client: SocketAddr) -> io::Result<So
     let found = found?.as_socket().ok_or(io::ErrorKind::InvalidData)?;
     // Without IPv6's flow label, which would take part in comparisons.
     Ok(SocketAddr::new(found.ip(), found.port()))
-}
-
-/// Makes the kernel end a connection whose peer is gone, or has stopped reading.
-fn configure(stream: &TcpStream) -> io::Result<()> {
-    let socket = SockRef::from(stream);
-    let keepalive = TcpKeepalive::new()
-        .with_time(STALL_TIMEOUT / 2)
-        .with_interval(STALL_TIMEOUT / 6);
-    socket.set_tcp_keepalive(&keepalive)?;
-    socket.set_tcp_user_timeout(Some(STALL_TIMEOUT))?;
-    stream.set_nodelay(true)
-}
-
-/// Connects to an endpoint.
-pub async fn connect(endpoint: SocketAddr, deadline: Duration) -> io::Result<TcpStream> {
-    let stream = timeout(deadline, TcpStream::connect(endpoint)).await??;
-    configure(&stream)?;
-    Ok(stream)
 }
 
 /// Reads enough to tell HTTP/2 from HTTP/1.

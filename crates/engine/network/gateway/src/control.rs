@@ -6,7 +6,6 @@
 
 use std::io::{self, Read, Write};
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 
 use engenho_gateway_config::{Delta, Socket};
@@ -14,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::os;
-use crate::stats::RouteFigures;
+use crate::stats::RouteStats;
 
 const MESSAGE_BYTES_MAX: u32 = 256 << 20;
 
@@ -41,15 +40,10 @@ pub enum Request {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Response {
-    /// The data plane's [`binary`].
+    /// The data plane's [`foundation::helper::binary`].
     pub binary: (u64, u64),
-    pub stats: Vec<RouteFigures>,
+    pub stats: Vec<RouteStats>,
     pub error: Option<String>,
-}
-
-/// Returns the device and inode of the running executable.
-pub fn binary() -> (u64, u64) {
-    std::fs::metadata("/proc/self/exe").map_or((0, 0), |file| (file.dev(), file.ino()))
 }
 
 pub fn send(mut stream: &UnixStream, message: &impl Serialize, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {

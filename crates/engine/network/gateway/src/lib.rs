@@ -11,22 +11,28 @@
 //! | worker threads and accept loops: [`Server`] | `server.rs` |
 //! | the compiled configuration | `tables/` |
 //! | the start of a connection, and TCP and TLS routes | `connection.rs` |
-//! | HTTP routes | `proxy/` |
+//! | HTTP connections, and the pools of connections to backends | `proxy/` |
+//! | the stages of an HTTP request | `proxy/route/` |
 //! | UDP routes | `udp.rs` |
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 mod access_log;
+mod compat;
 mod connection;
 mod control;
 mod limits;
 mod os;
+mod path;
 mod process;
 #[cfg(test)]
 mod properties;
 mod proxy;
 mod server;
+mod shared;
 mod stats;
 mod supervisor;
 mod tables;
+mod tcp;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;
 #[cfg(test)]
@@ -34,7 +40,9 @@ mod tests;
 mod tls;
 mod udp;
 
+#[allow(deprecated)]
+pub use self::compat::RouteFigures;
 pub use self::process::{COMMAND, main};
 pub use self::server::{Server, bind};
-pub use self::stats::{DURATION_BOUNDS_MS, RouteFigures};
+pub use self::stats::{DURATION_BOUNDS_MS, RouteStats};
 pub use self::supervisor::{Supervisor, read_stats, stop};

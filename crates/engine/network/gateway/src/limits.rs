@@ -21,6 +21,10 @@ pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 pub const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which a peer may acknowledge or accept no data.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for a connection to one endpoint.
+pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of endpoints that are tried for one request or connection.
+pub const ENDPOINTS_MAX: usize = 3;
 /// Concurrent streams on an HTTP/2 connection.
 pub const STREAMS_MAX: u32 = 128;
 /// Number of requests that a client may cancel in [`HEAD_TIMEOUT`], beyond the number that it lets finish.

@@ -1,11 +1,11 @@
 //! The data plane's process. Its standard input is the listening control socket.
 
 use std::io;
-use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::process::ExitCode;
 use std::time::Duration;
 
+use foundation::helper::{self, Helper};
 use rustix::process::{DumpableBehavior, Gid, Uid};
 
 use crate::control::{self, Request, Response};
@@ -13,6 +13,11 @@ use crate::server::Server;
 
 /// The hidden subcommand that must call [`main`].
 pub const COMMAND: &str = "gateway-data-plane";
+pub(crate) const HELPER: Helper = Helper {
+    subcommand: COMMAND,
+    process_name: c"engenho-gateway",
+    reaper_name: "gateway-reaper",
+};
 /// The user and group `nobody`.
 pub(crate) const NOBODY: u32 = 65_534;
 const WORKERS_MAX: usize = 16;
@@ -25,19 +30,14 @@ const ACCESS_LOG: &str = "access.log";
 
 /// Runs the hidden subcommand [`COMMAND`]. The process must not have started a thread.
 pub fn main() -> ExitCode {
-    let _ = rustix::thread::set_name(c"engenho-gateway");
-    match run() {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{COMMAND}: {error}. A member starts this command itself when there is a Gateway or an Ingress");
-            ExitCode::FAILURE
-        }
-    }
+    HELPER.main(run, |error| {
+        format!("{COMMAND}: {error}. A member starts this command itself when there is a Gateway or an Ingress")
+    })
 }
 
 fn run() -> io::Result<()> {
-    let listener = UnixListener::from(io::stdin().as_fd().try_clone_to_owned()?);
-    let binary = control::binary();
+    let listener = UnixListener::from(helper::stdin()?);
+    let binary = helper::binary();
     drop_privileges()?;
     let server = Server::start(std::thread::available_parallelism()?.get().min(WORKERS_MAX))?;
     loop {

@@ -8,11 +8,11 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use arc_swap::{ArcSwap, ArcSwapOption};
 use engenho_gateway_config::{Delta, Socket, Transport};
+use foundation::task::{self, Thread};
 use parking_lot::Mutex;
 use socket2::{Domain, Type};
 use tokio::net::TcpListener;
@@ -20,40 +20,19 @@ use tokio::runtime::Handle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::access_log::AccessLog;
-use crate::limits::Connections;
-use crate::proxy::pool::Pool;
-use crate::stats::{RouteFigures, RouteStats};
-use crate::tables::{Compiler, Tables};
+use crate::proxy::Worker;
+use crate::shared::Shared;
+use crate::stats::RouteStats;
+use crate::tables::Compiler;
 use crate::{connection, udp};
 
 const BACKLOG: i32 = 4_096;
 /// Delay after a failed accept, which mostly means that the process is out of file descriptors.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// The state that all workers share.
-#[derive(Default)]
-pub(crate) struct Shared {
-    pub tables: ArcSwap<Tables>,
-    pub access_log: ArcSwapOption<AccessLog>,
-    pub connections: Arc<Connections>,
-    /// The counters of requests that matched no route.
-    pub unrouted: RouteStats,
-    /// Cancelled when connections should close after their current requests.
-    pub draining: CancellationToken,
-    /// The same as a flag, which every request can read without a lock.
-    is_draining: AtomicBool,
-}
-
-impl Shared {
-    pub fn is_draining(&self) -> bool {
-        self.is_draining.load(Ordering::Relaxed)
-    }
-}
-
 /// One worker thread.
-pub(crate) struct Worker {
-    pub shared: Arc<Shared>,
-    pub pool: Arc<Pool>,
+struct WorkerThread {
+    worker: Arc<Worker>,
     runtime: Handle,
 }
 
@@ -67,7 +46,7 @@ struct State {
 /// A running data plane. Dropping it ends its threads and connections.
 pub struct Server {
     shared: Arc<Shared>,
-    workers: Arc<[Arc<Worker>]>,
+    workers: Arc<[WorkerThread]>,
     state: Mutex<State>,
     _threads: DropGuard,
 }
@@ -81,14 +60,16 @@ impl Server {
             let worker = Arc::new(Worker {
                 shared: Arc::clone(&shared),
                 pool: Arc::default(),
-                runtime: runtime.handle().clone(),
             });
             let work = stop
                 .clone()
                 .run_until_cancelled_owned(Arc::clone(&worker.pool).close_idle());
-            let thread = std::thread::Builder::new().name("gateway-worker".to_owned());
-            thread.spawn(move || runtime.block_on(work))?;
-            Ok(worker)
+            let handle = runtime.handle().clone();
+            Thread::critical("gateway-worker").spawn(move || runtime.block_on(work))?;
+            Ok(WorkerThread {
+                worker,
+                runtime: handle,
+            })
         };
         Ok(Self {
             workers: (0..workers.max(1)).map(start).collect::<io::Result<_>>()?,
@@ -113,16 +94,18 @@ impl Server {
     }
 
     fn serve(&self, socket: Socket, fd: OwnedFd, stop: CancellationToken) -> io::Result<()> {
-        let worker = &self.workers[usize::from(socket.address.port()) % self.workers.len()];
-        let _runtime = worker.runtime.enter();
+        let thread = &self.workers[usize::from(socket.address.port()) % self.workers.len()];
+        let _runtime = thread.runtime.enter();
         match socket.transport {
             Transport::Tcp => {
                 let listener = TcpListener::from_std(fd.into())?;
-                tokio::spawn(stop.run_until_cancelled_owned(accept(listener, socket, Arc::clone(&self.workers))));
+                let accepting = accept(listener, socket, Arc::clone(&self.workers));
+                task::critical("gateway accept loop", stop.run_until_cancelled_owned(accepting)).spawn();
             }
             Transport::Udp => {
                 let listener = tokio::net::UdpSocket::from_std(fd.into())?;
-                tokio::spawn(stop.run_until_cancelled_owned(udp::serve(listener, socket, Arc::clone(&self.shared))));
+                let serving = udp::serve(listener, socket, Arc::clone(&self.shared));
+                task::critical("gateway UDP listener", stop.run_until_cancelled_owned(serving)).spawn();
             }
         }
         Ok(())
@@ -149,7 +132,7 @@ impl Server {
     }
 
     /// Returns the counters of the routes that have had traffic.
-    pub fn stats(&self) -> Vec<RouteFigures> {
+    pub fn stats(&self) -> Vec<RouteStats> {
         let state = self.state.lock();
         let routes = state.compiler.stats.iter().filter_map(|(name, stats)| stats.read(name));
         routes.chain(self.shared.unrouted.read("")).collect()
@@ -157,8 +140,7 @@ impl Server {
 
     /// Stops accepting, and asks clients to close their connections.
     pub fn stop_accepting(&self) {
-        self.shared.is_draining.store(true, Ordering::Relaxed);
-        self.shared.draining.cancel();
+        self.shared.drain();
         self.state.lock().sockets.clear();
     }
 
@@ -171,7 +153,7 @@ impl Server {
     }
 }
 
-async fn accept(listener: TcpListener, socket: Socket, workers: Arc<[Arc<Worker>]>) {
+async fn accept(listener: TcpListener, socket: Socket, workers: Arc<[WorkerThread]>) {
     static NEXT: AtomicUsize = AtomicUsize::new(0);
     loop {
         let Ok((stream, client)) = listener.accept().await else {
@@ -179,11 +161,10 @@ async fn accept(listener: TcpListener, socket: Socket, workers: Arc<[Arc<Worker>
             continue;
         };
         let client = SocketAddr::new(client.ip().to_canonical(), client.port());
-        let worker = &workers[NEXT.fetch_add(1, Ordering::Relaxed) % workers.len()];
+        let WorkerThread { worker, runtime } = &workers[NEXT.fetch_add(1, Ordering::Relaxed) % workers.len()];
         if let (Some(permit), Ok(stream)) = (worker.shared.connections.admit(client.ip()), stream.into_std()) {
-            worker
-                .runtime
-                .spawn(connection::serve(Arc::clone(worker), socket, stream, client, permit));
+            let serving = connection::serve(Arc::clone(worker), socket, stream, client, permit);
+            task::isolated("gateway connection", serving).spawn_on(runtime);
         }
     }
 }

@@ -10,7 +10,7 @@ pub const DURATION_BOUNDS_MS: [u64; 7] = [5, 25, 100, 250, 1_000, 5_000, 30_000]
 
 /// The counters of one route. They survive changes of the route.
 #[derive(Default)]
-pub(crate) struct RouteStats {
+pub struct RouteCounters {
     responses: [AtomicU64; 5],
     durations: [AtomicU64; DURATION_BOUNDS_MS.len() + 1],
     duration_us: AtomicU64,
@@ -20,7 +20,7 @@ pub(crate) struct RouteStats {
 /// A reading of one route's counters.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-pub struct RouteFigures {
+pub struct RouteStats {
     /// `KIND/NAMESPACE/NAME`; empty for requests that matched no route.
     pub route: String,
     /// Responses with a status of 1xx to 5xx.
@@ -33,7 +33,7 @@ pub struct RouteFigures {
     pub connections: u64,
 }
 
-impl RouteStats {
+impl RouteCounters {
     pub fn response(&self, status: u16, took: Duration) {
         let (class, took_us) = (usize::from(status / 100).clamp(1, 5), took.as_micros() as u64);
         let bucket = DURATION_BOUNDS_MS.partition_point(|bound| bound * 1_000 < took_us);
@@ -47,14 +47,14 @@ impl RouteStats {
     }
 
     /// Returns `None` for a route that has had no traffic.
-    pub fn read(&self, route: &str) -> Option<RouteFigures> {
+    pub fn read(&self, route: &str) -> Option<RouteStats> {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let is_used = self
             .responses
             .iter()
             .chain([&self.connections])
             .any(|counter| load(counter) > 0);
-        is_used.then(|| RouteFigures {
+        is_used.then(|| RouteStats {
             route: route.to_owned(),
             responses: self.responses.iter().map(load).collect(),
             durations: self.durations.iter().map(load).collect(),

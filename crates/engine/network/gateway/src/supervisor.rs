@@ -7,19 +7,17 @@ use std::fs::DirBuilder;
 use std::io::{self, Read};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::DirBuilderExt;
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket};
+use foundation::helper::{self, ControlSocket};
 
 use crate::control::{self, Request, Response, Sockets};
-use crate::process::{COMMAND, NOBODY};
+use crate::process::{HELPER, NOBODY};
 use crate::server::bind;
-use crate::stats::RouteFigures;
+use crate::stats::RouteStats;
 
 /// The control socket. A new process gets the second name until it has its configuration.
 const SOCKET: &str = "gateway.sock";
@@ -92,7 +90,7 @@ impl Supervisor {
     /// `is_of_contracts` identifies their socket. After `Ok(true)`, the next change must be complete.
     pub fn drop_gateways(&mut self, is_of_contracts: impl Fn(&Socket) -> bool) -> io::Result<bool> {
         // The process may have got its configuration before the member restarted.
-        let running = call(&self.dir.join(SOCKET), &Request::Hello, &[], CALL_DEADLINE);
+        let running = call(&self.socket(SOCKET), &Request::Hello, &[], CALL_DEADLINE);
         let running = running.map(|(_, sockets)| sockets).unwrap_or_default();
         let mut sockets = running
             .iter()
@@ -111,10 +109,10 @@ impl Supervisor {
 
     /// Gives the whole configuration to the running process, or to a new one that takes over its sockets.
     fn replace(&mut self) -> io::Result<Vec<(Socket, io::Error)>> {
-        let running = call(&self.dir.join(SOCKET), &Request::Hello, &[], CALL_DEADLINE).ok();
+        let running = call(&self.socket(SOCKET), &Request::Hello, &[], CALL_DEADLINE).ok();
         let is_same = running
             .as_ref()
-            .is_some_and(|(hello, _)| hello.binary == control::binary());
+            .is_some_and(|(hello, _)| hello.binary == helper::binary());
         self.sockets
             .extend(running.into_iter().flat_map(|(_, sockets)| sockets));
         let (_, failed) = self.open_sockets()?;
@@ -129,7 +127,7 @@ impl Supervisor {
         self.update(NEW_SOCKET, Delta::complete(&self.entries), &all)?;
         // An old process that does not answer is left behind, so that it cannot block its successor.
         let _ = end(&self.dir, &Request::Drain);
-        std::fs::rename(self.dir.join(NEW_SOCKET), self.dir.join(SOCKET))?;
+        self.socket(NEW_SOCKET).replace(&self.socket(SOCKET))?;
         Ok(failed)
     }
 
@@ -153,10 +151,14 @@ impl Supervisor {
         Ok((new, failed))
     }
 
-    fn update(&self, name: &str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
+    fn socket(&self, name: &'static str) -> ControlSocket {
+        ControlSocket::new(&self.dir, name)
+    }
+
+    fn update(&self, name: &'static str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
         let access_log = self.access_log;
         let (response, _) = call(
-            &self.dir.join(name),
+            &self.socket(name),
             &Request::Update { delta, access_log },
             sockets,
             CALL_DEADLINE,
@@ -165,43 +167,27 @@ impl Supervisor {
     }
 
     fn spawn(&self) -> io::Result<()> {
-        let (path, logs) = (self.dir.join(NEW_SOCKET), self.dir.join(LOG_DIR));
-        // Mode 0700, because any process that can connect controls the data plane.
+        let (socket, logs) = (self.socket(NEW_SOCKET), self.dir.join(LOG_DIR));
+        socket.create_directory()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&logs)?;
         if rustix::process::geteuid().is_root() {
             std::os::unix::fs::chown(&logs, Some(NOBODY), Some(NOBODY))?;
         }
         // An earlier attempt may have left a process behind.
-        let _ = call(&path, &Request::Stop, &[], CALL_DEADLINE);
-        let _ = std::fs::remove_file(&path);
-        let listener = with_short_path(&path, |path| UnixListener::bind(path))?;
-        // Use `/proc/self/exe`, because the binary's file may have been replaced since startup.
-        let mut command = Command::new("/proc/self/exe");
-        // Use a separate process group, so that Ctrl-C reaches only the member.
-        command.arg0("engenho").arg(COMMAND).process_group(0);
-        command.env_clear().current_dir(logs).stdin(OwnedFd::from(listener));
-        let mut child = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        let reaper = std::thread::Builder::new().name("gateway-reaper".to_owned());
-        reaper.spawn(move || child.wait()).map(drop)
+        let _ = call(&socket, &Request::Stop, &[], CALL_DEADLINE);
+        let mut command = HELPER.command();
+        command.current_dir(logs);
+        HELPER.spawn(command, socket.bind()?).map(drop)
     }
 }
 
-/// Calls `open` with a name of `path` that fits into a socket address, however long the directory's name is.
-fn with_short_path<T>(path: &Path, open: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
-    let dir = std::fs::File::open(path.parent().ok_or(io::ErrorKind::InvalidInput)?)?;
-    let short = PathBuf::from(format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&dir)));
-    open(&short.join(path.file_name().ok_or(io::ErrorKind::InvalidInput)?))
-}
-
 fn call(
-    path: &Path,
+    socket: &ControlSocket,
     request: &Request,
     sockets: &[(Socket, OwnedFd)],
     deadline: Duration,
 ) -> io::Result<(Response, Sockets)> {
-    let stream = with_short_path(path, |path| UnixStream::connect(path))?;
-    stream.set_read_timeout(Some(deadline))?;
-    stream.set_write_timeout(Some(deadline))?;
+    let stream = socket.connect(deadline)?;
     control::send(&stream, request, sockets)?;
     let response = control::receive(&stream)?;
     if matches!(request, Request::Stop) {
@@ -212,10 +198,10 @@ fn call(
 
 /// Sends the last request to the process, if there is one.
 fn end(dir: &Path, request: &Request) -> io::Result<()> {
-    match call(&dir.join(SOCKET), request, &[], CALL_DEADLINE) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Err(error) if error.kind() != io::ErrorKind::ConnectionRefused => Err(error),
-        _ => std::fs::remove_file(dir.join(SOCKET)),
+    let socket = ControlSocket::new(dir, SOCKET);
+    match call(&socket, request, &[], CALL_DEADLINE) {
+        Err(error) if !helper::is_absent(&error) => Err(error),
+        _ => socket.remove(),
     }
 }
 
@@ -225,7 +211,7 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the counters of the data plane of `dir`; none if it is not running.
-pub fn read_stats(dir: &Path) -> Vec<RouteFigures> {
-    let answered = call(&dir.join(SOCKET), &Request::Stats, &[], STATS_DEADLINE);
+pub fn read_stats(dir: &Path) -> Vec<RouteStats> {
+    let answered = call(&ControlSocket::new(dir, SOCKET), &Request::Stats, &[], STATS_DEADLINE);
     answered.map(|(response, _)| response.stats).unwrap_or_default()
 }

@@ -5,7 +5,8 @@ use std::task::{Context, Poll, Waker};
 
 use engenho_gateway_config::Delta;
 
-use crate::proxy::{exchange, headers, path};
+use crate::path;
+use crate::proxy::route::{select, validate};
 use crate::tables::{Compiler, Tables};
 
 /// A compiled configuration.
@@ -21,13 +22,11 @@ impl Router {
     pub fn route(&self, listener: &str, is_ingress: bool, host: &str, target: &str) -> Result<String, u16> {
         let request = http::Request::get(target).header("host", host).body(());
         let (head, ()) = request.map_err(|_| 400_u16)?.into_parts();
-        let authority = headers::validate(&head).map_err(|refusal| refusal.status.as_u16())?;
-        let (host, path) = (exchange::host_name(&authority), path::normalize(head.uri.path()));
-        if path::has_hidden_parent(&path) {
-            return Err(400);
-        }
-        let found = exchange::select(&self.0, listener, is_ingress, &host, &head, &path);
-        let found = found.map_err(|refusal| refusal.status.as_u16())?;
+        let (authority, target) = validate::head(&head).map_err(|refusal| refusal.status().as_u16())?;
+        let path = validate::path(&target).map_err(|refusal| refusal.status().as_u16())?;
+        let host = select::host_name(&authority);
+        let found = select::of_listener(&self.0, listener, is_ingress, &host, &head, &path);
+        let found = found.map_err(|refusal| refusal.status().as_u16())?;
         Ok(found.ok_or(404_u16)?.route.name.to_string())
     }
 }

@@ -17,8 +17,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::timeout;
 
-use crate::Server;
 use crate::limits::{CANCELS_MAX, HEAD_BYTES_MAX};
+use crate::server::Server;
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -65,6 +65,10 @@ fn entry(json: Value) -> Arc<Entry> {
 impl Site {
     /// Serves everything but `/admin`, with a limit of 8 bytes on bodies.
     async fn start() -> Self {
+        Self::start_with(Entries::new()).await
+    }
+
+    async fn start_with(more: Entries) -> Self {
         let (upstream, seen) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::default());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap().into_std().unwrap();
         let address = listener.local_addr().unwrap();
@@ -77,7 +81,7 @@ impl Site {
             {"matches": [{"path": {"prefix": "/admin"}}], "filters": [{"respond": 403}]},
         ]);
         // Nothing listens on port 1, so some requests must try the second endpoint.
-        let entries = Entries::from([
+        let mut entries = Entries::from([
             ("f".into(), Arc::new(Entry::Frontend(frontend))),
             (
                 "b".into(),
@@ -88,6 +92,7 @@ impl Site {
                 entry(json!({"route": {"name": "r", "attachments": [{"listener": "l"}], "rules": rules}})),
             ),
         ]);
+        entries.extend(more);
         tokio::spawn(backend(upstream, Arc::clone(&seen)));
         let (server, transport) = (Server::start(1).unwrap(), Transport::Tcp);
         server
@@ -213,6 +218,36 @@ async fn ambiguous_requests_are_refused_and_reach_no_backend() {
         400
     );
     assert_eq!(*site.seen.lock(), [""; 0]);
+}
+
+#[tokio::test]
+async fn acme_challenge_precedes_routes_and_redirect_gets_response_headers() {
+    let filters =
+        json!([{"redirect": {"status": 302, "location": "/moved"}}, {"responseHeaders": {"set": [["x-route", "m"]]}}]);
+    let rules = json!([{"matches": [{"path": {"prefix": "/.well-known"}}], "filters": filters}]);
+    let route = json!({"route": {"name": "m", "attachments": [{"listener": "l"}], "rules": rules}});
+    let challenge = json!({"challenge": {"token": "known", "response": "proof"}});
+    let site = Site::start_with(Entries::from([
+        ("m".into(), entry(route)),
+        ("c".into(), entry(challenge)),
+    ]))
+    .await;
+    let mut client = site.http2().await;
+    let get = |token: &str| {
+        let request = Request::get(format!("http://a/.well-known/acme-challenge/{token}"));
+        request.body(Empty::new()).unwrap()
+    };
+
+    let answered = client.send_request(get("known")).await.unwrap();
+    assert_eq!(answered.status(), 200);
+    assert!(!answered.headers().contains_key("x-route"));
+    assert_eq!(answered.into_body().collect().await.unwrap().to_bytes(), "proof");
+
+    let redirected = client.send_request(get("unknown")).await.unwrap();
+    assert_eq!(redirected.status(), 302);
+    assert_eq!(redirected.headers()["location"], "/moved");
+    assert_eq!(redirected.headers()["x-route"], "m");
+    assert!(site.seen.lock().is_empty());
 }
 
 #[tokio::test]

@@ -8,13 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engenho_gateway_config::Socket;
+use foundation::task;
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
 
 use crate::connection::select;
 use crate::limits::Permit;
-use crate::server::Shared;
+use crate::shared::Shared;
 
 /// A flow ends after one to two such intervals without a datagram.
 const IDLE: Duration = Duration::from_secs(15);
@@ -37,8 +38,12 @@ pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
     loop {
         let (length, client) = tokio::select! {
             Ok(received) = listener.recv_from(&mut buffer) => received,
-            Some(Ok(client)) = replies.join_next() => {
-                flows.remove(&client);
+            Some(ended) = replies.join_next() => {
+                match ended {
+                    Ok(client) => drop(flows.remove(&client)),
+                    // A task that panicked has dropped its reference to the flow.
+                    Err(_) => flows.retain(|_, flow| Arc::strong_count(flow) > 1),
+                }
                 continue;
             }
             else => continue,
@@ -47,7 +52,8 @@ pub async fn serve(listener: UdpSocket, socket: Socket, shared: Arc<Shared>) {
             && flows.len() < FLOWS_MAX
             && let Some((flow, receiver)) = open(&shared, socket, client.ip().to_canonical())
         {
-            replies.spawn(reply(Arc::clone(&listener), client, receiver, Arc::clone(&flow)));
+            let replying = reply(Arc::clone(&listener), client, receiver, Arc::clone(&flow));
+            task::isolated("gateway UDP flow", replying).spawn_in(&mut replies);
             flows.insert(client, flow);
         }
         if let Some(flow) = flows.get(&client) {

@@ -5,7 +5,7 @@ use http::request::Parts;
 use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 
-use super::exchange::Refusal;
+use super::reply::Refusal;
 use super::{Client, claims};
 
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");

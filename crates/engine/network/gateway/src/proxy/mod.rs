@@ -1,13 +1,12 @@
-//! The HTTP proxy. This file serves a client's connection; `exchange.rs` handles each request.
+//! The HTTP proxy. This file serves a client's connection; `exchange.rs` passes each request to `route/`.
 
 mod body;
 mod claims;
-mod cors;
-pub mod exchange;
-pub mod filters;
-pub mod headers;
-pub mod path;
+mod exchange;
+mod headers;
 pub mod pool;
+mod reply;
+pub mod route;
 mod upstream;
 
 use std::convert::Infallible;
@@ -18,6 +17,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use engenho_gateway_config::{Key, Socket};
+use foundation::task;
 use http::HeaderValue;
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
@@ -26,14 +26,21 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::Notify;
 use tokio::time::{Instant, interval_at, sleep, timeout};
 
+use self::pool::Pool;
 use crate::limits::{CANCELS_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT, Permit, STREAMS_MAX};
-use crate::server::Worker;
+use crate::shared::Shared;
 
 /// While draining, an HTTP/1 connection is closed after its next response, which announces that. Closing an idle one
 /// could cross a request, so that waits for this long.
 const DRAIN_IDLE: Duration = Duration::from_secs(5);
 /// Time for an idle HTTP/2 client to react to GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The state of one worker thread.
+pub struct Worker {
+    pub shared: Arc<Shared>,
+    pub pool: Arc<Pool>,
+}
 
 /// One connection of a client.
 pub struct Client {
@@ -166,7 +173,7 @@ async fn supervise<C: Future>(
 ) {
     let owner = Arc::clone(client);
     // A task of its own, so that the connection's many wakeups do not poll these futures.
-    let watchdog = tokio::spawn(async move {
+    let watching = async move {
         let draining = async {
             owner.worker.shared.draining.cancelled().await;
             sleep(drain_after).await;
@@ -176,7 +183,8 @@ async fn supervise<C: Future>(
             () = owner.idle() => GOAWAY_TIMEOUT,
             () = draining => Duration::MAX,
         }
-    });
+    };
+    let watchdog = task::isolated("gateway connection watchdog", watching).spawn();
     let watchdog = pin!(tokio_util::task::AbortOnDropHandle::new(watchdog));
     let grace = tokio::select! {
         biased;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use foundation::task;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
@@ -15,8 +16,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use super::body::{Progress, Upload};
-use crate::connection::connect;
 use crate::limits::{HANDSHAKE_TIMEOUT, HEAD_BYTES_MAX};
+use crate::tcp::connect;
 use crate::tls::{BackendVerifier, Certificate};
 
 /// Time for which an unused HTTP/1 connection is kept. It is below the 5 s after which Node.js and Apache close theirs,
@@ -76,14 +77,14 @@ impl Dialer {
                 .max_header_list_size(HEAD_BYTES_MAX as u32)
                 .handshake(stream)
                 .await?;
-            tokio::spawn(connection);
+            task::isolated("gateway HTTP/2 backend connection", connection).spawn();
             return Ok(Sender::Http2(sender, Arc::default()));
         }
         let (sender, connection) = http1::Builder::new()
             .max_buf_size(2 * HEAD_BYTES_MAX)
             .handshake(stream)
             .await?;
-        tokio::spawn(connection.with_upgrades());
+        task::isolated("gateway HTTP/1 backend connection", connection.with_upgrades()).spawn();
         Ok(Sender::Http1(sender))
     }
 }

@@ -14,10 +14,10 @@ use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::body::{Download, Progress, Upload};
-use super::exchange::Refusal;
 use super::headers;
 use super::pool::{Dialer, Lease, Pool, Sender};
-use crate::connection::ENDPOINTS_MAX;
+use super::reply::Refusal;
+use crate::limits::ENDPOINTS_MAX;
 use crate::tables::backend::Backend;
 
 /// Default time to wait for a response while no part of the request moves.
@@ -118,7 +118,7 @@ impl Call<'_> {
                     (unsent, repeats > 0)
                 }
                 (Err(failure), Some(spare))
-                    if is_idempotent && repeats > 0 && failure.refusal.status == StatusCode::BAD_GATEWAY =>
+                    if is_idempotent && repeats > 0 && failure.refusal.status() == StatusCode::BAD_GATEWAY =>
                 {
                     is_fresh |= failure.was_stale;
                     (spare, true)

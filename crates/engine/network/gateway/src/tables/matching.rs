@@ -8,7 +8,7 @@ use http::request::Parts;
 use http::{HeaderName, Method};
 
 use crate::limits::MATCH_STEPS_MAX;
-use crate::proxy::path::normalize;
+use crate::path::normalize;
 
 /// The share of a compiled expression's memory that stands for one step on each byte of a value.
 const PATTERN_BYTES_PER_STEP: usize = 64;

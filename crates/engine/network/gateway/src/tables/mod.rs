@@ -1,6 +1,7 @@
 //! The compiled configuration. Workers read one immutable [`Tables`] value, which each change replaces.
 
 pub mod backend;
+pub mod filter;
 pub mod hosts;
 pub mod matching;
 pub mod owners;
@@ -18,7 +19,7 @@ use self::backend::Backend;
 use self::hosts::{ByHost, Hosts, Paths};
 use self::policy::Policy;
 use self::route::Route;
-use crate::stats::RouteStats;
+use crate::stats::RouteCounters;
 use crate::tls::{self, Certificate, Resolver};
 
 /// Everything that a worker needs to serve a connection.
@@ -67,7 +68,7 @@ pub struct Compiler {
     /// With their route names. A policy keeps its counters until its own entry changes.
     policies: HashMap<Key, (String, Arc<Policy>)>,
     /// By route name. The hosts of an Ingress share theirs.
-    pub stats: BTreeMap<Arc<str>, Arc<RouteStats>>,
+    pub stats: BTreeMap<Arc<str>, Arc<RouteCounters>>,
     tables: Tables,
 }
 
@@ -131,7 +132,7 @@ impl Compiler {
         self.tables.policies = Arc::new(self.policies.values().cloned().collect());
     }
 
-    fn stats_of(&mut self, route: &str) -> (Arc<str>, Arc<RouteStats>) {
+    fn stats_of(&mut self, route: &str) -> (Arc<str>, Arc<RouteCounters>) {
         let entry = self.stats.entry(route.into());
         (Arc::clone(entry.key()), Arc::clone(entry.or_default()))
     }

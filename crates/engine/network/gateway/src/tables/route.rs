@@ -4,16 +4,16 @@ use std::sync::Arc;
 
 use engenho_gateway_config::{self as config, Affinity, Attachment, Key, Retry, Timeouts};
 
+use super::filter::Filter;
 use super::matching::Match;
-use crate::proxy::filters::Filter;
-use crate::stats::RouteStats;
+use crate::stats::RouteCounters;
 
 pub struct Route {
     pub name: Arc<str>,
     pub created: i64,
     pub attachments: Vec<Attachment>,
     pub rules: Box<[Rule]>,
-    pub stats: Arc<RouteStats>,
+    pub stats: Arc<RouteCounters>,
 }
 
 pub struct Rule {
@@ -34,7 +34,7 @@ pub struct BackendRef {
 }
 
 impl Route {
-    pub fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteStats>) -> Self {
+    pub fn compile(route: &config::Route, name: Arc<str>, stats: Arc<RouteCounters>) -> Self {
         Self {
             name,
             created: route.created,

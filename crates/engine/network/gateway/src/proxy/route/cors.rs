@@ -4,10 +4,10 @@ use engenho_gateway_config::{Cors, hostname};
 use http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS,
     ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_EXPOSE_HEADERS, ACCESS_CONTROL_MAX_AGE, ACCESS_CONTROL_REQUEST_HEADERS,
-    ACCESS_CONTROL_REQUEST_METHOD, ORIGIN,
+    ACCESS_CONTROL_REQUEST_METHOD, ORIGIN, VARY,
 };
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 pub fn is_preflight(head: &Parts) -> bool {
     head.method == Method::OPTIONS
@@ -61,6 +61,20 @@ pub fn headers(policy: &Cors, head: &Parts) -> HeaderMap {
         headers.insert(ACCESS_CONTROL_MAX_AGE, policy.max_age_s.into());
     }
     headers
+}
+
+/// Replaces the CORS headers of a response with `own`.
+pub fn replace_headers(response: &mut HeaderMap, own: HeaderMap) {
+    let stale: Vec<HeaderName> = response
+        .keys()
+        .filter(|name| name.as_str().starts_with("access-control-"))
+        .cloned()
+        .collect();
+    for name in stale {
+        response.remove(name);
+    }
+    response.extend(own);
+    response.append(VARY, HeaderValue::from_static("Origin"));
 }
 
 fn allows(pattern: &str, origin: &str) -> bool {

@@ -1,13 +1,8 @@
-//! Normalisation and rewriting of paths.
+//! Normalisation of paths.
 //!
 //! Routes match the normalised path, so that `/a/../admin`, `//admin` and `/%61dmin` cannot evade the rules of `/admin`.
 
 use std::borrow::Cow;
-
-use engenho_gateway_config::PathRewrite;
-
-use crate::limits::HEAD_BYTES_MAX;
-use crate::tables::matching::Path;
 
 /// Decodes escaped unreserved characters, merges slashes and resolves dot segments.
 pub fn normalize(path: &str) -> Cow<'_, str> {
@@ -81,42 +76,8 @@ fn decode_unreserved(path: &str) -> String {
     decoded
 }
 
-/// Returns the new form of the normalised `path`, which satisfied `matched`. A template may add a query.
-pub fn rewrite(rewrite: &PathRewrite, matched: &Path, path: &str) -> String {
-    let new = match (rewrite, matched) {
-        (PathRewrite::Prefix(new), Path::Prefix(old)) => {
-            format!(
-                "{}{}",
-                new.trim_end_matches('/'),
-                path.get(old.len()..).unwrap_or_default()
-            )
-        }
-        (PathRewrite::Template(template), Path::Regex(regex, _)) => {
-            let groups = regex.groups(path.as_bytes());
-            let mut parts = template.split('$');
-            let mut new = parts.next().unwrap_or_default().to_owned();
-            for part in parts {
-                match part.chars().next().and_then(|digit| digit.to_digit(10)) {
-                    Some(number) => {
-                        // A longer target is refused anyway, and many references would multiply the path.
-                        let group = groups.get(number as usize).filter(|_| new.len() <= HEAD_BYTES_MAX);
-                        new.extend(group.map(|group| String::from_utf8_lossy(group)));
-                        new.push_str(&part[1..]);
-                    }
-                    None => new.extend(["$", part]),
-                }
-            }
-            new
-        }
-        (PathRewrite::Full(new) | PathRewrite::Prefix(new) | PathRewrite::Template(new), _) => new.clone(),
-    };
-    if new.starts_with('/') { new } else { format!("/{new}") }
-}
-
 #[cfg(test)]
 mod tests {
-    use engenho_gateway_config::Pattern;
-
     use super::*;
 
     #[test]
@@ -140,22 +101,5 @@ mod tests {
             hidden.map(|path| has_hidden_parent(&normalize(path))),
             [true, true, true, false, false]
         );
-    }
-
-    #[test]
-    fn prefixes_and_groups_are_replaced() {
-        for (prefix, new, path, expected) in [
-            ("/foo", "/xyz", "/foo/bar", "/xyz/bar"),
-            ("/foo", "/xyz/", "/foo", "/xyz"),
-            ("/foo", "/", "/foo/bar", "/bar"),
-            ("/foo", "", "/foo", "/"),
-            ("", "/xyz", "/bar", "/xyz/bar"),
-        ] {
-            let (new, prefix) = (PathRewrite::Prefix(new.to_owned()), Path::Prefix(prefix.into()));
-            assert_eq!(rewrite(&new, &prefix, path), expected);
-        }
-        let regex = Path::Regex(Box::new(Pattern::new("/app(/|$)(.*)").unwrap()), 1);
-        let template = PathRewrite::Template("/$2x$7$".to_owned());
-        assert_eq!(rewrite(&template, &regex, "/app/a/b"), "/a/bx$");
     }
 }

@@ -1,0 +1,37 @@
+//! The state that all worker threads share.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use arc_swap::{ArcSwap, ArcSwapOption};
+use tokio_util::sync::CancellationToken;
+
+use crate::access_log::AccessLog;
+use crate::limits::Connections;
+use crate::stats::RouteCounters;
+use crate::tables::Tables;
+
+#[derive(Default)]
+pub struct Shared {
+    pub tables: ArcSwap<Tables>,
+    pub access_log: ArcSwapOption<AccessLog>,
+    pub connections: Arc<Connections>,
+    /// The counters of requests that matched no route.
+    pub unrouted: RouteCounters,
+    /// Cancelled when connections should close after their current requests.
+    pub draining: CancellationToken,
+    /// The same as a flag, which every request can read without a lock.
+    is_draining: AtomicBool,
+}
+
+impl Shared {
+    /// Asks all connections to close after their current requests.
+    pub fn drain(&self) {
+        self.is_draining.store(true, Ordering::Relaxed);
+        self.draining.cancel();
+    }
+
+    pub fn is_draining(&self) -> bool {
+        self.is_draining.load(Ordering::Relaxed)
+    }
+}
