@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use super::{CLUSTER_DOMAIN, node_settings};
 
 /// The hidden subcommand of the stand-in.
-pub const STAND_IN: &str = "dns-stand-in";
+pub const STAND_IN: &str = StandIn::HELPER.subcommand;
 /// Port of the DNS server. nftables redirects port 53 to it, so that the host can run its own resolver on `0.0.0.0:53`.
 pub const PORT: u16 = 10_253;
 
@@ -40,9 +40,8 @@ pub(super) async fn start(
     StandIn::dismiss(dir)
         .await
         .context("failed to stop the DNS stand-in process")?;
-    // Use `/proc/self/exe`, because the binary's file may have been replaced since startup.
-    let mut command = Command::new("/proc/self/exe");
-    command.arg0("engenho").arg(STAND_IN).arg(dir).arg(address.to_string());
+    let mut command = Command::from(StandIn::HELPER.command());
+    command.arg(dir).arg(address.to_string());
     let dns = Dns::start(options(dir, address, Some(client), stop.clone())).await?;
     Ok((
         dns,
@@ -57,17 +56,9 @@ pub fn stand_in_main(args: &[OsString]) -> ExitCode {
         eprintln!("this is an internal command: it serves cluster DNS while engenho is not running");
         return ExitCode::from(2);
     };
-    let _ = rustix::thread::set_name(c"engenho-dns");
-    let (dir, runtime) = (
-        Path::new(dir),
-        tokio::runtime::Builder::new_current_thread().enable_all().build(),
-    );
+    let dir = Path::new(dir);
     let options = options(dir, address, None, CancellationToken::new());
-    match runtime.and_then(|runtime| runtime.block_on(StandIn::run(dir, options))) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("failed to run the cluster DNS stand-in: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    StandIn::HELPER.main_async(StandIn::run(dir, options), |error| {
+        format!("failed to run the cluster DNS stand-in: {error}")
+    })
 }

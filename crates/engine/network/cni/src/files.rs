@@ -1,11 +1,12 @@
-//! Atomic file replacement and inter-process file locks.
+//! Files of the state directory, and inter-process file locks.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{ErrorKind, Read, Write};
+use std::io::{ErrorKind, Read};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use foundation::file;
 use rustix::fs::{FlockOperation, flock};
 
 use crate::error::Error;
@@ -35,22 +36,20 @@ pub(crate) fn read(path: &Path, bytes_max: u64) -> Result<Option<Vec<u8>>, Error
     }
 }
 
-/// Replaces `path` atomically: a reader sees either the old or the new content.
-pub(crate) fn replace(path: &Path, content: &[u8], mode: u32) -> Result<(), Error> {
-    let name = path.file_name().unwrap_or_default().to_string_lossy();
-    let new = path.with_file_name(format!(".{name}.{}", std::process::id()));
-    let _ = fs::remove_file(&new);
-    let written = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(mode)
-        .open(&new)
-        .and_then(|mut file| file.write_all(content))
-        .and_then(|()| fs::rename(&new, path));
-    written.map_err(|error| {
-        let _ = fs::remove_file(&new);
-        Error::file(path)(error)
-    })
+/// Replaces a private file of the state directory atomically. It is not synced, because a reboot clears that state.
+pub(crate) fn replace(path: &Path, content: &[u8]) -> Result<(), Error> {
+    file::replace_volatile(path, content, file::PRIVATE).map_err(Error::file(path))
+}
+
+/// Removes the temporary files that crashed writers left in the state directory.
+pub(crate) fn remove_leftovers(state_dir: &Path) -> Result<(), Error> {
+    let dirs = [
+        state_dir.to_owned(),
+        state_dir.join("attached"),
+        state_dir.join("hostports"),
+    ];
+    dirs.iter()
+        .try_for_each(|dir| file::remove_leftovers(dir).map_err(Error::file(dir)))
 }
 
 /// Removes a file. Succeeds if it does not exist.

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use foundation::Backoff;
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use k8s_openapi::api::core::v1::Node;
@@ -40,9 +41,10 @@ const RESYNC: Duration = Duration::from_secs(60);
 const CNI_CONFIG_POLL: Duration = Duration::from_secs(5);
 /// Interval between checks of the host's firewall and of WireGuard's peers.
 const FIREWALL_CHECK: Duration = Duration::from_secs(2);
-/// Initial and maximum backoff after a failed sync.
-const RETRY_FIRST: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(30);
+/// Backoff after a failed sync.
+const SYNC_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::from_secs(30));
+/// Delay after the end of the Node watch.
+const WATCH_RETRY: Duration = Duration::from_secs(1);
 
 /// Readiness and problems of the pod network.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -86,6 +88,7 @@ impl Network {
     pub fn open(options: Options) -> Result<Self, Error> {
         options.validate()?;
         files::private_dir(&options.state_dir)?;
+        files::remove_leftovers(&options.state_dir)?;
         let dir = options.state_dir.as_path();
         let plugins = options
             .foreign
@@ -328,7 +331,7 @@ impl Network {
         let mut changes = NetlinkMonitor::follow(&self.inner.options.interfaces());
         let (mut nodes, mut members) = (NodeCache::default(), self.inner.members.subscribe());
         let mut keyring = self.inner.keyring.subscribe();
-        let (mut next, mut retry) = (Instant::now() + RESYNC, RETRY_FIRST);
+        let (mut next, mut backoff) = (Instant::now() + RESYNC, SYNC_BACKOFF);
         let (mut checks, mut firewall_state) = (tokio::time::interval(FIREWALL_CHECK), None);
         checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -346,7 +349,7 @@ impl Network {
                         }
                     }
                     // The watcher restarts by itself.
-                    None => tokio::time::sleep(RETRY_FIRST).await,
+                    None => tokio::time::sleep(WATCH_RETRY).await,
                 },
                 _ = checks.tick() => {
                     let now = Some((firewall::generation().await, sysctl::are_bridges_filtered()));
@@ -364,13 +367,12 @@ impl Network {
                 () = tokio::time::sleep_until(next) => {
                     let pause = match self.sync(&nodes).await {
                         Ok(()) => {
-                            retry = RETRY_FIRST;
+                            backoff.reset();
                             RESYNC
                         }
                         Err(error) => {
                             self.fail(&error);
-                            retry = (retry * 2).min(RETRY_MAX);
-                            retry
+                            backoff.next_delay()
                         }
                     };
                     next = Instant::now() + pause;

@@ -53,7 +53,7 @@ pub fn reset(options: &Options) -> BoxFuture<'_, Result<(), Error>> {
             // Other virtual networks need forwarding too, and may have found it already enabled.
             let shared = links.iter().any(is_foreign_router);
             let restored = sysctl::SavedSysctls::new(&dir).restore(|path| shared && path.contains("forward"));
-            let removed = Settings::remove(&dir);
+            let removed = Settings::remove(&dir).and(crate::files::remove_leftovers(&dir));
             for name in ["leases.lock", "sysctls.lock", "hostports.lock", source_guard::LOCK] {
                 let _ = fs::remove_file(dir.join(name));
             }

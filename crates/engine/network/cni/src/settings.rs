@@ -54,7 +54,7 @@ impl Settings {
             path: path.clone(),
             why: error.to_string(),
         })?;
-        files::replace(&path, &content, 0o600)
+        files::replace(&path, &content)
     }
 
     /// Removes the settings from `dir`. No pod can be attached afterwards.

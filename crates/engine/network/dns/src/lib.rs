@@ -25,6 +25,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use foundation::task;
 use futures_util::future::{BoxFuture, OptionFuture, join_all};
 use hickory_server::Server;
 use hickory_server::proto::rr::Name;
@@ -33,6 +34,7 @@ use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 #[allow(deprecated)]
 pub use compat::Figures;
@@ -159,7 +161,8 @@ impl Dns {
                 server.register_socket(udp);
                 listeners.push(tcp);
             }
-            let task = tokio::spawn(run(options, addresses.clone(), shared.clone(), server, listeners));
+            let serving = run(options, addresses.clone(), shared.clone(), server, listeners);
+            let task = task::critical("DNS server", serving).spawn();
             Ok(Self {
                 shared,
                 addresses,
@@ -213,27 +216,36 @@ async fn run(
     let conversations = listeners
         .into_iter()
         .map(|tcp| tcp::serve(tcp, Handler::new(shared.clone())));
-    let learning = async {
-        let Some(client) = client else { return };
-        tokio::join!(
-            watch::services(client.clone(), &shared),
-            watch::slices(client.clone(), &shared),
-            watch::namespaces(client.clone(), &shared),
-            watch::custom(client.clone(), &shared, memory.as_deref()),
-            OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
-        );
-    };
+    let _informers = client.map(|client| {
+        let shared = shared.clone();
+        let start = move || watch_cluster(client.clone(), shared.clone(), memory.clone());
+        AbortOnDropHandle::new(task::restarting("DNS informers", stop.clone(), start).spawn())
+    });
     let following = async {
         tokio::join!(
             join_all(conversations),
-            learning,
             upstream::follow(&shared.upstream, upstreams, &resolv_conf, &addresses),
         )
     };
     tokio::select! {
         () = stop.cancelled() => {}
         _ = following => {}
-        ended = server.block_until_done() => tracing::error!(?ended, "DNS server stopped unexpectedly"),
+        ended = server.block_until_done() => {
+            tracing::error!(?ended, "DNS server stopped unexpectedly");
+            // Fails this critical task, because the node would otherwise stay Ready without DNS.
+            assert!(ended.is_ok() || stop.is_cancelled(), "a DNS socket failed");
+        }
     }
     let _ = server.shutdown_gracefully().await;
+}
+
+/// Keeps the zone and its snapshot up to date. Never returns.
+async fn watch_cluster(client: kube::Client, shared: Arc<Shared>, memory: Option<PathBuf>) {
+    tokio::join!(
+        watch::services(client.clone(), &shared),
+        watch::slices(client.clone(), &shared),
+        watch::namespaces(client.clone(), &shared),
+        watch::custom(client.clone(), &shared, memory.as_deref()),
+        OptionFuture::from(memory.as_deref().map(|path| snapshot::save_on_change(path, &shared))),
+    );
 }

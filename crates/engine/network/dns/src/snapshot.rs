@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
+
+use foundation::file;
 
 use crate::Shared;
 use crate::zone::ZoneSnapshot;
@@ -31,9 +33,9 @@ pub(crate) async fn save_custom(path: &Path, data: BTreeMap<String, String>) {
     let path = path.with_extension("custom.json");
     let written = tokio::task::spawn_blocking(move || {
         path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
-        write(path, &data)
+        write(&path, &data)
     });
-    if let Ok(Err(error)) = written.await {
+    if let Err(error) = written.await.unwrap_or_else(|error| Err(error.into())) {
         tracing::warn!(%error, "failed to save the DNS configuration");
     }
 }
@@ -52,16 +54,16 @@ pub(crate) async fn save_on_change(path: &Path, shared: &Shared) {
         };
         let Some(snapshot) = snapshot.flatten() else { continue };
         let to = path.to_owned();
-        match tokio::task::spawn_blocking(move || write(to, &snapshot)).await {
-            Ok(Err(error)) => tracing::warn!(path = %path.display(), %error, "failed to save the DNS zone snapshot"),
-            _ => written = serial,
+        let saved = tokio::task::spawn_blocking(move || write(&to, &snapshot)).await;
+        match saved.unwrap_or_else(|error| Err(error.into())) {
+            Err(error) => tracing::warn!(path = %path.display(), %error, "failed to save the DNS zone snapshot"),
+            Ok(()) => written = serial,
         }
         tokio::time::sleep(PAUSE).await;
     }
 }
 
-fn write(path: PathBuf, snapshot: &impl serde::Serialize) -> io::Result<()> {
-    let new = path.with_extension("new");
-    std::fs::write(&new, serde_json::to_vec(snapshot)?)?;
-    std::fs::rename(new, path)
+/// The file is not synced: it is only a cache, and a reboot clears its directory.
+fn write(path: &Path, snapshot: &impl serde::Serialize) -> io::Result<()> {
+    file::replace_volatile(path, serde_json::to_vec(snapshot)?, file::PUBLIC)
 }

@@ -3,18 +3,15 @@
 //! The stand-in is a process that waits for EOF on its stdin, a pipe that the daemon holds open. It then serves the
 //! daemon's last zone snapshot. It exits when the next daemon, or a reset, connects to its socket.
 
-use std::fs::DirBuilder;
-use std::io;
-use std::os::unix::fs::DirBuilderExt;
+use std::io::{self, PipeWriter};
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
+use foundation::helper::{self, ControlSocket, Helper};
 use futures_util::future::BoxFuture;
-use tokio::io::AsyncReadExt;
+use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
-use tokio::net::{UnixListener, UnixStream};
-use tokio::process::{Child, Command};
+use tokio::process::Command;
 
 use crate::{Dns, DnsError, DnsOptions};
 
@@ -27,49 +24,47 @@ const ATTEMPTS_MAX: u32 = 500;
 
 /// Handle of a waiting stand-in process. The process takes over when this is dropped, or when the daemon dies.
 pub struct StandIn {
-    _process: Child,
+    /// The other end is the stdin of the process.
+    _pipe: PipeWriter,
 }
 
 impl StandIn {
+    /// The stand-in's subcommand and process name.
+    pub const HELPER: Helper = Helper {
+        subcommand: "dns-stand-in",
+        process_name: c"engenho-dns",
+        reaper_name: "dns-reaper",
+    };
+
     /// Returns the [`DnsOptions::memory`] path for a server whose stand-in keeps its files in `dir`.
     pub fn memory(dir: &Path) -> PathBuf {
         dir.join("names.json")
     }
 
     /// Spawns `command`, which must call [`StandIn::run`] with the same `dir`.
-    pub fn spawn(mut command: Command, dir: &Path) -> io::Result<Self> {
-        // Mode 0700, because any process that can connect to the socket can stop the stand-in.
-        DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
-        // Use a separate process group, so that Ctrl-C reaches only the daemon.
-        command.env_clear().current_dir("/").process_group(0);
-        command
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null());
-        Ok(Self {
-            _process: command.spawn()?,
-        })
+    pub fn spawn(command: Command, dir: &Path) -> io::Result<Self> {
+        ControlSocket::new(dir, SOCKET).create_directory()?;
+        let (reader, writer) = io::pipe()?;
+        Self::HELPER.spawn(command.into_std(), reader)?;
+        Ok(Self { _pipe: writer })
     }
 
     /// Stops the stand-in of `dir`, if there is one. Its listen addresses are free afterwards.
     pub fn dismiss(dir: &Path) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let Ok(mut socket) = UnixStream::connect(dir.join(SOCKET)).await else {
-                return Ok(());
-            };
-            // The connection ends, with EOF or an error, when the process exits.
-            let _ = tokio::time::timeout(DISMISSAL, socket.read(&mut [0])).await?;
-            Ok(())
+            let socket = ControlSocket::new(dir, SOCKET);
+            // The connection itself is the request.
+            socket.stop(&[], DISMISSAL).await
         })
     }
 
     /// Runs the stand-in until it is dismissed.
     pub fn run(dir: &Path, options: DnsOptions) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let _ = std::fs::remove_file(dir.join(SOCKET));
-            let listener = UnixListener::bind(dir.join(SOCKET))?;
-            let mut daemon =
-                pipe::Receiver::from_owned_fd(std::os::fd::AsFd::as_fd(&io::stdin()).try_clone_to_owned()?)?;
+            let listener = ControlSocket::new(dir, SOCKET).bind()?;
+            listener.set_nonblocking(true)?;
+            let listener = UnixListener::from_std(listener)?;
+            let mut daemon = pipe::Receiver::from_owned_fd(helper::stdin()?)?;
             let taking_over = async {
                 tokio::io::copy(&mut daemon, &mut tokio::io::sink()).await?;
                 take_over(&options).await.map_err(io::Error::other)

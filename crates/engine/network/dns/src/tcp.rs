@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use foundation::task;
 use hickory_server::net::NetError;
 use hickory_server::net::xfer::Protocol;
 use hickory_server::proto::op::MessageType;
@@ -91,12 +92,13 @@ pub(crate) async fn serve(listener: TcpListener, handler: Handler) {
         // A connection over the limit is closed. The client can retry, or use the truncated UDP response.
         if let Some(permit) = clients.admit(client.ip()) {
             let handler = handler.clone();
-            conversations.spawn(async move {
+            let serving = async move {
                 let _permit = permit;
                 if let Err(error) = serve_connection(stream, client, &handler).await {
                     tracing::trace!(%error, %client, "DNS TCP connection closed");
                 }
-            });
+            };
+            task::isolated("DNS TCP connection", serving).spawn_in(&mut conversations);
         }
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foundation::task;
 use http_body_util::Full;
 use hyper::header::{CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use hyper::server::conn::http1;
@@ -74,11 +75,12 @@ where
         let connection = http1::Builder::new()
             .keep_alive(false)
             .serve_connection(TokioIo::new(stream), service);
-        answering.spawn(async move {
+        let serving = async move {
             // A slower client gets no response.
             let _ = tokio::time::timeout(CONNECTION_DEADLINE, connection).await;
             drop(permit);
-        });
+        };
+        task::isolated("kube-proxy health check connection", serving).spawn_in(&mut answering);
     }
 }
 

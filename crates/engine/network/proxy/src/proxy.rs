@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use engenho_nft::reserved::Reserved;
 use engenho_nft::{Protocol, Table, Version};
+use foundation::task;
 use futures_util::future::BoxFuture;
 use ipnet::IpNet;
 use kube::Client;
@@ -23,7 +24,7 @@ use crate::services::{self, LocalNode, Services};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::QUEUE_CAPACITY;
-use crate::watch::{CompactObject, Update, follow};
+use crate::watch::{CompactObject, Update, informer};
 use crate::{ProxyError, ProxyStats};
 
 /// Label selector that excludes the EndpointSlices of headless Services and of Services handled by another proxy.
@@ -113,9 +114,9 @@ impl Proxy {
             tasks: TaskTracker::new(),
         };
         if let Some(client) = events {
-            let publishing = Box::pin(events::publish(client, options.node_name.clone(), unpublished));
-            let stop = options.stop.clone();
-            proxy.tasks.spawn(stop.run_until_cancelled_owned(publishing));
+            let publishing = events::publish(client, options.node_name.clone(), unpublished);
+            let publishing = options.stop.clone().run_until_cancelled_owned(publishing);
+            task::critical("kube-proxy event recorder", publishing).spawn_tracked(&proxy.tasks);
         }
         if let Some(policies) = policies {
             proxy.spawn_policies(&options, policies, receiver);
@@ -130,14 +131,27 @@ impl Proxy {
     fn spawn_services(&self, options: ProxyOptions, syncer: TableSyncer, mut reserved: watch::Receiver<Arc<Reserved>>) {
         let (changes, receiver) = mpsc::channel(QUEUE_CAPACITY);
         let node = Config::default().fields(&format!("metadata.name={}", options.node_name));
-        self.follow(&options, Config::default(), services::Change::Service, &changes);
         self.follow(
+            "kube-proxy Service informer",
+            &options,
+            Config::default(),
+            services::Change::Service,
+            &changes,
+        );
+        self.follow(
+            "kube-proxy EndpointSlice informer",
             &options,
             Config::default().labels(SLICES),
             services::Change::Slice,
             &changes,
         );
-        self.follow(&options, node, services::Change::Node, &changes);
+        self.follow(
+            "kube-proxy Node informer",
+            &options,
+            node,
+            services::Change::Node,
+            &changes,
+        );
         let ports = HealthPorts::new(options.node_ports.clone(), options.node_addresses.clone());
         let layout = Layout {
             pods: options.pod_cidrs,
@@ -158,8 +172,8 @@ impl Proxy {
                 }
             }
         };
-        self.tasks
-            .spawn(options.stop.clone().run_until_cancelled_owned(following));
+        let following = options.stop.clone().run_until_cancelled_owned(following);
+        task::critical("kube-proxy reserved port watcher", following).spawn_tracked(&self.tasks);
         let worker = services::Worker {
             services: cache,
             warnings: self.warnings.clone(),
@@ -167,26 +181,33 @@ impl Proxy {
             stats: self.stats.clone(),
         };
         let health = ProxyHealth::new();
-        let (serving, stop) = (health.clone().serve(), options.stop.clone());
-        self.tasks.spawn(stop.run_until_cancelled_owned(serving));
-        self.tasks
-            .spawn(services::run(worker, receiver, ports, health, options.stop));
+        let serving = options.stop.clone().run_until_cancelled_owned(health.clone().serve());
+        task::critical("kube-proxy healthz server", serving).spawn_tracked(&self.tasks);
+        let syncing = services::run(worker, receiver, ports, health, options.stop);
+        task::critical("Service syncer", syncing).spawn_tracked(&self.tasks);
     }
 
     fn spawn_policies(&self, options: &ProxyOptions, syncer: TableSyncer, messages: Receiver<Message>) {
         let wrap = |update| Message::Change(policies::Change::Policy(update));
-        self.follow(options, Config::default(), wrap, &self.policies);
+        self.follow(
+            "NetworkPolicy informer",
+            options,
+            Config::default(),
+            wrap,
+            &self.policies,
+        );
         let watches = PodWatches::new(options.client.clone(), options.node_name.clone(), self.policies.clone());
         let worker = policies::Worker::new(syncer, self.stats.clone(), self.warnings.clone());
-        self.tasks
-            .spawn(policies::run(worker, messages, watches, options.stop.clone()));
+        let syncing = policies::run(worker, messages, watches, options.stop.clone());
+        task::critical("NetworkPolicy syncer", syncing).spawn_tracked(&self.tasks);
     }
 
     fn follow<T, M>(
         &self,
+        name: &'static str,
         options: &ProxyOptions,
         config: Config,
-        wrap: impl Fn(Update<T>) -> M + Send + Sync + 'static,
+        wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
         updates: &Sender<M>,
     ) where
         T: CompactObject + Send + Sync + 'static,
@@ -195,10 +216,7 @@ impl Proxy {
         M: Send + 'static,
     {
         let (client, node, stop) = (options.client.clone(), options.node_name.clone(), options.stop.clone());
-        let following = Box::pin(follow(client, config, node, wrap, updates.clone()));
-        self.tasks.spawn(async move {
-            stop.run_until_cancelled_owned(following).await;
-        });
+        informer(name, client, config, node, wrap, updates.clone(), stop).spawn_tracked(&self.tasks);
     }
 
     /// Waits until a local pod's NetworkPolicies are enforced. Call it after attaching the pod and before starting its

@@ -4,12 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::pin::pin;
 
+use foundation::task::{self, Task};
 use futures_util::StreamExt;
 use kube::runtime::watcher::{Config, Event};
 use kube::runtime::{WatchStreamExt, watcher};
 use kube::{Api, Client, Resource, ResourceExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc::Sender;
+use tokio_util::sync::CancellationToken;
 
 use crate::desired::Owner;
 
@@ -69,15 +71,40 @@ impl<T: CompactObject> Update<T> {
     }
 }
 
-/// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent, so
-/// caches keep their content. A relist arrives as one update.
-pub async fn follow<T, M>(
+/// Returns a task that sends updates until `stop`. After a panic it starts again with a relist.
+pub fn informer<T, M>(
+    name: &'static str,
     client: Client,
     config: Config,
     node: String,
-    wrap: impl Fn(Update<T>) -> M,
+    wrap: impl Fn(Update<T>) -> M + Clone + Send + Sync + 'static,
     updates: Sender<M>,
-) where
+    stop: CancellationToken,
+) -> Task<()>
+where
+    T: CompactObject + Send + Sync + 'static,
+    T::Object: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
+    M: Send + 'static,
+{
+    task::restarting(name, stop.clone(), move || {
+        let following = follow(
+            client.clone(),
+            config.clone(),
+            node.clone(),
+            wrap.clone(),
+            updates.clone(),
+        );
+        let (following, stop) = (Box::pin(following), stop.clone());
+        async move {
+            stop.run_until_cancelled_owned(following).await;
+        }
+    })
+}
+
+/// Sends updates until the receiver or the future is dropped. While the API server is unavailable nothing is sent, so
+/// caches keep their content. A relist arrives as one update.
+async fn follow<T, M>(client: Client, config: Config, node: String, wrap: impl Fn(Update<T>) -> M, updates: Sender<M>)
+where
     T: CompactObject,
     T::Object: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
     <T::Object as Resource>::DynamicType: Default,

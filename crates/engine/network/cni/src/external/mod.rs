@@ -260,7 +260,7 @@ impl ExternalPlugins {
                 path: path.clone(),
                 why: error.to_string(),
             })?;
-            files::replace(&path, &content, 0o600)
+            files::replace(&path, &content)
         })
         .await
     }

@@ -7,6 +7,7 @@ mod plan;
 
 use std::path::{Path, PathBuf};
 
+use foundation::file::is_temporary;
 use ipnet::IpNet;
 
 pub(crate) use self::plan::{Lease, LeaseRequest, Leases, gateway};
@@ -89,7 +90,8 @@ impl Store {
         for entry in entries {
             let path = entry.map_err(Error::file(&self.dir))?.path();
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            if name.trim_start_matches('.').starts_with("leases-") && (all || path != present) {
+            let is_leases = name.trim_start_matches('.').starts_with("leases-");
+            if is_leases && !path.file_name().is_some_and(is_temporary) && (all || path != present) {
                 files::remove(&path)?;
             }
         }
@@ -134,7 +136,7 @@ impl Store {
             path: path.clone(),
             why: error.to_string(),
         })?;
-        files::replace(&path, &content, 0o600)?;
+        files::replace(&path, &content)?;
         Ok(changed)
     }
 }

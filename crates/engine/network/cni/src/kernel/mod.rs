@@ -14,6 +14,7 @@ pub(crate) mod sysctl;
 
 use std::io;
 
+use foundation::task;
 use rtnetlink::Handle;
 use rustix::io::Errno;
 
@@ -38,7 +39,7 @@ impl Kernel {
     pub fn open() -> Result<Self, Error> {
         let (connection, handle, _) =
             rtnetlink::new_connection().map_err(|e| Error::kernel("open a netlink socket", e))?;
-        tokio::spawn(connection);
+        task::isolated("rtnetlink connection", connection).spawn();
         Ok(Self { handle })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::future::pending;
 
+use foundation::task;
 use futures_util::{Stream, StreamExt};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_packet_route::link::InfoKind;
@@ -36,7 +37,7 @@ impl NetlinkMonitor {
             Ok((connection, _, messages)) => {
                 let payloads = messages.map(|(message, _)| message.payload);
                 let payloads: Box<dyn Stream<Item = Payload> + Send + Unpin> = Box::new(payloads);
-                Some((payloads, tokio::spawn(connection)))
+                Some((payloads, task::isolated("netlink monitor", connection).spawn()))
             }
             Err(error) => {
                 tracing::warn!(%error, "failed to subscribe to netlink notifications; relying on resyncs");
@@ -53,6 +54,7 @@ impl NetlinkMonitor {
     pub async fn next(&mut self) {
         while let Some((messages, _)) = &mut self.heard {
             let Some(message) = messages.next().await else {
+                tracing::warn!("netlink notifications have ended; relying on resyncs");
                 self.heard = None;
                 continue;
             };

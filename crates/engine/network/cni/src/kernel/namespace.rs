@@ -11,6 +11,7 @@ use std::os::fd::{AsFd, AsRawFd, RawFd};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
+use foundation::task::Thread;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::sync::oneshot;
 
@@ -85,8 +86,7 @@ async fn on_namespace_thread<T: Send + 'static>(
         let _runtime = runtime.enter();
         let _ = done.send(enter().and_then(|()| work()));
     };
-    let thread = std::thread::Builder::new().name("netns".to_owned());
-    thread
+    Thread::isolated("netns")
         .spawn(on_thread)
         .map_err(|e| Error::kernel("spawn a thread", e))?;
     match result.await {

@@ -150,6 +150,6 @@ impl SavedSysctls {
             path: self.file(),
             why: error.to_string(),
         })?;
-        files::replace(&self.file(), &content, 0o600)
+        files::replace(&self.file(), &content)
     }
 }

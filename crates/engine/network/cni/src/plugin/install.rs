@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, symlink};
 use std::path::{Path, PathBuf};
 
+use foundation::file;
 use serde_json::json;
 
 use super::{ENGENHO, LOOPBACK};
@@ -45,7 +46,7 @@ pub(crate) fn install(install: &CniInstall, state_dir: &Path) -> Result<(), Erro
     let configuration = format!("{configuration:#}\n").into_bytes();
     match files::read(&path, CONFIGURATION_BYTES_MAX) {
         Ok(Some(present)) if present == configuration => Ok(()),
-        _ => files::replace(&path, &configuration, 0o644),
+        _ => file::replace(&path, &configuration, file::PUBLIC).map_err(Error::file(&path)),
     }
 }
 
@@ -81,7 +82,7 @@ fn link(program: &Path, path: &Path, replace: bool) -> Result<(), Error> {
     }
     let new = path.with_extension(format!("{}.new", std::process::id()));
     files::remove(&new)?;
-    let made = symlink(program, &new).and_then(|()| fs::rename(&new, path));
+    let made = symlink(program, &new).and_then(|()| file::rename(&new, path));
     made.map_err(|error| {
         let _ = fs::remove_file(&new);
         match error.kind() {

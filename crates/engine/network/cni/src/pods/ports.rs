@@ -78,7 +78,7 @@ impl HostPorts {
         };
         let content = serde_json::json!(ports.iter().map(stored).collect::<Vec<Stored>>());
         files::private_dir(&self.dir)?;
-        files::replace(&self.dir.join(owner), content.to_string().as_bytes(), 0o600)
+        files::replace(&self.dir.join(owner), content.to_string().as_bytes())
     }
 
     fn lock(&self) -> Result<Lock, Error> {

@@ -6,31 +6,34 @@
 //! is deleted.
 
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::fd::{AsFd, OwnedFd};
-use std::os::unix::fs::MetadataExt;
+use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
-use std::process::{ExitCode, Stdio};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use foundation::helper::{self, ControlSocket, Helper, binary};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::plan::{Device, ObservedPeer, Update};
 use super::userspace::Userspace;
 use super::{Key, os};
 use crate::error::Error;
-use crate::files;
 
 /// The hidden subcommand that must call [`wireguard_main`].
 pub const WIREGUARD_HELPER: &str = "wireguard-helper";
+const HELPER: Helper = Helper {
+    subcommand: WIREGUARD_HELPER,
+    process_name: c"engenho-wg",
+    reaper_name: "wg-reaper",
+};
 /// Interval of the protocol's timers.
 const TICK: Duration = Duration::from_millis(250);
 /// Time that the daemon waits for a response.
 const CALL_DEADLINE: Duration = Duration::from_secs(10);
 /// Time that the helper waits for the daemon. No packets are forwarded meanwhile.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(2);
-/// Maximum size of a request or response, in bytes.
+/// Maximum size of a request, in bytes.
 const MESSAGE_BYTES_MAX: u64 = 16 << 20;
 
 #[derive(Serialize, Deserialize)]
@@ -52,20 +55,15 @@ struct Response {
     device: Result<Device, String>,
 }
 
-/// Returns the device and inode of the running executable.
-fn binary() -> (u64, u64) {
-    std::fs::metadata("/proc/self/exe").map_or((0, 0), |file| (file.dev(), file.ino()))
-}
-
 /// The daemon's client of the helper process.
-pub(super) struct Helper {
-    socket: PathBuf,
+pub(super) struct HelperClient {
+    socket: ControlSocket,
     program: PathBuf,
 }
 
-impl Helper {
+impl HelperClient {
     pub fn new(dir: &Path, program: PathBuf) -> Self {
-        let socket = dir.join("wireguard.sock");
+        let socket = ControlSocket::new(dir, "wireguard.sock");
         Self { socket, program }
     }
 
@@ -95,37 +93,21 @@ impl Helper {
 
     /// Stops the helper, if there is one. Its port and device are free afterwards.
     pub async fn stop(&self) -> Result<(), Error> {
-        match self.exchange(&Request::Stop).await {
-            Err(error) if error.kind() == ErrorKind::TimedOut => Err(failed(error)),
-            _ => files::remove(&self.socket),
-        }
+        let request = serde_json::to_vec(&Request::Stop).map_err(|error| failed(error.into()))?;
+        self.socket.stop(&request, CALL_DEADLINE).await.map_err(failed)?;
+        self.socket.remove().map_err(Error::file(&self.socket.path()))
     }
 
     fn spawn(&self) -> Result<(), Error> {
-        let listener = UnixListener::bind(&self.socket).map_err(Error::file(&self.socket))?;
-        let mut command = tokio::process::Command::new(&self.program);
-        // Use a separate process group, so that Ctrl-C reaches only the daemon.
-        command.arg0("engenho").arg(WIREGUARD_HELPER).process_group(0);
-        command.env_clear().current_dir("/").stdin(OwnedFd::from(listener));
-        command.stdout(Stdio::null()).stderr(Stdio::null());
-        command.spawn().map(drop).map_err(failed)
+        let listener = self.socket.bind().map_err(Error::file(&self.socket.path()))?;
+        let command = HELPER.command_of(&self.program);
+        HELPER.spawn(command, listener).map(drop).map_err(failed)
     }
 
     async fn ask(&self, request: &Request) -> io::Result<Response> {
-        Ok(serde_json::from_slice(&self.exchange(request).await?)?)
-    }
-
-    async fn exchange(&self, request: &Request) -> io::Result<Vec<u8>> {
         let request = serde_json::to_vec(request)?;
-        let exchange = async {
-            let mut stream = tokio::net::UnixStream::connect(&self.socket).await?;
-            stream.write_all(&request).await?;
-            stream.shutdown().await?;
-            let mut response = Vec::new();
-            stream.take(MESSAGE_BYTES_MAX).read_to_end(&mut response).await?;
-            Ok(response)
-        };
-        tokio::time::timeout(CALL_DEADLINE, exchange).await?
+        let response = self.socket.call(&request, CALL_DEADLINE).await?;
+        Ok(serde_json::from_slice(&response)?)
     }
 }
 
@@ -139,15 +121,10 @@ fn refused(reason: String) -> Error {
 
 /// Runs the hidden subcommand [`WIREGUARD_HELPER`].
 pub fn wireguard_main() -> ExitCode {
-    let _ = rustix::thread::set_name(c"engenho-wg");
-    let listener = io::stdin().as_fd().try_clone_to_owned().map(UnixListener::from);
-    match listener.and_then(|listener| serve_wireguard(&listener)) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{WIREGUARD_HELPER}: {error}. A member with `--pod-encryption on` starts this command itself");
-            ExitCode::FAILURE
-        }
-    }
+    let run = || serve_wireguard(&UnixListener::from(helper::stdin()?));
+    HELPER.main(run, |error| {
+        format!("{WIREGUARD_HELPER}: {error}. A member with `--pod-encryption on` starts this command itself")
+    })
 }
 
 /// Runs WireGuard in the calling thread's network namespace, configured by the clients of `listener`, until a client

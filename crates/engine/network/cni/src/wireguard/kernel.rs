@@ -4,6 +4,7 @@ use std::io;
 use std::time::{Duration, SystemTime};
 
 use data_encoding::BASE64;
+use foundation::task;
 use ipnet::IpNet;
 use nl_wireguard::{
     WireguardError, WireguardHandle, WireguardIpAddress, WireguardParsed, WireguardParsedPeerFlags, WireguardPeerParsed,
@@ -66,7 +67,7 @@ fn peer(update: &PeerUpdate) -> WireguardPeerParsed {
 fn open() -> Result<WireguardHandle, Error> {
     let (connection, handle, _) =
         nl_wireguard::new_connection().map_err(|error| Error::kernel("open a generic netlink socket", error))?;
-    tokio::spawn(connection);
+    task::isolated("WireGuard netlink connection", connection).spawn();
     Ok(handle)
 }
 

@@ -24,7 +24,7 @@ use netlink_packet_route::link::InfoKind;
 use rustix::io::Errno;
 use tokio::time::Instant;
 
-use self::helper::Helper;
+use self::helper::HelperClient;
 pub use self::helper::{WIREGUARD_HELPER, serve_wireguard, wireguard_main};
 use self::peers::PeerCache;
 pub use self::peers::{EncryptedPeer, Keyring, Peer};
@@ -50,7 +50,7 @@ pub(crate) type Key = [u8; 32];
 /// The WireGuard device of this node. It keeps working when this is dropped.
 pub(crate) struct WireGuard {
     port: u16,
-    helper: Helper,
+    helper: HelperClient,
     peer_cache: PeerCache,
     tracker: Tracker,
     started: Instant,
@@ -69,7 +69,7 @@ impl WireGuard {
     pub fn new(encryption: &Encryption, dir: &Path) -> Self {
         Self {
             port: encryption.port,
-            helper: Helper::new(dir, encryption.helper.clone()),
+            helper: HelperClient::new(dir, encryption.helper.clone()),
             peer_cache: PeerCache::load(dir),
             tracker: Tracker::default(),
             started: Instant::now(),
@@ -213,7 +213,7 @@ pub(crate) fn is_installed(dir: &Path) -> bool {
 
 /// Removes the interface, the helper process, the rules and the files.
 pub(crate) async fn remove(kernel: &Kernel, dir: &Path) -> Result<(), Error> {
-    let stopped = Helper::new(dir, PathBuf::new()).stop().await;
+    let stopped = HelperClient::new(dir, PathBuf::new()).stop().await;
     let deleted = kernel.delete_link(INTERFACE).await;
     let unguarded = blocking(|| Ok(guard::remove()?)).await;
     stopped.and(deleted).and(unguarded)?;

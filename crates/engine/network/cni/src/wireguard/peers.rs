@@ -81,7 +81,7 @@ impl PeerCache {
         let resolved: BTreeMap<String, Peer> = peers.iter().map(resolve).collect();
         if self.stored.as_ref() != Some(&resolved) {
             let content = serde_json::to_vec(&resolved).map_err(Error::file(&self.path))?;
-            files::replace(&self.path, &content, 0o600)?;
+            files::replace(&self.path, &content)?;
             self.stored = Some(resolved.clone());
         }
         Ok(resolved)

@@ -1,4 +1,5 @@
 //! Pod network tests against the real kernel. Hosts and pods are network namespaces. Requires root.
+#![allow(clippy::disallowed_methods)]
 
 mod api;
 mod external;

@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use foundation::Wait;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 /// Timeout of every wait.
@@ -229,13 +230,7 @@ fn ask_udp(address: SocketAddr) -> std::io::Result<String> {
 }
 
 /// Retries `attempt` until it succeeds. Panics after the deadline.
-pub fn eventually<T, E: std::fmt::Display>(what: &str, mut attempt: impl FnMut() -> Result<T, E>) -> T {
-    let begin = Instant::now();
-    loop {
-        match attempt() {
-            Ok(done) => return done,
-            Err(error) if begin.elapsed() > DEADLINE => panic!("{what}: {error}"),
-            Err(_) => thread::sleep(Duration::from_millis(50)),
-        }
-    }
+pub fn eventually<T, E: std::fmt::Display>(what: &str, attempt: impl FnMut() -> Result<T, E>) -> T {
+    let wait = Wait::new(what, DEADLINE).every(Duration::from_millis(50));
+    wait.block_until(attempt).unwrap()
 }

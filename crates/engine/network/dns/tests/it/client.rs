@@ -2,9 +2,10 @@
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_dns::{Dns, DnsOptions};
+use foundation::Wait;
 use hickory_server::proto::op::{Edns, Message, Query, ResponseCode};
 use hickory_server::proto::rr::Name;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -54,16 +55,20 @@ impl Server {
 
     /// Repeats a query until it returns `expected`.
     pub async fn until(&self, question: &str, expected: &str) {
-        let begin = Instant::now();
-        loop {
+        let attempt = async || {
             let answer = text(&self.ask(question).await);
-            if answer == expected {
-                return;
-            }
-            assert!(begin.elapsed() < DEADLINE, "{question}: {answer}, and not {expected}");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+            if answer == expected { Ok(()) } else { Err(answer) }
+        };
+        wait(&format!("{question} to return {expected}"))
+            .until(attempt)
+            .await
+            .unwrap();
     }
+}
+
+/// Starts a wait with the deadline of these tests.
+pub fn wait(what: &str) -> Wait {
+    Wait::new(what, DEADLINE).every(Duration::from_millis(50))
 }
 
 /// Builds the query for `NAME TYPE`.

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use crate::api::Api;
-use crate::client::{Server, ask_udp, asked, talk, text, with_room};
+use crate::client::{Server, ask_udp, asked, talk, text, wait, with_room};
 
 fn service(name: &str, address: &str) -> Value {
     let ports = json!([{"name": "http", "protocol": "TCP", "port": 80}]);
@@ -63,11 +63,8 @@ async fn large_responses_are_truncated_over_udp_and_complete_over_tcp() {
     let server = start(&api).await;
     let question = "many.default.svc.cluster.local. A";
     let whole = |message: &hickory_server::proto::op::Message| message.answers.len() == 100;
-    let begin = std::time::Instant::now();
-    while !whole(&server.ask_tcp(question).await) {
-        assert!(begin.elapsed() < crate::client::DEADLINE);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+    let is_whole = || async { whole(&server.ask_tcp(question).await).then_some(()) };
+    wait("all 100 records").until_some(is_whole).await.unwrap();
     for (room, least) in [(512, 20), (1200, 60), (9000, 60)] {
         let answer = ask_udp(server.address, &with_room(asked(question), room)).await;
         assert!(answer.metadata.truncation && answer.answers.len() >= least && !whole(&answer));
@@ -97,15 +94,11 @@ async fn connections_are_bounded_for_each_client() {
     let mut first = open.swap_remove(0);
     assert!(talk(&mut first, &question).await.is_some());
     drop(open);
-    let begin = std::time::Instant::now();
-    loop {
+    let answer = || async {
         let mut stream = TcpStream::connect(server.address).await.unwrap();
-        if talk(&mut stream, &question).await.is_some() {
-            break;
-        }
-        assert!(begin.elapsed() < crate::client::DEADLINE);
-        tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-    }
+        talk(&mut stream, &question).await
+    };
+    wait("a free permit").until_some(answer).await.unwrap();
 }
 
 #[tokio::test]

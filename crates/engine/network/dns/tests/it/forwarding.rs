@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hickory_server::proto::op::{Message, MessageType, ResponseCode};
 use hickory_server::proto::rr::rdata::A;
@@ -12,7 +12,7 @@ use serde_json::json;
 use tokio::net::UdpSocket;
 
 use crate::api::Api;
-use crate::client::{DEADLINE, Server, text};
+use crate::client::{Server, text, wait};
 
 /// Starts a resolver that answers `known.example.` with this address, and counts its queries.
 async fn resolver(address: SocketAddr, knows: [u8; 4]) -> std::io::Result<(SocketAddr, Arc<AtomicUsize>)> {
@@ -98,15 +98,16 @@ async fn resolv_conf_changes_are_picked_up() {
     let server = Server::start(&Api::new(), Vec::new(), path.clone()).await;
     server.until("known.example. A", "192.0.2.1").await;
     write(2);
-    let begin = Instant::now();
     // Responses are cached, so each query needs a new name.
-    for number in 0.. {
+    let mut number = 0;
+    let attempt = async || {
+        number += 1;
         server.ask(&format!("unknown{number}.example. A")).await;
-        if asked.load(Ordering::SeqCst) > 0 {
-            break;
-        }
-        assert!(begin.elapsed() < DEADLINE, "the new resolver receives no queries");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        (asked.load(Ordering::SeqCst) > 0)
+            .then_some(())
+            .ok_or("it has received none")
+    };
+    let waiting = wait("a query at the new resolver").every(Duration::from_millis(100));
+    waiting.until(attempt).await.unwrap();
     assert_eq!(text(&server.ask("known.example. A").await), "192.0.2.1");
 }

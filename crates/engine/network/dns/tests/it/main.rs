@@ -1,4 +1,5 @@
 //! DNS server tests on real sockets, with a fake API server and a fake upstream resolver.
+#![allow(clippy::disallowed_methods)]
 
 mod api;
 mod client;

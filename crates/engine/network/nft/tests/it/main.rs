@@ -1,4 +1,5 @@
 //! nftables tests against the real kernel, in private network namespaces.
+#![allow(clippy::disallowed_methods)]
 
 mod hostports;
 mod netns;

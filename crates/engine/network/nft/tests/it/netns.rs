@@ -3,9 +3,10 @@
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
 use std::process::Command;
 use std::sync::mpsc::{Sender, channel};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 use std::{io, thread};
 
+use foundation::Wait;
 use nix::sched::{CloneFlags, unshare};
 
 type Job = Box<dyn FnOnce() + Send>;
@@ -161,13 +162,10 @@ pub fn talk_udp(socket: &UdpSocket, to: SocketAddr) -> io::Result<String> {
 
 /// Polls `look` until it returns `wanted`, for at most 10 s.
 pub fn eventually<T: PartialEq + std::fmt::Debug>(wanted: &T, mut look: impl FnMut() -> T) {
-    let deadline = Instant::now() + Duration::from_secs(10);
-    loop {
-        let found = look();
-        if found == *wanted {
-            return;
-        }
-        assert!(Instant::now() < deadline, "wanted {wanted:?}, found {found:?}");
-        thread::sleep(Duration::from_millis(20));
-    }
+    let attempt = || match look() {
+        found if found == *wanted => Ok(()),
+        found => Err(format!("found {found:?}")),
+    };
+    let wait = Wait::new(format!("{wanted:?}"), Duration::from_secs(10));
+    wait.block_until(attempt).unwrap();
 }

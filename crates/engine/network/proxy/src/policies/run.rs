@@ -16,7 +16,7 @@ use crate::events::{self, Warning};
 use crate::stats::SharedStats;
 use crate::syncer::TableSyncer;
 use crate::ticker::{ResyncTicker, Wakeup};
-use crate::watch::follow;
+use crate::watch::informer;
 
 /// Field selector for the pods whose IPs are subject to NetworkPolicies.
 const PODS: &str = "spec.hostNetwork=false,status.phase!=Succeeded,status.phase!=Failed";
@@ -71,7 +71,7 @@ pub async fn run(
         };
         let Some(back) = run_blocking(work).await else { return };
         worker = back;
-        watches.follow(worker.policies.watch_generation());
+        watches.follow(worker.policies.watch_generation(), &stop);
         ticker.check_in(worker.syncer.check_in(), checked);
     }
 }
@@ -87,18 +87,28 @@ impl PodWatches {
         }
     }
 
-    fn follow(&mut self, generation: Option<u32>) {
+    fn follow(&mut self, generation: Option<u32>, stop: &CancellationToken) {
         if self.running.as_ref().map(|(generation, _)| *generation) == generation {
             return;
         }
         self.running = generation.map(|generation| {
             let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
             let wrap = move |update| Message::Change(Change::Pod(generation, update));
-            let pods = follow(client, Config::default().fields(PODS), node, wrap, messages);
+            let config = Config::default().fields(PODS);
+            let pods = informer(
+                "NetworkPolicy Pod informer",
+                client,
+                config,
+                node,
+                wrap,
+                messages,
+                stop.clone(),
+            );
             let (client, node, messages) = (self.client.clone(), self.node.clone(), self.messages.clone());
             let wrap = move |update| Message::Change(Change::Namespace(generation, update));
-            let namespaces = follow(client, Config::default(), node, wrap, messages);
-            let handles = [tokio::spawn(Box::pin(pods)), tokio::spawn(Box::pin(namespaces))];
+            let (name, config) = ("NetworkPolicy Namespace informer", Config::default());
+            let namespaces = informer(name, client, config, node, wrap, messages, stop.clone());
+            let handles = [pods.spawn(), namespaces.spawn()];
             (generation, handles.map(AbortOnDropHandle::new))
         });
     }

@@ -8,6 +8,7 @@ use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use foundation::task;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
@@ -96,7 +97,7 @@ impl HealthPorts {
             let answer = answer.clone();
             let respond = move |_: &str| answer.lock().response();
             let serving = http::serve(listener, self.connections.clone(), respond);
-            AbortOnDropHandle::new(tokio::spawn(serving))
+            AbortOnDropHandle::new(task::critical("healthCheckNodePort server", serving).spawn())
         };
         Ok(OpenPort {
             port,

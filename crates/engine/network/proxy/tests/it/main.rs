@@ -1,4 +1,5 @@
 //! Service and NetworkPolicy tests against the real kernel. Clients, nodes and pods are private network namespaces.
+#![allow(clippy::disallowed_methods)]
 
 mod api;
 mod health;

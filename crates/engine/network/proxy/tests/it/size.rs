@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use foundation::Wait;
 use serde_json::{Value, json};
 
 use crate::testbed::{Running, Testbed, pod, slice};
@@ -23,14 +24,16 @@ fn many(number: usize, last: u8) -> [Value; 2] {
 
 fn wait(what: &str, one: &Running, mut done: impl FnMut(&engenho_proxy::ProxyStats) -> bool) {
     let start = Instant::now();
-    while !done(&one.proxy.stats()) {
-        assert!(
-            start.elapsed() < Duration::from_secs(60),
-            "{what}: {:?}",
-            one.proxy.stats()
-        );
-        std::thread::sleep(Duration::from_millis(1));
-    }
+    let attempt = || {
+        let stats = one.proxy.stats();
+        if done(&stats) {
+            Ok(())
+        } else {
+            Err(format!("{stats:?}"))
+        }
+    };
+    let waiting = Wait::new(what, Duration::from_secs(60)).every(Duration::from_millis(1));
+    waiting.block_until(attempt).unwrap();
     println!("{what}: {:?}, {:?}", start.elapsed(), one.proxy.stats());
 }
 
