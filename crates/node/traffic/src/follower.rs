@@ -1,4 +1,4 @@
-//! Follows the leader's feed, and passes it on to the data plane and the keeper of virtual IPs.
+//! Follows the leader's feed, and passes it on to the data plane and the speaker of virtual IPs.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -11,7 +11,8 @@ use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
 use engenho_member::announce::TrafficReport;
 use engenho_routing::{Poll, Reply};
-use engenho_vip::{Keeper, ORDERS_INTERVAL_MS, Orders};
+use engenho_vip::{DesiredState, HEARTBEAT_INTERVAL_MS, SpeakerClient};
+use foundation::Backoff;
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use revoada::Member;
@@ -25,8 +26,7 @@ use crate::redirect::{self, Redirects};
 use crate::reserved::Refused;
 use crate::{TrafficConfig, hosts};
 
-const RETRY_MIN: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(2);
+const POLL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(2));
 /// Time for a reply to arrive, beyond the time that the leader waits.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(10);
 /// Interval at which a dead data plane is replaced, and sockets are tried again.
@@ -152,10 +152,11 @@ impl Follower {
                     .lock()
                     .drop_gateways(|socket| socket.address.port() == redirect::PORT)
             };
-            match tokio::task::spawn_blocking(dropping).await {
-                Ok(Ok(true)) => return tracing::info!("stopped the gateway, because this is not a control member"),
-                Ok(Ok(false)) | Err(_) => return,
-                Ok(Err(error)) => {
+            let dropped = tokio::task::spawn_blocking(dropping).await;
+            match dropped.unwrap_or_else(|error| Err(error.into())) {
+                Ok(true) => return tracing::info!("stopped the gateway, because this is not a control member"),
+                Ok(false) => return,
+                Err(error) => {
                     let warning = format!("failed to stop the gateway, which still holds private keys: {error}");
                     self.deps.warnings.set("gateway", vec![warning]);
                     set(&self.addresses, None);
@@ -184,7 +185,7 @@ impl Follower {
     }
 
     async fn follow_leader(&self) {
-        let (mut poll, mut pause) = (Poll::default(), RETRY_MIN);
+        let (mut poll, mut backoff) = (Poll::default(), POLL_BACKOFF);
         let mut was_control = None;
         loop {
             let is_control = is_control(&self.deps.member);
@@ -214,8 +215,7 @@ impl Follower {
                     set(&self.addresses, None);
                     if let Some(Err(error)) = failed {
                         tracing::debug!(error, "failed to poll the leader for routes and virtual IPs; retrying");
-                        let _ = tokio::time::timeout(pause, self.leader_change(leader)).await;
-                        pause = (pause * 2).min(RETRY_MAX);
+                        let _ = tokio::time::timeout(backoff.next_delay(), self.leader_change(leader)).await;
                     }
                     continue;
                 }
@@ -226,7 +226,8 @@ impl Follower {
             }
             set(&self.api_vip, reply.api_vip);
             set(&self.addresses, Some(reply.addresses));
-            (poll.feed, poll.version, poll.wait, pause) = (reply.feed, reply.version, true, RETRY_MIN);
+            (poll.feed, poll.version, poll.wait) = (reply.feed, reply.version, true);
+            backoff.reset();
         }
     }
 
@@ -279,8 +280,13 @@ impl Follower {
             });
             (applied, gateway.is_needed(), redirected)
         });
-        let Ok((applied, is_needed, redirected)) = applying.await else {
-            return;
+        let (applied, is_needed, redirected) = match applying.await {
+            Ok(done) => done,
+            Err(error) if error.is_cancelled() => return,
+            Err(error) => {
+                tracing::error!(%error, "failed to update the gateway's data plane");
+                (Err(error.into()), *self.has_gateway.borrow(), None)
+            }
         };
         if let Some(error) = redirected {
             self.report(|report| report.contracts.get_or_insert_default().error = error);
@@ -314,28 +320,31 @@ impl Follower {
     }
 
     async fn keep_addresses(&self) {
-        let (keeper, mut addresses) = (Keeper::new(crate::dir(&self.deps.data_dir)), self.addresses.subscribe());
+        let (speaker, mut addresses) = (
+            SpeakerClient::new(crate::dir(&self.deps.data_dir)),
+            self.addresses.subscribe(),
+        );
         loop {
-            let orders = self.orders(addresses.borrow_and_update().clone());
-            let ordered = keeper.order(&orders);
-            let warning = ordered
+            let desired = self.desired_state(addresses.borrow_and_update().clone());
+            let applied = speaker.apply(&desired);
+            let warning = applied
                 .as_ref()
                 .err()
                 .map(|error| format!("failed to hold the virtual IPs: {error}"));
             self.deps.warnings.set("virtual IPs", warning.into_iter().collect());
             tokio::select! {
                 _ = addresses.changed() => {}
-                () = sleep(Duration::from_millis(ORDERS_INTERVAL_MS)), if ordered.unwrap_or(true) => {}
+                () = sleep(Duration::from_millis(HEARTBEAT_INTERVAL_MS)), if applied.unwrap_or(true) => {}
             }
         }
     }
 
-    fn orders(&self, addresses: Option<Vec<IpAddr>>) -> Orders {
+    fn desired_state(&self, addresses: Option<Vec<IpAddr>>) -> DesiredState {
         let member = &self.deps.member;
         let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
         let voters = &view.config().voters;
         let others = voters.iter().filter(|voter| **voter != member.id());
-        Orders {
+        DesiredState {
             addresses,
             need_member: self.api_vip.borrow().iter().copied().collect(),
             voters: others

@@ -4,6 +4,7 @@
 //! The leader runs the controllers of `engenho-routing` (`leader.rs`). Every member long-polls their output
 //! (`follower.rs`), and hands it to two helper processes that outlive the member.
 
+mod compat;
 mod follower;
 mod hosts;
 mod leader;
@@ -16,10 +17,12 @@ use std::path::{Path, PathBuf};
 
 use engenho_member::announce::{ContractReport, TrafficReport};
 
-pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteFigures, main as gateway_main};
+pub use engenho_gateway::{COMMAND as GATEWAY_COMMAND, DURATION_BOUNDS_MS, RouteStats, main as gateway_main};
 pub use engenho_routing::Pool;
-pub use engenho_vip::{COMMAND as KEEPER_COMMAND, main as keeper_main};
+pub use engenho_vip::{COMMAND as VIP_COMMAND, main as vip_main};
 
+#[allow(deprecated)]
+pub use self::compat::{KEEPER_COMMAND, RouteFigures, keeper_main};
 pub use self::follower::{FollowerDeps, follow};
 pub use self::leader::{Leader, METHOD_POLL};
 
@@ -80,6 +83,6 @@ pub fn stop_helpers(data_dir: &Path) -> io::Result<()> {
 }
 
 /// Returns the counters of the data plane. Blocks for up to half a second.
-pub fn read_stats(data_dir: &Path) -> Vec<RouteFigures> {
+pub fn read_stats(data_dir: &Path) -> Vec<RouteStats> {
     engenho_gateway::read_stats(&dir(data_dir))
 }

@@ -3,6 +3,7 @@
 use std::io::{self, Read};
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 
+use foundation::task;
 use futures_util::TryStreamExt;
 use ipnet::IpNet;
 use netlink_packet_route::address::{AddressAttribute, AddressHeaderFlags, AddressScope, CacheInfo};
@@ -18,7 +19,7 @@ use crate::packets::{self, Mac};
 
 /// The label of an IPv4 address, by which the member's detection of its own addresses skips it.
 const LABEL: &str = "engenho-vip";
-/// Lifetime of an address. The kernel removes it if the keeper is killed.
+/// Lifetime of an address. The kernel removes it if the speaker is killed.
 const LIFETIME_S: u32 = 3;
 /// Prefixes of the interfaces of containers and virtual machines.
 const INTERNAL: [&str; 9] = [
@@ -98,7 +99,7 @@ pub fn link_for(links: &[Link], address: IpAddr) -> Option<Link> {
         .copied()
 }
 
-/// The sockets through which the keeper changes and watches the links.
+/// The sockets through which the speaker changes and watches the links.
 pub struct Kernel {
     netlink: rtnetlink::Handle,
     arp: AsyncFd<Socket>,
@@ -113,7 +114,7 @@ fn full_length(address: IpAddr) -> u8 {
 impl Kernel {
     pub fn open() -> io::Result<Self> {
         let (connection, netlink, _) = rtnetlink::new_connection()?;
-        tokio::spawn(connection);
+        task::critical("virtual IP netlink connection", connection).spawn();
         let arp = Socket::new(
             Domain::PACKET,
             Type::DGRAM.nonblocking(),

@@ -1,82 +1,81 @@
-//! The keeper process. Its standard input is a Unix datagram socket, on which the member sends [`Orders`].
+//! The speaker process. Its standard input is a Unix datagram socket, on which the member sends the [`DesiredState`].
 
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::AsFd;
 use std::process::ExitCode;
 use std::time::Duration;
 
+use foundation::helper::{self, Helper};
+use foundation::task;
 use futures_util::future::join_all;
 use tokio::net::{TcpStream, UnixDatagram};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, timeout};
 
 use crate::link::{Kernel, Link, link_for, links};
-use crate::plan::{Holdings, Orders};
+use crate::plan::{DesiredState, HeldAddresses};
 
 /// The hidden subcommand that must call [`main`].
 pub const COMMAND: &str = "address-keeper";
-/// The message after which the keeper removes its addresses and exits.
+pub(crate) const HELPER: Helper = Helper {
+    subcommand: COMMAND,
+    process_name: c"engenho-vip",
+    reaper_name: "vip-reaper",
+};
+/// The message after which the speaker removes its addresses and exits.
 pub(crate) const STOP: &[u8] = b"stop";
 const TICK: Duration = Duration::from_millis(250);
 const RENEW_AFTER: Duration = Duration::from_millis(700);
 /// Time for a voter's host to answer a TCP connection, in either way.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
-/// A keeper without addresses exits after this long without orders.
+/// A speaker without addresses exits after this long without a message.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 const MESSAGE_BYTES_MAX: usize = 200 * 1024;
 
 /// Runs the hidden subcommand [`COMMAND`].
 pub fn main() -> ExitCode {
-    let _ = rustix::thread::set_name(c"engenho-vip");
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    match runtime.and_then(|runtime| runtime.block_on(run())) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            eprintln!("{COMMAND}: {error}. A member starts this command itself when it must hold a virtual IP");
-            ExitCode::FAILURE
-        }
-    }
+    HELPER.main_async(run(), |error| {
+        format!("{COMMAND}: {error}. A member starts this command itself when it must hold a virtual IP")
+    })
 }
 
 async fn run() -> io::Result<()> {
-    let socket = std::os::unix::net::UnixDatagram::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let socket = std::os::unix::net::UnixDatagram::from(helper::stdin()?);
     socket.set_nonblocking(true)?;
     let (socket, kernel, started) = (UnixDatagram::from_std(socket)?, Kernel::open()?, Instant::now());
     let now_ms = || started.elapsed().as_millis() as u64;
-    let (mut holdings, mut placed, mut ordered) = (Holdings::default(), Placed::default(), started);
+    let (mut held, mut placed, mut last_heartbeat) = (HeldAddresses::default(), Placed::default(), started);
     let (mut ticks, mut probes, mut message) = (interval(TICK), JoinSet::new(), vec![0; MESSAGE_BYTES_MAX]);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tokio::select! {
             length = socket.recv(&mut message) => match &message[..length?] {
                 STOP => break,
-                json => if let Ok(orders) = serde_json::from_slice::<Orders>(json) {
-                    holdings.order(orders, now_ms());
-                    ordered = Instant::now();
+                json => if let Ok(desired) = serde_json::from_slice::<DesiredState>(json) {
+                    held.apply(desired, now_ms());
+                    last_heartbeat = Instant::now();
                 },
             },
             (address, sender) = kernel.next_claim() => {
                 if placed.0.get(&address).is_none_or(|(link, _)| link.mac == sender) {
                     continue;
                 }
-                holdings.claimed(address, now_ms());
+                held.claimed(address, now_ms());
             }
-            Some(Ok(reached)) = probes.join_next() => holdings.probed(reached, now_ms()),
+            // Without probes, a host that is cut off would keep its addresses.
+            Some(reached) = probes.join_next() => held.probed(reached?, now_ms()),
             _ = ticks.tick() => {
-                if holdings.addresses().next().is_none() && ordered.elapsed() > IDLE_MAX {
+                if held.addresses().next().is_none() && last_heartbeat.elapsed() > IDLE_MAX {
                     break;
                 }
-                if !holdings.is_confirmed(now_ms()) && probes.is_empty() {
-                    probes.spawn(probe(holdings.orders.voters.clone()));
+                if !held.is_confirmed(now_ms()) && probes.is_empty() {
+                    task::isolated("voter probe", probe(held.desired.voters.clone())).spawn_in(&mut probes);
                 }
             }
         }
-        let due = holdings.tick(now_ms());
-        placed
-            .sync(&kernel, &holdings.addresses().collect::<Vec<_>>(), &due)
-            .await;
+        let due = held.tick(now_ms());
+        placed.sync(&kernel, &held.addresses().collect::<Vec<_>>(), &due).await;
     }
     placed.sync(&kernel, &[], &[]).await;
     Ok(())
