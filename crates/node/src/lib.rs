@@ -1,55 +1,31 @@
 //! The `engenho` binary: command line, configuration, and composition of the distribution layer and the engine.
+#![cfg_attr(test, allow(clippy::disallowed_methods))]
 
 pub mod cli;
 pub mod commands;
 mod compat;
+mod entry_points;
 mod logging;
 pub mod output;
 pub mod run;
 
 use std::ffi::OsString;
+use std::io::Write as _;
 use std::process::ExitCode;
-
-use engenho_engine::{network, runtime};
-use engenho_pods::dns;
-use engenho_upgrade::trial;
+use std::sync::Arc;
 
 #[allow(deprecated)]
 pub use self::compat::{admin, snapshot, upgrade};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
+    foundation::task::set_failure_handler(Arc::new(exit_after_failure));
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    // Internal entry points, which engenho itself or an external container runtime invokes for pods.
-    if network::called_as_plugin() || arguments.get(1..).is_some_and(|rest| rest == ["cni"]) {
-        return network::cni_main(std::io::stdin().lock(), |name| std::env::var(name).ok());
+    if let Some(code) = entry_points::run(&arguments) {
+        return code;
     }
-    if arguments.get(1).is_some_and(|command| command == "shim") {
-        return runtime::shim_main(arguments.into_iter().skip(2));
-    }
-    if arguments
-        .get(1)
-        .is_some_and(|command| command == network::WIREGUARD_HELPER)
-    {
-        return network::wireguard_main();
-    }
-    if arguments.get(1).is_some_and(|command| command == dns::STAND_IN) {
-        return dns::stand_in_main(&arguments[2..]);
-    }
-    if arguments
-        .get(1..)
-        .is_some_and(|rest| rest == [engenho_traffic::GATEWAY_COMMAND])
-    {
-        return engenho_traffic::gateway_main();
-    }
-    if arguments
-        .get(1..)
-        .is_some_and(|rest| rest == [engenho_traffic::KEEPER_COMMAND])
-    {
-        return engenho_traffic::keeper_main();
-    }
-    if arguments.get(1).is_some_and(|command| command == trial::COMMAND) {
-        return trial::main(&arguments);
+    if let Err(error) = foundation::helper::reap_inherited() {
+        eprintln!("warning: failed to watch inherited child processes: {error}");
     }
     let result = match cli::parse(&arguments) {
         Ok(cli) => commands::execute(cli),
@@ -67,4 +43,11 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
+}
+
+/// Ends the process after the panic of a critical task. A running member replaces this handler with its halt.
+fn exit_after_failure(task: &'static str) {
+    // `eprintln!` would panic on a closed pipe, and so prevent the exit.
+    let _ = writeln!(std::io::stderr(), "error: critical task `{task}` failed");
+    std::process::exit(1);
 }
