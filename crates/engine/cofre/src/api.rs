@@ -71,7 +71,7 @@ async fn validate_source(write: &Write<'_>, object: &Value) -> Result<(), Status
         return Ok(());
     }
     let (verb, target, name) =
-        match Source::of(object).map_err(|error| write.invalid(object, "spec", &format!("{error:#}")))? {
+        match Source::of(object).map_err(|error| write.invalid(object, "spec", &error.to_string()))? {
             Source::Sops { age_key, .. } => ("get", "secrets", age_key.secret),
             Source::Vault(vault) => ("create", "serviceaccounts/token", vault.service_account_name),
             Source::Generate(_) if object::name(object).len() > 200 => {
@@ -128,7 +128,7 @@ impl Handler for SecretReferences {
         let stored = stored.ok_or_else(|| Status::not_found(SECRETS, &info.name))?;
         let mut secret = Secret::from_json(&stored.bytes).map_err(Status::internal)?;
         let data = Resolver::new(server.clone(), &info.namespace).data(&secret).await;
-        secret.data = Some(data.map_err(|error| Status::untyped(format!("{error:#}")))?);
+        secret.data = Some(data.map_err(|error| Status::untyped(error.to_string()))?);
         secret.metadata.annotations = None;
         let response = Response::builder().header(header::CONTENT_TYPE, "application/json");
         response

@@ -14,7 +14,7 @@ pub fn reference(value: &[u8]) -> Option<(String, String)> {
 
 /// Decrypts a sops file with the output of age-keygen.
 pub fn sops(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>, String> {
-    sops::decrypt(file, identities).map_err(|error| format!("{error:#}"))
+    sops::decrypt(file, identities).map_err(|error| error.to_string())
 }
 
 /// Decodes Vault's response to a request with `token`.
@@ -24,6 +24,6 @@ pub fn vault(is_success: bool, body: &[u8], token: &str) -> Result<BTreeMap<Stri
     } else {
         StatusCode::FORBIDDEN
     };
-    let answer = vault::answer(status, body, [token, ""]).map_err(|error| format!("{error:#}"))?;
+    let answer = vault::answer(status, body, [token, ""]).map_err(|error| error.to_string())?;
     Ok(vault::values(&answer))
 }

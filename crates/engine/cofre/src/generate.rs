@@ -3,8 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
+
+use crate::error::SpecError;
 
 const ALPHANUMERIC: &str = "0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
 const DEFAULT_SIZE: usize = 32;
@@ -42,32 +43,29 @@ enum Shape {
 }
 
 impl Generator {
-    pub fn validate(&self) -> Result<()> {
+    pub fn validate(&self) -> Result<(), SpecError> {
         if let Shape::PasswordRandom {
             charset: Some(charset), ..
         } = &self.shape
         {
             let distinct = BTreeSet::from_iter(charset.chars()).len();
-            ensure!(
-                (10..=256).contains(&distinct)
-                    && distinct == charset.chars().count()
-                    && !charset.contains(char::is_control),
-                "charset must list at least 10 printable characters, each once; it is not a name or a range"
-            );
+            if !(10..=256).contains(&distinct)
+                || distinct != charset.chars().count()
+                || charset.contains(char::is_control)
+            {
+                return Err(SpecError::Charset);
+            }
         }
         self.period().map(drop)
     }
 
     /// Returns the time between scheduled rotations, if there are any.
-    pub fn period(&self) -> Result<Option<Duration>> {
+    pub fn period(&self) -> Result<Option<Duration>, SpecError> {
         Ok(match self.rotation.as_str() {
             "never" | "manual" => None,
             "quarterly" => Some(90 * DAY),
             "yearly" => Some(365 * DAY),
-            other => Some(
-                crate::source::interval(other)
-                    .context("rotation must be never, manual, quarterly, yearly or a duration")?,
-            ),
+            other => Some(crate::source::interval(other).map_err(|error| SpecError::Rotation(Box::new(error)))?),
         })
     }
 
@@ -114,7 +112,7 @@ mod tests {
 
     use super::*;
 
-    fn generator(mut spec: Value) -> Result<Generator> {
+    fn generator(mut spec: Value) -> Result<Generator, SpecError> {
         spec["rotation"] = spec.get("rotation").cloned().unwrap_or("manual".into());
         let generator: Generator = serde_json::from_value(spec)?;
         generator.validate().map(|()| generator)

@@ -13,6 +13,7 @@
 
 mod api;
 mod controller;
+mod error;
 #[doc(hidden)]
 pub mod fuzzing;
 mod generate;

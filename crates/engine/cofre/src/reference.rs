@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use anyhow::{Context, Result, ensure};
 use engenho_apimachinery::secret_references::ANNOTATION;
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+
+use crate::error::ReferenceError;
 
 const SCHEME: &str = "cofre://";
 /// Maximum number of references in a new or changed Secret.
@@ -21,16 +22,14 @@ pub struct Reference {
 
 impl Reference {
     /// Returns `None` for a plain value. A byte order mark and surrounding white space, as files have, are ignored.
-    pub fn parse(value: &[u8]) -> Option<Result<Self>> {
+    pub fn parse(value: &[u8]) -> Option<Result<Self, ReferenceError>> {
         let rest = std::str::from_utf8(value)
             .ok()?
             .trim_start_matches('\u{feff}')
             .trim()
             .strip_prefix(SCHEME)?;
         let parse = || {
-            let (source, path) = rest
-                .split_once('/')
-                .context("a reference must have the form cofre://SOURCE/PATH")?;
+            let (source, path) = rest.split_once('/').ok_or(ReferenceError::NoPath)?;
             check_path(rest)?;
             Ok(Self {
                 source: source.to_owned(),
@@ -48,15 +47,13 @@ impl fmt::Display for Reference {
 }
 
 /// Checks that a path stays below the place to which it is appended.
-pub fn check_path(path: &str) -> Result<()> {
-    ensure!(
-        path.len() <= 1024 && !path.contains(char::is_control),
-        "a path must be one line of at most 1024 bytes"
-    );
-    ensure!(
-        path.split(['/', '#']).all(|part| !matches!(part, "" | "." | "..")),
-        "no part of a path may be empty, `.` or `..`"
-    );
+pub fn check_path(path: &str) -> Result<(), ReferenceError> {
+    if path.len() > 1024 || path.contains(char::is_control) {
+        return Err(ReferenceError::NotOneLine);
+    }
+    if path.split(['/', '#']).any(|part| matches!(part, "" | "." | "..")) {
+        return Err(ReferenceError::Traversal);
+    }
     Ok(())
 }
 
@@ -74,7 +71,7 @@ pub fn is_enabled(secret: &Secret) -> bool {
 }
 
 /// Returns the values that look like references, by key.
-pub fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference>> {
+pub fn all(secret: &Secret) -> BTreeMap<&str, Result<Reference, ReferenceError>> {
     let values = secret.data.iter().flatten();
     values
         .filter_map(|(key, value)| Some((key.as_str(), Reference::parse(&value.0)?)))

@@ -2,13 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, anyhow, ensure};
 use engenho_apiserver::extension::Loopback;
 use foundation::task;
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::Value;
 
+use crate::error::ResolveError;
 use crate::generate::{Generator, SEED_KEY, seed_name};
 use crate::reference::{self, Reference};
 use crate::source::{PREFIX, Source};
@@ -68,7 +68,7 @@ impl Resolver {
     }
 
     /// Returns the data of a Secret, with its references replaced by their values.
-    pub async fn data(&mut self, secret: &Secret) -> Result<BTreeMap<String, ByteString>> {
+    pub async fn data(&mut self, secret: &Secret) -> Result<BTreeMap<String, ByteString>, ResolveError> {
         let mut data = secret.data.clone().unwrap_or_default();
         if reference::is_enabled(secret) {
             self.begin();
@@ -76,18 +76,22 @@ impl Resolver {
             let references = reference::all(secret);
             bytes -= references.keys().map(|key| data[*key].0.len()).sum::<usize>();
             for (key, reference) in references {
-                let reference = reference.with_context(|| format!("key {key:?}"))?;
-                let value = self
-                    .value(&reference)
-                    .await
-                    .with_context(|| format!("failed to resolve {reference} for key {key:?}"))?;
+                let reference = reference.map_err(|source| ResolveError::Malformed {
+                    key: key.to_owned(),
+                    source,
+                })?;
+                let value = self.value(&reference).await.map_err(|error| ResolveError::Unresolved {
+                    reference: reference.to_string(),
+                    key: key.to_owned(),
+                    source: Box::new(error),
+                })?;
                 bytes += value.len();
                 self.total_bytes += value.len() + ENTRY_BYTES;
-                ensure!(
-                    bytes <= SECRET_BYTES_MAX,
-                    "the resolved values exceed {} MiB; split the Secret",
-                    SECRET_BYTES_MAX >> 20
-                );
+                if bytes > SECRET_BYTES_MAX {
+                    return Err(ResolveError::ValuesTooLarge {
+                        mib_max: SECRET_BYTES_MAX >> 20,
+                    });
+                }
                 data.insert(key.to_owned(), ByteString(value));
                 tokio::task::consume_budget().await;
             }
@@ -96,7 +100,7 @@ impl Resolver {
     }
 
     /// Checks that a source can be used.
-    pub async fn check(&mut self, name: &str) -> Result<()> {
+    pub async fn check(&mut self, name: &str) -> Result<(), ResolveError> {
         self.begin();
         self.source(name).await
     }
@@ -131,22 +135,17 @@ impl Resolver {
         self.total_bytes += bytes + ENTRY_BYTES;
     }
 
-    async fn value(&mut self, Reference { source, path }: &Reference) -> Result<Vec<u8>> {
+    async fn value(&mut self, Reference { source, path }: &Reference) -> Result<Vec<u8>, ResolveError> {
         self.source(source).await?;
         let session = match &self.sources[source] {
             Ok(OpenSource::Sops(values)) => {
-                return values
-                    .get(path)
-                    .cloned()
-                    .context("the file has no single value at this path");
+                return values.get(path).cloned().ok_or(ResolveError::NoValue);
             }
             Ok(OpenSource::Generate(generator, seed)) => return Ok(generator.value(seed, path).into()),
             Ok(OpenSource::Vault(session)) => session,
-            Err(error) => return Err(anyhow!("{error}")),
+            Err(error) => return Err(ResolveError::Cached(error.clone())),
         };
-        let (path, field) = path
-            .split_once('#')
-            .context("a reference to Vault must end in #FIELD")?;
+        let (path, field) = path.split_once('#').ok_or(ResolveError::NoFieldName)?;
         let key = (source.clone(), path.to_owned());
         if !self.secrets.contains_key(&key) {
             let read = session
@@ -156,27 +155,29 @@ impl Resolver {
             self.hold(path.len() + read.as_ref().map_or_else(String::len, size));
             self.secrets.insert(key.clone(), read);
         }
-        let fields = self.secrets[&key].as_ref().map_err(|error| anyhow!("{error}"))?;
+        let fields = self.secrets[&key]
+            .as_ref()
+            .map_err(|error| ResolveError::Cached(error.clone()))?;
         fields
             .get(field)
             .cloned()
-            .with_context(|| format!("the secret has no field {field:?}"))
+            .ok_or_else(|| ResolveError::NoField(field.to_owned()))
     }
 
     /// Opens a source, unless that has been tried.
-    async fn source(&mut self, name: &str) -> Result<()> {
-        ensure!(
-            self.held_bytes - self.earlier_bytes <= HELD_BYTES_MAX,
-            "the sources of this Secret exceed {} MiB; split the Secret",
-            HELD_BYTES_MAX >> 20
-        );
-        ensure!(
-            self.total_bytes <= TOTAL_BYTES_MAX,
-            "the sources and values of this namespace exceed {} MiB; delete some, or move them to another namespace",
-            TOTAL_BYTES_MAX >> 20
-        );
+    async fn source(&mut self, name: &str) -> Result<(), ResolveError> {
+        if self.held_bytes - self.earlier_bytes > HELD_BYTES_MAX {
+            return Err(ResolveError::SourcesTooLarge {
+                mib_max: HELD_BYTES_MAX >> 20,
+            });
+        }
+        if self.total_bytes > TOTAL_BYTES_MAX {
+            return Err(ResolveError::NamespaceTooLarge {
+                mib_max: TOTAL_BYTES_MAX >> 20,
+            });
+        }
         if !self.sources.contains_key(name) {
-            let source = self.open(name).await.map_err(|error| format!("{error:#}"));
+            let source = self.open(name).await.map_err(|error| error.to_string());
             self.hold(match &source {
                 Ok(OpenSource::Sops(values)) => size(values),
                 Ok(OpenSource::Vault(session)) => session.size(),
@@ -188,16 +189,19 @@ impl Resolver {
         self.sources[name]
             .as_ref()
             .map(drop)
-            .map_err(|error| anyhow!("{error}"))
+            .map_err(|error| ResolveError::Cached(error.clone()))
     }
 
-    async fn open(&mut self, name: &str) -> Result<OpenSource> {
+    async fn open(&mut self, name: &str) -> Result<OpenSource, ResolveError> {
         Ok(match Source::of(&self.object("SecretSource", PREFIX, name)?)? {
             Source::Sops { file, age_key } => {
                 let map = self.object("ConfigMap", "/registry/core/configmaps/", &file.config_map)?;
-                let text = map["data"][&file.key].as_str().with_context(|| {
-                    format!("ConfigMap {:?} has no UTF-8 text under {:?}", file.config_map, file.key)
-                })?;
+                let text = map["data"][&file.key]
+                    .as_str()
+                    .ok_or_else(|| ResolveError::NoConfigMapKey {
+                        name: file.config_map.clone(),
+                        key: file.key.clone(),
+                    })?;
                 let (text, key) = (text.to_owned(), self.secret_value(&age_key.secret, &age_key.key)?);
                 // A file that fails to decrypt has taken time too.
                 self.total_bytes += text.len() + key.len() + DECRYPTION_BYTES;
@@ -208,23 +212,28 @@ impl Resolver {
             Source::Vault(vault) => OpenSource::Vault(vault.log_in(&self.server, &self.namespace).await?),
             Source::Generate(generator) => {
                 let seed = self.secret_value(&seed_name(name), SEED_KEY)?.try_into().ok();
-                OpenSource::Generate(generator, seed.context("the seed does not have 32 bytes")?)
+                OpenSource::Generate(generator, seed.ok_or(ResolveError::Seed)?)
             }
         })
     }
 
-    fn object(&self, kind: &str, prefix: &str, name: &str) -> Result<Value> {
+    fn object(&self, kind: &'static str, prefix: &str, name: &str) -> Result<Value, ResolveError> {
         let namespace = &self.namespace;
         self.server
             .get(&format!("{prefix}{namespace}/{name}"))?
-            .with_context(|| format!("namespace {namespace} has no {kind} {name:?}"))
+            .ok_or_else(|| ResolveError::NoObject {
+                namespace: namespace.clone(),
+                kind,
+                name: name.to_owned(),
+            })
     }
 
-    fn secret_value(&self, name: &str, key: &str) -> Result<Vec<u8>> {
+    fn secret_value(&self, name: &str, key: &str) -> Result<Vec<u8>, ResolveError> {
         let secret = self.object("Secret", "/registry/core/secrets/", name)?;
-        let value = secret["data"][key]
-            .as_str()
-            .with_context(|| format!("Secret {name:?} has no key {key:?}"))?;
+        let value = secret["data"][key].as_str().ok_or_else(|| ResolveError::NoSecretKey {
+            name: name.to_owned(),
+            key: key.to_owned(),
+        })?;
         Ok(data_encoding::BASE64.decode(value.as_bytes())?)
     }
 }

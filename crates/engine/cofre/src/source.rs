@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
 use engenho_apimachinery::duration;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::error::SpecError;
 use crate::generate::Generator;
 use crate::vault::Vault;
 
@@ -36,25 +36,24 @@ pub struct SecretKey {
 
 impl Source {
     /// Reads and validates the spec of an object.
-    pub fn of(object: &Value) -> Result<Self> {
-        ensure!(
-            object["spec"].as_object().is_some_and(|spec| spec.len() == 1),
-            "must have exactly one of sops, vault and generate"
-        );
+    pub fn of(object: &Value) -> Result<Self, SpecError> {
+        if object["spec"].as_object().is_none_or(|spec| spec.len() != 1) {
+            return Err(SpecError::NotOneType);
+        }
         let source = Self::deserialize(&object["spec"])?;
         match &source {
             Self::Sops { .. } => {}
-            Self::Vault(vault) => vault.validate().context("vault")?,
-            Self::Generate(generator) => generator.validate().context("generate")?,
+            Self::Vault(vault) => vault.validate().map_err(|error| error.within("vault"))?,
+            Self::Generate(generator) => generator.validate().map_err(|error| error.within("generate"))?,
         }
         Ok(source)
     }
 }
 
 /// Parses a Go duration of at least five seconds.
-pub fn interval(text: &str) -> Result<Duration> {
+pub fn interval(text: &str) -> Result<Duration, SpecError> {
     let parsed = duration::parse(text).and_then(|nanos| Some(Duration::from_nanos(nanos.try_into().ok()?)));
     parsed
         .filter(|interval| interval.as_secs() >= 5)
-        .with_context(|| format!("{text:?} is not a duration of at least 5s, such as 10m or 720h"))
+        .ok_or_else(|| SpecError::Interval(text.to_owned()))
 }

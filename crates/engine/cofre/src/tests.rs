@@ -144,8 +144,8 @@ fn secret(references: usize) -> Value {
     json!({"metadata": metadata, "stringData": data})
 }
 
-async fn resolve(api: &ApiServer, stored: &Value) -> anyhow::Result<usize> {
-    let secret = Secret::from_json(stored.to_string().as_bytes())?;
+async fn resolve(api: &ApiServer, stored: &Value) -> Result<usize, crate::error::ResolveError> {
+    let secret = Secret::from_json(stored.to_string().as_bytes()).unwrap();
     Ok(Resolver::new(api.loopback(), "default").data(&secret).await?.len())
 }
 

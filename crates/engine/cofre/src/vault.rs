@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
 use engenho_apimachinery::json::{fields, text};
 use engenho_apiserver::extension::Loopback;
 use engenho_apiserver::outbound::url;
@@ -11,6 +10,7 @@ use http::{Method, Request, StatusCode};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
+use crate::error::{SpecError, VaultError};
 use crate::reference::check_path;
 use crate::resolver::Values;
 
@@ -40,26 +40,27 @@ pub struct Session {
 }
 
 impl Vault {
-    pub fn validate(&self) -> Result<()> {
-        url::check_base(&self.address).map_err(|rule| anyhow!("address {rule}"))?;
-        ensure!(
-            self.ca_bundle.is_empty() || self.ca_bundle.contains("BEGIN CERTIFICATE"),
-            "caBundle must be PEM text, not base64 of it"
-        );
-        ensure!(
-            !self.service_account_name.contains('/'),
-            "serviceAccountName must be a name in this namespace"
-        );
-        check_path(self.mount.trim_matches('/')).context("mount")?;
-        check_path(self.auth_mount.trim_matches('/')).context("authMount")?;
+    pub fn validate(&self) -> Result<(), SpecError> {
+        url::check_base(&self.address).map_err(|rule| SpecError::Address { rule: rule.to_string() })?;
+        if !self.ca_bundle.is_empty() && !self.ca_bundle.contains("BEGIN CERTIFICATE") {
+            return Err(SpecError::CaBundle);
+        }
+        if self.service_account_name.contains('/') {
+            return Err(SpecError::ServiceAccountName);
+        }
+        check_path(self.mount.trim_matches('/')).map_err(|source| SpecError::Path { field: "mount", source })?;
+        check_path(self.auth_mount.trim_matches('/')).map_err(|source| SpecError::Path {
+            field: "authMount",
+            source,
+        })?;
         self.refresh_interval().map(drop)
     }
 
-    pub fn refresh_interval(&self) -> Result<Duration> {
-        crate::source::interval(&self.refresh_interval).context("refreshInterval")
+    pub fn refresh_interval(&self) -> Result<Duration, SpecError> {
+        crate::source::interval(&self.refresh_interval).map_err(|error| error.within("refreshInterval"))
     }
 
-    pub async fn log_in(self, server: &Loopback, namespace: &str) -> Result<Session> {
+    pub async fn log_in(self, server: &Loopback, namespace: &str) -> Result<Session, VaultError> {
         let path = format!(
             "/api/v1/namespaces/{namespace}/serviceaccounts/{}/token",
             segment(&self.service_account_name)
@@ -78,7 +79,7 @@ impl Vault {
             .await?;
         let jwt = issued["status"]["token"]
             .as_str()
-            .with_context(|| text(&issued["message"]).to_owned())?;
+            .ok_or_else(|| VaultError::TokenRequest(text(&issued["message"]).to_owned()))?;
         let (path, login) = (
             format!("auth/{}/login", self.auth_mount),
             json!({"role": self.role, "jwt": jwt}),
@@ -86,16 +87,19 @@ impl Vault {
         let answer = self
             .call(server, "", &path, Some(login))
             .await
-            .with_context(|| format!("failed to log in with role {:?}", self.role))?;
+            .map_err(|error| VaultError::Login {
+                role: self.role.clone(),
+                source: Box::new(error),
+            })?;
         let token = answer["auth"]["client_token"]
             .as_str()
-            .context("Vault's answer to the login has no token")?
+            .ok_or(VaultError::NoToken)?
             .to_owned();
         Ok(Session { vault: self, token })
     }
 
     /// Sends a POST if there is a body, otherwise a GET.
-    async fn call(&self, server: &Loopback, token: &str, path: &str, body: Option<Value>) -> Result<Value> {
+    async fn call(&self, server: &Loopback, token: &str, path: &str, body: Option<Value>) -> Result<Value, VaultError> {
         let path: Vec<String> = path.split('/').filter(|part| !part.is_empty()).map(segment).collect();
         let mut request = Request::builder()
             .method(if body.is_some() { Method::POST } else { Method::GET })
@@ -107,16 +111,20 @@ impl Vault {
         }
         let jwt = body.as_ref().map_or("", |body| text(&body["jwt"])).to_owned();
         let request = request.body(body.map(|body| body.to_string()).unwrap_or_default().into())?;
-        let response = server
-            .fetch(request, &self.ca_bundle, TIMEOUT)
-            .await
-            .map_err(|error| anyhow!("Vault at {}: {error}", self.address))?;
+        let response =
+            server
+                .fetch(request, &self.ca_bundle, TIMEOUT)
+                .await
+                .map_err(|error| VaultError::Unreachable {
+                    address: self.address.clone(),
+                    reason: error.to_string(),
+                })?;
         answer(response.status(), response.body(), [token, &jwt])
     }
 }
 
 /// Decodes a response. An error quotes Vault's own message, without the `credentials` of the request.
-pub fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result<Value> {
+pub fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result<Value, VaultError> {
     // The first decoder limits memory, and the second keeps the spelling of numbers that pods already have.
     let is_bounded = engenho_patch::decode::json_untyped(body).is_ok();
     let answer: Option<Value> = is_bounded.then(|| serde_json::from_slice(body).ok()).flatten();
@@ -129,15 +137,12 @@ pub fn answer(status: StatusCode, body: &[u8], credentials: [&str; 2]) -> Result
             message = message.replace(credential, "***");
         }
         let words: Vec<&str> = message.split_whitespace().take(200).collect();
-        bail!(
-            "{}",
-            format!("Vault answered {status}: {:.200}", words.join(" ")).trim_end_matches(": ")
-        );
+        let refusal = format!("Vault answered {status}: {:.200}", words.join(" "));
+        return Err(VaultError::Refused(refusal.trim_end_matches(": ").to_owned()));
     }
-    ensure!(
-        body.is_empty() || answer.is_some(),
-        "Vault's answer is not JSON, or has too many values"
-    );
+    if !body.is_empty() && answer.is_none() {
+        return Err(VaultError::NotJson);
+    }
     Ok(answer.unwrap_or_default())
 }
 
@@ -155,7 +160,7 @@ pub fn values(answer: &Value) -> Values {
 
 impl Session {
     /// Reads the fields of the secret at `path`.
-    pub async fn read(&self, server: &Loopback, path: &str) -> Result<Values> {
+    pub async fn read(&self, server: &Loopback, path: &str) -> Result<Values, VaultError> {
         let path = format!("{}/data/{path}", self.vault.mount);
         Ok(values(&self.vault.call(server, &self.token, &path, None).await?))
     }

@@ -202,7 +202,7 @@ impl Cofre {
                     self.objects.merge::<Secret>(&Key::of(secret), "", &patch).await?;
                 }
             }
-            Err(error) => self.recorder.warning(secret, "FailedToResolve", format!("{error:#}")),
+            Err(error) => self.recorder.warning(secret, "FailedToResolve", error.to_string()),
         }
         Ok(())
     }

@@ -3,12 +3,12 @@
 use std::cell::Cell;
 use std::fmt;
 
-use anyhow::{Result, anyhow, ensure};
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
+
+use crate::error::SopsError;
 
 /// Maximum memory of a file's tree, and of its values with their paths.
 pub const BYTES_MAX: usize = 4 << 20;
-pub const TOO_LARGE: &str = "the file has too many or too large values; split it";
 /// Memory of a node, without its text.
 const NODE_BYTES: usize = 64;
 /// Maximum length of a flattened key of the metadata, which is copied for every value below it.
@@ -22,7 +22,7 @@ thread_local! {
 fn charge<E: Error>(bytes: usize) -> Result<(), E> {
     DECODED_BYTES.set(DECODED_BYTES.get().saturating_add(bytes));
     if is_too_large() {
-        Err(E::custom(TOO_LARGE))
+        Err(E::custom(SopsError::TooLarge))
     } else {
         Ok(())
     }
@@ -33,13 +33,13 @@ fn is_too_large() -> bool {
 }
 
 /// Describes a YAML error by its line. Its text can quote the file, which may not be encrypted.
-fn syntax_error(error: &str) -> anyhow::Error {
+fn syntax_error(error: &str) -> SopsError {
     let line = error
         .rsplit_once("line ")
         .map(|(_, rest)| rest.split(|c: char| !c.is_ascii_digit()).next());
     let line = line.flatten().and_then(|line| line.parse::<u32>().ok());
     let place = line.map(|line| format!(": check line {line}")).unwrap_or_default();
-    anyhow!("the file is neither one YAML document, nor JSON, nor dotenv{place}")
+    SopsError::Syntax { place }
 }
 
 #[derive(Debug)]
@@ -59,18 +59,24 @@ pub struct Document {
 }
 
 impl Document {
-    pub fn parse(text: &str) -> Result<Self> {
+    pub fn parse(text: &str) -> Result<Self, SopsError> {
         let text = text.trim_start_matches('\u{feff}');
         if text.lines().any(|line| line.starts_with("sops_mac=")) {
-            ensure!(text.lines().count() <= BYTES_MAX / NODE_BYTES, TOO_LARGE);
+            if text.lines().count() > BYTES_MAX / NODE_BYTES {
+                return Err(SopsError::TooLarge);
+            }
             return Ok(Self::dotenv(text));
         }
         DECODED_BYTES.set(0);
         let parsed = serde_json::from_str(text).or_else(|_| {
-            ensure!(!is_too_large(), TOO_LARGE);
+            if is_too_large() {
+                return Err(SopsError::TooLarge);
+            }
             DECODED_BYTES.set(0);
             let parsed = engenho_yaml::config::from_str(text);
-            ensure!(!is_too_large(), TOO_LARGE);
+            if is_too_large() {
+                return Err(SopsError::TooLarge);
+            }
             parsed.map_err(|error| syntax_error(&error.to_string()))
         });
         let (mut entries, mut metadata) = (Vec::new(), Vec::new());
@@ -84,7 +90,9 @@ impl Document {
                 }
             }
         }
-        ensure!(!metadata.is_empty(), "the file was not encrypted by sops");
+        if metadata.is_empty() {
+            return Err(SopsError::NotEncrypted);
+        }
         Ok(Self {
             tree: Node::Map(entries),
             metadata,

@@ -10,11 +10,11 @@ use std::collections::BTreeMap;
 use aes_gcm::aead::consts::U32;
 use aes_gcm::aead::{Aead, KeyInit, Payload};
 use aes_gcm::{AesGcm, aes::Aes256};
-use anyhow::{Context, Result, anyhow, ensure};
 use data_encoding::{BASE64, HEXUPPER};
 use sha2::{Digest, Sha256, Sha512};
 
-use self::document::{BYTES_MAX, Document, Node, TOO_LARGE};
+use self::document::{BYTES_MAX, Document, Node};
+use crate::error::SopsError;
 use crate::resolver::ENTRY_BYTES;
 
 const ENCRYPTED: &str = "ENC[AES256_GCM,";
@@ -30,7 +30,7 @@ const ATTEMPTS_MAX: usize = 32;
 type Cipher = AesGcm<Aes256, U32>;
 
 /// Returns all values by their path, such as `db/hosts/0`. `identities` is the output of age-keygen.
-pub fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>> {
+pub fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>, SopsError> {
     let document = Document::parse(file)?;
     let mut walk = Walk {
         cipher: data_key(&document, identities)?,
@@ -44,27 +44,25 @@ pub fn decrypt(file: &str, identities: &str) -> Result<BTreeMap<String, Vec<u8>>
     }
     walk.node(&document.tree, "", "")?;
     let mac = open(&walk.cipher, document.setting("mac"), document.setting("lastmodified"));
-    ensure!(
-        mac == Some(HEXUPPER.encode(&walk.mac.finalize()).into()),
-        "the file's MAC does not match: it was edited or reordered without sops"
-    );
+    if mac != Some(HEXUPPER.encode(&walk.mac.finalize()).into()) {
+        return Err(SopsError::Mac);
+    }
     Ok(walk.values)
 }
 
-fn data_key(document: &Document, identities: &str) -> Result<Cipher> {
+fn data_key(document: &Document, identities: &str) -> Result<Cipher, SopsError> {
     let lines = identities.trim_start_matches('\u{feff}').lines();
     let identities: Vec<age::x25519::Identity> = lines.filter_map(|line| line.trim().parse().ok()).take(32).collect();
-    ensure!(
-        !identities.is_empty(),
-        "the key has no valid line that starts with AGE-SECRET-KEY-1"
-    );
-    ensure!(
-        !document
-            .metadata
-            .iter()
-            .any(|(key, _)| key.starts_with("key_groups__list_1")),
-        "files with several key groups are not supported"
-    );
+    if identities.is_empty() {
+        return Err(SopsError::NoIdentity);
+    }
+    if document
+        .metadata
+        .iter()
+        .any(|(key, _)| key.starts_with("key_groups__list_1"))
+    {
+        return Err(SopsError::KeyGroups);
+    }
     let wrapped = document
         .metadata
         .iter()
@@ -90,8 +88,10 @@ fn data_key(document: &Document, identities: &str) -> Result<Cipher> {
     attempts.sort_by_key(|(is_other, ..)| *is_other);
     let mut attempts = attempts.into_iter().take(ATTEMPTS_MAX);
     let key = attempts.find_map(|(_, identity, wrapped)| age::decrypt(identity, wrapped.as_bytes()).ok());
-    let key = key.with_context(|| format!("the file is not encrypted for {}", identities[0].to_public()))?;
-    Cipher::new_from_slice(&key).map_err(|_| anyhow!("the file's data key does not have 32 bytes"))
+    let key = key.ok_or_else(|| SopsError::OtherRecipient {
+        recipient: identities[0].to_public().to_string(),
+    })?;
+    Cipher::new_from_slice(&key).map_err(|_| SopsError::DataKey)
 }
 
 /// Decrypts `ENC[AES256_GCM,data:...,iv:...,tag:...,type:...]`.
@@ -126,11 +126,12 @@ struct Walk {
 
 impl Walk {
     /// `associated` is the path as sops writes it: each key with a colon, and no list indexes.
-    fn node(&mut self, node: &Node, path: &str, associated: &str) -> Result<()> {
-        ensure!(
-            path.len() <= PATH_BYTES_MAX,
-            "a path in the file is longer than {PATH_BYTES_MAX} bytes"
-        );
+    fn node(&mut self, node: &Node, path: &str, associated: &str) -> Result<(), SopsError> {
+        if path.len() > PATH_BYTES_MAX {
+            return Err(SopsError::PathTooLong {
+                bytes_max: PATH_BYTES_MAX,
+            });
+        }
         let (value, is_bool) = match node {
             Node::Map(entries) => {
                 return entries.iter().try_for_each(|(key, value)| {
@@ -143,8 +144,8 @@ impl Walk {
                 return items.try_for_each(|(at, item)| self.node(item, &format!("{path}/{at}"), associated));
             }
             Node::Text(text) if text.starts_with(ENCRYPTED) => {
-                let value = open(&self.cipher, text, associated)
-                    .with_context(|| format!("the value at {path} is damaged, or was moved without sops"))?;
+                let value =
+                    open(&self.cipher, text, associated).ok_or_else(|| SopsError::Damaged { path: path.to_owned() })?;
                 (value, text.ends_with(",type:bool]"))
             }
             Node::Text(text) if self.covers_plain_values => (text.clone().into(), false),
@@ -152,7 +153,9 @@ impl Walk {
             _ => return Ok(()),
         };
         self.bytes += path.len() + value.len() + ENTRY_BYTES;
-        ensure!(self.bytes <= BYTES_MAX, TOO_LARGE);
+        if self.bytes > BYTES_MAX {
+            return Err(SopsError::TooLarge);
+        }
         self.mac.update(&value);
         self.values.insert(
             path[1..].to_owned(),

@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use engenho_gateway_config::{Challenge, Entry, Key, KeyPair};
 use http_body_util::BodyExt;
@@ -17,6 +16,7 @@ use k8s_openapi::api::core::v1::ConfigMap;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 
+use super::error::AcmeError;
 use crate::feed::Feed;
 
 const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
@@ -59,18 +59,18 @@ impl Server {
     }
 
     /// Opens the stored account, or creates one. For a new one, it also returns the credentials to store.
-    pub async fn account(&self, credentials: Option<&[u8]>) -> anyhow::Result<(Account, Option<Vec<u8>>)> {
-        ensure!(
-            self.directory.starts_with("https://") && self.directory.parse::<http::Uri>().is_ok(),
-            "the directory {:?} is not an https URL",
-            self.directory
-        );
+    pub async fn account(&self, credentials: Option<&[u8]>) -> Result<(Account, Option<Vec<u8>>), AcmeError> {
+        if !self.directory.starts_with("https://") || self.directory.parse::<http::Uri>().is_err() {
+            return Err(AcmeError::Directory(self.directory.clone()));
+        }
         let builder = Account::builder_with_http(Box::new(CheckedDirectory(self.http()?)));
-        let failed = || format!("failed to open an account at {}", self.directory);
+        let failed = |error: instant_acme::Error| AcmeError::Account {
+            directory: self.directory.clone(),
+            source: Box::new(error),
+        };
         if let Some(json) = credentials {
-            let credentials =
-                serde_json::from_slice(json).context("the stored ACME account is damaged: delete its Secret")?;
-            return Ok((builder.from_credentials(credentials).await.with_context(failed)?, None));
+            let credentials = serde_json::from_slice(json).map_err(AcmeError::DamagedAccount)?;
+            return Ok((builder.from_credentials(credentials).await.map_err(failed)?, None));
         }
         let contact = self.email.as_ref().map(|email| format!("mailto:{email}"));
         let new = NewAccount {
@@ -81,11 +81,11 @@ impl Server {
         let (account, credentials) = builder
             .create(&new, self.directory.clone(), None)
             .await
-            .with_context(failed)?;
+            .map_err(failed)?;
         Ok((account, Some(serde_json::to_vec(&credentials)?)))
     }
 
-    fn http(&self) -> anyhow::Result<Http> {
+    fn http(&self) -> Result<Http, AcmeError> {
         let mut roots = rustls::RootCertStore::empty();
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
         roots.add_parsable_certificates(CertificateDer::pem_slice_iter(self.ca_pem.as_bytes()).flatten());
@@ -111,12 +111,15 @@ impl HttpClient for Http {
         let client = self.0.clone();
         let exchange = async move {
             let (head, body) = request.into_parts();
+            let Ok(body) = body.collect().await;
             let request = client.request(head.method, head.uri.to_string()).headers(head.headers);
-            let mut response = request.body(body.collect().await?.to_bytes()).send().await?;
+            let mut response = request.body(body.to_bytes()).send().await?;
             let mut body = BytesMut::new();
             while let Some(chunk) = response.chunk().await? {
                 body.extend_from_slice(&chunk);
-                ensure!(body.len() <= RESPONSE_BYTES_MAX, "the response is too large");
+                if body.len() > RESPONSE_BYTES_MAX {
+                    return Err(AcmeError::ResponseTooLarge);
+                }
             }
             Ok(BytesResponse {
                 parts: http::Response::from(response).into_parts().0,
@@ -126,7 +129,7 @@ impl HttpClient for Http {
         Box::pin(async {
             exchange
                 .await
-                .map_err(|error| instant_acme::Error::Other(format!("{error:#}").into()))
+                .map_err(|error: AcmeError| instant_acme::Error::Other(error.with_causes().into()))
         })
     }
 }
@@ -175,7 +178,7 @@ pub async fn order(
     gateway: &str,
     feed: &Feed,
     members: &[String],
-) -> anyhow::Result<KeyPair> {
+) -> Result<KeyPair, AcmeError> {
     let identifiers: Vec<Identifier> = hosts.iter().cloned().map(Identifier::Dns).collect();
     let mut order = account.new_order(&NewOrder::new(&identifiers)).await?;
     let (mut published, mut authorizations) = (Published(feed, Vec::new()), order.authorizations());
@@ -185,11 +188,10 @@ pub async fn order(
         }
         let mut challenge = authorization
             .challenge(ChallengeType::Http01)
-            .context("the server offers no HTTP-01 challenge")?;
-        ensure!(
-            challenge.token.len() <= TOKEN_BYTES_MAX && published.1.len() < hosts.len(),
-            "the server sent too many challenges, or a token that is too long"
-        );
+            .ok_or(AcmeError::NoChallenge)?;
+        if challenge.token.len() > TOKEN_BYTES_MAX || published.1.len() >= hosts.len() {
+            return Err(AcmeError::ChallengeLimit);
+        }
         // Orders for the same name may share a token, and each removes only its own entry.
         let key = Key::from(format!("challenge/{:016x}", fastrand::u64(..)));
         let answer = Challenge {
@@ -217,7 +219,7 @@ pub async fn order(
                 break;
             }
         }
-        bail!("the server did not validate the names: {}", reasons.join("; "));
+        return Err(AcmeError::NotValidated(reasons.join("; ")));
     }
     let key = rcgen::KeyPair::generate()?;
     let mut request = rcgen::CertificateParams::new(Vec::from_iter(hosts.iter().cloned()))?;

@@ -5,6 +5,7 @@
 //! so that one's failing orders delay no other's.
 
 pub mod client;
+mod error;
 pub mod plan;
 mod quota;
 
@@ -13,7 +14,6 @@ use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
 use engenho_controller_runtime::{
     ControlError, Controller, ControllerContext, EventKind, EventRecorder, Key, Requeue, TypedClient,
 };
@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use self::client::Server;
+use self::error::AcmeError;
 use self::quota::Quotas;
 use crate::feed::Feed;
 use crate::host::{Health, Host};
@@ -58,7 +59,7 @@ struct Failure {
 /// An order in progress. Dropping it cancels the order.
 struct Running {
     of: (Order, Option<Server>),
-    result: oneshot::Receiver<anyhow::Result<()>>,
+    result: oneshot::Receiver<Result<(), AcmeError>>,
     _task: AbortOnDropHandle<()>,
 }
 
@@ -163,7 +164,7 @@ impl Issuer {
         for (secret, mut running) in std::mem::take(&mut self.running) {
             match running.result.try_recv() {
                 Err(_) => drop(self.running.insert(secret, running)),
-                Ok(Err(error)) => _ = self.fail(running.of, format!("{error:#}"), true),
+                Ok(Err(error)) => _ = self.fail(running.of, error.with_causes(), true),
                 Ok(Ok(())) => {
                     self.failures.remove(&secret);
                     let (order, text) = (
@@ -240,8 +241,8 @@ impl Issuer {
             let _ = sender.send(
                 match tokio::time::timeout(ORDER_DEADLINE, issuing.catch_unwind()).await {
                     Ok(Ok(issued)) => issued,
-                    Ok(Err(_)) => Err(anyhow::anyhow!("the ACME client panicked")),
-                    Err(_) => Err(anyhow::anyhow!("the ACME server did not finish the order in time")),
+                    Ok(Err(_)) => Err(AcmeError::Panicked),
+                    Err(_) => Err(AcmeError::TimedOut),
                 },
             );
             trigger.fire();
@@ -265,7 +266,7 @@ impl Orderer {
         server: &Server,
         gateway: &str,
         before: Option<&Secret>,
-    ) -> anyhow::Result<()> {
+    ) -> Result<(), AcmeError> {
         let account_key = Key::new(
             SYSTEM,
             &format!(
@@ -274,7 +275,7 @@ impl Orderer {
             ),
         );
         let mut creating = Some(self.account.lock().await);
-        let stored = self.objects.get::<Secret>(&account_key).await?;
+        let stored = self.objects.get::<Secret>(&account_key).await.map_err(Box::new)?;
         let credentials = stored
             .as_ref()
             .and_then(|secret| secret.data.as_ref()?.get("account.json"));
@@ -316,23 +317,23 @@ impl Orderer {
             self.context.now_unix_ms(),
         )
         .is_zero();
-        anyhow::ensure!(
-            !is_due,
-            "the new certificate lacks a name or is already due for renewal: check this host's clock"
-        );
+        if is_due {
+            return Err(AcmeError::AlreadyDue);
+        }
         self.store(&order.secret, secret).await
     }
 
-    async fn store(&self, key: &Key, mut secret: Secret) -> anyhow::Result<()> {
+    async fn store(&self, key: &Key, mut secret: Secret) -> Result<(), AcmeError> {
         (secret.metadata.namespace, secret.metadata.name) =
             (Some(key.namespace.to_string()), Some(key.name.to_string()));
         let stored = match secret.metadata.resource_version {
             Some(_) => self.objects.replace(&secret).await,
             None => self.objects.create(&secret).await,
         };
-        stored
-            .map(drop)
-            .with_context(|| format!("failed to store the Secret {key}"))
+        stored.map(drop).map_err(|error| AcmeError::Store {
+            key: key.clone(),
+            source: Box::new(error),
+        })
     }
 }
 
