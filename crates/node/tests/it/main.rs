@@ -27,6 +27,7 @@ mod proxying;
 mod reference;
 mod security;
 mod support;
+mod tasks;
 mod three;
 mod tickets;
 mod traffic;

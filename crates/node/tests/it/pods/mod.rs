@@ -31,6 +31,7 @@ mod session;
 mod shared_cluster;
 mod shop;
 mod signed;
+mod tasks;
 mod volumes;
 mod wasm;
 mod world;
