@@ -55,6 +55,7 @@ const RENAMED: &[(&str, &str)] = &[
     ("engenho_kubelet::mirror_pods", "engenho_kubelet::mirror_client"),
     ("engenho_lifecycle::garbage", "engenho_lifecycle::garbage_collector"),
     ("engenho_member::api::through", "engenho_member::api::streaming"),
+    ("engenho_member::copy", "engenho_keyfile"),
     ("engenho_member::material", "engenho_member::keys"),
     ("engenho_member::material::vault", "engenho_member::keys::key_store"),
     ("engenho_member::rotation::lead", "engenho_member::rotation::leader"),

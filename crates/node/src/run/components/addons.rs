@@ -7,6 +7,11 @@ use super::{Context, Endpoint};
 /// Starts the add-on manager.
 pub fn start(cx: &Context<'_>, endpoint: &Endpoint) {
     let (router, warnings) = (Arc::clone(&endpoint.router), Arc::clone(&cx.warnings));
-    let task = engenho_addons::run(cx.member.clone(), router, cx.data_dir.join("addons"), warnings);
+    let task = engenho_addons::run(
+        cx.member.clone(),
+        router,
+        cx.data_dir.join(engenho_host::paths::ADDONS_DIR),
+        warnings,
+    );
     cx.supervise("add-ons", task);
 }

@@ -1,14 +1,14 @@
 //! Metrics of the gateway's data plane, by route.
 
-use engenho_traffic::{DURATION_BOUNDS_MS, RouteFigures};
+use engenho_traffic::{DURATION_BOUNDS_MS, RouteStats};
 use prometheus::proto::{Bucket, Histogram, Metric, MetricType};
 
 use super::families::{Families, labels, sample};
 
-pub(super) fn collect(out: &mut Families, routes: &[RouteFigures]) {
-    let responses = routes.iter().flat_map(|figures| {
-        let classes = figures.responses.iter().zip(1..).filter(|(count, _)| **count > 0);
-        classes.map(|(count, class)| counter(*count, &[("code", &format!("{class}xx")), ("route", &figures.route)]))
+pub(super) fn collect(out: &mut Families, routes: &[RouteStats]) {
+    let responses = routes.iter().flat_map(|stats| {
+        let classes = stats.responses.iter().zip(1..).filter(|(count, _)| **count > 0);
+        classes.map(|(count, class)| counter(*count, &[("code", &format!("{class}xx")), ("route", &stats.route)]))
     });
     out.push(
         "engenho_gateway_requests_total",
@@ -22,17 +22,17 @@ pub(super) fn collect(out: &mut Families, routes: &[RouteFigures]) {
         MetricType::HISTOGRAM,
         routes
             .iter()
-            .filter(|figures| figures.connections == 0)
+            .filter(|stats| stats.connections == 0)
             .map(durations)
             .collect(),
     );
-    let relayed = routes.iter().filter(|figures| figures.connections > 0);
+    let relayed = routes.iter().filter(|stats| stats.connections > 0);
     out.push(
         "engenho_gateway_connections_total",
         "TLS and TCP connections and UDP flows, by route.",
         MetricType::COUNTER,
         relayed
-            .map(|figures| counter(figures.connections, &[("route", &figures.route)]))
+            .map(|stats| counter(stats.connections, &[("route", &stats.route)]))
             .collect(),
     );
 }
@@ -43,7 +43,7 @@ fn counter(count: u64, pairs: &[(&str, &str)]) -> Metric {
     metric
 }
 
-fn durations(figures: &RouteFigures) -> Metric {
+fn durations(stats: &RouteStats) -> Metric {
     let (mut histogram, mut total) = (Histogram::default(), 0);
     let bucket = |(bound_ms, count): (&u64, &u64)| {
         let mut bucket = Bucket::default();
@@ -52,11 +52,11 @@ fn durations(figures: &RouteFigures) -> Metric {
         bucket.set_cumulative_count(total);
         bucket
     };
-    histogram.set_bucket(DURATION_BOUNDS_MS.iter().zip(&figures.durations).map(bucket).collect());
-    histogram.set_sample_count(figures.durations.iter().sum());
-    histogram.set_sample_sum(figures.duration_us as f64 / 1e6);
+    histogram.set_bucket(DURATION_BOUNDS_MS.iter().zip(&stats.durations).map(bucket).collect());
+    histogram.set_sample_count(stats.durations.iter().sum());
+    histogram.set_sample_sum(stats.duration_us as f64 / 1e6);
     let mut metric = Metric::default();
     metric.set_histogram(histogram);
-    metric.set_label(labels(&[("route", &figures.route)]));
+    metric.set_label(labels(&[("route", &stats.route)]));
     metric
 }
