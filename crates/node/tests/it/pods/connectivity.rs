@@ -143,7 +143,7 @@ pub async fn names(world: &World) -> anyhow::Result<()> {
     });
     let resolver = resolver.transpose()?;
     if resolver.is_none() {
-        eprintln!("skipped external DNS names: /etc/resolv.conf has only loopback resolvers");
+        eprintln!("skipped: /etc/resolv.conf has only loopback resolvers, so external DNS names are not checked");
     }
     let mut wanted = vec![
         ("A", "echo", Ok(cluster_ip.to_owned())),
