@@ -107,13 +107,14 @@ impl<R> Lifecycle<R> {
 
     /// Moves from `Opening` to `Ready`. Does nothing in other states.
     pub(super) fn mark_ready(&self) {
-        let is_changed = self.change_quietly(|state| match state {
-            State::Opening(replica) => Some(State::Ready(Arc::clone(replica))),
+        self.change_quietly(|state| match state {
+            State::Opening(replica) => {
+                // The caller has no guard. Publishing under the state's lock keeps this before a concurrent close.
+                self.phase.send_replace(ReplicaPhase::Ready);
+                Some(State::Ready(Arc::clone(replica)))
+            }
             _ => None,
         });
-        if is_changed {
-            self.phase.send_replace(ReplicaPhase::Ready);
-        }
     }
 
     /// Waits until no other task opens, restarts or closes the replica.
@@ -146,17 +147,14 @@ impl<R> Lifecycle<R> {
         self.lacks_space.store(lacks_space, Ordering::Relaxed);
     }
 
-    /// Moves to the state that `next` returns, if any, and wakes no receiver. Returns whether it moved.
-    fn change_quietly(&self, next: impl FnOnce(&State<R>) -> Option<State<R>>) -> bool {
-        let mut is_changed = false;
+    /// Moves to the state that `next` returns, if any, and wakes no receiver.
+    fn change_quietly(&self, next: impl FnOnce(&State<R>) -> Option<State<R>>) {
         self.state.send_if_modified(|state| {
             if let Some(next) = next(state) {
                 *state = next;
-                is_changed = true;
             }
             false
         });
-        is_changed
     }
 }
 
