@@ -3,6 +3,7 @@
 mod backoff;
 pub mod file;
 pub mod helper;
+pub mod mountinfo;
 pub mod task;
 mod wait;
 

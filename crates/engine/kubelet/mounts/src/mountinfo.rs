@@ -1,15 +1,11 @@
-//! Parser of `/proc/self/mountinfo`.
-//!
-//! A missed mount would let a removal enter it. The procfs crate is therefore not used: it leaves the octal escapes in
-//! mount points, and rejects the whole table if one line is not UTF-8.
+//! Lookups in the mount table.
 
-use std::ffi::OsString;
-use std::os::unix::ffi::OsStringExt;
 use std::path::{Component, Path, PathBuf};
+
+pub(crate) use foundation::mountinfo::Mount;
 
 use crate::VolumeError;
 
-const FILE: &str = "/proc/self/mountinfo";
 /// File systems whose server can be unreachable, or shared with other machines. `fuse` stands for all its subtypes.
 const NETWORK_TYPES: [&str; 13] = [
     "9p", "afs", "autofs", "beegfs", "ceph", "cifs", "fuse", "gpfs", "lustre", "nfs", "nfs4", "smb3", "virtiofs",
@@ -17,55 +13,9 @@ const NETWORK_TYPES: [&str; 13] = [
 /// Maximum number of symlinks in a path, as in Linux.
 const LINKS_MAX: usize = 40;
 
-/// One mount.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Mount {
-    pub point: PathBuf,
-    pub fs_type: String,
-}
-
 /// Returns all mounts in mount order, so that a mount comes after the one it covers.
 pub(crate) fn read() -> Result<Vec<Mount>, VolumeError> {
-    let text = std::fs::read(FILE).map_err(VolumeError::io("read", FILE))?;
-    Ok(parse(&text))
-}
-
-/// Parses mountinfo, skipping malformed lines.
-fn parse(text: &[u8]) -> Vec<Mount> {
-    text.split(|byte| *byte == b'\n').filter_map(line).collect()
-}
-
-/// Parses one line. The mount point is the fifth field; options and tags follow up to a `-`, and then the filesystem
-/// type.
-fn line(line: &[u8]) -> Option<Mount> {
-    let mut fields = line.split(|byte| *byte == b' ');
-    let point = fields.nth(4)?;
-    let fs_type = fields.skip_while(|field| *field != b"-").nth(1)?;
-    Some(Mount {
-        point: PathBuf::from(OsString::from_vec(unescape(point))),
-        fs_type: String::from_utf8_lossy(fs_type).into_owned(),
-    })
-}
-
-/// Decodes the octal escapes that the kernel uses for space, tab, newline and backslash.
-fn unescape(field: &[u8]) -> Vec<u8> {
-    let mut out = Vec::with_capacity(field.len());
-    let mut rest = field;
-    while let Some((first, after)) = rest.split_first() {
-        let digits = after.get(..3).filter(|_| *first == b'\\');
-        let value = digits.and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        match value {
-            Some(value) => {
-                out.push(value);
-                rest = &after[3..];
-            }
-            None => {
-                out.push(*first);
-                rest = after;
-            }
-        }
-    }
-    out
+    foundation::mountinfo::read().map_err(VolumeError::io("read", foundation::mountinfo::FILE))
 }
 
 /// Returns the mounts at and below a path, in unmount order.
@@ -110,8 +60,6 @@ pub(crate) fn on_network(mounts: &[Mount], path: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     #[test]
@@ -129,6 +77,7 @@ mod tests {
         let mounts = [("nas", "nfs4"), ("s3", "fuse.rclone"), ("disk", "fuseblk")].map(|(point, fs_type)| Mount {
             point: top.join(point),
             fs_type: fs_type.into(),
+            ..Mount::default()
         });
         for (path, expected) in [
             ("nas", Some("nas")),
@@ -152,7 +101,7 @@ mod tests {
             30 21 0:25 / /var/lib/a\\040b rw - tmpfs tmpfs rw,size=1k\n\
             31 30 0:26 /x /var/lib/a\\040b/c ro master:1 propagate_from:2 - nfs4 s:/x rw\n\
             nonsense\n";
-        let mounts = parse(text);
+        let mounts = foundation::mountinfo::parse(text);
         let points: Vec<_> = mounts
             .iter()
             .map(|mount| (mount.point.to_str().unwrap(), mount.fs_type.as_str()))
@@ -167,31 +116,5 @@ mod tests {
         assert_eq!(undone, ["nfs4", "tmpfs"]);
         assert_eq!(at(&mounts, Path::new("/var/lib/a b")).unwrap().fs_type, "tmpfs");
         assert!(at(&mounts, Path::new("/var")).is_none());
-    }
-
-    #[test]
-    fn mount_points_keep_bytes_that_are_not_utf8() {
-        let mounts = parse(b"30 21 0:25 /\xfe /a\xff\\134040 rw - tmpfs \xfd rw\n31 21 0:26 / /b rw - tmpfs  rw\n");
-        let points: Vec<_> = mounts
-            .into_iter()
-            .map(|mount| mount.point.into_os_string().into_vec())
-            .collect();
-        assert_eq!(points, [b"/a\xff\\040".to_vec(), b"/b".to_vec()]);
-    }
-
-    proptest! {
-        #[test]
-        fn parse_never_panics(text: Vec<u8>) {
-            parse(&text);
-        }
-
-        #[test]
-        fn octal_escapes_are_decoded(name in "[a-z \t\n\\\\]{0,20}") {
-            let escaped: String = name.chars().map(|c| match c {
-                ' ' | '\t' | '\n' | '\\' => format!("\\{:03o}", c as u32),
-                c => c.to_string(),
-            }).collect();
-            prop_assert_eq!(unescape(escaped.as_bytes()), name.into_bytes());
-        }
     }
 }

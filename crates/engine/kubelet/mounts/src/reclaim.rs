@@ -246,6 +246,7 @@ mod tests {
             let mount = Mount {
                 point: share.clone(),
                 fs_type: fs_type.into(),
+                ..Mount::default()
             };
             assert_eq!(scan(&records, std::slice::from_ref(&share), &[mount]).len(), adopted);
             assert_eq!(records.all().len(), adopted);

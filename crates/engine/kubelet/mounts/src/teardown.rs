@@ -124,6 +124,7 @@ mod tests {
         let mount = |point: &str, fs_type: &str| Mount {
             point: point.into(),
             fs_type: fs_type.into(),
+            ..Mount::default()
         };
         let mounts = [
             mount("/", "ext4"),

@@ -6,6 +6,7 @@ use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
+use foundation::mountinfo;
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags};
 use rustix::mount::{
@@ -193,46 +194,18 @@ pub(crate) fn mounted_below(dir: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
         dir => dir?,
     };
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    let points = mounts.lines().filter_map(|line| line.split(' ').nth(4)).map(unescape);
-    let mut found: Vec<PathBuf> = points.filter(|point| point.starts_with(&dir)).collect();
-    found.reverse();
-    Ok(found)
+    let points = mountinfo::read()?.into_iter().rev().map(|mount| mount.point);
+    Ok(points.filter(|point| point.starts_with(&dir)).collect())
 }
 
 /// Returns whether the mount that contains `path` has shared propagation.
 pub(crate) fn is_shared(path: &Path) -> io::Result<bool> {
     let path = fs::canonicalize(path)?;
-    let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-    let around = mounts.lines().filter_map(|line| {
-        let point = unescape(line.split(' ').nth(4)?);
-        path.starts_with(&point).then(|| (point.components().count(), line))
-    });
+    let mounts = mountinfo::read()?;
+    let around = mounts.iter().filter(|mount| path.starts_with(&mount.point));
     // Among mounts on the same mount point, the last one is on top.
-    let nearest = around.max_by_key(|(depth, _)| *depth);
-    Ok(nearest.is_some_and(|(_, line)| line.split(' ').skip(6).any(|field| field.starts_with("shared:"))))
-}
-
-/// Decodes the octal escapes of a mountinfo path.
-fn unescape(point: &str) -> PathBuf {
-    let mut bytes = Vec::with_capacity(point.len());
-    let mut rest = point.as_bytes();
-    while let Some((first, more)) = rest.split_first() {
-        let octal = more
-            .get(..3)
-            .and_then(|digits| u8::from_str_radix(std::str::from_utf8(digits).ok()?, 8).ok());
-        match octal {
-            Some(byte) if *first == b'\\' => {
-                bytes.push(byte);
-                rest = &more[3..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = more;
-            }
-        }
-    }
-    PathBuf::from(<std::ffi::OsString as std::os::unix::ffi::OsStringExt>::from_vec(bytes))
+    let nearest = around.max_by_key(|mount| mount.point.components().count());
+    Ok(nearest.is_some_and(|mount| mount.is_shared))
 }
 
 /// Opens a path with `RESOLVE_IN_ROOT`, so that no symlink can escape `root`.
@@ -333,12 +306,6 @@ pub(crate) fn protected(file: &Path) -> io::Result<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn mountinfo_escapes_are_decoded() {
-        assert_eq!(unescape(r"/a\040b\134c"), Path::new(r"/a b\c"));
-        assert_eq!(unescape(r"/plain\0"), Path::new(r"/plain\0"));
-    }
 
     #[test]
     fn symlinks_cannot_escape_the_rootfs() {

@@ -163,9 +163,7 @@ fn mounted_by(name: &str) -> Option<u32> {
     let mut pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
     pids.find(|pid| {
         let text = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
-        // The fourth field is the mounted directory, relative to the root of its file system.
-        let lines = text.split(|byte| *byte == b'\n');
-        let mut roots = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(3));
-        roots.any(|root| root.split(|byte| *byte == b'/').any(|part| part == name.as_bytes()))
+        let mounts = foundation::mountinfo::parse(&text);
+        mounts.iter().any(|mount| mount.root.iter().any(|part| part == name))
     })
 }

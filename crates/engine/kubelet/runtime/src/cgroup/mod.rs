@@ -9,6 +9,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::mountinfo::{self, Mount};
+
 /// Standard cgroup mount point.
 const ROOT: &str = "/sys/fs/cgroup";
 
@@ -40,8 +42,7 @@ pub(crate) struct Hierarchy {
 impl Hierarchies {
     /// Detects the hierarchies from `/proc/self/mountinfo`.
     pub(crate) fn detect() -> io::Result<Hierarchies> {
-        let mounts = fs::read_to_string("/proc/self/mountinfo")?;
-        Hierarchies::read(&mounts).ok_or_else(|| {
+        Hierarchies::read(&mountinfo::read()?).ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::NotFound,
                 format!("no cgroup hierarchy is mounted at {ROOT}"),
@@ -49,24 +50,17 @@ impl Hierarchies {
         })
     }
 
-    fn read(mountinfo: &str) -> Option<Hierarchies> {
+    fn read(mounts: &[Mount]) -> Option<Hierarchies> {
         let mut legacy: Vec<Hierarchy> = Vec::new();
-        for line in mountinfo.lines() {
-            // See proc_pid_mountinfo(5): mount fields, a dash, then filesystem fields.
-            let Some((mount, filesystem)) = line.split_once(" - ") else {
-                continue;
-            };
-            let (Some(point), Some(kind)) = (mount.split(' ').nth(4), filesystem.split(' ').next()) else {
-                continue;
-            };
-            match kind {
-                "cgroup2" if point == ROOT => return Some(Hierarchies::Unified(point.into())),
-                "cgroup" if point.starts_with(ROOT) => {
-                    let options = filesystem.split(' ').nth(2).unwrap_or_default();
-                    let controllers = options.split(',').filter(|option| !GENERAL_OPTIONS.contains(option));
+        for mount in mounts {
+            match mount.fs_type.as_str() {
+                "cgroup2" if mount.point == Path::new(ROOT) => return Some(Hierarchies::Unified(ROOT.into())),
+                "cgroup" if mount.point.starts_with(ROOT) => {
+                    let options = mount.super_options.split(',');
+                    let controllers = options.filter(|option| !GENERAL_OPTIONS.contains(option));
                     let found = Hierarchy {
                         controllers: controllers.map(str::to_owned).collect(),
-                        mount: point.into(),
+                        mount: mount.point.clone(),
                     };
                     // A hierarchy may be mounted twice on the same mount point.
                     legacy.retain(|other| other.mount != found.mount);
@@ -242,10 +236,21 @@ fn remove_tree(dir: &Path) -> io::Result<()> {
 mod tests {
     use super::*;
 
+    fn detect(table: impl AsRef<[u8]>) -> Option<Hierarchies> {
+        Hierarchies::read(&mountinfo::parse(table.as_ref()))
+    }
+
+    #[test]
+    fn mount_point_that_is_not_utf8_does_not_hide_the_hierarchy() {
+        let table = b"29 23 8:17 / /media/caf\xe9 rw - vfat /dev/sdb1 rw\n\
+            30 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n";
+        assert_eq!(detect(table), Some(Hierarchies::Unified(ROOT.into())));
+    }
+
     #[test]
     fn cgroup_v2_is_detected() {
         let mounts = "30 23 0:26 / /sys/fs/cgroup rw,nosuid shared:9 - cgroup2 cgroup2 rw,nsdelegate\n";
-        let found = Hierarchies::read(mounts).expect("hierarchies");
+        let found = detect(mounts).expect("hierarchies");
         assert!(found.unified());
         assert_eq!(found.dir("memory", "/a/b"), Some("/sys/fs/cgroup/a/b".into()));
         assert_eq!(found.dirs("a").len(), 1);
@@ -259,7 +264,7 @@ mod tests {
             40 32 0:37 / /sys/fs/cgroup/pids rw,relatime - cgroup cgroup rw,pids\n\
             41 32 0:38 / /sys/fs/cgroup/systemd rw - cgroup cgroup rw,xattr,name=systemd\n\
             42 32 0:39 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
-        let found = Hierarchies::read(mounts).expect("hierarchies");
+        let found = detect(mounts).expect("hierarchies");
         assert!(!found.unified());
         assert_eq!(found.dir("cpuacct", "/a"), Some("/sys/fs/cgroup/cpu,cpuacct/a".into()));
         assert_eq!(found.dir("memory", "/a"), None);
@@ -280,6 +285,6 @@ mod tests {
 
     #[test]
     fn host_without_cgroups_has_no_hierarchy() {
-        assert_eq!(Hierarchies::read("22 1 254:0 / / rw - ext4 /dev/vda rw\n"), None);
+        assert_eq!(detect("22 1 254:0 / / rw - ext4 /dev/vda rw\n"), None);
     }
 }
