@@ -29,7 +29,7 @@ use crate::piece_store::PieceStore;
 use crate::plan::{Availability, Blake3, PartialBlob};
 use crate::socket::Socket;
 use crate::watch_events::EventCache;
-use crate::wire::{self, ALPN, Holdings, ImageInfo, Request};
+use crate::wire::{self, ALPN, BlobAvailability, ImageInfo, Request};
 
 /// Timeout of a query. A member that has just failed delays a pull by this long.
 const QUERY_DEADLINE: Duration = Duration::from_secs(2);
@@ -224,17 +224,17 @@ impl Exchange {
             let digests: Vec<Digest> = blobs.iter().map(|(digest, _)| digest.clone()).collect();
             let mut all = vec![(self.me(), digests.iter().map(|digest| self.has(digest)).collect())];
             all.extend(
-                self.query_all::<Holdings>(&Request::Blobs { digests, hash: false }, &HashSet::new())
+                self.query_all::<BlobAvailability>(&Request::Blobs { digests, hash: false }, &HashSet::new())
                     .await,
             );
             let holding = |(place, (digest, bytes)): (usize, (Digest, u64))| {
-                let members = all
-                    .iter()
-                    .filter_map(|(id, has): &(MemberId, Holdings)| match has.get(place)? {
-                        Availability::Nothing => None,
-                        Availability::Whole(_) => Some((*id, bytes)),
-                        Availability::Part(part) => Some((*id, part.bytes.min(bytes))),
-                    });
+                let members =
+                    all.iter()
+                        .filter_map(|(id, has): &(MemberId, BlobAvailability)| match has.get(place)? {
+                            Availability::Nothing => None,
+                            Availability::Whole(_) => Some((*id, bytes)),
+                            Availability::Part(part) => Some((*id, part.bytes.min(bytes))),
+                        });
                 BlobHolders {
                     digest,
                     bytes,

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::exchange::{Exchange, Transfer, Transfers};
 use crate::piece_store::{Piece, PieceError};
 use crate::plan::{self, Availability, Blake3, PartialBlob, TransferMode};
-use crate::wire::{self, Holdings, PIECE_BYTES, Request};
+use crate::wire::{self, BlobAvailability, PIECE_BYTES, Request};
 
 /// Time that a member gets to hash a blob: this, plus one second per `HASHING_BYTES_PER_S`.
 const HASHING_MIN: Duration = Duration::from_secs(2);
@@ -262,7 +262,7 @@ impl Exchange {
         let arriving = self.wanted.lock().get(digest).cloned();
         let failed = arriving.map(|arriving| arriving.failed.lock().clone());
         let responses = self
-            .query_all::<Holdings>(
+            .query_all::<BlobAvailability>(
                 &Request::Blobs {
                     digests: vec![digest.clone()],
                     hash,

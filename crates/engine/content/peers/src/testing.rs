@@ -7,13 +7,13 @@ use iroh_blobs::store::IROH_BLOCK_SIZE;
 
 use crate::Binary;
 use crate::piece_store::{Piece, chunks};
-use crate::wire::{self, Holdings, ImageInfo, PIECE_BYTES, Request};
+use crate::wire::{self, BlobAvailability, ImageInfo, PIECE_BYTES, Request};
 
 /// Decodes `stream` as each request and response type.
 pub async fn read_messages(stream: &[u8]) {
     let _ = wire::read::<Request>(&mut { stream }).await;
     let _ = wire::read::<Option<ImageInfo>>(&mut { stream }).await;
-    let _ = wire::read::<Holdings>(&mut { stream }).await;
+    let _ = wire::read::<BlobAvailability>(&mut { stream }).await;
     let _ = wire::read::<Binary>(&mut { stream }).await;
 }
 

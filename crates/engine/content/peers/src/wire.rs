@@ -62,7 +62,7 @@ pub(crate) struct ImageInfo {
 }
 
 /// The response to [`Request::Blobs`].
-pub(crate) type Holdings = Vec<Availability>;
+pub(crate) type BlobAvailability = Vec<Availability>;
 
 /// Sends a frame without copying it.
 pub(crate) async fn write_frame(to: &mut SendStream, frame: Bytes) -> io::Result<()> {
