@@ -10,16 +10,13 @@ pub mod output;
 pub mod run;
 
 use std::ffi::OsString;
-use std::io::Write as _;
 use std::process::ExitCode;
-use std::sync::Arc;
 
 #[allow(deprecated)]
 pub use self::compat::{admin, snapshot, upgrade};
 
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
-    foundation::task::set_failure_handler(Arc::new(exit_after_failure));
     let arguments: Vec<OsString> = std::env::args_os().collect();
     if let Some(code) = entry_points::run(&arguments) {
         return code;
@@ -43,11 +40,4 @@ pub fn main() -> ExitCode {
             ExitCode::from(error.exit_code())
         }
     }
-}
-
-/// Ends the process after the panic of a critical task. A running member replaces this handler with its halt.
-fn exit_after_failure(task: &'static str) {
-    // `eprintln!` would panic on a closed pipe, and so prevent the exit.
-    let _ = writeln!(std::io::stderr(), "error: critical task `{task}` failed");
-    std::process::exit(1);
 }
