@@ -38,7 +38,7 @@ impl Leader {
                 Box::new(move |entries| contracts.set_contracts(entries)),
             );
             leader.0.send_replace(Some(Arc::clone(&feed)));
-            manager.add_task(|stop| async move {
+            manager.add_named_task("traffic host tracker", |stop| async move {
                 stop.run_until_cancelled(hosts::follow(member, known, nodes)).await;
                 leader
                     .0
