@@ -40,7 +40,7 @@ pub(crate) fn of(group: &str, version: &str, plural: &str) -> &'static Validatio
 
 #[cfg(test)]
 mod tests {
-    use engenho_catalog::{Catalog, declarations};
+    use engenho_catalog::{Catalog, Verb, declarations};
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -135,5 +135,25 @@ mod tests {
             }
         }
         assert!(of("example.com", "v1", "pods").create.is_none());
+    }
+
+    #[test]
+    fn updatable_subresources_have_validation() {
+        let mut without = Vec::new();
+        for resource in Catalog::builtin().resources() {
+            let validated = of(&resource.group, &resource.version, &resource.plural).subresources;
+            for subresource in &resource.subresources {
+                let name = &*subresource.name;
+                let is_updatable = subresource.verbs.contains(Verb::Update) && name != "proxy";
+                if is_updatable && !validated.iter().any(|(it, _)| *it == name) {
+                    without.push(format!("{}/{name}", resource.plural));
+                }
+            }
+        }
+        without.sort_unstable();
+        assert_eq!(
+            without,
+            ["cronjobs/status", "persistentvolumes/status", "servicecidrs/status"]
+        );
     }
 }

@@ -335,4 +335,23 @@ mod tests {
             }
         }
     }
+
+    /// The count keeps these rows out of the cache, which refreshes only the Age cell.
+    #[test]
+    fn relative_times_besides_the_age_are_counted() {
+        let time = "2026-01-01T00:00:00Z";
+        let restarted = json!({"restartCount": 1, "lastState": {"terminated": {"finishedAt": time}}});
+        let cases: [(Printer, Value); 5] = [
+            (pod::cells, json!({"status": {"containerStatuses": [restarted]}})),
+            (batch::job, json!({"status": {"startTime": time}})),
+            (batch::cron_job, json!({"status": {"lastScheduleTime": time}})),
+            (core::event, json!({"firstTimestamp": time})),
+            (misc::event_v1, json!({"eventTime": time})),
+        ];
+        for (printer, object) in cases {
+            let row = Row::new(&object, 0);
+            printer(&row);
+            assert_eq!(row.relative_times.get(), 2, "{object}");
+        }
+    }
 }
