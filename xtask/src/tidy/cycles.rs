@@ -12,7 +12,12 @@ use super::source::Code;
 use super::{File, Violation};
 
 /// Source folders of the crates that the rule applies to.
-const LAYERED: [&str; 1] = ["crates/engine/apiserver/src"];
+const LAYERED: [&str; 4] = [
+    "crates/engine/apiserver/src",
+    "crates/engine/control/routing/src",
+    "crates/engine/kubelet/src",
+    "crates/engine/network/gateway/src",
+];
 
 /// The module that holds a crate's deprecated aliases.
 const COMPAT: &str = "compat";

@@ -69,16 +69,24 @@ const COMPOSERS: [&str; 2] = ["crates/node", "sim"];
 /// Directory of packages outside the workspace, which have their own versions and lock file.
 pub(super) const OUTSIDE: &str = "crates/node/tests/clients";
 
+/// The crate below both halves.
+const FOUNDATION: &str = "foundation";
+
 /// Checks every manifest.
 pub(super) fn check(files: &[File]) -> Vec<Violation> {
     let manifests = files
         .iter()
         .filter(|file| file.path.file_name().is_some_and(|name| name == "Cargo.toml"));
+    let ours: Vec<&str> = manifests
+        .clone()
+        .filter_map(package_name)
+        .map(|(name, _)| name)
+        .collect();
     manifests
         .flat_map(|file| {
             let mut found = match file.path.starts_with(OUTSIDE) {
                 true => Vec::new(),
-                false => Manifest::read(file).check(),
+                false => Manifest::read(file).check(&ours),
             };
             found.extend(check_mutations(file));
             found
@@ -91,6 +99,13 @@ pub(super) fn package_name(file: &File) -> Option<(&str, usize)> {
     let manifest = Manifest::read(file);
     let entry = manifest.value("package", "name")?;
     Some((entry.value.trim_matches('"'), entry.line))
+}
+
+/// Returns whether a manifest depends on the crate `name`, other than for its tests or its build script.
+pub(super) fn links(file: &File, name: &str) -> bool {
+    let manifest = Manifest::read(file);
+    let mut dependencies = manifest.dependencies();
+    dependencies.any(|(of, section, ..)| of == name && !section.ends_with("dev-") && !section.ends_with("build-"))
 }
 
 /// The feature that compiles mutations (injected bugs) in, and the crate that enables them.
@@ -236,7 +251,8 @@ impl<'a> Manifest<'a> {
         })
     }
 
-    fn check(&self) -> Vec<Violation> {
+    /// `ours` has the names of all crates in the repository.
+    fn check(&self, ours: &[&str]) -> Vec<Violation> {
         let mut found = Vec::new();
         let mut report = |line, message: String| {
             found.push(Violation {
@@ -284,7 +300,7 @@ impl<'a> Manifest<'a> {
             }
             let for_tests = section.ends_with("dev-");
             if PURE.contains(&name) && !for_tests {
-                if IMPURE.contains(&of) {
+                if IMPURE.contains(&of) || of == FOUNDATION {
                     report(
                         line,
                         format!("{name} is pure and cannot depend on {of}, which does I/O or needs a runtime"),
@@ -292,6 +308,12 @@ impl<'a> Manifest<'a> {
                 } else if is_ours(of) && !PURE.contains(&of) {
                     report(line, format!("{name} is pure and cannot depend on {of}, which is not"));
                 }
+            }
+            if name == FOUNDATION && of != name && ours.contains(&of) {
+                report(
+                    line,
+                    format!("{name} cannot depend on {of}: it is below all our other crates"),
+                );
             }
             if distribution && of.starts_with("engenho") {
                 report(
@@ -360,6 +382,33 @@ mod tests {
         assert_eq!(
             messages("crates/engine/apiserver/patch/Cargo.toml", "engenho-patch", impure).len(),
             1
+        );
+    }
+
+    #[test]
+    fn pure_crate_may_use_foundation_only_in_tests() {
+        let count = |section: &str| {
+            let dependencies = format!("[{section}]\nfoundation.workspace = true\n");
+            messages("crates/revoada/core/Cargo.toml", "revoada-core", &dependencies).len()
+        };
+        assert_eq!((count("dependencies"), count("dev-dependencies")), (1, 0));
+    }
+
+    #[test]
+    fn dependency_of_foundation_on_our_crates_is_reported() {
+        let manifest = |path: &str, name: &str, dependencies: &str| File {
+            path: path.into(),
+            text: format!("[package]\nname = \"{name}\"\n{HEAD}{dependencies}"),
+        };
+        let dependencies = "[dependencies]\ntokio.workspace = true\n[dev-dependencies]\nsim-plan.workspace = true\n";
+        let found = check(&[
+            manifest("crates/foundation/Cargo.toml", "foundation", dependencies),
+            manifest("sim/plan/Cargo.toml", "sim-plan", ""),
+        ]);
+        assert_eq!(found.len(), 1);
+        assert_eq!(
+            found[0].to_string(),
+            "crates/foundation/Cargo.toml:10: foundation cannot depend on sim-plan: it is below all our other crates"
         );
     }
 

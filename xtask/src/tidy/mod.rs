@@ -1,13 +1,14 @@
 //! `cargo xtask tidy`: repository rules that rustc and clippy do not enforce.
 //!
-//! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names, and
-//! [`cycles`] checks imports between modules. Each violation is printed as `file:line`, so that an editor can jump to
-//! it.
+//! [`source`] checks source files, [`manifest`] checks manifests and dependencies, [`names`] checks crate names,
+//! [`cycles`] checks imports between modules, and [`spawns`] checks clippy's configuration. Each violation is printed
+//! as `file:line`, so that an editor can jump to it.
 
 mod cycles;
 mod manifest;
 mod names;
 mod source;
+mod spawns;
 
 use std::fmt;
 use std::fs;
@@ -49,11 +50,13 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
         collect(&root, Path::new(folder), &mut files)?;
     }
     collect_file(&root, Path::new("Cargo.toml"), &mut files)?;
+    collect_file(&root, Path::new(spawns::CONFIG), &mut files)?;
     files.sort_by(|a, b| a.path.cmp(&b.path));
     let mut violations = source::check(&files);
     violations.extend(manifest::check(&files));
     violations.extend(names::check(&files));
     violations.extend(cycles::check(&files));
+    violations.extend(spawns::check(&files));
     violations.sort();
     for violation in &violations {
         println!("{violation}");
@@ -67,7 +70,7 @@ pub fn run(_args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Reads every source file and manifest under `folder`.
+/// Reads every source file, manifest and clippy configuration under `folder`.
 fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<()> {
     let listed = fs::read_dir(root.join(folder)).with_context(|| format!("failed to list {}", folder.display()))?;
     for entry in listed {
@@ -79,7 +82,7 @@ fn collect(root: &Path, folder: &Path, files: &mut Vec<File>) -> anyhow::Result<
             if name != "target" && name != "node_modules" && !name.starts_with('.') {
                 collect(root, &path, files)?;
             }
-        } else if name == "Cargo.toml" || name.ends_with(".rs") {
+        } else if name == "Cargo.toml" || name == spawns::CONFIG || name.ends_with(".rs") {
             collect_file(root, &path, files)?;
         }
     }
