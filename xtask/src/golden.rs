@@ -41,7 +41,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         .clone()
         .unwrap_or_else(|| crate::workspace().join("../shared/golden"));
     if !from.join("record.py").is_file() {
-        println!("golden: skipped, no recordings at {}", from.display());
+        println!("skipped: there are no recordings at {}", from.display());
         return Ok(());
     }
     let binary = match &args.binary {

@@ -64,7 +64,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let from = args.from.unwrap_or(default);
     if !from.is_dir() {
         if args.check {
-            println!("forge: skipped, no reference data at {}", from.display());
+            println!("skipped: there is no reference data at {}", from.display());
             return Ok(());
         }
         bail!(

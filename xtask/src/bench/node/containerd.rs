@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::{Context, ensure};
 use engenho_harness::Host;
 use engenho_harness::images::{ImageBuilder, Images, PROGRAM};
+use foundation::Wait;
 
 /// Sandbox (pause) image.
 const PAUSE: &str = "localhost/tests/pause:1";
@@ -71,17 +72,18 @@ impl Containerd {
     }
 
     fn wait(&mut self, log: &Path) -> anyhow::Result<()> {
-        let began = Instant::now();
-        while self.control(&["version"]).is_err() {
-            let ended = self.process.try_wait()?;
-            if ended.is_some() || began.elapsed() > START {
-                bail!(
-                    "containerd failed to start: {}",
-                    fs::read_to_string(log).unwrap_or_default()
-                );
-            }
-            std::thread::sleep(Duration::from_millis(100));
-        }
+        // The wait also ends when the process does, with `false`.
+        let wait = Wait::new("containerd", START).every(Duration::from_millis(100));
+        let is_up = wait.block_until(|| match self.control(&["version"]) {
+            Ok(()) => Ok(true),
+            Err(error) if matches!(self.process.try_wait(), Ok(None)) => Err(error),
+            Err(_) => Ok(false),
+        });
+        ensure!(
+            matches!(is_up, Ok(true)),
+            "containerd failed to start: {}",
+            fs::read_to_string(log).unwrap_or_default()
+        );
         Ok(())
     }
 
