@@ -1,4 +1,5 @@
-//! `cargo xtask dist`: builds a tarball and a Debian package, with man pages, shell completions and checksums.
+//! `cargo xtask dist`: builds a tarball and a Debian package, with man pages, shell completions, an SBOM, licence
+//! notices and checksums.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,6 +10,8 @@ use anyhow::{Context, Result, bail, ensure};
 use sha2::{Digest, Sha256};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The flag that selects the features of the packaged binary.
+pub const FEATURES: &str = "--features=wasi,tlisp";
 /// Shells, each with Debian's completion path under `/usr/share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/engenho"),
@@ -27,7 +30,9 @@ pub struct Args {
 }
 
 pub fn run(args: Args) -> Result<()> {
-    output(Command::new("dpkg-deb").arg("--version"))?;
+    for program in ["dpkg-deb", "python3"] {
+        output(Command::new(program).arg("--version"))?;
+    }
     let binary = args.binary.map_or_else(|| crate::bench::build("dist"), Ok)?;
     let arch = std::env::consts::ARCH;
     let debian_arch = match arch {
@@ -98,6 +103,9 @@ fn fill(prefix: &Path, binary: &Path) -> Result<()> {
             0o644,
         )?;
     }
+    let mut notices = Command::new("python3");
+    notices.arg(workspace.join("scripts/third_party.py")).arg(FEATURES);
+    output(notices.arg(share.join("doc/engenho")))?;
     Ok(())
 }
 

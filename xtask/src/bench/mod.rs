@@ -173,7 +173,7 @@ pub fn build(profile: &str) -> anyhow::Result<PathBuf> {
     ];
     let output = Command::new(cargo)
         .args(arguments)
-        .args((profile == "dist").then_some("--features=wasi,tlisp"))
+        .args((profile == "dist").then_some(crate::dist::FEATURES))
         .current_dir(crate::workspace())
         .stderr(std::process::Stdio::inherit())
         .output()
