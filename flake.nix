@@ -76,6 +76,8 @@
             pkgs.cargo-deny
             pkgs.cargo-nextest
             pkgs.kubectl
+            pkgs.mdbook
+            pkgs.python3
           ];
         };
       });
