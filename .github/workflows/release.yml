@@ -11,12 +11,25 @@ jobs:
   build:
     strategy:
       matrix:
-        # The oldest runners, because a binary needs the glibc that it was built with.
-        runner: [ubuntu-22.04, ubuntu-22.04-arm]
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
+    # A binary needs the glibc that it was built with. This image has 2.28, and gets updates until 2029.
+    container: almalinux:8
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - name: Install the build tools
+        shell: bash
+        run: |
+          dnf install -y epel-release
+          dnf install -y dpkg gcc git-core gzip python3.12 tar
+          ln -s /usr/bin/python3.12 /usr/local/bin/python3
+          curl --proto '=https' --tlsv1.2 -sSf https://sh.rustup.rs | sh -s -- -y --profile minimal
+          echo "$HOME/.cargo/bin" >>"$GITHUB_PATH"
+          # The build embeds the commit, and the checkout's folder belongs to another user.
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
       - run: cargo xtask dist
       - name: Check that the tag is the version
         run: ls target/packages/engenho_"${GITHUB_REF_NAME#v}"_*.deb
@@ -27,7 +40,7 @@ jobs:
 
   publish:
     needs: build
-    runs-on: ubuntu-22.04
+    runs-on: ubuntu-24.04
     permissions:
       contents: write
     steps:
