@@ -3,6 +3,8 @@
 # setting `stages` to all known names.
 
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
+# shellcheck source=.ci/skips.sh
+source .ci/skips.sh
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/engenho-target}
 export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1} RUST_BACKTRACE=1
@@ -23,6 +25,9 @@ done
 scratch=$(mktemp -d)
 results=$scratch/results
 : >"$results"
+# One line for each skip of a stage or test, with its reason.
+skips=$scratch/skips
+: >"$skips"
 trap 'rm -rf "$scratch"' EXIT
 
 # wanted NAME...: whether any of these stages is to run.
@@ -56,7 +61,17 @@ stage() {
 skip() {
   wanted "$1" || return 0
   echo "skipped $1" >>"$results"
+  echo "stage $1: skipped: $2" >>"$skips"
   printf '\n=== %s: skipped: %s\n' "$1" "$2"
+}
+
+# stage_with PROGRAMS NAME COMMAND...: stage, or a skip if one of the programs is missing. Commas separate them.
+stage_with() {
+  local program
+  for program in ${1//,/ }; do
+    command -v "$program" >/dev/null || { skip "$2" "$program is not installed"; return; }
+  done
+  stage "${@:2}"
 }
 
 # shellcheck disable=SC2034
@@ -83,7 +98,8 @@ install_tools() {
   fi
   if [ -x "$tools/../s3/bin/rclone" ]; then export ENGENHO_RCLONE=$tools/../s3/bin/rclone; fi
   npm ci --prefix crates/node/console --ignore-scripts --no-audit --no-fund --loglevel error || return 1
-  export PATH=$PATH:$tools/../supply/bin:$tools/../witness/usr/bin:$tools/../pip/bin:$PWD/crates/node/console/node_modules/.bin
+  # The pinned versions of the checkers come first.
+  export PATH=$tools/../checks/path:$PATH:$tools/../supply/bin:$tools/../witness/usr/bin:$tools/../pip/bin:$PWD/crates/node/console/node_modules/.bin
   # The previous release, for the test of a rolling upgrade.
   local release
   release=../shared/releases/engenho-167ec56-$(uname -m).xz
@@ -115,13 +131,17 @@ prepare() {
 # The programs that stages run come out of the build of the tests. Building one package would select other features and
 # compile much of the tree again.
 build() { cargo build -j "$jobs" --workspace --tests --bins --examples; }
+
+# cargo_test ARGUMENT... -- ARGUMENT...: runs tests of that build, and reports their skips.
+cargo_test() { cargo test -j "$jobs" --workspace "$@" --show-output 2>&1 | report_skips "$skips"; }
 xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$built/xtask" "$@"; }
 
-# Prints the totals, and fails if a stage did.
+# Prints the skips and the totals, and fails if a stage did.
 finish() {
   save_source_times || rm -f "$source_times"
   echo
-  grep -v '^passed ' "$results" || true
+  sort -u "$skips"
+  grep '^failed ' "$results" || true
   awk '{ count[$1]++ } END { printf "%d passed, %d failed, %d skipped\n", count["passed"], count["failed"], count["skipped"] }' "$results"
   ! grep -q '^failed ' "$results"
 }

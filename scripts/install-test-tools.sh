@@ -29,6 +29,7 @@ command -v nsenter >/dev/null || helpful+=(util-linux)
 command -v ip >/dev/null || helpful+=(iproute2)
 command -v mkfs.ext4 >/dev/null || helpful+=(e2fsprogs)
 command -v nft >/dev/null || helpful+=(nftables)
+command -v iptables >/dev/null || helpful+=(iptables)
 command -v shellcheck >/dev/null || helpful+=(shellcheck)
 command -v chromium >/dev/null || helpful+=(chromium fonts-dejavu-core)
 command -v npm >/dev/null || helpful+=(nodejs npm)
@@ -184,6 +185,19 @@ python_program() {
   printf '%s' "$2" >"$folder/.stamp"
 }
 
+# The checkers of .ci/run. `path` has only them, without the programs that their packages depend on.
+checkers() {
+  local wanted=(actionlint=1.7.12 cargo-deny=0.19.0 lychee=0.23.0 mdbook=0.5.2) package
+  fresh "$tools/checks" "${wanted[*]}" || return 0
+  command -v micromamba >/dev/null || { say "no micromamba here"; return 1; }
+  say "fetching ${wanted[*]}"
+  micromamba create -q -y -p "$tools/checks/env" -c conda-forge "${wanted[@]}" >&2 || return 1
+  mkdir "$tools/checks/path"
+  for package in "${wanted[@]}"; do ln -s "../env/bin/${package%=*}" "$tools/checks/path/"; done
+  printf '%s' "${wanted[*]}" >"$tools/checks/.stamp"
+}
+
+checkers || say "actionlint, cargo-deny, lychee and mdBook cannot be installed: the stages that need them are skipped"
 litewitness || say "litewitness cannot be installed: the test that needs it is skipped"
 python_program trestle compliance-trestle==5.2.2 || say "trestle cannot be installed: the check of OSCAL is skipped"
 python_program ruff ruff==0.17.8

@@ -1,0 +1,36 @@
+# shellcheck shell=bash
+# Collection of the skips that tests and stages report, and their comparison with .ci/allowed-skips.
+
+# report_skips FILE: filters the output of `cargo test -- --show-output`. Of the output of passing tests, it shows only
+# the lines that report a skip, and appends those to FILE.
+report_skips() {
+  local line passing='' name='unnamed test'
+  while IFS= read -r line; do
+    case $line in
+      successes:) passing=yes ;;
+      failures: | "test result: "*) passing='' name='unnamed test' ;;
+      "---- "*" stdout ----") name=${line:5:-12} ;;
+      # The second form comes from a thread or process whose output the test does not capture.
+      "skipped: "* | "test "*" ... skipped: "*)
+        printf '%s\n' "$name: skipped: ${line#*skipped: }" | tee -a "$1"
+        continue
+        ;;
+    esac
+    [ -n "$passing" ] || printf '%s\n' "$line"
+  done
+}
+
+# check_skips FILE LIST: prints the skips in FILE that match no pattern in LIST, and fails if there is one.
+check_skips() {
+  local patterns pattern line code=0
+  mapfile -t patterns < <(grep -v -e '^#' -e '^$' "$2")
+  while IFS= read -r line; do
+    for pattern in "${patterns[@]}"; do
+      # shellcheck disable=SC2053
+      [[ $line == $pattern ]] && continue 2
+    done
+    echo "not in $2: $line"
+    code=1
+  done < <(sort -u "$1")
+  return "$code"
+}
