@@ -86,15 +86,6 @@ async fn after_halt(reason: String, member: &Member, leave: &LeaveState) -> Resu
     }
 }
 
-/// Turns a stop into an error if the member has halted meanwhile, for example because a task panicked during shutdown.
-pub(super) fn unless_halted(member: &Member, ended: ExitReason) -> Result<ExitReason> {
-    let reason = member.watch_halted().borrow().clone();
-    match reason {
-        Some(reason) if ended == ExitReason::Stopped && !member.is_removed() => Err(refused(reason)),
-        _ => Ok(ended),
-    }
-}
-
 pub(super) async fn halt_reason(halted: &mut watch::Receiver<Option<String>>) -> String {
     match halted.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone().unwrap_or_default(),

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use foundation::task::{self, FailureHandler, Thread};
+use foundation::task::{self, Thread};
 use revoada::Member;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
@@ -14,39 +14,32 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::exit::halt_reason;
 
-/// Maximum time from a halt to the end of the shutdown. It exceeds the sum of the shutdown's own deadlines.
-const HALT_DEADLINE: Duration = Duration::from_secs(30);
+/// Maximum time from a halt to the end of the shutdown. It exceeds the sum of the deadlines that can follow a halt,
+/// which is 36 s for a halt during start-up.
+const HALT_DEADLINE: Duration = Duration::from_secs(45);
 
 /// While this exists, the panic of a critical task halts the member, and a halted member exits in bounded time.
 pub(super) struct HaltGuard {
     /// The handler has only a weak reference.
     _member: Arc<Member>,
-    previous: Option<FailureHandler>,
     _watchdog: Watchdog,
 }
 
 impl HaltGuard {
-    /// Replaces the process's failure handler until the guard is dropped.
-    pub fn install(member: &Member) -> io::Result<Self> {
-        let watchdog = Watchdog::start(member.watch_halted(), HALT_DEADLINE, |reason| {
+    /// Replaces the process's failure handler. After the guard is dropped a panic is only logged: the exit code is
+    /// decided, and tasks can panic while their runtimes shut down.
+    pub fn install(member: &Member, stop: CancellationToken) -> io::Result<Self> {
+        let watchdog = Watchdog::start(member.watch_halted(), stop, HALT_DEADLINE, |reason| {
             tracing::error!(%reason, "failed to shut down after a halt; exiting");
             std::process::exit(1);
         })?;
         let member = Arc::new(member.clone());
         let weak = Arc::downgrade(&member);
-        let previous = task::set_failure_handler(Arc::new(move |name: &'static str| report(&weak, name)));
+        task::set_failure_handler(Arc::new(move |name: &'static str| report(&weak, name)));
         Ok(Self {
             _member: member,
-            previous,
             _watchdog: watchdog,
         })
-    }
-}
-
-impl Drop for HaltGuard {
-    fn drop(&mut self) {
-        let ignore: FailureHandler = Arc::new(|_: &'static str| {});
-        task::set_failure_handler(self.previous.take().unwrap_or(ignore));
     }
 }
 
@@ -66,21 +59,26 @@ struct Watchdog {
 
 impl Watchdog {
     /// Calls `expired` with the reason of the halt, if the watchdog still exists `deadline` after it.
+    ///
+    /// A member that was told to `stop` is exempt. It may be waiting for its pods' grace periods, and the service
+    /// manager limits that time.
     fn start(
         mut halted: watch::Receiver<Option<String>>,
+        stop: CancellationToken,
         deadline: Duration,
         expired: impl FnOnce(String) + Send + 'static,
     ) -> io::Result<Self> {
-        let (stop, runtime) = (CancellationToken::new(), Handle::current());
+        let (cancel, runtime) = (CancellationToken::new(), Handle::current());
         let (sender, dropped) = mpsc::channel::<()>();
         let watchdog = Self {
-            _before_halt: stop.clone().drop_guard(),
+            _before_halt: cancel.clone().drop_guard(),
             _after_halt: sender,
         };
         Thread::critical("halt watchdog").spawn(move || {
-            let reason = runtime.block_on(stop.run_until_cancelled(halt_reason(&mut halted)));
+            let reason = runtime.block_on(cancel.run_until_cancelled(halt_reason(&mut halted)));
             if let Some(reason) = reason
                 && dropped.recv_timeout(deadline) == Err(RecvTimeoutError::Timeout)
+                && !stop.is_cancelled()
             {
                 expired(reason);
             }
@@ -97,26 +95,42 @@ mod tests {
     const HANG: Duration = Duration::from_secs(60);
 
     /// Returns a watchdog, and the channel on which it reports its expiry.
-    fn watchdog(halted: &watch::Sender<Option<String>>, deadline: Duration) -> (Watchdog, mpsc::Receiver<String>) {
+    fn watchdog(
+        halted: &watch::Sender<Option<String>>,
+        stop: CancellationToken,
+        deadline: Duration,
+    ) -> (Watchdog, mpsc::Receiver<String>) {
         let (sender, expired) = mpsc::channel();
         let report = move |reason: String| sender.send(reason).unwrap();
-        (Watchdog::start(halted.subscribe(), deadline, report).unwrap(), expired)
+        (
+            Watchdog::start(halted.subscribe(), stop, deadline, report).unwrap(),
+            expired,
+        )
     }
 
     #[tokio::test]
     async fn watchdog_expires_after_a_halt_while_the_runtime_is_blocked() {
         let halted = watch::Sender::new(None);
-        let (_watchdog, expired) = watchdog(&halted, Duration::from_millis(1));
+        let (_watchdog, expired) = watchdog(&halted, CancellationToken::new(), Duration::from_millis(1));
         halted.send_replace(Some("the reason".to_owned()));
         // This blocks the runtime's only thread.
         assert_eq!(expired.recv_timeout(HANG), Ok("the reason".to_owned()));
     }
 
     #[tokio::test]
+    async fn watchdog_spares_a_member_that_was_told_to_stop() {
+        let (halted, stop) = (watch::Sender::new(None), CancellationToken::new());
+        let (_watchdog, expired) = watchdog(&halted, stop.clone(), Duration::ZERO);
+        stop.cancel();
+        halted.send_replace(Some("the reason".to_owned()));
+        assert_eq!(expired.recv_timeout(HANG), Err(RecvTimeoutError::Disconnected));
+    }
+
+    #[tokio::test]
     async fn dropped_watchdog_ends_without_expiring() {
         for (reason, deadline) in [(None, Duration::ZERO), (Some("the reason".to_owned()), 10 * HANG)] {
             let halted = watch::Sender::new(reason);
-            let (watchdog, expired) = watchdog(&halted, deadline);
+            let (watchdog, expired) = watchdog(&halted, CancellationToken::new(), deadline);
             drop(watchdog);
             assert_eq!(expired.recv_timeout(HANG), Err(RecvTimeoutError::Disconnected));
         }

@@ -39,7 +39,7 @@ use super::halt::HaltGuard;
 use super::host::{HostMonitor, Listeners};
 use super::reload::ConfigSource;
 use super::serve::{Sockets, serve};
-use super::{COMMIT, ExitReason, VERSION, announce, bootstrap, exit};
+use super::{COMMIT, ExitReason, VERSION, announce, bootstrap};
 use crate::output::progress::Progress;
 
 /// File in the data directory with the peers' addresses.
@@ -95,7 +95,7 @@ pub async fn run(
     progress.step("starting consensus");
     let start = Member::start(options, initial.start, Arc::clone(&mesh) as Arc<dyn Mesh>, trust, boot);
     let member = TokioContext::new(start, consensus.handle().clone()).await?;
-    let _halt_guard = HaltGuard::install(&member).context("failed to start the halt watchdog")?;
+    let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
     startup.prepare_cluster(&member, is_founding).await?;
@@ -126,7 +126,7 @@ pub async fn run(
     };
     let result = serve(context, sockets, &calls, source, stop, started).await;
     startup.shut_down(&member, &mesh).await;
-    exit::unless_halted(&member, result?)
+    result
 }
 
 /// Locks the data directory, and checks that no restore into it was interrupted.
