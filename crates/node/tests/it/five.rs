@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, eventually, prepare};
 
-use crate::support::{HANG, RESUME, binary, config_map, config_maps, create, gentle, require_all, side_by_side, value};
+use crate::support::{RESUME, binary, config_map, config_maps, create, gentle, require_all, side_by_side, value};
 
 const LOADS: &str = "loads";
 
@@ -119,7 +119,7 @@ async fn no_writes_without_a_majority(
     let stale = format!("{}?resourceVersion=0", config_maps(""));
     api.get(&stale).await?.want(200)?;
     survivor
-        .until("the status reports no quorum", HANG, |status| {
+        .until("the status reports no quorum", Duration::from_secs(5), |status| {
             if status.quorum {
                 Err("the status still reports a quorum".into())
             } else {

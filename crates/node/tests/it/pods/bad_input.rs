@@ -165,7 +165,11 @@ async fn stubborn(session: &Session<'_>) -> anyhow::Result<()> {
     let started = Instant::now();
     session.ok("delete pod stubborn").await?;
     let took = started.elapsed();
-    ensure!(took >= Duration::from_secs(2), "deletion took only {took:?}");
+    let grace = Duration::from_secs(2);
+    ensure!(
+        took >= grace && took < grace + Duration::from_secs(10),
+        "deletion took {took:?}"
+    );
     let patient = session.pod("patient").await?;
     let state = &patient["status"]["containerStatuses"][0]["state"];
     ensure!(

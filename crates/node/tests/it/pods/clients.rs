@@ -1,5 +1,7 @@
 //! kubectl exec, logs, cp, port-forward, run, debug and top, through any member.
 
+use std::time::Duration;
+
 use anyhow::{Context, ensure};
 use engenho_harness::eventually;
 use engenho_harness::images::{PROGRAM, SERVER};
@@ -150,7 +152,7 @@ pub async fn top(world: &Namespaced<'_>, member: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that a node is Ready and completes an exec.
+/// Checks that a node is Ready and completes an exec within 10 s.
 pub async fn ensure_healthy(session: &Session<'_>, node: &str) -> anyhow::Result<()> {
     let node = session.get(&format!("/api/v1/nodes/{node}")).await?;
     ensure!(
@@ -158,5 +160,6 @@ pub async fn ensure_healthy(session: &Session<'_>, node: &str) -> anyhow::Result
         "the node is not ready: {}",
         node["status"]["conditions"]
     );
-    session.shell("client", "true").await.context("exec failed").map(drop)
+    let answered = tokio::time::timeout(Duration::from_secs(10), session.shell("client", "true")).await;
+    answered.context("exec takes more than 10 s")?.map(drop)
 }
