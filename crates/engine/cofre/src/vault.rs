@@ -111,14 +111,13 @@ impl Vault {
         }
         let jwt = body.as_ref().map_or("", |body| text(&body["jwt"])).to_owned();
         let request = request.body(body.map(|body| body.to_string()).unwrap_or_default().into())?;
-        let response =
-            server
-                .fetch(request, &self.ca_bundle, TIMEOUT)
-                .await
-                .map_err(|error| VaultError::Unreachable {
-                    address: self.address.clone(),
-                    reason: error.to_string(),
-                })?;
+        let response = server
+            .fetch(request, &self.ca_bundle, TIMEOUT)
+            .await
+            .map_err(|reason| VaultError::Unreachable {
+                address: self.address.clone(),
+                reason,
+            })?;
         answer(response.status(), response.body(), [token, &jwt])
     }
 }

@@ -12,6 +12,7 @@ use engenho_apiserver::{
 use engenho_authn::{Issuer, TokenKeys};
 use engenho_store::testing::SingleNode;
 use engenho_store::{Store, StoreClient};
+use foundation::Wait;
 use http::Request;
 use parking_lot::Mutex;
 use revoada_core::env::{Clock, Entropy};
@@ -319,15 +320,9 @@ impl World {
 }
 
 /// Polls `check` until it returns `Some`. Panics on timeout.
-pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut check: impl FnMut() -> F) -> T {
-    let end = Instant::now() + DEADLINE;
-    loop {
-        if let Some(found) = check().await {
-            return found;
-        }
-        assert!(Instant::now() < end, "timed out waiting for {what}");
-        tokio::time::sleep(Duration::from_millis(5)).await;
-    }
+pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, check: impl FnMut() -> F) -> T {
+    let wait = Wait::new(what, DEADLINE).every(Duration::from_millis(5));
+    wait.until_some(check).await.unwrap()
 }
 
 pub fn condition(object: &Value, name: &str) -> Value {
