@@ -1,7 +1,7 @@
 //! Invalid flags, data directories and network input: each gets one clear error in bounded time, and no data is lost.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
 use engenho_harness::{CliOutput, Cluster, free_port, run_cli};
@@ -41,8 +41,13 @@ async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> any
         "--metrics",
         "off",
     ];
-    // The obstacle stays in place, so a process that waits for it never exits.
+    let started = Instant::now();
     let output = run_cli(binary(), &args).await?;
+    ensure!(
+        started.elapsed() < Duration::from_secs(15),
+        "the process took {:?} to exit",
+        started.elapsed()
+    );
     ensure!(
         output.code.is_some_and(|code| code != 0),
         "unexpected exit code {:?}",

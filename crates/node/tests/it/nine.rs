@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, MemberProcess, StatusReport, prepare};
 
 use crate::support::{
-    HANG, RESUME, SETTLED, binary, config_maps, create, gentle, large, require_all, require_no_errors, value,
+    RESUME, SETTLED, binary, config_maps, create, gentle, large, require_all, require_no_errors, value,
 };
 
 const LOADS: &str = "loads";
@@ -45,7 +45,7 @@ async fn a_worker_serves(cluster: &Cluster, status: &StatusReport) -> anyhow::Re
         .await?;
     create(&api, "through-a-worker").await?;
     ensure!(value(&api, "through-a-worker").await? == "through-a-worker");
-    let event = watch.next(HANG).await?.context("the watch ended")?;
+    let event = watch.next(Duration::from_secs(5)).await?.context("the watch ended")?;
     ensure!(event["type"] == "ADDED", "{event}");
     let anonymous = worker.api_as(engenho_harness::Access::Anonymous)?;
     anonymous.get(&config_maps("")).await?.want(403)?;

@@ -42,7 +42,8 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         stranger.get(&config_maps("kept")).await?.want(401)?;
 
         let member = &mut cluster.members[0];
-        member.stop(Duration::from_secs(10)).await?;
+        let took = member.stop(Duration::from_secs(10)).await?;
+        ensure!(took < Duration::from_secs(10), "stopping took {took:?}");
         let after = member.status().await;
         ensure!(after.is_err(), "a member that is down answered");
         member.up()?;

@@ -9,8 +9,8 @@ use engenho_harness::{Addresses, Cluster, Load, LoadRecord, prepare};
 use serde_json::Value;
 
 use crate::support::{
-    HANG, RESUME, SETTLED, binary, config_map, config_maps, create, gentle, require_all, require_no_errors,
-    side_by_side, value,
+    RESUME, SETTLED, binary, config_map, config_maps, create, gentle, require_all, require_no_errors, side_by_side,
+    value,
 };
 
 const LOADS: &str = "loads";
@@ -60,7 +60,7 @@ async fn every_member_serves(cluster: &Cluster) -> anyhow::Result<()> {
             ensure!(value(client, &name).await? == name);
         }
         for watch in &mut watches {
-            let event = watch.next(HANG).await?.context("the watch ended")?;
+            let event = watch.next(Duration::from_secs(5)).await?.context("the watch ended")?;
             ensure!(
                 event["type"] == "ADDED" && event["object"]["metadata"]["name"] == name.as_str(),
                 "{event}"

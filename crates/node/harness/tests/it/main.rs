@@ -5,7 +5,6 @@ use std::process::{Child, Command};
 use std::time::Duration;
 
 use engenho_harness::{Direction, NetnsTestbed, images};
-use foundation::Wait;
 
 /// Runs the test server's `ask` on a host, and returns the response or the failure reason.
 fn ask(testbed: &NetnsTestbed, host: &str, program: &PathBuf, question: &str) -> Result<String, String> {
@@ -26,8 +25,13 @@ fn ask(testbed: &NetnsTestbed, host: &str, program: &PathBuf, question: &str) ->
 
 /// Retries until the request succeeds, because servers and links take a moment to come up.
 fn eventually(ask: impl Fn() -> Result<String, String>) -> String {
-    let wait = Wait::new("a response", Duration::from_secs(60));
-    wait.every(Duration::from_millis(100)).block_until(ask).unwrap()
+    for _ in 0..50 {
+        if let Ok(answer) = ask() {
+            return answer;
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+    ask().unwrap()
 }
 
 fn serve(command: &mut Command) -> Child {

@@ -5,6 +5,8 @@ mod differential;
 mod faults;
 mod programs;
 
+use std::time::Duration;
+
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use engenho_etcd_wire::{etcdserverpb as pb, mvccpb};
@@ -81,7 +83,7 @@ async fn follow(channel: &Channel, events: &mut Vec<mvccpb::Event>) -> anyhow::R
         .and_then(|last| last.kv.as_ref())
         .is_none_or(|kv| kv.key != FIRST)
     {
-        let answer = tokio::time::timeout(crate::support::HANG, answers.message())
+        let answer = tokio::time::timeout(Duration::from_secs(10), answers.message())
             .await??
             .context("the watch ended")?;
         ensure!(!answer.canceled, "{answer:?}");

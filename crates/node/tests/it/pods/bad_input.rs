@@ -236,8 +236,14 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     })
     .await?;
     ensure_healthy(session, "n1").await?;
-    // The command waits until the pod is gone, and the bomb never ends by itself.
-    session.ok("delete pod forks").await.map(drop)
+    let started = Instant::now();
+    session.ok("delete pod forks").await?;
+    ensure!(
+        started.elapsed() < Duration::from_secs(30),
+        "deletion took {:?}",
+        started.elapsed()
+    );
+    Ok(())
 }
 
 /// Returns `pids.max` of the descendant cgroup with this name.

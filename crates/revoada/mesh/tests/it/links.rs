@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use revoada_mesh::{AddressSource, BindError, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
@@ -94,9 +95,11 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
         tokio::spawn(async move { mesh.open(id, StreamClass::Rpc).await })
     };
     eventually("dialling", || a.mesh.open_connections() > 0).await;
+    let started = std::time::Instant::now();
     a.mesh.update_addresses(b.id(), vec![b.mesh.local_addr()]);
     // A dial that went on with the old address would fail this call.
     let stream = within("reconnect", opening).await.unwrap().unwrap();
+    assert!(started.elapsed() < Duration::from_millis(1_500));
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     // The restarted peer learned the address from the incoming connection.
     let stream = within("other way", b.mesh.open(a.id(), StreamClass::Rpc))
@@ -128,6 +131,7 @@ async fn restarted_peer_resets_the_stale_connection() {
     let mut options = Options::new(2, &[1, 2]);
     options.boot = 99;
     options.listen_at = Some(address);
+    let started = std::time::Instant::now();
     let b = options.start_when_free().await;
     echo(&b);
     // The stateless reset comes with the next keep-alive, long before the idle timeout.
@@ -136,6 +140,8 @@ async fn restarted_peer_resets_the_stale_connection() {
         error.contains("ConnectionLost") && !error.contains("TimedOut"),
         "{error}"
     );
+    let took = started.elapsed();
+    assert!(took < Duration::from_millis(2_000), "{took:?}");
     let stream = within("connect", a.mesh.open(b.id(), StreamClass::Rpc)).await.unwrap();
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());

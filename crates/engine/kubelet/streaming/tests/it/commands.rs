@@ -1,6 +1,6 @@
 //! Tests of exec and attach over all protocols.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -167,11 +167,12 @@ async fn exec_failure_is_reported_on_the_error_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn background_process_does_not_hold_the_session_open() {
     let server = Server::start(Limits::default()).await;
-    // The background process outlives the deadline, so the session ends in time only if it does not wait for it.
+    let begin = Instant::now();
     let path = exec("output=1", "echo here; sleep 100 & exit 4");
     let mut socket = websocket(&server, &path, "v5.channel.k8s.io").await;
     let all = in_time("the end", channels(&mut socket)).await;
     assert_eq!((&all[1][..], exit_code(&all[3])), (&b"here\n"[..], 4));
+    assert!(begin.elapsed() < Duration::from_secs(30));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
