@@ -378,14 +378,7 @@ impl Components {
         S: Clone + Send + 'static,
         F: Future<Output = ()> + Send + 'static,
     {
-        let stop = self.stop.clone();
-        let start = move || {
-            let (stop, run) = (stop.clone(), Box::pin(run(state.clone())));
-            async move {
-                stop.run_until_cancelled(run).await;
-            }
-        };
-        task::restarting(name, self.stop.clone(), start).spawn_tracked(&self.tasks);
+        task::restarting_until(name, self.stop.clone(), move || run(state.clone())).spawn_tracked(&self.tasks);
     }
 
     /// Retries until the container runtime responds, and records its name and version.

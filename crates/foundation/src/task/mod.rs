@@ -64,6 +64,17 @@ pub fn restarting<F: Future<Output = ()> + Send + 'static>(
     Task::new(name, Policy::Restarting(None), Box::pin(runs))
 }
 
+/// [`restarting`] for a run that does not watch `stop`. It is dropped when `stop` is cancelled.
+pub fn restarting_until<F: Future<Output = ()> + Send + 'static>(
+    name: &'static str,
+    stop: CancellationToken,
+    mut start: impl FnMut() -> F + Send + 'static,
+) -> Task<()> {
+    restarting(name, stop.clone(), move || {
+        stop.clone().run_until_cancelled_owned(Box::pin(start())).map(drop)
+    })
+}
+
 async fn restart_loop(
     name: &'static str,
     stop: CancellationToken,

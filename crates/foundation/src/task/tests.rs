@@ -88,3 +88,12 @@ async fn stopped_task_is_not_restarted() {
     task.spawn().await.unwrap();
     assert_eq!(runs.load(Ordering::Relaxed), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn restarting_until_drops_the_run_at_the_stop() {
+    let stop = CancellationToken::new();
+    let mut task = restarting_until("endless", stop.clone(), std::future::pending).spawn();
+    tokio::time::timeout(STABLE_RUN, &mut task).await.unwrap_err();
+    stop.cancel();
+    tokio::time::timeout(STABLE_RUN, task).await.unwrap().unwrap();
+}

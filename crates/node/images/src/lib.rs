@@ -181,13 +181,13 @@ impl ImageService {
             workloads: Arc::new(ClusterWorkloads::new(member.clone())),
             open: OnceCell::new(),
         });
-        let (service, stop) = (Arc::clone(&content), member.stop_token());
-        member.run(task::restarting("image garbage collection", stop.clone(), move || {
-            let collecting = stop
-                .clone()
-                .run_until_cancelled_owned(Arc::clone(&service).collect_garbage());
-            async move { collecting.await.unwrap_or_default() }
-        }));
+        let service = Arc::clone(&content);
+        let collect = move || Arc::clone(&service).collect_garbage();
+        member.run(task::restarting_until(
+            "image garbage collection",
+            member.stop_token(),
+            collect,
+        ));
         content
     }
 

@@ -159,13 +159,9 @@ fn spawn_follower<F: Future<Output = ()> + Send + 'static>(
     stop: &CancellationToken,
     follow: impl Fn(Member, Network) -> F + Send + 'static,
 ) {
-    let (member, network, stop) = (deps.member.clone(), network.clone(), stop.clone());
-    deps.member.run(task::restarting(name, stop.clone(), move || {
-        let following = stop
-            .clone()
-            .run_until_cancelled_owned(follow(member.clone(), network.clone()));
-        async move { following.await.unwrap_or_default() }
-    }));
+    let (member, network) = (deps.member.clone(), network.clone());
+    let start = move || follow(member.clone(), network.clone());
+    deps.member.run(task::restarting_until(name, stop.clone(), start));
 }
 
 /// Starts the DNS server. If this node serves no DNS, it only stops the stand-in of an earlier run.

@@ -187,8 +187,8 @@ impl Exchange {
             let accept = self.until_stopped(Arc::clone(&self).accept());
             task::critical("content exchange accept loop", accept).spawn_tracked(&self.tasks);
             let exchange = Arc::clone(&self);
-            let sweep = move || exchange.until_stopped(Arc::clone(&exchange).sweep());
-            task::restarting("content exchange sweeper", self.stop.clone(), sweep).spawn_tracked(&self.tasks);
+            let sweep = move || Arc::clone(&exchange).sweep();
+            task::restarting_until("content exchange sweeper", self.stop.clone(), sweep).spawn_tracked(&self.tasks);
             self.tasks.close();
             self.tasks.wait().await;
             if let Some(piece_store) = self.piece_store.lock().await.take() {

@@ -86,18 +86,14 @@ where
     T::Object: Resource<DynamicType = ()> + Clone + DeserializeOwned + Debug + Send + 'static,
     M: Send + 'static,
 {
-    task::restarting(name, stop.clone(), move || {
-        let following = follow(
+    task::restarting_until(name, stop, move || {
+        follow(
             client.clone(),
             config.clone(),
             node.clone(),
             wrap.clone(),
             updates.clone(),
-        );
-        let (following, stop) = (Box::pin(following), stop.clone());
-        async move {
-            stop.run_until_cancelled_owned(following).await;
-        }
+        )
     })
 }
 
