@@ -136,6 +136,12 @@ impl Staged {
         sync_directory(directory_of(&self.target))
     }
 
+    /// [`Staged::commit`] under another name in the same directory, for a file that is named after its content.
+    pub fn commit_as(mut self, name: &str) -> io::Result<()> {
+        self.target.set_file_name(name);
+        self.commit()
+    }
+
     /// [`Staged::commit`] without fsync. See [`replace_volatile`].
     pub fn commit_volatile(mut self) -> io::Result<()> {
         self.set_mode()?;

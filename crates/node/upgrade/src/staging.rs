@@ -34,24 +34,26 @@ pub(super) fn path(data_dir: &Path, hash: Hash32) -> PathBuf {
     dir(data_dir).join(hash.to_string())
 }
 
-/// Creates the temporary file of the binary with this hash.
-fn temporary(data_dir: &Path, hash: Hash32) -> Result<Staged> {
+/// Creates the temporary file of a binary.
+fn temporary(data_dir: &Path) -> Result<Staged> {
     let dir = dir(data_dir);
     let create = || {
         std::fs::create_dir_all(&dir)?;
         file::remove_leftovers(&dir)?;
-        Staged::create(&path(data_dir, hash), EXECUTABLE)
+        Staged::create(&dir.join("incoming"), EXECUTABLE)
     };
     create().with_context(|| format!("failed to create a file in {}", dir.display()))
 }
 
-/// Verifies a complete file and puts it in place. This closes it, so that it can be executed.
-async fn publish(file: Staged, expected: Hash32) -> Result<()> {
+/// Verifies a complete file and renames it to its hash. This closes it, so that it can be executed.
+async fn publish(file: Staged, expected: Option<Hash32>) -> Result<Hash32> {
+    let hash = binary::hash(file.path()).await?;
     ensure!(
-        binary::hash(file.path()).await? == expected,
+        expected.is_none_or(|expected| expected == hash),
         "the file has another hash"
     );
-    Ok(tokio::task::spawn_blocking(move || file.commit()).await??)
+    tokio::task::spawn_blocking(move || file.commit_as(&hash.to_string())).await??;
+    Ok(hash)
 }
 
 /// Stages a local file and returns its hash.
@@ -69,10 +71,9 @@ pub(super) async fn add(data_dir: &Path, source: &Path) -> Result<Hash32> {
             data_dir.display()
         )
     };
-    let hash = binary::hash(source).await.with_context(cannot_copy)?;
-    let file = temporary(data_dir, hash)?;
+    let file = temporary(data_dir)?;
     tokio::fs::copy(source, file.path()).await.with_context(cannot_copy)?;
-    publish(file, hash).await.map(|()| hash)
+    publish(file, None).await
 }
 
 /// Fetches a binary from any live member that has it, unless it is staged already.
@@ -95,12 +96,12 @@ pub(super) async fn fetch(member: &Member, data_dir: &Path, hash: Hash32) -> Res
 }
 
 async fn fetch_from(member: &Member, peer: MemberId, data_dir: &Path, hash: Hash32) -> Result<()> {
-    let (file, mut offset) = (temporary(data_dir, hash)?, 0_u64);
+    let (file, mut offset) = (temporary(data_dir)?, 0_u64);
     loop {
         let request = [&hash.0[..], &offset.to_le_bytes()].concat();
         let part = member.call(peer, METHOD_PART, request.into(), PART_DEADLINE).await?;
         if part.is_empty() {
-            return publish(file, hash).await;
+            return publish(file, Some(hash)).await.map(drop);
         }
         let (out, at) = (file.as_file().try_clone()?, offset);
         offset += part.len() as u64;
@@ -142,7 +143,7 @@ mod tests {
         assert_eq!(mode & 0o777, EXECUTABLE);
 
         let other = Hash32([1; 32]);
-        let error = publish(temporary(data_dir, other).unwrap(), other).await.unwrap_err();
+        let error = publish(temporary(data_dir).unwrap(), Some(other)).await.unwrap_err();
         assert_eq!(error.to_string(), "the file has another hash");
         assert_eq!(std::fs::read_dir(dir(data_dir)).unwrap().count(), 1);
     }
