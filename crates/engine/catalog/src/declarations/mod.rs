@@ -87,10 +87,10 @@ pub fn find_exact<T: 'static>(declared: Declared<T>, group: &str, version: &str,
 
 /// Returns the field of a kind, or `None` if it is not built in. An unknown version counts as the first declared one.
 pub fn find<T: 'static>(declared: Declared<T>, group: &str, version: &str, plural: &str) -> Option<&'static T> {
-    find_exact(declared, group, version, plural).or_else(|| {
-        let found = iter(declared).find(|(key, _)| key.2 == plural && key.0 == group);
-        found.map(|(_, field)| field)
-    })
+    let mut versions = iter(declared).filter(|(key, _)| key.2 == plural && key.0 == group);
+    let first = versions.next()?;
+    let exact = std::iter::once(first).chain(versions).find(|(key, _)| key.1 == version);
+    Some(&exact.unwrap_or(first).1)
 }
 
 /// Returns the first line of `data/kinds.txt` whose kind has no declaration.
