@@ -55,7 +55,7 @@ pub(super) fn collect_task_panics(out: &mut Families) {
     let counts = foundation::task::panic_counts();
     out.labelled(
         "engenho_task_panics_total",
-        "Number of panics in this process, by task.",
+        "Number of panics in supervised tasks, by task.",
         MetricType::COUNTER,
         "task",
         counts.into_iter().map(|(task, count)| (task, count as f64)),
