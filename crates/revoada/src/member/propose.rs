@@ -89,30 +89,34 @@ impl Member {
 
 impl Shared {
     /// Commits a mesh command through the current leader.
-    pub(crate) async fn propose_mesh(
+    ///
+    /// The future is boxed, because otherwise each crate that awaits an admin call would check and compile all of it.
+    pub(crate) fn propose_mesh(
         &self,
         command: MeshCommand,
         deadline: Duration,
-    ) -> Result<MeshOutcome, ProposeError> {
-        let request = self.next_request();
-        let command = Command::Mesh {
-            request,
-            at_ms: self.unix_ms(),
-            by: self.me,
-            command,
-        };
-        let (_, answer) = self
-            .propose_encoded(command.encode().map_err(encoding)?, self.trust.epoch(), deadline)
-            .await?;
-        match codec::decode::<Reply>("state machine response", &answer) {
-            Ok(Reply::Mesh(outcome)) => Ok(outcome),
-            Ok(other) => Err(ProposeError::Halted {
-                reason: format!("unexpected response to a mesh command: {other:?}"),
-            }),
-            Err(error) => Err(ProposeError::Halted {
-                reason: error.to_string(),
-            }),
-        }
+    ) -> BoxFuture<'_, Result<MeshOutcome, ProposeError>> {
+        Box::pin(async move {
+            let request = self.next_request();
+            let command = Command::Mesh {
+                request,
+                at_ms: self.unix_ms(),
+                by: self.me,
+                command,
+            };
+            let (_, answer) = self
+                .propose_encoded(command.encode().map_err(encoding)?, self.trust.epoch(), deadline)
+                .await?;
+            match codec::decode::<Reply>("state machine response", &answer) {
+                Ok(Reply::Mesh(outcome)) => Ok(outcome),
+                Ok(other) => Err(ProposeError::Halted {
+                    reason: format!("unexpected response to a mesh command: {other:?}"),
+                }),
+                Err(error) => Err(ProposeError::Halted {
+                    reason: error.to_string(),
+                }),
+            }
+        })
     }
 
     /// Commits an encoded command, retrying with the same id until there is a response or the deadline passes.
