@@ -12,7 +12,9 @@ use std::path::Path;
 
 use anyhow::{Context, anyhow, ensure};
 use engenho_harness::images::{self, Images};
-use engenho_harness::{ApiClient, Cluster, MemberProcess, NetnsTestbed, Samples, eventually, prepare};
+use engenho_harness::{
+    ApiClient, Cluster, MemberProcess, NetnsTestbed, POLL_INTERVAL, Samples, eventually_every, prepare,
+};
 
 use self::containerd::Containerd;
 use super::NodeArgs;
@@ -133,13 +135,18 @@ impl Testbed {
 
     async fn ready(&self, node: &str) -> anyhow::Result<()> {
         let api = self.api()?;
-        eventually("the node is ready", std::time::Duration::from_secs(60), async || {
-            let node = api.get(&format!("/api/v1/nodes/{node}")).await?.want(200)?.json()?;
-            let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
-            let ready = conditions.iter().find(|one| one["type"] == "Ready");
-            ensure!(ready.is_some_and(|one| one["status"] == "True"), "{ready:?}");
-            Ok(())
-        })
+        eventually_every(
+            "the node is ready",
+            std::time::Duration::from_secs(60),
+            POLL_INTERVAL,
+            async || {
+                let node = api.get(&format!("/api/v1/nodes/{node}")).await?.want(200)?.json()?;
+                let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
+                let ready = conditions.iter().find(|one| one["type"] == "Ready");
+                ensure!(ready.is_some_and(|one| one["status"] == "True"), "{ready:?}");
+                Ok(())
+            },
+        )
         .await
         .with_context(|| self.cluster.tails(20))
     }

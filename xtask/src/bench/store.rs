@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::ValueEnum;
-use engenho_harness::{Cluster, cpu_time, etcd, eventually, rss_bytes};
+use engenho_harness::{Cluster, POLL_INTERVAL, cpu_time, etcd, eventually_every, rss_bytes};
 
 use self::load::{LoadStats, Operation};
 use super::api::progress;
@@ -88,7 +88,7 @@ impl Servers {
 
     async fn wait_until_serving(&self) -> anyhow::Result<()> {
         for url in &self.urls {
-            eventually("the server responds", READY, async || {
+            eventually_every("the server responds", READY, POLL_INTERVAL, async || {
                 load::Client::new(etcd::connect(url)?, 0).call(Operation::Read).await
             })
             .await?;

@@ -10,7 +10,7 @@ use crate::api::ApiClient;
 use crate::process::MemberProcess;
 use crate::samples::Samples;
 use crate::status::StatusReport;
-use crate::wait::eventually;
+use crate::wait::{POLL_INTERVAL, eventually, eventually_every};
 
 /// Timeout from a member's start to its `ready:` line. It allows for unoptimised builds on a busy machine.
 const READY: Duration = Duration::from_secs(60);
@@ -92,20 +92,25 @@ impl Cluster {
             self.members.push(member);
         }
         let mut samples = Samples::default();
-        eventually("the API of every new member is ready", READY, async || {
-            let status = self.status().await?;
-            waiting.retain(|name| {
-                let ready = status.member(name).is_some_and(|member| member.api_ready);
-                if ready {
-                    samples.add(started.elapsed());
+        eventually_every(
+            "the API of every new member is ready",
+            READY,
+            POLL_INTERVAL,
+            async || {
+                let status = self.status().await?;
+                waiting.retain(|name| {
+                    let ready = status.member(name).is_some_and(|member| member.api_ready);
+                    if ready {
+                        samples.add(started.elapsed());
+                    }
+                    !ready
+                });
+                match waiting.as_slice() {
+                    [] => Ok(()),
+                    names => bail!("{} not ready", names.join(", ")),
                 }
-                !ready
-            });
-            match waiting.as_slice() {
-                [] => Ok(()),
-                names => bail!("{} not ready", names.join(", ")),
-            }
-        })
+            },
+        )
         .await
         .with_context(|| self.tails(15))?;
         Ok(samples)

@@ -3,18 +3,36 @@
 use std::time::Duration;
 
 use foundation::Wait;
+use tokio::time::Instant;
 
-/// Calls `ask` every 50 ms until it returns `Ok`. Fails with the error of the first attempt that began after the
-/// deadline, so a stalled machine alone does not fail it.
+/// The shortest pause between two attempts of [`eventually`].
+pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The longest time that [`eventually`] adds to that pause.
+const REST_MAX: Duration = Duration::from_millis(300);
+
+/// Calls `ask` until it returns `Ok`. Fails with the error of the first attempt that began after the deadline, so a
+/// stalled machine alone does not fail it.
+///
+/// The pause grows with the duration of the last attempt. Many attempts start a process, and would otherwise take the
+/// CPU from the members that they wait for.
 pub async fn eventually<T>(
     what: &str,
     deadline: Duration,
-    ask: impl AsyncFnMut() -> anyhow::Result<T>,
+    mut ask: impl AsyncFnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    eventually_every(what, deadline, Duration::from_millis(50), ask).await
+    let mut rest = Duration::ZERO;
+    eventually_every(what, deadline, POLL_INTERVAL, async || {
+        tokio::time::sleep(rest).await;
+        let started = Instant::now();
+        let answer = ask().await;
+        rest = (started.elapsed() * 2).min(REST_MAX);
+        answer
+    })
+    .await
 }
 
-/// Like [`eventually`], with another interval.
+/// Like [`eventually`], with a fixed pause. Measurements use this.
 pub async fn eventually_every<T>(
     what: &str,
     deadline: Duration,

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use engenho_harness::{ApiClient, Cluster, NetnsTestbed, Samples, eventually, web};
+use engenho_harness::{ApiClient, Cluster, NetnsTestbed, POLL_INTERVAL, Samples, eventually_every, web};
 use serde_json::json;
 
 use super::peers::{Certificate, Program};
@@ -61,7 +61,10 @@ pub async fn measure(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) 
             progress(&name);
             for _ in 0..args.rounds {
                 cluster.settled(DEADLINE).await?;
-                eventually("the address is served", DEADLINE, async || serves(address).await).await?;
+                eventually_every("the address is served", DEADLINE, POLL_INTERVAL, async || {
+                    serves(address).await
+                })
+                .await?;
                 let holder = web::holder(&cluster.members[0].api()?, address).await?;
                 match is_cut {
                     true => ground.link(&holder, false)?,
@@ -87,7 +90,7 @@ async fn outage(attempt: impl AsyncFn() -> anyhow::Result<()>) -> anyhow::Result
     let bounded = async || tokio::time::timeout(ATTEMPT, attempt()).await.context("no answer")?;
     while started.elapsed() < WATCH {
         if bounded().await.is_err() {
-            eventually("the address is served again", DEADLINE, &bounded).await?;
+            eventually_every("the address is served again", DEADLINE, POLL_INTERVAL, &bounded).await?;
             outage = started.elapsed();
         }
         tokio::time::sleep(ATTEMPT / 4).await;

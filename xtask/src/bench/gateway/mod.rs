@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use engenho_harness::{ApiClient, Cluster, Host, NetnsTestbed, eventually, web};
+use engenho_harness::{ApiClient, Cluster, Host, NetnsTestbed, POLL_INTERVAL, eventually_every, web};
 use serde_json::{Value, json};
 
 use self::peers::{Certificate, Program};
@@ -78,7 +78,7 @@ async fn run(args: &Args, ground: &NetnsTestbed, cluster: &mut Cluster) -> anyho
     let traefik = Program::traefik(&args.traefik, root, host, backend, [8082, 8445])?;
     configure(&api, ground.outside_address(), &certificate).await?;
     for port in [8080, 8081, 8082] {
-        eventually("the proxy serves", DEADLINE, async || {
+        eventually_every("the proxy serves", DEADLINE, POLL_INTERVAL, async || {
             web::expect((host.address, port).into(), SITE, 200).await
         })
         .await?;
@@ -141,7 +141,10 @@ async fn configure(api: &ApiClient, backend: Ipv4Addr, certificate: &Certificate
     ];
     for (path, mut object) in objects {
         object["metadata"]["name"] = "site".into();
-        eventually(&path, DEADLINE, async || api.post(&path, &object).await?.want(201)).await?;
+        eventually_every(&path, DEADLINE, POLL_INTERVAL, async || {
+            api.post(&path, &object).await?.want(201)
+        })
+        .await?;
     }
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use engenho_harness::web::{self, Browser, Visitors};
-use engenho_harness::{MemberProcess, Samples, eventually, eventually_every, rss_bytes};
+use engenho_harness::{MemberProcess, POLL_INTERVAL, Samples, eventually_every, rss_bytes};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::json;
 
@@ -39,7 +39,13 @@ pub async fn measure(member: &MemberProcess, gateway: SocketAddr, data_plane: u3
             ensure!(api.get(&format!("{routes}/r{number}")).await?.json()?["status"]["parents"][0].is_object());
             web::expect(gateway, &format!("r{number}.example"), 200).await
         };
-        eventually("the route is served and has a status", DEADLINE, has_status).await?;
+        eventually_every(
+            "the route is served and has a status",
+            DEADLINE,
+            POLL_INTERVAL,
+            has_status,
+        )
+        .await?;
     }
     let member_growth = member.rss_bytes()?.saturating_sub(member_before);
 

@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use engenho_harness::{Samples, eventually};
+use engenho_harness::{POLL_INTERVAL, Samples, eventually_every};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use serde_json::{Value, json};
 
@@ -42,15 +42,20 @@ pub async fn measure(testbed: &mut Testbed, rows: &mut Vec<Row>) -> Result<()> {
         member.up()?;
         member.ready(DEADLINE).await?;
     }
-    eventually("both hosts route pods through WireGuard", DEADLINE, async || {
-        for (host, peer) in testbed.ground.hosts().iter().zip([&server, &client]) {
-            let mut command = host.netns.command("ip");
-            let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
-            let route = String::from_utf8_lossy(&route.stdout);
-            ensure!(route.contains("engenho-wg"), "{route}");
-        }
-        Ok(())
-    })
+    eventually_every(
+        "both hosts route pods through WireGuard",
+        DEADLINE,
+        POLL_INTERVAL,
+        async || {
+            for (host, peer) in testbed.ground.hosts().iter().zip([&server, &client]) {
+                let mut command = host.netns.command("ip");
+                let route = command.args(["route", "get", &peer.address.to_string()]).output()?;
+                let route = String::from_utf8_lossy(&route.stdout);
+                ensure!(route.contains("engenho-wg"), "{route}");
+            }
+            Ok(())
+        },
+    )
     .await?;
     progress("measuring WireGuard");
     let encrypted = traffic(&client, &server).await?;
@@ -77,7 +82,7 @@ async fn start(testbed: &Testbed, node: &str) -> Result<Pod> {
     let mut pod = pods::pod(node);
     pod["spec"]["nodeName"] = json!(node);
     api.post(&path, &pod).await?.want(201)?;
-    eventually("the pod runs", DEADLINE, async || {
+    eventually_every("the pod runs", DEADLINE, POLL_INTERVAL, async || {
         let pod: Value = api.get(&format!("{path}/{node}")).await?.want(200)?.json()?;
         ensure!(pod["status"]["phase"] == "Running", "{}", pod["status"]);
         let uid = pod["metadata"]["uid"].as_str().context("no uid")?;
@@ -107,7 +112,7 @@ impl Pod {
 async fn traffic(client: &Pod, server: &Pod) -> Result<(f64, Samples)> {
     let listener = server.open(|| TcpListener::bind((server.address, 0)))?;
     let address = listener.local_addr()?;
-    let mut near = eventually("the pods reach each other", DEADLINE, async || {
+    let mut near = eventually_every("the pods reach each other", DEADLINE, POLL_INTERVAL, async || {
         client.open(|| TcpStream::connect_timeout(&address, Duration::from_secs(1)))
     })
     .await?;

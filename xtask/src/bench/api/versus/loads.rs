@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use engenho_harness::{Connection, eventually};
+use engenho_harness::{Connection, POLL_INTERVAL, eventually_every};
 use http_body_util::BodyExt;
 use hyper::Method;
 use regex::bytes::Regex;
@@ -142,19 +142,24 @@ async fn with_crds(meter: &mut Meter, crds: Arc<[String]>) -> anyhow::Result<()>
     let create =
         move |connection, number: usize| send(connection, Method::POST, CRDS.to_owned(), JSON, crds[number].clone());
     meter.load("create CRDs", (count, 4), create).await?;
-    eventually("all CRDs are established", Duration::from_secs(300), async || {
-        let list: Value = serde_json::from_slice(&meter.client.get_accepting(CRDS, JSON).await?)?;
-        let is_established = |crd: &Value| {
-            let mut conditions = crd["status"]["conditions"].as_array().into_iter().flatten();
-            conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
-        };
-        ensure!(
-            list["items"]
-                .as_array()
-                .is_some_and(|crds| crds.iter().all(is_established))
-        );
-        Ok(())
-    })
+    eventually_every(
+        "all CRDs are established",
+        Duration::from_secs(300),
+        POLL_INTERVAL,
+        async || {
+            let list: Value = serde_json::from_slice(&meter.client.get_accepting(CRDS, JSON).await?)?;
+            let is_established = |crd: &Value| {
+                let mut conditions = crd["status"]["conditions"].as_array().into_iter().flatten();
+                conditions.any(|condition| condition["type"] == "Established" && condition["status"] == "True")
+            };
+            ensure!(
+                list["items"]
+                    .as_array()
+                    .is_some_and(|crds| crds.iter().all(is_established))
+            );
+            Ok(())
+        },
+    )
     .await?;
     tokio::time::sleep(Duration::from_secs(10)).await;
     meter
