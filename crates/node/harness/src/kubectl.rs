@@ -72,6 +72,8 @@ impl Kubectl {
             .env_remove("KUBECONFIG")
             .env("KUBECTL_REMOTE_COMMAND_WEBSOCKETS", self.websockets.to_string())
             .env("KUBECTL_PORT_FORWARD_WEBSOCKETS", self.websockets.to_string())
+            // Collects garbage only near this limit, which saves a short command much of its CPU time.
+            .envs([("GOGC", "off"), ("GOMEMLIMIT", "256MiB")])
             .env("KUBE_EDITOR", "sed -i s/before-edit/after-edit/");
         command
     }

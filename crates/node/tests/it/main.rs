@@ -31,6 +31,5 @@ mod tasks;
 mod three;
 mod tickets;
 mod traffic;
-mod verbs;
 mod witness;
 mod workloads;

@@ -1,5 +1,7 @@
 //! Unmodified kubectl through each of five members: voters, a standby and a worker.
 
+mod verbs;
+
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
