@@ -294,10 +294,8 @@ fn string_value(token: &TokenTree) -> Option<String> {
     let TokenTree::Literal(literal) = token else {
         return None;
     };
-    match syn::Lit::new(literal.clone()) {
-        syn::Lit::Str(text) => Some(text.value()),
-        _ => None,
-    }
+    let text = litrs::StringLit::parse(literal.to_string()).ok()?;
+    Some(text.into_value())
 }
 
 #[test]
