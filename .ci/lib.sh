@@ -7,7 +7,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit
 source .ci/skips.sh
 
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$HOME/.cache/engenho-target}
-export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-1} RUST_BACKTRACE=1
+# Incremental compilation makes a first build a third slower.
+export CARGO_TERM_COLOR=never CARGO_INCREMENTAL=${CARGO_INCREMENTAL:-0} RUST_BACKTRACE=1
 jobs=${ENGENHO_JOBS:-2}
 built=$CARGO_TARGET_DIR/debug
 export ENGENHO_TEST_BINARY=${ENGENHO_TEST_BINARY:-$built/engenho}
@@ -128,12 +129,23 @@ prepare() {
   restore_source_times || echo "failed to restore modification times; the workspace is recompiled"
 }
 
+# Clippy compiles the workspace's crates, so that one pass builds and lints them.
+linting_cargo() { RUSTC_WORKSPACE_WRAPPER=clippy-driver cargo "$1" -j "$jobs" "${@:2}"; }
+
 # The programs that stages run come out of the build of the tests. Building one package would select other features and
 # compile much of the tree again.
-build() { cargo build -j "$jobs" --workspace --tests --bins --examples; }
+build() { linting_cargo build --workspace --lib --bins --tests --examples --bench '*' "$@"; }
+
+# Fails on any warning of the build. Cargo repeats the warnings of crates that are up to date.
+deny_warnings() {
+  build --quiet --message-format json >"$scratch/messages.json" || return 1
+  grep -q '"reason":"compiler-message"' "$scratch/messages.json" || return 0
+  build
+  return 1
+}
 
 # cargo_test ARGUMENT... -- ARGUMENT...: runs tests of that build, and reports their skips.
-cargo_test() { cargo test -j "$jobs" --workspace "$@" --show-output 2>&1 | report_skips "$skips"; }
+cargo_test() { linting_cargo test --workspace "$@" --show-output 2>&1 | report_skips "$skips"; }
 xtask() { CARGO_MANIFEST_DIR=$PWD/xtask "$built/xtask" "$@"; }
 
 # Prints the skips and the totals, and fails if a stage did.

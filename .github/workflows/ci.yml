@@ -16,9 +16,6 @@ jobs:
   run:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
-    env:
-      # Nothing is built twice here, so incremental state would only fill the disk.
-      CARGO_INCREMENTAL: 0
     steps:
       - uses: actions/checkout@v5
         with:
