@@ -114,7 +114,7 @@ install_tools() {
 # last run saw get their old times back, unless something was compiled since.
 source_times=$CARGO_TARGET_DIR/source-times
 list_sources() { git ls-files -z | xargs -0 stat -c %.9Y | paste - <(git ls-files -z | xargs -0 sha256sum); }
-save_source_times() { list_sources >"$source_times.new" && mv "$source_times.new" "$source_times"; }
+save_source_times() { mkdir -p "$CARGO_TARGET_DIR" && list_sources >"$source_times.new" && mv "$source_times.new" "$source_times"; }
 restore_source_times() {
   local newer time file
   [ -f "$source_times" ] || return 0

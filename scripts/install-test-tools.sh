@@ -201,6 +201,7 @@ checkers || say "actionlint, cargo-deny, lychee and mdBook cannot be installed: 
 litewitness || say "litewitness cannot be installed: the test that needs it is skipped"
 python_program trestle compliance-trestle==5.2.2 || say "trestle cannot be installed: the check of OSCAL is skipped"
 python_program ruff ruff==0.17.8
+python_program mypy mypy==2.5.0
 if [ "${1:-}" = guests ]; then python_program componentize-py componentize-py==0.25.1; fi
 
 # The JavaScript client, as its lock file says.

@@ -9,21 +9,23 @@ import json
 import os
 import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
 
 # Code, which is left alone, or the path of a relative link.
 LINK = re.compile(r"^ *```.*?^ *```|`[^`\n]*`|(?<=\]\()(?P<path>[^)#:\s]+)(?=[)#])", re.MULTILINE | re.DOTALL)
 IMAGE_SUFFIXES = {".png", ".svg"}
 
 
-def chapters(items):
+def chapters(items: list[Any]) -> Iterator[dict[str, Any]]:
     for item in items:
         if isinstance(item, dict) and "Chapter" in item:
             yield item["Chapter"]
             yield from chapters(item["Chapter"]["sub_items"])
 
 
-def content(path, title):
+def content(path: Path, title: str) -> str:
     """Returns a file or folder as Markdown."""
     if path.is_dir():
         files = sorted(entry.name for entry in path.iterdir() if entry.is_file())
@@ -33,7 +35,7 @@ def content(path, title):
 
 
 class Book:
-    def __init__(self, root, source, items):
+    def __init__(self, root: Path, source: Path, items: list[Any]) -> None:
         self.root, self.source, self.items = root, source, items
         # Each page's file in the repository, and its chapter.
         self.pages = {source / chapter["path"]: chapter for chapter in chapters(items) if chapter["path"]}
@@ -45,7 +47,7 @@ class Book:
         self.pending = list(self.pages)
         items.append({"PartTitle": "Files in the repository"})
 
-    def add_page(self, path):
+    def add_page(self, path: Path) -> None:
         name = str(path.relative_to(self.root))
         # Without dots, because mdBook replaces the suffix and web servers hide folders such as .ci.
         page = "repository/" + re.sub(r"\.md$", "", name).replace(".", "_") + ".md"
@@ -54,7 +56,7 @@ class Book:
         self.pages[path] = chapter
         self.pending.append(path)
 
-    def resolve(self, page, link):
+    def resolve(self, page: Path, link: str) -> str:
         """Returns what a link on `page` is on the site."""
         target = ((page if page.is_dir() else page.parent) / link).resolve()
         if not target.exists() or not target.is_relative_to(self.root):
@@ -68,14 +70,14 @@ class Book:
             on_site = self.source / self.pages[target]["path"]
         return os.path.relpath(on_site, (self.source / self.pages[page]["path"]).parent)
 
-    def rewrite_links(self, page):
+    def rewrite_links(self, page: Path) -> None:
         chapter = self.pages[page]
         chapter["content"] = LINK.sub(
             lambda found: self.resolve(page, found["path"]) if found["path"] else found[0], chapter["content"]
         )
 
 
-def main():
+def main() -> None:
     if sys.argv[1:2] == ["supports"]:
         return
     context, data = json.load(sys.stdin)

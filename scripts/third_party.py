@@ -13,7 +13,14 @@ import subprocess
 import sys
 from collections import defaultdict
 from pathlib import Path
+from typing import Any
 from urllib.parse import quote
+
+# A name and a version.
+Crate = tuple[str, str]
+Graph = dict[Crate, set[Crate]]
+# An entry of `packages` in the output of `cargo metadata`.
+Package = dict[str, Any]
 
 ROOT = Path(__file__).resolve().parent.parent
 PRODUCT = "engenho"
@@ -42,23 +49,27 @@ Storage Interface (their authors, Apache-2.0).
 """
 
 
-def cargo(*arguments):
+def cargo(*arguments: str) -> str:
     command = [os.environ.get("CARGO", "cargo"), *arguments, "--locked"]
     return subprocess.run(command, cwd=ROOT, check=True, stdout=subprocess.PIPE, encoding="utf-8").stdout
 
 
-def host_target():
-    return re.search(r"^host: (.+)$", cargo("-vV"), re.MULTILINE)[1]
+def host_target() -> str:
+    host = re.search(r"^host: (.+)$", cargo("-vV"), re.MULTILINE)
+    if not host:
+        sys.exit("`cargo -vV` names no host")
+    return host[1]
 
 
-def linked_crates(target, features):
-    """Returns the direct dependencies of each linked crate. A crate is a pair of name and version.
+def linked_crates(target: str, features: str) -> Graph:
+    """Returns the direct dependencies of each linked crate.
 
     `cargo metadata` cannot tell this, because it merges the features of the whole workspace and its tests.
     """
     selection = ["--package", PRODUCT, "--features", features, "--target", target]
     tree = cargo("tree", *selection, "--edges", "normal,no-proc-macro", "--prefix", "depth", "--format", " {p}")
-    graph, path = {}, []
+    graph: Graph = {}
+    path: list[Crate] = []
     for line in tree.splitlines():
         depth, name, version = line.split()[:3]
         crate = (name, version[1:])
@@ -69,21 +80,21 @@ def linked_crates(target, features):
     return graph
 
 
-def checksums():
+def checksums() -> dict[Crate, str]:
     entry = r'name = "(.+)"\nversion = "(.+)"\nsource = ".+"\nchecksum = "(.+)"'
     return {(name, version): digest for name, version, digest in re.findall(entry, read(ROOT / "Cargo.lock"))}
 
 
-def read(path):
+def read(path: Path) -> str:
     return path.read_text(encoding="utf-8", errors="replace").strip("\n")
 
 
-def expression(package):
+def expression(package: Package) -> str | None:
     """Returns the SPDX expression of a package, or None if it only names a file. Old manifests write OR as a slash."""
-    return package["license"] and re.sub(r"\s*/\s*", " OR ", package["license"])
+    return re.sub(r"\s*/\s*", " OR ", package["license"]) if package["license"] else None
 
 
-def licence_files(folder):
+def licence_files(folder: Path) -> list[Path]:
     """Returns the licence files of a crate, including those of the code that it bundles."""
     found = []
     for parent, folders, names in os.walk(folder):
@@ -93,7 +104,7 @@ def licence_files(folder):
     return sorted(path for path in found if path.suffix not in SOURCE_SUFFIXES)
 
 
-def standard_text(package):
+def standard_text(package: Package) -> str:
     """Returns the text of the first licence on offer that packaging/licenses has."""
     for choice in (expression(package) or "").split(" OR "):
         paths = [STANDARD_TEXTS / f"{name}.txt" for name in choice.split(" WITH ")]
@@ -102,7 +113,7 @@ def standard_text(package):
     sys.exit(f"{package['name']} has no licence file: add the text of {package['license']} to packaging/licenses")
 
 
-def licence_texts(package):
+def licence_texts(package: Package) -> list[str]:
     folder = Path(package["manifest_path"]).parent
     files = licence_files(folder)
     if package["license_file"]:
@@ -114,9 +125,10 @@ def licence_texts(package):
     return texts
 
 
-def notices(packages, version, target):
+def notices(packages: list[Package], version: str, target: str) -> str:
     """Returns the list of crates, then each distinct licence text with the crates that it belongs to."""
-    mpl, index, users = [], [], defaultdict(dict)
+    mpl, index = [], []
+    users: dict[str, dict[str, None]] = defaultdict(dict)
     for package in packages:
         title = f"{package['name']} {package['version']}"
         licence = expression(package) or "see its licence text"
@@ -131,11 +143,11 @@ def notices(packages, version, target):
     return f"\n\n{RULE}\n".join(sections) + "\n"
 
 
-def purl(crate):
+def purl(crate: Crate) -> str:
     return f"pkg:cargo/{crate[0]}@{quote(crate[1])}"
 
 
-def component(package, checksum):
+def component(package: Package, checksum: dict[Crate, str]) -> dict[str, Any]:
     """Returns a CycloneDX component. Our own crates are in no registry, so they have no purl and no checksum."""
     crate = (package["name"], package["version"])
     licence = expression(package)
@@ -153,7 +165,7 @@ def component(package, checksum):
     return result
 
 
-def sbom(graph, packages, product, target):
+def sbom(graph: Graph, packages: dict[Crate, Package], product: Crate, target: str) -> dict[str, Any]:
     """Returns the SBOM. It has no timestamp or serial number, so that a commit always gives the same file."""
     checksum = checksums()
     return {
@@ -169,7 +181,7 @@ def sbom(graph, packages, product, target):
     }
 
 
-def generate(out, features):
+def generate(out: Path, features: str) -> None:
     target = host_target()
     graph = linked_crates(target, features)
     metadata = json.loads(cargo("metadata", "--format-version", "1", "--all-features", "--filter-platform", target))
