@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use engenho_cri::{Runtime, v1};
 
-use crate::setup::{Dir, Fixture, Pod, is_possible, until};
+use crate::setup::{Dir, Fixture, Pod, TIMEOUT, is_possible, until, words};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn killed_shim_stops_its_pod() {
@@ -115,7 +115,10 @@ async fn pods_outlive_a_killed_runtime() {
     let sandbox = pod.runtime.pod_sandbox_status(&pod.id).await.expect("a status");
     assert_eq!(sandbox.state(), v1::PodSandboxState::SandboxReady);
     assert_eq!(pod.ended(short).await.exit_code, 3);
-    pod.exec_script(main, "touch /end").await;
+    // The container may end before this command does, and the kernel then kills the command.
+    let touch = words(&["/bin/sh", "-c", "touch /end"]);
+    let touched = pod.runtime.exec_sync(main, touch, TIMEOUT).await.expect("an answer");
+    assert!(matches!(touched.exit_code, 0 | 137), "{touched:?}");
     assert_eq!(pod.ended(main).await.exit_code, 9);
     let numbers = pod.log("main");
     let expected: Vec<String> = (1..=numbers.len()).map(|number| number.to_string()).collect();
