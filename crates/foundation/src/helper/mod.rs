@@ -6,16 +6,19 @@
 //! | Takeover | The next member finds it through its [`ControlSocket`]. There is no pid file |
 //! | Upgrade | A helper reports its [`binary`], so that a member of another build can replace it |
 //! | Stop | The member sends a last request, and the helper's exit closes the connection |
-//! | Crash | The member logs the exit status. Its next request finds the helper [absent](is_absent) |
+//! | Crash | The member logs the exit status and error. Its next request finds the helper [absent](is_absent) |
+//! | Restart | [`Starts`] slows down a helper that keeps failing |
 //!
 //! Each helper defines its own messages. Adjacent releases take over each other's helpers, so subcommands, arguments,
 //! socket names and messages must stay compatible.
 
 mod reaper;
 mod socket;
+mod starts;
+mod stderr;
 
 use std::ffi::CStr;
-use std::io;
+use std::io::{self, Write as _};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
@@ -25,6 +28,7 @@ use std::process::{Command, ExitCode, Stdio};
 use crate::task::FAIL_TASK_VARIABLE;
 pub use reaper::reap_inherited;
 pub use socket::{ControlSocket, is_absent};
+pub use starts::Starts;
 
 /// The running executable, even if its file has been replaced since startup.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";
@@ -53,9 +57,10 @@ impl Helper {
         command
     }
 
-    /// Starts a process that outlives this one, and returns its pid. A thread reaps it, and logs a failure.
+    /// Starts a process that outlives this one, and returns its pid. A thread reaps it, and logs a failure with
+    /// the start of its standard error.
     ///
-    /// The process has no output, and no environment except [`FAIL_TASK_VARIABLE`]. It runs in `/`, unless `command`
+    /// The process has no other output, and no environment except [`FAIL_TASK_VARIABLE`]. It runs in `/`, unless `command`
     /// names a directory.
     pub fn spawn(&self, mut command: Command, stdin: impl Into<OwnedFd>) -> io::Result<u32> {
         if command.get_current_dir().is_none() {
@@ -68,8 +73,9 @@ impl Helper {
         // Use a separate process group, so that Ctrl-C reaches only the member.
         command.process_group(0);
         let stdin: OwnedFd = stdin.into();
-        command.stdin(stdin).stdout(Stdio::null()).stderr(Stdio::null());
-        reaper::spawn(*self, command)
+        let errors = stderr::create()?;
+        command.stdin(stdin).stdout(Stdio::null()).stderr(errors.try_clone()?);
+        reaper::spawn(*self, command, errors)
     }
 
     /// Runs the helper in this process. `describe` returns the line to print after a failure.
@@ -78,7 +84,7 @@ impl Helper {
         match run() {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
-                eprintln!("{}", describe(error));
+                let _ = writeln!(io::stderr(), "{}", describe(error));
                 ExitCode::FAILURE
             }
         }

@@ -7,14 +7,14 @@ use std::{fs, io};
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
 
-use super::Helper;
+use super::{Helper, stderr};
 use crate::task::Thread;
 
 /// Interval at which inherited children are checked.
 const INHERITED_POLL: Duration = Duration::from_secs(1);
 
-/// Starts `command` with a thread that waits for it, and returns its pid.
-pub(super) fn spawn(helper: Helper, mut command: Command) -> io::Result<u32> {
+/// Starts `command` with a thread that waits for it, and returns its pid. `errors` is its standard error.
+pub(super) fn spawn(helper: Helper, mut command: Command, errors: fs::File) -> io::Result<u32> {
     let (sender, receiver) = mpsc::sync_channel::<Child>(1);
     // The thread starts first, so that no process is left without one.
     Thread::isolated(helper.reaper_name).spawn(move || {
@@ -22,7 +22,9 @@ pub(super) fn spawn(helper: Helper, mut command: Command) -> io::Result<u32> {
         let (helper, pid) = (helper.subcommand, child.id());
         match child.wait() {
             Ok(status) if status.success() => tracing::debug!(helper, pid, "helper process exited"),
-            Ok(status) => tracing::warn!(helper, pid, %status, "helper process failed"),
+            Ok(status) => {
+                tracing::warn!(helper, pid, %status, stderr = ?stderr::read(&errors), "helper process failed")
+            }
             Err(error) => tracing::warn!(helper, pid, %error, "failed to wait for helper process"),
         }
     })?;

@@ -8,6 +8,7 @@ use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 /// Maximum size of the response to a [`ControlSocket::call`].
@@ -98,6 +99,16 @@ impl ControlSocket {
         match self.call(request, timeout).await {
             Err(error) if error.kind() == ErrorKind::TimedOut => Err(error),
             _ => Ok(()),
+        }
+    }
+
+    /// Kills the process that bound this socket. That is the helper only if it did not get the socket from a member.
+    pub async fn kill_listener(&self) -> io::Result<()> {
+        let (_dir, address) = self.address()?;
+        let listener = tokio::net::UnixStream::connect(address).await?.peer_cred()?;
+        match listener.pid().and_then(Pid::from_raw) {
+            Some(pid) if pid != getpid() => Ok(kill_process(pid, Signal::KILL)?),
+            _ => Err(io::Error::other("the socket belongs to no other process")),
         }
     }
 

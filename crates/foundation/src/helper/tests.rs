@@ -138,3 +138,34 @@ async fn stop_fails_only_for_a_helper_that_stays() {
     let error = socket.stop(b"stop", DEADLINE).await.unwrap_err();
     assert_eq!(error.kind(), ErrorKind::TimedOut);
 }
+
+#[test]
+fn standard_error_is_kept_up_to_its_limit() {
+    let errors = stderr::create().unwrap();
+    let run = |script| shell(script).stderr(errors.try_clone().unwrap()).status().unwrap();
+    run("echo no such device >&2");
+    assert_eq!(stderr::read(&errors), "no such device");
+    run("yes | head -c 100000 >&2");
+    assert_eq!(errors.metadata().unwrap().len(), 4096);
+    assert!(stderr::read(&errors).starts_with("no such device"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn helper_that_keeps_exiting_is_started_less_often() {
+    let starts = Starts::new(HELPER);
+    let mut seconds = Vec::new();
+    for half in 0..50 {
+        if starts.permit().is_ok() {
+            seconds.push(f64::from(half) / 2.0);
+        }
+        tokio::time::advance(Duration::from_millis(500)).await;
+    }
+    assert_eq!(seconds, [0.0, 0.5, 1.0, 2.0, 4.0, 8.0, 16.0, 24.0]);
+    assert!(starts.permit().unwrap_err().to_string().contains("test-helper"));
+
+    let immediate = || (0..9).take_while(|_| starts.permit().is_ok()).count();
+    tokio::time::advance(Duration::from_secs(30)).await;
+    assert_eq!(immediate(), 3, "after a stable run");
+    starts.stopped();
+    assert_eq!(immediate(), 3, "after a stop");
+}

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket};
-use foundation::helper::{self, ControlSocket};
+use foundation::helper::{self, ControlSocket, Starts};
 
 use crate::control::{self, Request, Response, Sockets};
 use crate::process::{HELPER, NOBODY};
@@ -38,6 +38,7 @@ pub struct Supervisor {
     sockets: BTreeMap<Socket, OwnedFd>,
     /// True if a process of this binary has `entries`.
     is_current: bool,
+    starts: Starts,
 }
 
 impl Supervisor {
@@ -50,6 +51,7 @@ impl Supervisor {
             frontends: BTreeMap::new(),
             sockets: BTreeMap::new(),
             is_current: false,
+            starts: Starts::new(HELPER),
         }
     }
 
@@ -70,6 +72,7 @@ impl Supervisor {
         }
         if !self.is_needed() {
             (self.sockets, self.is_current) = (BTreeMap::new(), false);
+            self.starts.stopped();
             // A draining process must not keep routes or private keys for its open connections.
             let _ = self.update(SOCKET, Delta::complete(&Entries::new()), &[]);
             return end(&self.dir, &Request::Drain).map(|()| Vec::new());
@@ -83,6 +86,7 @@ impl Supervisor {
         }
         let failed = self.replace()?;
         self.is_current = true;
+        self.starts.answered();
         Ok(failed)
     }
 
@@ -167,6 +171,7 @@ impl Supervisor {
     }
 
     fn spawn(&self) -> io::Result<()> {
+        self.starts.permit()?;
         let (socket, logs) = (self.socket(NEW_SOCKET), self.dir.join(LOG_DIR));
         socket.create_directory()?;
         DirBuilder::new().recursive(true).mode(0o700).create(&logs)?;

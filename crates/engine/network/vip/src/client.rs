@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use foundation::helper::ControlSocket;
+use foundation::helper::{ControlSocket, Starts};
 
 use crate::plan::DesiredState;
 use crate::speaker::{HELPER, STOP};
@@ -14,6 +14,7 @@ const SOCKET: &str = "addresses.sock";
 /// speaker running.
 pub struct SpeakerClient {
     dir: PathBuf,
+    starts: Starts,
 }
 
 /// Makes the speaker of `dir`, if there is one, give up its addresses and exit.
@@ -28,20 +29,29 @@ pub fn stop(dir: &Path) -> io::Result<()> {
 impl SpeakerClient {
     /// Creates a client whose socket is in `dir`.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir }
+        let starts = Starts::new(HELPER);
+        Self { dir, starts }
     }
 
     /// Sends the desired state. Returns whether it must be repeated, which is for as long as a speaker runs.
     pub fn apply(&self, desired: &DesiredState) -> io::Result<bool> {
         let (socket, message) = (ControlSocket::new(&self.dir, SOCKET), serde_json::to_vec(desired)?);
         match desired.addresses.as_deref() {
-            Some([]) => stop(&self.dir).map(|()| false),
+            Some([]) => {
+                self.starts.stopped();
+                stop(&self.dir).map(|()| false)
+            }
             None => socket.send(&message),
-            Some(_) if socket.send(&message)? => Ok(true),
+            Some(_) if socket.send(&message)? => {
+                self.starts.answered();
+                Ok(true)
+            }
             Some(_) => {
+                self.starts.permit()?;
                 socket.create_directory()?;
                 HELPER.spawn(HELPER.command(), socket.bind_datagram()?)?;
-                socket.send(&message)
+                // Repeat it also if the speaker has already exited.
+                socket.send(&message).map(|_| true)
             }
         }
     }

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use foundation::helper::{self, ControlSocket, Helper, binary};
+use foundation::helper::{self, ControlSocket, Helper, Starts, binary};
 use serde::{Deserialize, Serialize};
 
 use super::plan::{Device, ObservedPeer, Update};
@@ -59,23 +59,33 @@ struct Response {
 pub(super) struct HelperClient {
     socket: ControlSocket,
     program: PathBuf,
+    starts: Starts,
 }
 
 impl HelperClient {
     pub fn new(dir: &Path, program: PathBuf) -> Self {
         let socket = ControlSocket::new(dir, "wireguard.sock");
-        Self { socket, program }
+        let starts = Starts::new(HELPER);
+        Self {
+            socket,
+            program,
+            starts,
+        }
     }
 
     /// Returns the state of the device. Starts a helper if there is none, and replaces one that runs another binary. In
     /// that case the old helper's peers are returned too, because only it has the endpoints of members behind NAT.
     pub async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
         let former = match self.ask(&Request::Read).await {
-            Ok(response) if response.binary == binary() => return Ok((response.device.map_err(refused)?, Vec::new())),
+            Ok(response) if response.binary == binary() => {
+                self.starts.answered();
+                return Ok((response.device.map_err(refused)?, Vec::new()));
+            }
             Ok(response) => response.device.unwrap_or_default().peers,
             Err(error) if error.kind() == ErrorKind::TimedOut => return Err(failed(error)),
             Err(_) => Vec::new(),
         };
+        self.starts.permit().map_err(failed)?;
         self.stop().await?;
         self.spawn()?;
         Ok((Device::default(), former))
