@@ -2,13 +2,18 @@
 //! running.
 
 use std::ffi::OsString;
+use std::io;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use engenho_engine::dns::{Dns, DnsOptions, StandIn};
+use foundation::helper::Starts;
+use foundation::task;
 use tokio::process::Command;
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use super::{CLUSTER_DOMAIN, node_settings};
@@ -17,6 +22,11 @@ use super::{CLUSTER_DOMAIN, node_settings};
 pub const STAND_IN: &str = StandIn::HELPER.subcommand;
 /// Port of the DNS server. nftables redirects port 53 to it, so that the host can run its own resolver on `0.0.0.0:53`.
 pub const PORT: u16 = 10_253;
+/// Interval between attempts to replace a stand-in that has exited.
+const RESTART_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The task that keeps a stand-in waiting. At the stop it returns the stand-in, which takes over once it is dropped.
+pub(super) type StandInTask = JoinHandle<StandIn>;
 
 fn options(dir: &Path, address: IpAddr, client: Option<kube::Client>, stop: CancellationToken) -> DnsOptions {
     DnsOptions {
@@ -36,17 +46,40 @@ pub(super) async fn start(
     address: IpAddr,
     client: kube::Client,
     stop: &CancellationToken,
-) -> Result<(Dns, StandIn)> {
+) -> Result<(Dns, StandInTask)> {
     StandIn::dismiss(dir)
         .await
         .context("failed to stop the DNS stand-in process")?;
+    let dns = Dns::start(options(dir, address, Some(client), stop.clone())).await?;
+    let mut stand_in = spawn_stand_in(dir, address).context("failed to start the DNS stand-in process")?;
+    let (dir, stop) = (dir.to_owned(), stop.clone());
+    let keeping = async move {
+        stop.run_until_cancelled(replace_after_exit(&mut stand_in, &dir, address))
+            .await;
+        stand_in
+    };
+    Ok((dns, task::critical("DNS stand-in supervisor", keeping).spawn()))
+}
+
+fn spawn_stand_in(dir: &Path, address: IpAddr) -> io::Result<StandIn> {
     let mut command = Command::from(StandIn::HELPER.command());
     command.arg(dir).arg(address.to_string());
-    let dns = Dns::start(options(dir, address, Some(client), stop.clone())).await?;
-    Ok((
-        dns,
-        StandIn::spawn(command, dir).context("failed to start the DNS stand-in process")?,
-    ))
+    StandIn::spawn(command, dir)
+}
+
+/// Replaces the stand-in whenever it exits. Never returns.
+async fn replace_after_exit(stand_in: &mut StandIn, dir: &Path, address: IpAddr) {
+    let starts = Starts::new(StandIn::HELPER);
+    loop {
+        let exited = stand_in.exited().await;
+        tokio::time::sleep(RESTART_INTERVAL).await;
+        if starts.permit().is_ok() {
+            match exited.and_then(|()| spawn_stand_in(dir, address)) {
+                Ok(next) => *stand_in = next,
+                Err(error) => tracing::warn!(%error, "failed to replace the DNS stand-in process"),
+            }
+        }
+    }
 }
 
 /// Runs the hidden subcommand. `args` are the arguments after its name.

@@ -26,7 +26,7 @@ mod tokens;
 use std::sync::Arc;
 use std::time::Duration;
 
-use engenho_engine::dns::{Dns, StandIn};
+use engenho_engine::dns::Dns;
 use engenho_engine::kubelet::{Kubelet, KubeletConfig, KubeletHandle};
 use engenho_engine::network::Network;
 use engenho_engine::proxy::Proxy;
@@ -175,15 +175,16 @@ struct RunningKubelet {
     lasting_problems: Vec<String>,
     /// The task that holds the kubelet's port.
     listening: Option<tokio::task::JoinHandle<()>>,
-    dns: Option<(Dns, StandIn)>,
+    dns: Option<(Dns, dns::StandInTask)>,
     proxy: Proxy,
     embedded: Option<Embedded>,
 }
 
 impl RunningKubelet {
     async fn stopped(self) {
-        if let Some((dns, _stand_in)) = self.dns {
+        if let Some((dns, stand_in)) = self.dns {
             dns.stopped().await;
+            drop(stand_in.await);
         }
         self.kubelet.stop().await;
         self.proxy.stopped().await;

@@ -170,7 +170,7 @@ async fn start_dns(
     served_dns: Option<IpAddr>,
     reader: &kube::Client,
     stop: &CancellationToken,
-) -> Result<Option<(Dns, StandIn)>> {
+) -> Result<Option<(Dns, dns::StandInTask)>> {
     let dir = deps.paths.dns();
     match served_dns {
         Some(address) => dns::start(&dir, address, reader.clone(), stop).await.map(Some),

@@ -4,11 +4,14 @@
 //! daemon's last zone snapshot. It exits when the next daemon, or a reset, connects to its socket.
 
 use std::io::{self, PipeWriter};
+use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use foundation::helper::{self, ControlSocket, Helper};
 use futures_util::future::BoxFuture;
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
@@ -25,7 +28,7 @@ const ATTEMPTS_MAX: u32 = 500;
 /// Handle of a waiting stand-in process. The process takes over when this is dropped, or when the daemon dies.
 pub struct StandIn {
     /// The other end is the stdin of the process.
-    _pipe: PipeWriter,
+    pipe: PipeWriter,
 }
 
 impl StandIn {
@@ -46,14 +49,27 @@ impl StandIn {
         ControlSocket::new(dir, SOCKET).create_directory()?;
         let (reader, writer) = io::pipe()?;
         Self::HELPER.spawn(command.into_std(), reader)?;
-        Ok(Self { _pipe: writer })
+        Ok(Self { pipe: writer })
     }
 
-    /// Stops the stand-in of `dir`, if there is one. Its listen addresses are free afterwards.
+    /// Completes when the process has exited.
+    pub async fn exited(&self) -> io::Result<()> {
+        // A pipe without a reader reports an error to its writer.
+        let pipe = AsyncFd::with_interest(self.pipe.as_fd(), Interest::ERROR)?;
+        pipe.ready(Interest::ERROR).await.map(drop)
+    }
+
+    /// Stops the stand-in of `dir`, if there is one, and kills it if it does not answer. Its listen addresses are free
+    /// afterwards.
     pub fn dismiss(dir: &Path) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
             let socket = ControlSocket::new(dir, SOCKET);
             // The connection itself is the request.
+            if socket.stop(&[], DISMISSAL).await.is_ok() {
+                return Ok(());
+            }
+            let killed = socket.kill_listener().await;
+            tracing::warn!(?killed, "the DNS stand-in process does not answer; killing it");
             socket.stop(&[], DISMISSAL).await
         })
     }
