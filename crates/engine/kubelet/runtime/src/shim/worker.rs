@@ -9,7 +9,9 @@ use std::os::fd::{AsFd, AsRawFd, OwnedFd, RawFd};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::time::Duration;
 
+use foundation::mountinfo::Mount;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -28,6 +30,9 @@ use crate::spec::{LateMount, Launch, PodUserNamespace};
 
 /// Maximum size of a `launch` file, in bytes. The command line and the environment may each be 2 MiB.
 const LAUNCH_BYTES_MAX: u64 = 8 << 20;
+
+/// Age from which the files of an exec belong to no process that is still starting.
+const EXEC_FILE_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The process that a worker starts.
 pub(super) enum Job {
@@ -149,7 +154,7 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
                 .with_systemd(false)
                 .with_detach(true)
                 .build();
-            let mut made = made.map_err(|error| error_log.failure(&error))?;
+            let mut made = made.map_err(|error| name_unreadable_mount(error_log.failure(&error)))?;
             let pid = made.pid().map_or(0, Pid::as_raw);
             let started = limit(&launch).and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
             if let Err(failure) = started {
@@ -159,6 +164,7 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
             pid
         }
         Job::Exec { dir, .. } => {
+            remove_old_exec_files(&state.join(container));
             let tenant = builder
                 .as_tenant()
                 .with_sub_cgroup(moved_to(state, container))
@@ -182,6 +188,30 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
             ))
         })?,
     })
+}
+
+/// libcontainer cannot read a mount table that is not UTF-8, and does not say which mount is the cause.
+fn name_unreadable_mount(mut failure: Failure) -> Failure {
+    let mounts = foundation::mountinfo::read().unwrap_or_default();
+    let is_unreadable = |mount: &&Mount| mount.point.to_str().is_none() || mount.root.to_str().is_none();
+    if let Some(mount) = mounts.iter().find(is_unreadable) {
+        let point = &mount.point;
+        failure.message +=
+            &format!("; the host's mount at {point:?} has a path that is not UTF-8: unmount or rename it");
+    }
+    failure
+}
+
+/// Removes the socket and the link that libcontainer leaves in a container's state for each exec. Their names are
+/// random, so only their age tells them from those of a concurrent exec.
+fn remove_old_exec_files(state: &Path) {
+    for entry in fs::read_dir(state).into_iter().flatten().flatten() {
+        let modified = entry.metadata().and_then(|metadata| metadata.modified());
+        let is_old = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age > EXEC_FILE_AGE_MAX));
+        if is_old && entry.file_name().as_encoded_bytes().starts_with(b"tenant-") {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
 }
 
 /// Returns the child cgroup that a container's init process has moved to, as init systems do. In cgroup v2 the

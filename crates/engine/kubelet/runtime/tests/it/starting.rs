@@ -179,3 +179,26 @@ async fn shared_pid_namespace_reaps_and_kills_leftovers() {
     assert_eq!(pod.exec_script(&watcher, secrets).await, "0");
     runtime.stop_container(&watcher, Duration::ZERO).await.expect("an end");
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn files_of_earlier_execs_are_removed() {
+    let Some(fixture) = Fixture::new().await else {
+        return;
+    };
+    let runtime = fixture.start().await;
+    let pod = Pod::new(&runtime, "probed", fixture.dir.path()).await;
+    let main = pod.start(pod.container("main", "sleep 1000")).await;
+    let find_sockets = |action: &[&str]| {
+        let mut find = std::process::Command::new("find");
+        find.arg(fixture.dir.path()).args(["-name", "tenant-*"]).args(action);
+        String::from_utf8(find.output().expect("find").stdout).expect("paths")
+    };
+    for _ in 0..3 {
+        pod.exec_script(&main, "true").await;
+    }
+    let old = find_sockets(&["-print", "-exec", "touch", "-d", "1 hour ago", "{}", "+"]);
+    assert!(!old.is_empty(), "libcontainer no longer leaves files");
+    pod.exec_script(&main, "true").await;
+    let left = find_sockets(&[]);
+    assert!(old.lines().all(|path| !left.contains(path)), "{left}");
+}
