@@ -475,10 +475,9 @@ pub(super) async fn kubelet_restart(case: Case) {
     assert_eq!(exited.await.exit_code, 3, "the exit code survives a kubelet restart");
 
     let command = words(&["touch", "/tmp/end"]);
-    assert_eq!(
-        again.exec_sync(&main, command, CHANGE_TIMEOUT).await.unwrap().exit_code,
-        0
-    );
+    // The container may end before this command does, and the kernel then kills the command.
+    let touched = again.exec_sync(&main, command, CHANGE_TIMEOUT).await.unwrap();
+    assert!(matches!(touched.exit_code, 0 | 137), "{touched:?}");
     let exited = until("the container to exit", || async {
         again
             .container_status(&main)
