@@ -9,6 +9,7 @@ mod log;
 mod pod;
 mod streams;
 mod task;
+mod unreadable_mounts;
 mod worker;
 
 use std::ffi::{CString, OsString};

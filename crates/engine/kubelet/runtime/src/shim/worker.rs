@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use foundation::mountinfo::Mount;
 use libcontainer::container::builder::ContainerBuilder;
 use libcontainer::syscall::syscall::SyscallType;
 use nix::sys::signal::{SigSet, Signal, kill};
@@ -23,6 +22,7 @@ use tracing::span;
 
 use super::launcher::{HostHandles, Launcher};
 use super::log::now;
+use super::unreadable_mounts;
 use crate::cgroup::limits;
 use crate::os;
 use crate::protocol::{Failure, Response, Start, line};
@@ -131,6 +131,7 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
     };
     let launch = Rc::new(read_launch(&dir.join("launch"))?);
     let taken = open_host_handles(&launch, &streams)?;
+    unreadable_mounts::hide(matches!(job, Job::Start(_)).then_some(dir.as_path()))?;
     let (mut reports, report) =
         io::pipe().map_err(|error| Failure::other(format!("failed to create pipe: {error}")))?;
     let console = with_terminal.then(|| Console::listen(state)).transpose();
@@ -154,7 +155,7 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
                 .with_systemd(false)
                 .with_detach(true)
                 .build();
-            let mut made = made.map_err(|error| name_unreadable_mount(error_log.failure(&error)))?;
+            let mut made = made.map_err(|error| error_log.failure(&error))?;
             let pid = made.pid().map_or(0, Pid::as_raw);
             let started = limit(&launch).and_then(|()| made.start().map_err(|error| error_log.failure(&error)));
             if let Err(failure) = started {
@@ -188,18 +189,6 @@ fn work(job: &Job, streams: Streams) -> Result<StartedProcess, Failure> {
             ))
         })?,
     })
-}
-
-/// libcontainer cannot read a mount table that is not UTF-8, and does not say which mount is the cause.
-fn name_unreadable_mount(mut failure: Failure) -> Failure {
-    let mounts = foundation::mountinfo::read().unwrap_or_default();
-    let is_unreadable = |mount: &&Mount| mount.point.to_str().is_none() || mount.root.to_str().is_none();
-    if let Some(mount) = mounts.iter().find(is_unreadable) {
-        let point = &mount.point;
-        failure.message +=
-            &format!("; the host's mount at {point:?} has a path that is not UTF-8: unmount or rename it");
-    }
-    failure
 }
 
 /// Removes the socket and the link that libcontainer leaves in a container's state for each exec. Their names are

@@ -8,4 +8,5 @@ mod parity;
 mod restart;
 mod setup;
 mod starting;
+mod unreadable_mounts;
 mod users;
