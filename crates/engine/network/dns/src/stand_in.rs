@@ -4,14 +4,12 @@
 //! daemon's last zone snapshot. It exits when the next daemon, or a reset, connects to its socket.
 
 use std::io::{self, PipeWriter};
-use std::os::fd::AsFd as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use foundation::helper::{self, ControlSocket, Helper};
 use futures_util::future::BoxFuture;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::net::UnixListener;
 use tokio::net::unix::pipe;
 use tokio::process::Command;
@@ -55,7 +53,7 @@ impl StandIn {
     /// Completes when the process has exited.
     pub async fn exited(&self) -> io::Result<()> {
         // A pipe without a reader reports an error to its writer.
-        let pipe = AsyncFd::with_interest(self.pipe.as_fd(), Interest::ERROR)?;
+        let pipe = pipe::Sender::from_owned_fd(self.pipe.try_clone()?.into())?;
         pipe.ready(Interest::ERROR).await.map(drop)
     }
 
