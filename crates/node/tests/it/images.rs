@@ -184,13 +184,31 @@ fn new_member_fetches_the_snapshot_from_all_replicas_and_the_binary_from_a_peer(
             (table.matches(&hash).count() == 4).then_some(()).context(table)
         })
         .await?;
-        // A debug binary is large, so this needs a longer timeout than other commands.
-        let fetched =
-            tokio::time::timeout(5 * SETTLED, newcomer.command(&["binary", "fetch", &hash]).output()).await??;
+        let mut fetch = newcomer.command(&["binary", "fetch", &hash]);
+        let fetched = tokio::select! {
+            fetched = fetch.kill_on_drop(true).output() => fetched?,
+            bytes = until_download_stalls(newcomer.data_dir()) => anyhow::bail!("the download stalled at {bytes} bytes"),
+        };
         ensure!(fetched.status.success(), "{fetched:?}");
         ensure!(hash_of(std::str::from_utf8(&fetched.stdout)?.trim().as_ref())? == hash);
         let refused = newcomer.cli(&["binary", "fetch", &"0".repeat(64)]).await?.refused(1)?;
         ensure!(refused.contains("no other member"), "{refused}");
         cluster.finish().await
     });
+}
+
+/// Returns the size of the download in `dir` once it has stopped growing. Its total time depends on the machine's load,
+/// because the debug binary is large and transfers run at a low priority.
+async fn until_download_stalls(dir: &std::path::Path) -> u64 {
+    let mut last = 0;
+    loop {
+        tokio::time::sleep(SETTLED).await;
+        let files = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        let partial = files.filter(|file| file.file_name().to_string_lossy().ends_with(".engenho-tmp"));
+        let bytes = partial.filter_map(|file| Some(file.metadata().ok()?.len())).sum();
+        if bytes == last {
+            return bytes;
+        }
+        last = bytes;
+    }
 }
