@@ -165,11 +165,13 @@ mod tests {
         assert_eq!(watch.check(start), STARVATION_THRESHOLD);
         assert_eq!((policy(puller), policy(rival)), (SCHED_IDLE, SCHED_OTHER));
 
+        let mut checks = 0_u32;
         while policy(puller) == SCHED_IDLE {
             assert!(
-                start.elapsed() < FALLBACK_PERIOD,
-                "the thread is still under SCHED_IDLE"
+                STARVATION_THRESHOLD * checks < FALLBACK_PERIOD,
+                "the thread is still under SCHED_IDLE after {checks} checks"
             );
+            checks += 1;
             std::thread::sleep(STARVATION_THRESHOLD);
             watch.check(start);
         }

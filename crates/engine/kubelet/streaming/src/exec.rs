@@ -24,6 +24,10 @@ use crate::{Command, Limits, Streams, websocket};
 /// After a process exits, its background children may hold its output open. The output is closed after this long
 /// without data.
 const REST_TIMEOUT: Duration = Duration::from_secs(2);
+const _: () = assert!(
+    REST_TIMEOUT.as_secs() < 30,
+    "a background process must not hold a session open"
+);
 /// Stream types in the order of their WebSocket channel numbers.
 const CHANNELS: [&str; 5] = ["stdin", "stdout", "stderr", "error", "resize"];
 

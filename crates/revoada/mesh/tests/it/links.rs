@@ -131,17 +131,11 @@ async fn restarted_peer_resets_the_stale_connection() {
     let mut options = Options::new(2, &[1, 2]);
     options.boot = 99;
     options.listen_at = Some(address);
-    let started = std::time::Instant::now();
     let b = options.start_when_free().await;
     echo(&b);
     // The stateless reset comes with the next keep-alive, long before the idle timeout.
     let error = format!("{:?}", within("reset", ask(stream, b"abc")).await.unwrap_err());
-    assert!(
-        error.contains("ConnectionLost") && !error.contains("TimedOut"),
-        "{error}"
-    );
-    let took = started.elapsed();
-    assert!(took < Duration::from_millis(2_000), "{took:?}");
+    assert!(error.contains("ConnectionLost(Reset)"), "{error}");
     let stream = within("connect", a.mesh.open(b.id(), StreamClass::Rpc)).await.unwrap();
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());

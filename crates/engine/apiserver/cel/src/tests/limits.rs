@@ -6,12 +6,20 @@ use serde_json::{Value as Json, json};
 
 use crate::{Bindings, Budget, Environment, EvalError, compile};
 
-/// Generous enough for a debug build on a busy machine. An unbounded evaluation takes far longer.
+/// CPU time that is generous for a debug build. An unbounded evaluation takes far longer.
 const LONG: Duration = Duration::from_secs(30);
+
+/// Returns the CPU time of this thread. Falls back to wall-clock time without `schedstat`.
+fn cpu_time(since: Instant) -> Duration {
+    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").ok();
+    let nanos = schedstat.and_then(|schedstat| schedstat.split(' ').next()?.parse().ok());
+    nanos.map_or_else(|| since.elapsed(), Duration::from_nanos)
+}
 
 fn hostile(expression: &str, object: &Json) -> Result<(), String> {
     #[expect(clippy::disallowed_methods, reason = "a test measures how long it takes")]
     let started = Instant::now();
+    let before = cpu_time(started);
     let result = match compile(expression, &Environment::admission_policy(true, true)) {
         Ok(program) => {
             let old = object.clone();
@@ -21,7 +29,7 @@ fn hostile(expression: &str, object: &Json) -> Result<(), String> {
         }
         Err(why) => Err(why.to_string()),
     };
-    let taken = started.elapsed();
+    let taken = cpu_time(started) - before;
     assert!(taken < LONG, "{taken:?}: {}", &expression[..expression.len().min(80)]);
     result
 }

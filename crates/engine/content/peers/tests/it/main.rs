@@ -389,6 +389,7 @@ async fn image_being_sent_to_a_peer_is_not_collected() {
     assert!(source.sent_within(Duration::MAX).is_empty());
     let began = std::time::Instant::now();
     world.pull(1).await;
+    let mut collections = 0;
     while source
         .collect(&Default::default(), &all)
         .await
@@ -396,10 +397,8 @@ async fn image_being_sent_to_a_peer_is_not_collected() {
         .images
         .is_empty()
     {
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "the image was never collected"
-        );
+        collections += 1;
+        assert!(collections < 600, "the image was never collected");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(began.elapsed() >= all.age_min);

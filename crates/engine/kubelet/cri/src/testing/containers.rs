@@ -108,10 +108,16 @@ pub(super) async fn stop_with_grace(case: Case) {
     let deaf = pod
         .start(pod.config("at-once", "trap '' TERM; while :; do sleep 1; done"))
         .await;
-    let begin = Instant::now();
     case.runtime.stop_container(&deaf, Duration::ZERO).await.unwrap();
-    assert!(begin.elapsed() < Duration::from_secs(20), "not killed at once");
     assert_eq!(pod.ended(&deaf).await.exit_code, 137);
+
+    // A runtime that replaced zero with a default grace period would let this container exit with code 0.
+    let script = "trap 'exit 0' TERM; echo ready; while :; do sleep 0.1; done";
+    let graceful = pod.start(pod.config("graceful", script)).await;
+    let log = Path::new(&pod.config.log_directory).join("graceful.log");
+    until("the signal handler to be installed", || async { lines(&log).pop() }).await;
+    case.runtime.stop_container(&graceful, Duration::ZERO).await.unwrap();
+    assert_eq!(pod.ended(&graceful).await.exit_code, 137, "not killed at once");
 }
 
 pub(super) async fn missing_command(case: Case) {

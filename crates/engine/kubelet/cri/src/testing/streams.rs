@@ -1,6 +1,6 @@
 //! Conformance checks of exec, attach and port-forward.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -53,13 +53,18 @@ pub(super) async fn exec_sync(case: Case) {
 pub(super) async fn exec_sync_timeout(case: Case) {
     let pod = case.pod().await;
     let main = pod.start(pod.config("main", "sleep 1000")).await;
-    let begin = Instant::now();
     let late = case
         .runtime
         .exec_sync(&main, words(&["sleep", "777"]), Duration::from_secs(1))
         .await;
-    assert!(matches!(late, Err(RuntimeError::Timeout(_))), "{late:?}");
-    assert!(begin.elapsed() < Duration::from_secs(30));
+    // The embedded runtime and containerd both name the timeout that expired. It must be the requested one, and not
+    // that of the gRPC call or the shim. The command itself outlasts the check's deadline.
+    let is_requested =
+        |message: &str| message.contains("timed out after 1 s") || message.contains("timeout 1s exceeded");
+    assert!(
+        matches!(&late, Err(RuntimeError::Timeout(message)) if is_requested(message)),
+        "{late:?}"
+    );
     until("the command to exit", || async {
         let processes = pod.exec_script(&main, "cat /proc/[0-9]*/cmdline | tr '\\0' ' '").await;
         (!processes.contains("sleep 777")).then_some(())

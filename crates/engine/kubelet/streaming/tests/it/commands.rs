@@ -1,6 +1,6 @@
 //! Tests of exec and attach over all protocols.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -167,12 +167,16 @@ async fn exec_failure_is_reported_on_the_error_stream() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn background_process_does_not_hold_the_session_open() {
     let server = Server::start(Limits::default()).await;
-    let begin = Instant::now();
-    let path = exec("output=1", "echo here; sleep 100 & exit 4");
+    // The background process runs until the test removes this directory, so a session that waits for it never ends.
+    let dir = tempfile::tempdir().unwrap();
+    let script = format!(
+        "echo here; while [ -d '{}' ]; do sleep 1; done & exit 4",
+        dir.path().display()
+    );
+    let path = exec("output=1", &script);
     let mut socket = websocket(&server, &path, "v5.channel.k8s.io").await;
     let all = in_time("the end", channels(&mut socket)).await;
     assert_eq!((&all[1][..], exit_code(&all[3])), (&b"here\n"[..], 4));
-    assert!(begin.elapsed() < Duration::from_secs(30));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
