@@ -426,6 +426,12 @@ impl ApiRouter {
     pub fn is_open(&self) -> bool {
         self.local.server().is_some() || !self.remote.candidates().is_empty()
     }
+
+    /// Returns true if requests go to a local API server that lacks the bootstrap objects, such as the default roles.
+    /// Another member announces its API server only once it has them.
+    pub fn is_bootstrapping(&self) -> bool {
+        self.local.server().is_some_and(|server| !is_bootstrapped(&server))
+    }
 }
 
 impl Router for ApiRouter {

@@ -3,6 +3,7 @@
 //! Failures here are retried while the member keeps running: a host that cannot run pods can still vote and serve the
 //! API. The reason why pods cannot run is reported in the Node's `Ready` condition.
 
+mod api_wait;
 mod client;
 mod condition;
 mod config;
@@ -60,9 +61,6 @@ pub use self::slot::{KubeletHandles, KubeletSlot};
 
 /// The cluster's DNS domain.
 const CLUSTER_DOMAIN: &str = "cluster.local";
-/// Maximum wait for the API at startup, and the polling interval.
-const API_WAIT_MAX: Duration = Duration::from_secs(5);
-const POLL: Duration = Duration::from_millis(20);
 /// Delay before a restart after a failure.
 const RETRY: Duration = Duration::from_secs(10);
 /// Timeout for the components to stop.
@@ -108,13 +106,8 @@ pub struct KubeletDeps {
 /// Runs the kubelet and its companions until `stop`. Pods keep running afterwards.
 pub fn run(deps: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        // The components tolerate a missing API, but would log errors while a new cluster bootstraps.
-        let open = async {
-            while !deps.router.is_open() {
-                tokio::time::sleep(POLL).await;
-            }
-        };
-        stop.run_until_cancelled(tokio::time::timeout(API_WAIT_MAX, open)).await;
+        let api = api_wait::wait(|| deps.router.is_open(), || deps.router.is_bootstrapping());
+        stop.run_until_cancelled(api).await;
         while let Err(error) = deps.slot.claim() {
             fail(&deps, &error);
             if stop.run_until_cancelled(tokio::time::sleep(RETRY)).await.is_none() {

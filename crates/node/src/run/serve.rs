@@ -81,7 +81,7 @@ pub(super) async fn serve(
     let mut listener = listener.start(cx, sockets.api);
 
     cx.progress.step("waiting for the API server to become ready");
-    let ready = Readiness::wait(cx, &control_plane, &credentials, &endpoint);
+    let ready = Readiness::wait(cx, &credentials, &endpoint);
     let ended = match exit.unless_ended(ready).await {
         Ok(readiness) => {
             readiness.start(cx, started);

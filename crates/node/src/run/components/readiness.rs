@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use engenho_member::api::{self, ApiRouter};
+use engenho_member::api::ApiRouter;
 use engenho_member::certificates::Certificates;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
 
-use super::{Context, ControlPlane, Credentials, Endpoint};
+use super::{Context, Credentials, Endpoint};
 
 /// An endpoint that has become ready and has not been announced yet.
 pub struct Readiness {
@@ -21,12 +21,7 @@ pub struct Readiness {
 impl Readiness {
     /// Writes the administrator's kubeconfig, then waits until a bootstrapped API server is reachable and this member is
     /// not being refused.
-    pub async fn wait(
-        cx: &Context<'_>,
-        control_plane: &ControlPlane,
-        credentials: &Credentials,
-        endpoint: &Endpoint,
-    ) -> Self {
+    pub async fn wait(cx: &Context<'_>, credentials: &Credentials, endpoint: &Endpoint) -> Self {
         let (certificates, router) = (Arc::clone(&credentials.certificates), Arc::clone(&endpoint.router));
         let admin_due_ms = loop {
             match certificates.write_admin(&cx.member).await {
@@ -39,7 +34,7 @@ impl Readiness {
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         };
-        while !router.is_open() || !control_plane.local.server().as_ref().is_none_or(api::is_bootstrapped) {
+        while !router.is_open() || router.is_bootstrapping() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         cx.member.wait_for_admission().await;
