@@ -5,6 +5,7 @@ pub mod cli;
 pub mod commands;
 mod compat;
 mod entry_points;
+mod init;
 mod logging;
 pub mod output;
 pub mod run;
@@ -18,7 +19,8 @@ pub use self::compat::{admin, snapshot, upgrade};
 /// Runs the command line of this process.
 pub fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().collect();
-    if let Some(code) = entry_points::run(&arguments) {
+    // Hidden subcommands come first, because they manage their own children and signals.
+    if let Some(code) = entry_points::run(&arguments).or_else(|| init::run(&arguments)) {
         return code;
     }
     if let Err(error) = foundation::helper::reap_inherited() {

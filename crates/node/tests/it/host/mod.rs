@@ -4,6 +4,7 @@ mod addons;
 mod addresses;
 mod configuration;
 mod dev;
+mod init;
 mod install;
 
 use std::time::Duration;

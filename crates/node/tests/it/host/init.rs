@@ -1,0 +1,59 @@
+//! The binary as PID 1 of a PID namespace, as in a container.
+
+use std::process::Stdio;
+
+use anyhow::{Context, Result, ensure};
+use engenho_harness::{eventually, run};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::process::Command;
+
+use crate::support::{HANG, binary, side_by_side};
+
+/// Waits until `parent` has exactly one child, counting zombies, and returns it.
+async fn only_child(parent: i32) -> Result<i32> {
+    eventually("the process has one child", HANG, async || {
+        let children: Vec<i32> = procfs::process::all_processes()?
+            .filter_map(|process| process.ok()?.stat().ok())
+            .filter(|stat| stat.ppid == parent)
+            .map(|stat| stat.pid)
+            .collect();
+        ensure!(children.len() == 1, "the children of {parent} are {children:?}");
+        Ok(children[0])
+    })
+    .await
+}
+
+#[test]
+fn pid_1_reaps_orphans_and_forwards_signals() {
+    if let Some(reason) = crate::pods::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        // `join -` waits for a ticket for as long as its standard input is open.
+        let mut unshare = Command::new("unshare")
+            .args(["--net", "--pid", "--fork", "--mount-proc", "--kill-child"])
+            .arg(binary())
+            .args(["join", "-", "--data-dir"])
+            .arg(dir.path())
+            .stdin(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()?;
+        let _stdin = unshare.stdin.take();
+        let init = only_child(unshare.id().context("unshare has exited")?.cast_signed()).await?;
+        let child = only_child(init).await?;
+
+        // `setsid --fork` exits without waiting for its child.
+        let mut orphan = Command::new("nsenter");
+        orphan.arg(format!("--target={init}"));
+        orphan.args(["--pid", "setsid", "--fork", "true"]);
+        run(orphan, HANG).await?.ok()?;
+        assert_eq!(only_child(init).await?, child);
+
+        kill(Pid::from_raw(init), Signal::SIGTERM)?;
+        let status = tokio::time::timeout(HANG, unshare.wait()).await??;
+        assert_eq!(status.code(), Some(143));
+        Ok(())
+    });
+}
