@@ -3,19 +3,23 @@
 //! | Step | Mechanism |
 //! |---|---|
 //! | Start | [`Helper::spawn`] detaches the process, and gives it a socket or a pipe as its standard input |
-//! | Takeover | The next member finds it through its [`ControlSocket`]. There is no pid file |
-//! | Upgrade | A helper reports its [`binary`], so that a member of another build can replace it |
+//! | Takeover | The next member finds it through its [`ControlSocket`] |
+//! | Upgrade | A member replaces a helper that runs another [`binary`] |
 //! | Stop | The member sends a last request, and the helper's exit closes the connection |
 //! | Crash | The member logs the exit status and error. Its next request finds the helper [absent](is_absent) |
+//! | Hang | A [`Watchdog`] probes the helper, and kills its [`Process`] |
 //! | Restart | [`Starts`] slows down a helper that keeps failing |
 //!
 //! Each helper defines its own messages. Adjacent releases take over each other's helpers, so subcommands, arguments,
 //! socket names and messages must stay compatible.
 
+mod os;
+mod process;
 mod reaper;
 mod socket;
 mod starts;
 mod stderr;
+mod watchdog;
 
 use std::ffi::CStr;
 use std::io::{self, Write as _};
@@ -26,9 +30,11 @@ use std::path::Path;
 use std::process::{Command, ExitCode, Stdio};
 
 use crate::task::FAIL_TASK_VARIABLE;
+pub use process::Process;
 pub use reaper::reap_inherited;
-pub use socket::{ControlSocket, is_absent};
+pub use socket::{ControlSocket, is_absent, is_unanswered};
 pub use starts::Starts;
+pub use watchdog::{Verdict, Watchdog};
 
 /// The running executable, even if its file has been replaced since startup.
 const OWN_EXECUTABLE: &str = "/proc/self/exe";

@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use rustix::process::{Pid, WaitId, WaitIdOptions, WaitOptions, waitid, waitpid};
 
+use super::process::stat_field;
 use super::{Helper, stderr};
 use crate::task::Thread;
 
@@ -51,10 +52,7 @@ pub(super) fn children() -> io::Result<Vec<Pid>> {
     let own = std::process::id().to_string();
     let child = |entry: fs::DirEntry| {
         let pid: i32 = entry.file_name().to_str()?.parse().ok()?;
-        let stat = fs::read(entry.path().join("stat")).ok()?;
-        let stat = String::from_utf8_lossy(&stat);
-        // The state and the parent follow the name, which may contain spaces and parentheses.
-        let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?;
+        let parent = stat_field(&entry.path().join("stat"), 1)?;
         if parent == own { Pid::from_raw(pid) } else { None }
     };
     Ok(fs::read_dir("/proc")?.flatten().filter_map(child).collect())

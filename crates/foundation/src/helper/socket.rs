@@ -8,8 +8,9 @@ use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, getpid, kill_process};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::{Process, os};
 
 /// Maximum size of the response to a [`ControlSocket::call`].
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
@@ -17,6 +18,11 @@ const RESPONSE_BYTES_MAX: u64 = 16 << 20;
 /// Returns whether the error of a request means that no helper is running.
 pub fn is_absent(error: &io::Error) -> bool {
     matches!(error.kind(), ErrorKind::NotFound | ErrorKind::ConnectionRefused)
+}
+
+/// Returns whether a request timed out, or found the helper's backlog or queue full. The helper is slow or hung.
+pub fn is_unanswered(error: &io::Error) -> bool {
+    matches!(error.kind(), ErrorKind::TimedOut | ErrorKind::WouldBlock)
 }
 
 /// The location of a helper's socket. The directory's path may be longer than a socket address.
@@ -57,10 +63,11 @@ impl ControlSocket {
         UnixDatagram::bind(address)
     }
 
-    /// Opens a blocking connection on which each read and write takes at most `timeout`.
+    /// Opens a blocking connection on which each read and write takes at most `timeout`. Fails if the backlog is full.
     pub fn connect(&self, timeout: Duration) -> io::Result<UnixStream> {
         let (_dir, address) = self.address()?;
-        let stream = UnixStream::connect(address)?;
+        let stream = os::connect(&address)?;
+        stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
         Ok(stream)
@@ -68,15 +75,19 @@ impl ControlSocket {
 
     /// Sends a datagram without blocking. Returns false if no helper is running.
     pub fn send(&self, message: &[u8]) -> io::Result<bool> {
-        let socket = UnixDatagram::unbound()?;
-        socket.set_nonblocking(true)?;
-        match self
-            .address()
-            .and_then(|(_dir, address)| socket.send_to(message, address))
-        {
+        match self.send_datagram(message) {
             Err(error) if is_absent(&error) => Ok(false),
             sent => sent.map(|_| true),
         }
+    }
+
+    /// Sends a datagram without blocking, and returns the socket that sent it.
+    pub(super) fn send_datagram(&self, message: &[u8]) -> io::Result<UnixDatagram> {
+        let (_dir, address) = self.address()?;
+        let sender = UnixDatagram::unbound()?;
+        sender.set_nonblocking(true)?;
+        sender.send_to(message, address)?;
+        Ok(sender)
     }
 
     /// Sends `request` and EOF on a new connection, and returns all that the helper writes until it closes its end.
@@ -94,31 +105,35 @@ impl ControlSocket {
     }
 
     /// Sends the `request` at which the helper exits, if there is one, and waits until it closes the connection. Fails
-    /// only after `timeout`, because an exit can also reset the connection.
+    /// only if the request [is unanswered](is_unanswered), because an exit can also reset the connection.
     pub async fn stop(&self, request: &[u8], timeout: Duration) -> io::Result<()> {
         match self.call(request, timeout).await {
-            Err(error) if error.kind() == ErrorKind::TimedOut => Err(error),
+            Err(error) if is_unanswered(&error) => Err(error),
             _ => Ok(()),
         }
     }
 
-    /// Kills the process that bound this socket. That is the helper only if it did not get the socket from a member.
-    pub async fn kill_listener(&self) -> io::Result<()> {
-        let (_dir, address) = self.address()?;
-        let listener = tokio::net::UnixStream::connect(address).await?.peer_cred()?;
-        match listener.pid().and_then(Pid::from_raw) {
-            Some(pid) if pid != getpid() => Ok(kill_process(pid, Signal::KILL)?),
-            _ => Err(io::Error::other("the socket belongs to no other process")),
+    /// Writes the pid file of the helper that serves this socket. [`Process::find`] needs it where sock_diag or the
+    /// helper's open files are out of reach. A missing or partial file matches no process, so failures are ignored.
+    pub fn record(&self, pid: u32) {
+        if let Some(identity) = Process::open(pid).and_then(|process| process.identity(self)) {
+            let _ = fs::write(self.pid_file(), identity);
         }
+    }
+
+    pub(super) fn pid_file(&self) -> PathBuf {
+        self.dir.join(format!("{}.pid", self.name))
     }
 
     /// Moves this socket to the name of `current`, whose clients then reach this socket's helper.
     pub fn replace(&self, current: &Self) -> io::Result<()> {
+        let _ = fs::rename(self.pid_file(), current.pid_file());
         fs::rename(self.path(), current.path())
     }
 
-    /// Removes the socket's file, if there is one.
+    /// Removes the socket's file and its pid file, if they exist.
     pub fn remove(&self) -> io::Result<()> {
+        let _ = fs::remove_file(self.pid_file());
         match fs::remove_file(self.path()) {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed,
@@ -126,7 +141,7 @@ impl ControlSocket {
     }
 
     /// Returns a path that fits into a socket address. It is valid while the returned directory is open.
-    fn address(&self) -> io::Result<(File, String)> {
+    pub(super) fn address(&self) -> io::Result<(File, String)> {
         let dir = File::open(&self.dir)?;
         let address = format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), self.name);
         Ok((dir, address))

@@ -169,3 +169,126 @@ async fn helper_that_keeps_exiting_is_started_less_often() {
     starts.stopped();
     assert_eq!(immediate(), 3, "after a stop");
 }
+
+/// A helper that never reads its standard input. It has no pid file.
+struct Stopped(std::process::Child);
+
+impl Stopped {
+    fn spawn(dir: &Path, stdin: impl Into<OwnedFd>) -> Self {
+        fs::write(dir.join(HELPER.subcommand), "kill -STOP $$").unwrap();
+        let (mut command, stdin): (_, OwnedFd) = (Command::new("/bin/sh"), stdin.into());
+        let helper = Self(
+            command
+                .arg(HELPER.subcommand)
+                .current_dir(dir)
+                .stdin(stdin)
+                .spawn()
+                .unwrap(),
+        );
+        Wait::new("the process to stop", DEADLINE)
+            .block_until_true(|| helper.states() == "T")
+            .unwrap();
+        helper
+    }
+
+    fn states(&self) -> String {
+        Process::open(self.0.id()).unwrap().thread_states()
+    }
+
+    /// Polls in paused time, which must not run ahead of the process's exit.
+    async fn assert_killed_by(&self, mut watchdog: Watchdog) {
+        for _ in 0..5 {
+            assert_eq!(watchdog.poll().unwrap(), None);
+            tokio::time::advance(Duration::from_millis(500)).await;
+        }
+        let is_killed = || watchdog.poll().unwrap() == Some(Verdict::Killed);
+        Wait::new("the process to exit", DEADLINE)
+            .block_until_true(is_killed)
+            .unwrap();
+        assert_eq!(self.states(), "");
+    }
+}
+
+impl Drop for Stopped {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_helper_with_a_full_backlog_is_killed_and_its_neighbour_is_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let [socket, next] = ["helper.sock", "helper.new"].map(|name| ControlSocket::new(dir.path(), name));
+    let neighbour = Stopped::spawn(dir.path(), socket.bind().unwrap());
+    socket.record(neighbour.0.id());
+    let helper = Stopped::spawn(dir.path(), next.bind().unwrap());
+    next.replace(&socket).unwrap();
+    while socket.connect(DEADLINE).is_ok() {}
+    assert!(is_unanswered(&socket.stop(b"stop", DEADLINE).await.unwrap_err()));
+    helper.assert_killed_by(Watchdog::new(HELPER, &socket)).await;
+    assert_eq!(neighbour.states(), "T");
+}
+
+#[tokio::test(start_paused = true)]
+async fn hung_datagram_helper_is_killed() {
+    for is_full in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = ControlSocket::new(dir.path(), "helper.sock");
+        let helper = Stopped::spawn(dir.path(), socket.bind_datagram().unwrap());
+        assert_ne!(Process::find(HELPER, &socket).unwrap().binary().unwrap(), binary());
+        if is_full {
+            while socket.send(b"hello").is_ok() {}
+        }
+        helper.assert_killed_by(Watchdog::new(HELPER, &socket)).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pid_file_identifies_a_helper_only_if_every_field_matches() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = ControlSocket::new(dir.path(), "helper.sock");
+    let (_listener, (reader, writer)) = (socket.bind().unwrap(), io::pipe().unwrap());
+    let helper = Stopped::spawn(dir.path(), reader);
+    socket.record(helper.0.id());
+    let record = fs::read_to_string(socket.pid_file()).unwrap();
+    for (space, _) in record.match_indices(' ') {
+        let mut stale = record.clone();
+        stale.insert(space + 1, '1');
+        fs::write(socket.pid_file(), stale).unwrap();
+        assert!(Process::find(HELPER, &socket).is_none());
+    }
+    let error = Watchdog::new(HELPER, &socket).kill_if_hung().await.unwrap_err();
+    assert!(error.to_string().contains("pid is unknown"), "{error}");
+    socket.record(helper.0.id());
+    helper
+        .assert_killed_by(Watchdog::new(HELPER, &socket).through_pipe(writer))
+        .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn pause_of_the_member_does_not_count_against_the_helper() {
+    let dir = tempfile::tempdir().unwrap();
+    let socket = ControlSocket::new(dir.path(), "helper.sock");
+    let receiver = socket.bind_datagram().unwrap();
+    let helper = Stopped::spawn(dir.path(), receiver.try_clone().unwrap());
+    let mut watchdog = Watchdog::new(HELPER, &socket);
+    assert_eq!(watchdog.poll().unwrap(), None);
+    tokio::time::advance(Duration::from_secs(3600)).await;
+    assert_eq!(watchdog.poll().unwrap(), None);
+    receiver.recv(&mut [0]).unwrap();
+    assert_eq!(watchdog.poll().unwrap(), Some(Verdict::NotHung));
+    assert_eq!(helper.states(), "T");
+}
+
+#[test]
+fn busy_helper_gets_more_time_than_a_sleeping_or_stopped_one() {
+    for (states, seconds) in [("TT", 2), ("SS", 10), ("SR", 120), ("D", 120)] {
+        let mut silence = watchdog::Silence::default();
+        assert_eq!(
+            (1..999).find(|_| silence.add(Duration::from_secs(1), states)),
+            Some(seconds),
+            "{states}"
+        );
+    }
+}
