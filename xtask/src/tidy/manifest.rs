@@ -72,6 +72,9 @@ pub(super) const OUTSIDE: &str = "crates/node/tests/clients";
 /// The crate below both halves.
 const FOUNDATION: &str = "foundation";
 
+/// The crate that unifies features. It names indirect dependencies, which the root manifest does not list.
+const WORKSPACE_HACK: &str = "workspace-hack";
+
 /// Checks every manifest.
 pub(super) fn check(files: &[File]) -> Vec<Violation> {
     let manifests = files
@@ -292,7 +295,7 @@ impl<'a> Manifest<'a> {
         let is_ours = |of: &str| of == "revoada" || of.starts_with("revoada-") || of.starts_with("engenho-");
         let sees_engine = self.dependencies().any(|(of, ..)| of.starts_with("engenho-"));
         for (of, section, line, inherited) in self.dependencies() {
-            if !inherited {
+            if !inherited && name != WORKSPACE_HACK {
                 report(
                     line,
                     format!("`{of}` must come from [workspace.dependencies]: `{of}.workspace = true`"),

@@ -1,0 +1,1 @@
+//! Feature unification for `--workspace` builds. The crate has no code: see its manifest.
