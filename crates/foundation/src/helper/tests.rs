@@ -201,10 +201,12 @@ impl Stopped {
             assert_eq!(watchdog.poll().unwrap(), None);
             tokio::time::advance(Duration::from_millis(500)).await;
         }
+        tokio::time::resume();
         let is_killed = || watchdog.poll().unwrap() == Some(Verdict::Killed);
         Wait::new("the process to exit", DEADLINE)
             .block_until_true(is_killed)
             .unwrap();
+        tokio::time::pause();
         assert_eq!(self.states(), "");
     }
 }
