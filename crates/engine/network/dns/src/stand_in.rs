@@ -7,7 +7,7 @@ use std::io::{self, PipeWriter};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use foundation::helper::{self, ControlSocket, Helper};
+use foundation::helper::{self, ControlSocket, Helper, Verdict, Watchdog};
 use futures_util::future::BoxFuture;
 use tokio::io::Interest;
 use tokio::net::UnixListener;
@@ -19,6 +19,8 @@ use crate::{Dns, DnsError, DnsOptions};
 const SOCKET: &str = "stand-in.sock";
 /// Time allowed for a stand-in to exit.
 const DISMISSAL: Duration = Duration::from_secs(5);
+/// Interval between liveness probes of a waiting stand-in.
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// Delay between bind attempts. An exiting daemon's sockets may stay open slightly longer than its pipe.
 const PAUSE: Duration = Duration::from_millis(20);
 const ATTEMPTS_MAX: u32 = 500;
@@ -27,6 +29,7 @@ const ATTEMPTS_MAX: u32 = 500;
 pub struct StandIn {
     /// The other end is the stdin of the process.
     pipe: PipeWriter,
+    socket: ControlSocket,
 }
 
 impl StandIn {
@@ -44,17 +47,33 @@ impl StandIn {
 
     /// Spawns `command`, which must call [`StandIn::run`] with the same `dir`.
     pub fn spawn(command: Command, dir: &Path) -> io::Result<Self> {
-        ControlSocket::new(dir, SOCKET).create_directory()?;
+        let socket = ControlSocket::new(dir, SOCKET);
+        socket.create_directory()?;
         let (reader, writer) = io::pipe()?;
         Self::HELPER.spawn(command.into_std(), reader)?;
-        Ok(Self { pipe: writer })
+        Ok(Self { pipe: writer, socket })
     }
 
-    /// Completes when the process has exited.
+    /// Completes when the process has exited. Kills it if it hangs.
     pub async fn exited(&self) -> io::Result<()> {
         // A pipe without a reader reports an error to its writer.
         let pipe = pipe::Sender::from_owned_fd(self.pipe.try_clone()?.into())?;
-        pipe.ready(Interest::ERROR).await.map(drop)
+        // A probe through the socket would dismiss the stand-in.
+        let mut watchdog = Watchdog::new(Self::HELPER, &self.socket).through_pipe(self.pipe.try_clone()?);
+        let probing = async {
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                match watchdog.kill_if_hung().await {
+                    Ok(Verdict::Killed) => break,
+                    Ok(Verdict::NotHung) => {}
+                    Err(error) => tracing::warn!(%error, "failed to probe the DNS stand-in process"),
+                }
+            }
+        };
+        tokio::select! {
+            closed = pipe.ready(Interest::ERROR) => closed.map(drop),
+            () = probing => Ok(()),
+        }
     }
 
     /// Stops the stand-in of `dir`, if there is one, and kills it if it does not answer. Its listen addresses are free
@@ -63,19 +82,16 @@ impl StandIn {
         Box::pin(async move {
             let socket = ControlSocket::new(dir, SOCKET);
             // The connection itself is the request.
-            if socket.stop(&[], DISMISSAL).await.is_ok() {
-                return Ok(());
-            }
-            let killed = socket.kill_listener().await;
-            tracing::warn!(?killed, "the DNS stand-in process does not answer; killing it");
-            socket.stop(&[], DISMISSAL).await
+            Watchdog::new(Self::HELPER, &socket).stop(&[], DISMISSAL).await
         })
     }
 
     /// Runs the stand-in until it is dismissed.
     pub fn run(dir: &Path, options: DnsOptions) -> BoxFuture<'_, io::Result<()>> {
         Box::pin(async move {
-            let listener = ControlSocket::new(dir, SOCKET).bind()?;
+            let socket = ControlSocket::new(dir, SOCKET);
+            let listener = socket.bind()?;
+            socket.record(std::process::id());
             listener.set_nonblocking(true)?;
             let listener = UnixListener::from_std(listener)?;
             let mut daemon = pipe::Receiver::from_owned_fd(helper::stdin()?)?;

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket};
-use foundation::helper::{self, ControlSocket, Starts};
+use foundation::helper::{self, ControlSocket, Starts, Watchdog};
 
 use crate::control::{self, Request, Response, Sockets};
 use crate::process::{HELPER, NOBODY};
@@ -60,8 +60,8 @@ impl Supervisor {
         !self.frontends.is_empty()
     }
 
-    /// Applies a change, of which the first must be complete. An empty change repairs a dead process and retries
-    /// sockets. Returns the sockets that could not be opened.
+    /// Applies a change, of which the first must be complete. An empty change repairs a dead or hung process and
+    /// retries sockets. Returns the sockets that could not be opened.
     pub fn apply(&mut self, delta: Delta) -> io::Result<Vec<(Socket, io::Error)>> {
         let delta = delta.apply(&mut self.entries);
         for (key, entry) in &delta.changes {
@@ -75,7 +75,7 @@ impl Supervisor {
             self.starts.stopped();
             // A draining process must not keep routes or private keys for its open connections.
             let _ = self.update(SOCKET, Delta::complete(&Entries::new()), &[]);
-            return end(&self.dir, &Request::Drain).map(|()| Vec::new());
+            return end(&self.socket(SOCKET), &Request::Drain).map(|()| Vec::new());
         }
         if std::mem::take(&mut self.is_current) {
             let (new, failed) = self.open_sockets()?;
@@ -94,7 +94,7 @@ impl Supervisor {
     /// `is_of_contracts` identifies their socket. After `Ok(true)`, the next change must be complete.
     pub fn drop_gateways(&mut self, is_of_contracts: impl Fn(&Socket) -> bool) -> io::Result<bool> {
         // The process may have got its configuration before the member restarted.
-        let running = call(&self.socket(SOCKET), &Request::Hello, &[], CALL_DEADLINE);
+        let running = call_or_kill(&self.socket(SOCKET), &Request::Hello, &[]);
         let running = running.map(|(_, sockets)| sockets).unwrap_or_default();
         let mut sockets = running
             .iter()
@@ -113,7 +113,7 @@ impl Supervisor {
 
     /// Gives the whole configuration to the running process, or to a new one that takes over its sockets.
     fn replace(&mut self) -> io::Result<Vec<(Socket, io::Error)>> {
-        let running = call(&self.socket(SOCKET), &Request::Hello, &[], CALL_DEADLINE).ok();
+        let running = call_or_kill(&self.socket(SOCKET), &Request::Hello, &[]).ok();
         let is_same = running
             .as_ref()
             .is_some_and(|(hello, _)| hello.binary == helper::binary());
@@ -129,8 +129,8 @@ impl Supervisor {
         }
         self.spawn()?;
         self.update(NEW_SOCKET, Delta::complete(&self.entries), &all)?;
-        // An old process that does not answer is left behind, so that it cannot block its successor.
-        let _ = end(&self.dir, &Request::Drain);
+        // A failure of the old process must not block its successor.
+        let _ = end(&self.socket(SOCKET), &Request::Drain);
         self.socket(NEW_SOCKET).replace(&self.socket(SOCKET))?;
         Ok(failed)
     }
@@ -161,12 +161,7 @@ impl Supervisor {
 
     fn update(&self, name: &'static str, delta: Delta, sockets: &[(Socket, OwnedFd)]) -> io::Result<()> {
         let access_log = self.access_log;
-        let (response, _) = call(
-            &self.socket(name),
-            &Request::Update { delta, access_log },
-            sockets,
-            CALL_DEADLINE,
-        )?;
+        let (response, _) = call_or_kill(&self.socket(name), &Request::Update { delta, access_log }, sockets)?;
         response.error.map_or(Ok(()), |error| Err(io::Error::other(error)))
     }
 
@@ -179,10 +174,11 @@ impl Supervisor {
             std::os::unix::fs::chown(&logs, Some(NOBODY), Some(NOBODY))?;
         }
         // An earlier attempt may have left a process behind.
-        let _ = call(&socket, &Request::Stop, &[], CALL_DEADLINE);
+        let _ = call_or_kill(&socket, &Request::Stop, &[]);
         let mut command = HELPER.command();
         command.current_dir(logs);
-        HELPER.spawn(command, socket.bind()?).map(drop)
+        socket.record(HELPER.spawn(command, socket.bind()?)?);
+        Ok(())
     }
 }
 
@@ -201,18 +197,37 @@ fn call(
     Ok(response)
 }
 
+/// Calls the process. If it does not answer in time, waits for a slow one and kills a hung one.
+fn call_or_kill(
+    socket: &ControlSocket,
+    request: &Request,
+    sockets: &[(Socket, OwnedFd)],
+) -> io::Result<(Response, Sockets)> {
+    let answer = call(socket, request, sockets, CALL_DEADLINE);
+    // A draining process answers no probe.
+    if matches!(request, Request::Drain) || !answer.as_ref().is_err_and(helper::is_unanswered) {
+        return answer;
+    }
+    Watchdog::new(HELPER, socket).blocking_kill_if_hung()?;
+    match request {
+        // It may have been applied. The whole configuration follows a failed update.
+        Request::Update { .. } => answer,
+        _ => call(socket, request, sockets, CALL_DEADLINE),
+    }
+}
+
 /// Sends the last request to the process, if there is one.
-fn end(dir: &Path, request: &Request) -> io::Result<()> {
-    let socket = ControlSocket::new(dir, SOCKET);
-    match call(&socket, request, &[], CALL_DEADLINE) {
+fn end(socket: &ControlSocket, request: &Request) -> io::Result<()> {
+    match call_or_kill(socket, request, &[]) {
         Err(error) if !helper::is_absent(&error) => Err(error),
         _ => socket.remove(),
     }
 }
 
-/// Stops the data plane of `dir`, if there is one, and closes its connections.
+/// Stops the data plane of `dir`, if there is one, and closes its connections. A hung one is killed.
 pub fn stop(dir: &Path) -> io::Result<()> {
-    end(dir, &Request::Stop)
+    let [current, new] = [SOCKET, NEW_SOCKET].map(|name| end(&ControlSocket::new(dir, name), &Request::Stop));
+    current.and(new)
 }
 
 /// Returns the counters of the data plane of `dir`; none if it is not running.

@@ -5,14 +5,14 @@
 //! connection carries one JSON request and its response. The helper exits at [`Request::Stop`], or when its TUN device
 //! is deleted.
 
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, Read, Write};
 use std::os::fd::AsFd;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
-use foundation::helper::{self, ControlSocket, Helper, Starts, binary};
+use foundation::helper::{self, ControlSocket, Helper, Starts, Watchdog, binary};
 use serde::{Deserialize, Serialize};
 
 use super::plan::{Device, ObservedPeer, Update};
@@ -73,16 +73,24 @@ impl HelperClient {
         }
     }
 
-    /// Returns the state of the device. Starts a helper if there is none, and replaces one that runs another binary. In
-    /// that case the old helper's peers are returned too, because only it has the endpoints of members behind NAT.
+    /// Returns the state of the device. Starts a helper if there is none, and replaces one that hangs or runs another
+    /// binary. An outdated helper's peers are returned too, because only it has the endpoints of members behind NAT.
     pub async fn read(&self) -> Result<(Device, Vec<ObservedPeer>), Error> {
-        let former = match self.ask(&Request::Read).await {
+        let mut answer = self.ask(&Request::Read).await;
+        if answer.as_ref().is_err_and(helper::is_unanswered) {
+            Watchdog::new(HELPER, &self.socket)
+                .kill_if_hung()
+                .await
+                .map_err(failed)?;
+            answer = self.ask(&Request::Read).await;
+        }
+        let former = match answer {
             Ok(response) if response.binary == binary() => {
                 self.starts.answered();
                 return Ok((response.device.map_err(refused)?, Vec::new()));
             }
             Ok(response) => response.device.unwrap_or_default().peers,
-            Err(error) if error.kind() == ErrorKind::TimedOut => return Err(failed(error)),
+            Err(error) if helper::is_unanswered(&error) => return Err(failed(error)),
             Err(_) => Vec::new(),
         };
         self.starts.permit().map_err(failed)?;
@@ -104,14 +112,18 @@ impl HelperClient {
     /// Stops the helper, if there is one. Its port and device are free afterwards.
     pub async fn stop(&self) -> Result<(), Error> {
         let request = serde_json::to_vec(&Request::Stop).map_err(|error| failed(error.into()))?;
-        self.socket.stop(&request, CALL_DEADLINE).await.map_err(failed)?;
+        Watchdog::new(HELPER, &self.socket)
+            .stop(&request, CALL_DEADLINE)
+            .await
+            .map_err(failed)?;
         self.socket.remove().map_err(Error::file(&self.socket.path()))
     }
 
     fn spawn(&self) -> Result<(), Error> {
         let listener = self.socket.bind().map_err(Error::file(&self.socket.path()))?;
         let command = HELPER.command_of(&self.program);
-        HELPER.spawn(command, listener).map(drop).map_err(failed)
+        self.socket.record(HELPER.spawn(command, listener).map_err(failed)?);
+        Ok(())
     }
 
     async fn ask(&self, request: &Request) -> io::Result<Response> {
