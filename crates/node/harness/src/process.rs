@@ -119,7 +119,8 @@ pub struct MemberProcess {
     pub wrapper: Vec<OsString>,
     /// True if the member keeps running after this process exits.
     pub outlives: bool,
-    binary: PathBuf,
+    /// The executable of the next start.
+    pub binary: PathBuf,
     dir: PathBuf,
     child: Option<Running>,
 }

@@ -92,11 +92,22 @@ async fn behind_nat(world: &World, echo_pods: &[EchoPod]) -> anyhow::Result<()> 
     Ok(())
 }
 
-/// Traffic continues when the member is killed, and the member restarts a killed WireGuard helper.
+/// Traffic continues when the member is killed, and the member replaces a killed or hung WireGuard helper.
 async fn crashes(world: &mut World, echo_pods: &[EchoPod]) -> anyhow::Result<()> {
     // There are no helpers with in-kernel WireGuard.
     for pid in helpers(world, "n3")? {
         kill_process(Pid::from_raw(pid.try_into()?).context("no pid")?, Signal::KILL)?;
+    }
+    world
+        .until_answered(Some("n2"), &questions(&echo_pods[2].address))
+        .await?;
+    for pid in helpers(world, "n3")? {
+        kill_process(Pid::from_raw(pid.try_into()?).context("no pid")?, Signal::STOP)?;
+        eventually("the hung helper is killed", SOON, async || {
+            ensure!(!helpers(world, "n3")?.contains(&pid), "it still runs");
+            Ok(())
+        })
+        .await?;
     }
     world
         .until_answered(Some("n2"), &questions(&echo_pods[2].address))

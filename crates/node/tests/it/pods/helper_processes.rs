@@ -1,14 +1,21 @@
-//! Helper processes that die or hang are replaced.
+//! Helper processes that die, hang or run an old binary are replaced.
+
+use std::net::Ipv4Addr;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use engenho_harness::eventually;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::SOON;
+use super::objects::service;
 use super::tasks::{start_site, until_kubelet_is_ready, until_site_is_served};
 use super::world::{HostKind, World, on_hosts};
-use crate::support::READY;
+use crate::support::{READY, binary};
 use crate::tasks::{require_logged, restart};
+
+const HELPERS: [&str; 3] = ["engenho-vip", "engenho-dns", "engenho-gateway"];
+const VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 120);
 
 /// Returns the running process of this name on the host n1.
 fn find(world: &World, name: &str) -> Result<Pid> {
@@ -61,6 +68,83 @@ fn dead_and_hung_helpers_are_replaced() {
         .await?;
         kill_until_replaced(world, "engenho-gateway").await?;
         until_site_is_served(world).await?;
-        require_logged(world.cluster.member("n1")?, "helper process no longer answers")
+        require_logged(world.cluster.member("n1")?, "helper process no longer answers")?;
+
+        Box::pin(hang_while_the_member_runs(world)).await?;
+        Box::pin(upgrade_replaces_the_speaker(world)).await?;
+        Box::pin(reset_kills_hung_helpers(world)).await
     });
+}
+
+async fn until_vip_is_served(world: &World) -> Result<()> {
+    eventually("the virtual IP answers", SOON, async || {
+        engenho_harness::web::expect((VIP, 80).into(), "other.example", 200)
+            .await
+            .map(drop)
+    })
+    .await
+}
+
+fn hang_all(world: &World) -> Result<Vec<Pid>> {
+    let hang = |name| -> Result<Pid> {
+        let pid = find(world, name)?;
+        kill_process(pid, Signal::STOP)?;
+        Ok(pid)
+    };
+    HELPERS.into_iter().map(hang).collect()
+}
+
+/// Makes a helper look like one of a release without pid files.
+fn remove_pid_file(world: &World, name: &str) -> Result<()> {
+    Ok(std::fs::remove_file(
+        world.ground.host("n1")?.data_dir.join("gateway").join(name),
+    )?)
+}
+
+async fn hang_while_the_member_runs(world: &World) -> Result<()> {
+    let session = world.session();
+    let pool = format!("-n kube-system create configmap engenho-addresses --from-literal lb-pool={VIP}");
+    session.ok(&pool).await?;
+    session.apply(&[service("shop", "LoadBalancer")]).await?;
+    until_vip_is_served(world).await?;
+    remove_pid_file(world, "gateway.sock.pid")?;
+    for (name, hung) in HELPERS.into_iter().zip(hang_all(world)?) {
+        until_replaced(world, name, hung).await?;
+    }
+    until_vip_is_served(world).await?;
+    until_site_is_served(world).await
+}
+
+async fn upgrade_replaces_the_speaker(world: &mut World) -> Result<()> {
+    let old = [find(world, "engenho-vip")?, find(world, "engenho-gateway")?];
+    remove_pid_file(world, "addresses.sock.pid")?;
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let copy = dir.path().join("engenho");
+    // Another test's fork would inherit a file that this process writes, and make its exec fail.
+    ensure!(Command::new("cp").arg(binary()).arg(&copy).status()?.success());
+    let member = world.cluster.member_mut("n1")?;
+    member.binary = copy;
+    restart(member, None).await?;
+    member.ready(READY).await?;
+    until_kubelet_is_ready(member).await?;
+    member.binary = binary().to_owned();
+    until_replaced(world, "engenho-vip", old[0]).await?;
+    until_replaced(world, "engenho-gateway", old[1]).await?;
+    until_vip_is_served(world).await
+}
+
+async fn reset_kills_hung_helpers(world: &mut World) -> Result<()> {
+    world.cluster.member_mut("n1")?.kill().await?;
+    hang_all(world)?;
+    let host = world.ground.host("n1")?;
+    let mut command = host.netns.command(binary());
+    let output = command
+        .args(["reset", "--yes", "--data-dir"])
+        .arg(&host.data_dir)
+        .output()?;
+    ensure!(output.status.success(), "{output:?}");
+    for name in HELPERS {
+        ensure!(find(world, name).is_err(), "{name} still runs");
+    }
+    Ok(())
 }
