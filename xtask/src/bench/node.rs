@@ -4,6 +4,7 @@
 
 mod containerd;
 mod encryption;
+mod failures;
 mod pods;
 mod services;
 mod wasm;
@@ -45,6 +46,7 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         Ok(stats)
     })?;
     Testbed::with(binary, "embedded", &mut rows, wasm::measure)?;
+    Testbed::with(binary, "embedded", &mut rows, failures::measure)?;
     if with_containerd {
         let other = Testbed::with(binary, "cri", &mut rows, async |testbed, rows| {
             let stats = pods::measure(testbed).await?;

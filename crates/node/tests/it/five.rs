@@ -107,15 +107,12 @@ async fn no_writes_without_a_majority(
     .await?;
     ensure!(reply.retry_after.is_some(), "a 503 without Retry-After");
     ensure!(reply.json()?["kind"] == "Status", "{}", reply.text());
-    let asked = Instant::now();
-    api.post(&config_maps(""), &config_map("refused", "x"))
+    // `cargo xtask bench failover` measures how long this refusal takes.
+    let again = api
+        .post(&config_maps(""), &config_map("refused", "x"))
         .await?
         .want(503)?;
-    ensure!(
-        asked.elapsed() < Duration::from_secs(3),
-        "the refusal took {:?}",
-        asked.elapsed()
-    );
+    ensure!(missing(&again.text()) == 3, "{}", again.text());
     let stale = format!("{}?resourceVersion=0", config_maps(""));
     api.get(&stale).await?.want(200)?;
     survivor

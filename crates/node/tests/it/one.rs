@@ -1,7 +1,6 @@
 //! A single member: startup, serving, graceful shutdown, and durability across SIGTERM and SIGKILL.
 
 use std::os::unix::fs::PermissionsExt;
-use std::time::Duration;
 
 use anyhow::ensure;
 use engenho_harness::{Access, Cluster};
@@ -42,8 +41,10 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         stranger.get(&config_maps("kept")).await?.want(401)?;
 
         let member = &mut cluster.members[0];
-        let took = member.stop(Duration::from_secs(10)).await?;
-        ensure!(took < Duration::from_secs(10), "stopping took {took:?}");
+        // `cargo xtask bench failover` measures how long the shutdown takes.
+        member.stop(READY).await?;
+        let log = std::fs::read_to_string(member.log())?;
+        ensure!(!log.contains("shutdown timed out"), "{log}");
         let after = member.status().await;
         ensure!(after.is_err(), "a member that is down answered");
         member.up()?;

@@ -29,6 +29,8 @@ const ATTEMPT: Duration = Duration::from_millis(900);
 
 /// A proposal fails after this long if a majority of the voters is unreachable. Otherwise it waits until its deadline.
 const QUORUM_WAIT: Duration = Duration::from_millis(2_500);
+// A write without a quorum is refused within 3 s. The last attempt and the pause after it can each add one `PAUSE`.
+const _: () = assert!(QUORUM_WAIT.as_millis() + 2 * PAUSE.as_millis() < 3_000);
 
 /// Maximum number of in-flight proposals per member: half of the deduplication window.
 pub(crate) const IN_FLIGHT_MAX: usize = revoada_core::dedupe::WINDOW_MAX / 2;

@@ -139,7 +139,7 @@ fn wait_until_reachable(host: &NetNamespace, targets: &[SocketAddr]) -> anyhow::
 }
 
 /// Sends an HTTP request and returns the name of the pod that responds.
-fn probe(target: &SocketAddr) -> std::io::Result<String> {
+pub fn probe(target: &SocketAddr) -> std::io::Result<String> {
     let mut stream = TcpStream::connect_timeout(target, CONNECT)?;
     stream.set_read_timeout(Some(CONNECT))?;
     stream.write_all(b"GET / HTTP/1.1\r\n\r\n")?;

@@ -230,6 +230,7 @@ impl Killer {
     async fn stop(&self, id: &str, deadline: &Deadline) -> Result<(), RuntimeError> {
         let (signalled, told) = (Instant::now(), deadline.at());
         let left = told.saturating_duration_since(signalled).max(GRACE_MIN);
+        tracing::info!(container_id = id, grace_period = ?left, "Killing container with a grace period");
         let cut_short = async {
             deadline.moved_before(told).await;
             deadline.reached().await;

@@ -13,7 +13,7 @@ use super::SOON;
 use super::clients::ensure_healthy;
 use super::objects::pod;
 use super::reachability::client;
-use super::session::Session;
+use super::session::{Session, text};
 use super::world::World;
 
 /// Maximum size of a pod's logs: five rotated files of 10 MiB, and the current one.
@@ -49,7 +49,7 @@ pub async fn all(world: &World) -> anyhow::Result<()> {
         .await
         .context("with pods that cannot run")?;
     session.ok("delete pods -l app!=client --wait=false").await?;
-    stubborn(&session).await.context("a pod that ignores SIGTERM")?;
+    stubborn(world, &session).await.context("a pod that ignores SIGTERM")?;
     many_logs(world, &session).await.context("many logs")?;
     forks(world, &session).await.context("a fork bomb")?;
     ensure_healthy(&session, "n1").await
@@ -155,20 +155,28 @@ async fn explained(session: &Session<'_>, name: &str, reasons: &[&str]) -> anyho
 }
 
 /// A pod that ignores SIGTERM is killed after its own grace period: one with a longer period outlasts it.
-async fn stubborn(session: &Session<'_>) -> anyhow::Result<()> {
+async fn stubborn(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     let mut patient = pod("patient", &["stubborn"]);
     patient["spec"]["terminationGracePeriodSeconds"] = json!(3600);
     session.apply(&[pod("stubborn", &["stubborn"]), patient]).await?;
     session.ready("app=patient", 1).await?;
     session.ready("app=stubborn", 1).await?;
+    let running = session.pod("stubborn").await?;
+    let id = text(&running, "/status/containerStatuses/0/containerID")?;
+    let (_, id) = id.split_once("://").context("the container ID has no scheme")?;
     session.ok("delete pod patient --wait=false").await?;
     let started = Instant::now();
     session.ok("delete pod stubborn").await?;
     let took = started.elapsed();
-    let grace = Duration::from_secs(2);
+    // A slow machine cannot break a lower bound. `cargo xtask bench node` has the upper one.
+    ensure!(took >= Duration::from_secs(2), "deletion took {took:?}");
+    let log = std::fs::read_to_string(world.cluster.member("n1")?.log())?;
+    let killing = log
+        .lines()
+        .find(|line| line.contains("Killing container") && line.contains(id));
     ensure!(
-        took >= grace && took < grace + Duration::from_secs(10),
-        "deletion took {took:?}"
+        killing.is_some_and(|line| line.contains("grace_period=2s")),
+        "{killing:?}"
     );
     let patient = session.pod("patient").await?;
     let state = &patient["status"]["containerStatuses"][0]["state"];
@@ -236,13 +244,8 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     })
     .await?;
     ensure_healthy(session, "n1").await?;
-    let started = Instant::now();
+    // kubectl returns once the kubelet has confirmed the termination. `cargo xtask bench node` measures the time.
     session.ok("delete pod forks").await?;
-    ensure!(
-        started.elapsed() < Duration::from_secs(30),
-        "deletion took {:?}",
-        started.elapsed()
-    );
     Ok(())
 }
 

@@ -18,6 +18,8 @@ const STAGGER: Duration = Duration::from_millis(150);
 pub(crate) const DIAL_DEADLINE: Duration = Duration::from_millis(2_700);
 /// Maximum number of addresses tried in one dial.
 const ATTEMPTS_MAX: usize = 8;
+/// Maximum number of times that one dial restarts because the peer got a new address.
+const RESTARTS_MAX: u32 = 4;
 
 /// TLS alert number (RFC 8446, 6.2), as carried by QUIC.
 const ALERT_NO_APPLICATION_PROTOCOL: u8 = 120;
@@ -68,37 +70,7 @@ impl Dialler<'_> {
         addresses: &[SocketAddr],
         alpn: &[u8],
     ) -> (Result<Connection, ()>, DialFailures) {
-        let mut failures = DialFailures { by_address: Vec::new() };
-        let mut attempts: FuturesUnordered<_> = addresses
-            .iter()
-            .take(ATTEMPTS_MAX)
-            .enumerate()
-            .map(|(index, address)| async move {
-                tokio::time::sleep(STAGGER.saturating_mul(u32::try_from(index).unwrap_or(0))).await;
-                (*address, self.connect(Some(peer), *address, alpn).await)
-            })
-            .collect();
-        let deadline = tokio::time::sleep(DIAL_DEADLINE);
-        tokio::pin!(deadline);
-        loop {
-            tokio::select! {
-                attempt = attempts.next() => match attempt {
-                    Some((_, Ok(connection))) => return (Ok(connection), failures),
-                    Some((address, Err(error))) => failures.by_address.push((address, error)),
-                    None => return (Err(()), failures),
-                },
-                () = &mut deadline => {
-                    let waited_ms = DIAL_DEADLINE.as_millis() as u64;
-                    for address in addresses.iter().take(ATTEMPTS_MAX) {
-                        if !failures.by_address.iter().any(|(failed, _)| failed == address) {
-                            let error = MeshError::Timeout { what: "answer", waited_ms };
-                            failures.by_address.push((*address, error));
-                        }
-                    }
-                    return (Err(()), failures);
-                }
-            }
-        }
+        race(addresses, |address| self.connect(Some(peer), address, alpn)).await
     }
 
     /// Performs one handshake with one address. Without `expected`, any key is accepted.
@@ -123,6 +95,61 @@ impl Dialler<'_> {
         connecting
             .await
             .map_err(|error| handshake_error(expected, address, &found, &error))
+    }
+}
+
+/// Starts one attempt per address, [`STAGGER`] apart. Returns the first success and the failures before it.
+async fn race<T, F: Future<Output = Result<T, MeshError>>>(
+    addresses: &[SocketAddr],
+    connect: impl Fn(SocketAddr) -> F,
+) -> (Result<T, ()>, DialFailures) {
+    let connect = &connect;
+    let mut failures = DialFailures { by_address: Vec::new() };
+    let mut attempts: FuturesUnordered<_> = addresses
+        .iter()
+        .take(ATTEMPTS_MAX)
+        .enumerate()
+        .map(|(index, address)| async move {
+            tokio::time::sleep(STAGGER.saturating_mul(u32::try_from(index).unwrap_or(0))).await;
+            (*address, connect(*address).await)
+        })
+        .collect();
+    let deadline = tokio::time::sleep(DIAL_DEADLINE);
+    tokio::pin!(deadline);
+    loop {
+        tokio::select! {
+            attempt = attempts.next() => match attempt {
+                Some((_, Ok(connection))) => return (Ok(connection), failures),
+                Some((address, Err(error))) => failures.by_address.push((address, error)),
+                None => return (Err(()), failures),
+            },
+            () = &mut deadline => {
+                let waited_ms = DIAL_DEADLINE.as_millis() as u64;
+                for address in addresses.iter().take(ATTEMPTS_MAX) {
+                    if !failures.by_address.iter().any(|(failed, _)| failed == address) {
+                        let error = MeshError::Timeout { what: "answer", waited_ms };
+                        failures.by_address.push((*address, error));
+                    }
+                }
+                return (Err(()), failures);
+            }
+        }
+    }
+}
+
+/// Runs `dial`, and restarts it on a new address, so that attempts at the old addresses do not delay the connection.
+/// Returns `None` if `dial` has nothing to try.
+pub(super) async fn restarting<D: Future, N: Future<Output = ()>>(
+    dial: impl Fn() -> Option<D>,
+    new_address: impl Fn() -> N,
+) -> Option<D::Output> {
+    let mut restarts = 0;
+    loop {
+        let dialling = dial()?;
+        tokio::select! {
+            dialled = dialling => return Some(dialled),
+            () = new_address(), if restarts < RESTARTS_MAX => restarts += 1,
+        }
     }
 }
 
@@ -203,4 +230,36 @@ fn printable(reason: &[u8]) -> String {
         .filter(|c| !c.is_control())
         .take(512)
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tokio::sync::Notify;
+    use tokio::time::{Instant, sleep};
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_address_is_dialled_one_stagger_after_it_arrives() {
+        let addresses = [1, 2].map(|port| SocketAddr::from(([127, 0, 0, 1], port)));
+        let connect = |address: SocketAddr| async move {
+            if address.port() == 1 {
+                std::future::pending::<()>().await;
+            }
+            Ok::<_, MeshError>(Instant::now())
+        };
+        let (known, changed) = (Cell::new(1_usize), Notify::new());
+        let dialling = restarting(|| Some(race(&addresses[..known.get()], connect)), || changed.notified());
+        let announcing = async {
+            sleep(Duration::from_millis(500)).await;
+            known.set(2);
+            changed.notify_one();
+            Instant::now()
+        };
+        let (dialled, announced) = tokio::join!(dialling, announcing);
+        let (connected, _) = dialled.unwrap();
+        assert_eq!(connected.unwrap() - announced, Duration::from_millis(150));
+    }
 }

@@ -34,8 +34,6 @@ use crate::os;
 use crate::trust::{Standing, Trust};
 use crate::wire::{ADDRESSES_MAX, Hello, describe};
 
-/// Maximum number of times that one dial restarts because the peer got a new address.
-const RESTARTS_MAX: u32 = 4;
 const MAINTENANCE_INTERVAL: Duration = Duration::from_millis(500);
 /// The interval while all neighbours are connected. A lost connection or a new member ends it early.
 const CONNECTED_MAINTENANCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -311,18 +309,17 @@ impl Inner {
             tls: &self.tls,
             transport: self.transport.clone(),
         };
-        let mut restarts = 0;
-        let (connection, failures) = loop {
-            let mut addresses = self.book.lock().candidates(peer.id);
+        let (dialler, id) = (&dialler, peer.id);
+        let attempt = || {
+            let mut addresses = self.book.lock().candidates(id);
             addresses.retain(|address| address.is_ipv4() || self.local.is_ipv6());
             if addresses.is_empty() {
-                return Err(MeshError::NoAddress { peer: peer.id });
+                return None;
             }
-            // Restart on a new address, so that attempts at the old addresses do not delay the connection.
-            tokio::select! {
-                dialled = dialler.dial(peer.id, &addresses, tls::ALPN_MESH) => break dialled,
-                () = peer.new_address(), if restarts < RESTARTS_MAX => restarts += 1,
-            }
+            Some(async move { dialler.dial(id, &addresses, tls::ALPN_MESH).await })
+        };
+        let Some((connection, failures)) = dial::restarting(attempt, || peer.new_address()).await else {
+            return Err(MeshError::NoAddress { peer: id });
         };
         for (address, error) in &failures.by_address {
             if matches!(error, MeshError::WrongKey { .. }) {

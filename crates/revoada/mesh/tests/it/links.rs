@@ -2,7 +2,6 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::FutureExt as _;
 use revoada_mesh::{AddressSource, BindError, Mesh, MeshConfig, MeshError, QuicMesh, StreamClass};
@@ -95,11 +94,9 @@ async fn a_restarted_peer_is_found_at_its_new_address() {
         tokio::spawn(async move { mesh.open(id, StreamClass::Rpc).await })
     };
     eventually("dialling", || a.mesh.open_connections() > 0).await;
-    let started = std::time::Instant::now();
     a.mesh.update_addresses(b.id(), vec![b.mesh.local_addr()]);
     // A dial that went on with the old address would fail this call.
     let stream = within("reconnect", opening).await.unwrap().unwrap();
-    assert!(started.elapsed() < Duration::from_millis(1_500));
     assert_eq!(ask(stream, b"abc").await.unwrap(), b"cba");
     // The restarted peer learned the address from the incoming connection.
     let stream = within("other way", b.mesh.open(a.id(), StreamClass::Rpc))

@@ -34,10 +34,12 @@ async fn fork_bomb_pod_can_be_stopped() {
         (current.trim().parse::<u32>().expect("a number") >= 60).then_some(())
     })
     .await;
-    let began = Instant::now();
+    // `cargo xtask bench node` measures how long this takes.
     runtime.stop_container(&bomb, Duration::ZERO).await.expect("an end");
     runtime.remove_pod_sandbox(&pod.id).await.expect("removed");
-    assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+    // The kernel removes a cgroup only when it has no processes.
+    let left = Path::new(&group).join(&bomb);
+    assert!(!left.exists(), "{} still exists", left.display());
 }
 
 /// A container's output goes through its shim and costs the runtime no CPU.
