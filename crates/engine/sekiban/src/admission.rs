@@ -135,7 +135,8 @@ impl ImageAdmission {
     ) -> Result<Option<String>, Status> {
         let resolving = async {
             let reference = image.reference.clone()?;
-            Ok((self.checker.resolve(&reference, secrets).await?, reference))
+            let digest = self.checker.resolve(&reference, secrets).await;
+            Ok((digest.map_err(|error| error.to_string())?, reference))
         };
         let (resolved, mut pinned) = (before(deadline, resolving).await, None);
         for policy in &image.policies {
@@ -145,6 +146,7 @@ impl ImageAdmission {
                     .check(object::namespace(object), policy, &reference, &digest, secrets)
                     .await
                     .map(|_| digest)
+                    .map_err(|error| error.to_string())
             };
             match before(deadline, checking).await {
                 Ok(digest) => pinned = Some(format!("{}@{digest}", image.text.split('@').next().unwrap_or_default())),

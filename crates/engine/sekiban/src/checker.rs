@@ -25,6 +25,24 @@ pub trait ImageAccess: Send + Sync {
     async fn credentials(&self, image: &Reference, secrets: &[Value]) -> Vec<Credentials>;
 }
 
+/// The reason why an image has not passed a policy.
+#[derive(Debug, thiserror::Error)]
+pub enum CheckError {
+    #[error("{0}")]
+    Store(String),
+    #[error(transparent)]
+    Resolve(ContentError),
+    #[error("{0}")]
+    Unsatisfied(String),
+    #[error("{reason}; {error}")]
+    Fetch {
+        reason: Box<CheckError>,
+        error: ContentError,
+    },
+    #[error(transparent)]
+    Interrupted(tokio::task::JoinError),
+}
+
 pub struct Checker {
     access: Arc<dyn ImageAccess>,
     /// Signers by policy and digest. Failures are not cached, so that an image passes as soon as it is signed.
@@ -48,10 +66,11 @@ impl Checker {
         self.verified.get(&(policy.hash, digest.clone()))
     }
 
-    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<Digest, String> {
-        let store = self.access.store().await?;
+    pub async fn resolve(&self, image: &Reference, secrets: &[Value]) -> Result<Digest, CheckError> {
+        let store = self.access.store().await.map_err(CheckError::Store)?;
         self.with_credentials(image, secrets, |credentials| store.resolve(image, credentials))
             .await
+            .map_err(CheckError::Resolve)
     }
 
     /// Returns the signer that satisfies the policy.
@@ -62,7 +81,7 @@ impl Checker {
         image: &Reference,
         digest: &Digest,
         secrets: &[Value],
-    ) -> Result<String, String> {
+    ) -> Result<String, CheckError> {
         if let Some(signer) = self.known(policy, digest) {
             return Ok(signer);
         }
@@ -71,18 +90,21 @@ impl Checker {
         if let Some(signer) = self.known(policy, digest) {
             return Ok(signer);
         }
-        let store = self.access.store().await?;
+        let store = self.access.store().await.map_err(CheckError::Store)?;
         let mut signatures = store.signatures(digest).await;
         let mut result = verify(policy, digest, &signatures).await;
         if result.is_err() {
             signatures.extend(store.peer_signatures(digest).await);
             result = verify(policy, digest, &signatures).await;
         }
-        if let Err(reason) = &result {
+        if let Err(reason) = result {
             let fetched = self.with_credentials(image, secrets, |credentials| {
                 store.fetch_signatures(image, digest, credentials)
             });
-            signatures.extend(fetched.await.map_err(|error| format!("{reason}; {error}"))?);
+            signatures.extend(fetched.await.map_err(|error| CheckError::Fetch {
+                reason: Box::new(reason),
+                error,
+            })?);
             result = verify(policy, digest, &signatures).await;
         }
         let Satisfied { signer, signatures } = result?;
@@ -99,18 +121,22 @@ impl Checker {
         image: &Reference,
         secrets: &[Value],
         request: impl Fn(Option<Credentials>) -> F,
-    ) -> Result<T, String> {
+    ) -> Result<T, ContentError> {
         for credentials in self.access.credentials(image, secrets).await {
             match request(Some(credentials)).await {
                 Err(ContentError::Unauthorized { .. }) => {}
-                result => return result.map_err(|error| error.to_string()),
+                result => return result,
             }
         }
-        request(None).await.map_err(|error| error.to_string())
+        request(None).await
     }
 }
 
-async fn verify(policy: &Arc<Policy>, digest: &Digest, signatures: &[Signature]) -> Result<Satisfied, String> {
+async fn verify(policy: &Arc<Policy>, digest: &Digest, signatures: &[Signature]) -> Result<Satisfied, CheckError> {
     let (policy, digest, signatures) = (Arc::clone(policy), digest.clone(), signatures.to_vec());
-    engenho_sync::try_blocking(move || policy.check(&digest, &signatures), |error| error.to_string()).await
+    engenho_sync::try_blocking(
+        move || policy.check(&digest, &signatures).map_err(CheckError::Unsatisfied),
+        CheckError::Interrupted,
+    )
+    .await
 }

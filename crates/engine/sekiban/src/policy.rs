@@ -105,7 +105,9 @@ impl Authority {
     fn compile(at: usize, spec: &Value) -> Result<Self, InvalidField> {
         let field = |rest: &str| format!("spec.authorities[{at}]{rest}");
         let signer = match (spec.get("key"), spec.get("keyless")) {
-            (Some(key), None) => Signer::key(text(&key["data"])).map_err(|error| invalid(field(".key.data"), error))?,
+            (Some(key), None) => {
+                Signer::key(text(&key["data"])).map_err(|error| invalid(field(".key.data"), error.with_causes()))?
+            }
             (None, Some(keyless)) => {
                 let identities = items(&keyless["identities"])
                     .iter()
@@ -113,7 +115,7 @@ impl Authority {
                     .collect::<Result<_, _>>();
                 let identities = identities.map_err(|detail| invalid(field(".keyless.identities"), detail))?;
                 Signer::keyless(text(&keyless["trustedRoot"]), identities)
-                    .map_err(|error| invalid(field(".keyless.trustedRoot"), error))?
+                    .map_err(|error| invalid(field(".keyless.trustedRoot"), error.with_causes()))?
             }
             _ => return Err(invalid(field(""), "must have either key or keyless")),
         };

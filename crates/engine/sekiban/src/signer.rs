@@ -1,6 +1,7 @@
 //! Verification of one cosign signature or attestation, against a key or against keyless identities.
 
-use anyhow::{Context, Result, bail, ensure};
+mod error;
+
 use data_encoding::{BASE64, HEXLOWER};
 use engenho_apimachinery::json::{items, text};
 use engenho_content::{Digest, Signature, SignatureFormat};
@@ -12,6 +13,10 @@ use sigstore_verify::crypto::{SigningScheme, VerificationKey};
 use sigstore_verify::trust_root::TrustedRoot;
 use sigstore_verify::types::{Artifact, Bundle, DerCertificate, DerPublicKey, Sha256Hash, SignatureBytes};
 use sigstore_verify::{VerificationPolicy, Verifier};
+
+pub use self::error::SignerError;
+
+type Result<T, E = SignerError> = std::result::Result<T, E>;
 
 /// The predicate type of a plain signature.
 pub const SIGNATURE: &str = "https://sigstore.dev/cosign/sign/v1";
@@ -51,7 +56,7 @@ struct Signed {
 }
 
 fn decode(base64: &str) -> Result<Vec<u8>> {
-    BASE64.decode(base64.as_bytes()).context("it has invalid base64")
+    BASE64.decode(base64.as_bytes()).map_err(SignerError::Base64)
 }
 
 /// The fields of an in-toto statement that are read. Its predicate, such as an SBOM, is skipped.
@@ -76,8 +81,10 @@ fn decoded_bytes(json: &[u8]) -> usize {
 
 /// Decodes JSON that has few values. Large strings in a signature are base64, so they do not count.
 fn parse_json(bytes: &[u8]) -> Result<Value> {
-    ensure!(decoded_bytes(bytes) <= MEMORY_BYTES_MAX, "it has too many JSON values");
-    serde_json::from_slice(bytes).context("it is not JSON")
+    if decoded_bytes(bytes) > MEMORY_BYTES_MAX {
+        return Err(SignerError::TooLarge);
+    }
+    serde_json::from_slice(bytes).map_err(SignerError::Json)
 }
 
 fn annotation<'a>(signature: &'a Signature, name: &str) -> Result<&'a str> {
@@ -85,7 +92,7 @@ fn annotation<'a>(signature: &'a Signature, name: &str) -> Result<&'a str> {
         .annotations
         .get(name)
         .map(String::as_str)
-        .with_context(|| format!("it has no annotation {name}"))
+        .ok_or_else(|| SignerError::MissingAnnotation { name: name.to_owned() })
 }
 
 impl Signed {
@@ -96,14 +103,12 @@ impl Signed {
             SignatureFormat::Envelope => content,
             SignatureFormat::SimpleSigning => {
                 let critical = &content["critical"];
-                ensure!(
-                    critical["type"] == "cosign container image signature",
-                    "it is not an image signature"
-                );
-                ensure!(
-                    text(&critical["image"]["docker-manifest-digest"]) == subject.to_string(),
-                    "it is for another digest"
-                );
+                if critical["type"] != "cosign container image signature" {
+                    return Err(SignerError::NotImageSignature);
+                }
+                if text(&critical["image"]["docker-manifest-digest"]) != subject.to_string() {
+                    return Err(SignerError::OtherDigest);
+                }
                 return Ok(Self {
                     predicate_type: SIGNATURE.to_owned(),
                     message: signature.content.clone().into(),
@@ -111,12 +116,16 @@ impl Signed {
                 });
             }
         };
-        ensure!(envelope["payloadType"] == IN_TOTO, "it is not an in-toto statement");
+        if envelope["payloadType"] != IN_TOTO {
+            return Err(SignerError::NotInToto);
+        }
         let payload = decode(text(&envelope["payload"]))?;
-        let statement: Statement<'_> = serde_json::from_slice(&payload).context("its statement is not valid")?;
+        let statement: Statement<'_> = serde_json::from_slice(&payload).map_err(SignerError::Statement)?;
         let subjects = parse_json(statement.subject.get().as_bytes())?;
         let is_subject = |entry: &Value| entry["digest"][subject.algorithm()] == subject.hex();
-        ensure!(items(&subjects).iter().any(is_subject), "it is for another digest");
+        if !items(&subjects).iter().any(is_subject) {
+            return Err(SignerError::OtherDigest);
+        }
         Ok(Self {
             predicate_type: statement.predicate_type.unwrap_or_default(),
             message: sigstore_verify::types::pae(IN_TOTO, &payload),
@@ -133,12 +142,10 @@ impl Signer {
     /// Reads a public key in PEM.
     pub fn key(pem: &str) -> Result<Self> {
         crate::crypto::install();
-        ensure!(
-            !pem.contains("PRIVATE KEY"),
-            "this is a private key: use the content of cosign.pub"
-        );
-        let der =
-            DerPublicKey::from_pem(pem.trim_start_matches('\u{feff}').trim()).context("must be a public key in PEM")?;
+        if pem.contains("PRIVATE KEY") {
+            return Err(SignerError::PrivateKey);
+        }
+        let der = DerPublicKey::from_pem(pem.trim_start_matches('\u{feff}').trim()).map_err(SignerError::PublicKey)?;
         let mut keys = vec![VerificationKey::from_spki(&der)?];
         crate::crypto::algorithm(keys[0].scheme())?;
         let others = [SigningScheme::EcdsaP384Sha256, SigningScheme::Ed25519Ph];
@@ -156,8 +163,8 @@ impl Signer {
     /// Reads a `trusted_root.json`.
     pub fn keyless(trusted_root: &str, identities: Vec<(String, Regex)>) -> Result<Self> {
         crate::crypto::install();
-        let root = TrustedRoot::from_json(trusted_root.trim_start_matches('\u{feff}'))
-            .context("must be the content of a trusted_root.json")?;
+        let root =
+            TrustedRoot::from_json(trusted_root.trim_start_matches('\u{feff}')).map_err(SignerError::TrustedRoot)?;
         Ok(Self::Keyless {
             verifier: Verifier::new(&root)?,
             identities,
@@ -177,7 +184,9 @@ impl Signer {
                     .map(SignatureBytes::new);
                 let is_valid =
                     signatures.any(|signature| keys.iter().any(|key| key.verify(&signed.message, &signature).is_ok()));
-                ensure!(is_valid, "it was not made with this key");
+                if !is_valid {
+                    return Err(SignerError::OtherKey);
+                }
                 format!("key {fingerprint}")
             }
             // The bundle is encoded again, so that the verifier sees the same fields as `Signed::parse`.
@@ -205,14 +214,13 @@ impl Signer {
     /// Verifies a keyless bundle with its certificate chain and log entries, and returns the accepted identity.
     fn identity(&self, bundle: &Value, artifact: Artifact<'_>) -> Result<String> {
         let Self::Keyless { verifier, identities } = self else {
-            bail!("a key has no identity");
+            return Err(SignerError::NotKeyless);
         };
         // The verifier decodes the whole statement, before it checks who has signed it.
         let statement = decode(text(&bundle["dsseEnvelope"]["payload"]))?;
-        ensure!(
-            decoded_bytes(&statement) <= STATEMENT_MEMORY_BYTES_MAX,
-            "its statement has too many JSON values"
-        );
+        if decoded_bytes(&statement) > STATEMENT_MEMORY_BYTES_MAX {
+            return Err(SignerError::StatementTooLarge);
+        }
         let verified = verifier.verify(
             artifact,
             &Bundle::from_json(&bundle.to_string())?,
@@ -221,12 +229,14 @@ impl Signer {
         let (subject, issuer) = verified
             .identity()
             .zip(verified.issuer())
-            .context("its certificate has no identity")?;
+            .ok_or(SignerError::NoIdentity)?;
         let is_accepted = identities
             .iter()
             .any(|(accepted, subjects)| accepted == issuer && subjects.is_match(subject.as_str()));
         let identity = format!("{} of {issuer}", subject.as_str());
-        ensure!(is_accepted, "it is by {identity}");
+        if !is_accepted {
+            return Err(SignerError::OtherIdentity { identity });
+        }
         Ok(identity)
     }
 }

@@ -4,6 +4,7 @@
 //! the allocations. A pod's devices are allocated before anything of it starts and released when it has terminated.
 //! Allocations survive a kubelet restart in the pod's checkpoint.
 
+mod error;
 mod plugin;
 mod pool;
 
@@ -24,6 +25,7 @@ use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Request, Response, Status};
 
+use self::error::DeviceError;
 use self::plugin::{Plugin, device_health};
 pub use self::pool::DeviceCount;
 pub(crate) use self::pool::{Allocation, PodDevices};
@@ -163,7 +165,7 @@ impl DeviceManager {
                     Err(status) => break status.message().to_owned(),
                 }
             },
-            Err(problem) => problem,
+            Err(problem) => problem.to_string(),
         };
         tracing::warn!(resource, problem, "device plugin disconnected");
         self.change(|pool| pool.mark_unhealthy(&resource));
@@ -184,7 +186,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// The devices are unavailable. The messages are upstream's.
-    pub async fn allocate(&self, pod: &Pod) -> Result<bool, String> {
+    pub async fn allocate(&self, pod: &Pod) -> Result<bool, DeviceError> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let requests = {
             let pool = self.pool.lock();
@@ -221,10 +223,12 @@ impl DeviceManager {
         request: &DeviceRequest,
         held: &PodDevices,
         spare: &mut BTreeSet<String>,
-    ) -> Result<Allocation, String> {
+    ) -> Result<Allocation, DeviceError> {
         let resource = &request.resource;
         let plugin = self.plugins.lock().get(resource).map(|found| found.plugin.clone());
-        let plugin = plugin.ok_or_else(|| format!("cannot allocate unregistered device {resource}"))?;
+        let plugin = plugin.ok_or_else(|| DeviceError::Unregistered {
+            resource: resource.to_owned(),
+        })?;
         let free = self.pool.lock().free(resource, held)?;
         let must: BTreeSet<String> = spare.iter().take(request.count).cloned().collect();
         let preferred = if must.len() < request.count {
@@ -272,7 +276,7 @@ impl DeviceManager {
     ///
     /// # Errors
     /// A call failed.
-    pub async fn prepare(&self, allocations: &[Allocation]) -> Result<(), String> {
+    pub async fn prepare(&self, allocations: &[Allocation]) -> Result<(), DeviceError> {
         for allocation in allocations {
             let plugin = self
                 .plugins
@@ -349,7 +353,11 @@ impl DeviceManager {
         let plugin = match Plugin::new(socket, options).await {
             Ok(plugin) => plugin,
             Err(problem) => {
-                tracing::warn!(resource, problem, "failed to connect to device plugin");
+                tracing::warn!(
+                    resource,
+                    problem = problem.to_string(),
+                    "failed to connect to device plugin"
+                );
                 return;
             }
         };

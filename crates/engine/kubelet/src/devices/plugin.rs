@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
+use super::error::DeviceError;
 use super::v1beta1::device_plugin_client::DevicePluginClient;
 use super::v1beta1::{
     AllocateRequest, ContainerAllocateRequest, ContainerAllocateResponse, ContainerPreferredAllocationRequest,
@@ -30,24 +31,23 @@ pub(super) struct Plugin {
     options: DevicePluginOptions,
 }
 
-async fn call_with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
+async fn call_with_timeout<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, DeviceError> {
     let status = match timeout(CALL_TIMEOUT, call).await {
         Ok(Ok(call_with_timeout)) => return Ok(call_with_timeout.into_inner()),
         Ok(Err(status)) => status,
         Err(_) => Status::new(Code::DeadlineExceeded, "context deadline exceeded"),
     };
-    Err(format!(
-        "rpc error: code = {:?} desc = {}",
-        status.code(),
-        status.message()
-    ))
+    Err(DeviceError::Rpc {
+        code: status.code(),
+        message: status.message().to_owned(),
+    })
 }
 
 impl Plugin {
     /// Connects to a plugin. Calls GetDevicePluginOptions unless the registration included the options.
-    pub async fn new(socket: &Path, options: Option<DevicePluginOptions>) -> Result<Self, String> {
-        let endpoint =
-            Endpoint::from_shared(format!("unix:{}", socket.display())).map_err(|error| error.to_string())?;
+    pub async fn new(socket: &Path, options: Option<DevicePluginOptions>) -> Result<Self, DeviceError> {
+        let endpoint = Endpoint::from_shared(format!("unix:{}", socket.display()))
+            .map_err(|error| DeviceError::Endpoint(error.to_string()))?;
         let channel = endpoint.connect_timeout(CONNECT_TIMEOUT).connect_lazy();
         let mut client = DevicePluginClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let options = match options {
@@ -58,7 +58,7 @@ impl Plugin {
     }
 
     /// Starts the ListAndWatch stream.
-    pub async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, String> {
+    pub async fn watch(&self) -> Result<tonic::Streaming<ListAndWatchResponse>, DeviceError> {
         call_with_timeout(self.client.clone().list_and_watch(Empty {})).await
     }
 
@@ -81,14 +81,17 @@ impl Plugin {
                 .flat_map(|one| one.device_ids)
                 .collect(),
             Err(problem) => {
-                tracing::warn!(problem, "device plugin GetPreferredAllocation failed");
+                tracing::warn!(
+                    problem = problem.to_string(),
+                    "device plugin GetPreferredAllocation failed"
+                );
                 Vec::new()
             }
         }
     }
 
     /// Calls Allocate for one container.
-    pub async fn allocate(&self, ids: &BTreeSet<String>) -> Result<ContainerAllocateResponse, String> {
+    pub async fn allocate(&self, ids: &BTreeSet<String>) -> Result<ContainerAllocateResponse, DeviceError> {
         let request = AllocateRequest {
             container_requests: vec![ContainerAllocateRequest {
                 device_ids: ids.iter().cloned().collect(),
@@ -96,12 +99,11 @@ impl Plugin {
         };
         let response = call_with_timeout(self.client.clone().allocate(request)).await?;
         let mut all = response.container_responses.into_iter();
-        all.next()
-            .ok_or_else(|| "device plugin returned no container in its Allocate response".to_owned())
+        all.next().ok_or(DeviceError::EmptyResponse)
     }
 
     /// Calls PreStartContainer if the plugin requires it.
-    pub async fn prepare(&self, ids: &BTreeSet<String>) -> Result<(), String> {
+    pub async fn prepare(&self, ids: &BTreeSet<String>) -> Result<(), DeviceError> {
         if !self.options.pre_start_required {
             return Ok(());
         }
@@ -109,9 +111,9 @@ impl Plugin {
             device_ids: ids.iter().cloned().collect(),
         };
         let prepared = call_with_timeout(self.client.clone().pre_start_container(request)).await;
-        prepared
-            .map(drop)
-            .map_err(|problem| format!("device plugin PreStartContainer rpc failed with err: {problem}"))
+        prepared.map(drop).map_err(|problem| DeviceError::PreStart {
+            problem: Box::new(problem),
+        })
     }
 }
 

@@ -7,6 +7,7 @@ use engenho_podspec::is_sidecar;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use serde::{Deserialize, Serialize};
 
+use super::error::DeviceError;
 use super::v1beta1::ContainerAllocateResponse;
 
 /// Devices of one resource that are allocated to a container. Field names are part of the checkpoint format.
@@ -137,18 +138,20 @@ impl DevicePool {
     ///
     /// # Errors
     /// The resource is unregistered or has no healthy device. The messages are upstream's.
-    pub fn free(&self, resource: &str, also: &PodDevices) -> Result<BTreeSet<String>, String> {
+    pub fn free(&self, resource: &str, also: &PodDevices) -> Result<BTreeSet<String>, DeviceError> {
         let devices = self.devices.get(resource);
-        let devices = devices.ok_or_else(|| format!("cannot allocate unregistered device {resource}"))?;
+        let devices = devices.ok_or_else(|| DeviceError::Unregistered {
+            resource: resource.to_owned(),
+        })?;
         let mut free: BTreeSet<String> = devices
             .iter()
             .filter(|(_, is_healthy)| **is_healthy)
             .map(|(id, _)| id.clone())
             .collect();
         if free.is_empty() {
-            return Err(format!(
-                "no healthy devices present; cannot allocate unhealthy devices {resource}"
-            ));
+            return Err(DeviceError::Unhealthy {
+                resource: resource.to_owned(),
+            });
         }
         let held = self.held.values().chain([also]).flat_map(BTreeMap::values).flatten();
         for allocation in held.filter(|allocation| allocation.resource == resource) {
@@ -185,15 +188,16 @@ pub(super) fn choose(
     must: &BTreeSet<String>,
     preferred: &[String],
     free: &BTreeSet<String>,
-) -> Result<BTreeSet<String>, String> {
+) -> Result<BTreeSet<String>, DeviceError> {
     let mut chosen: BTreeSet<String> = must.iter().take(count).cloned().collect();
     let left: BTreeSet<&String> = free.iter().filter(|id| !chosen.contains(*id)).collect();
     let missing = count - chosen.len();
     if left.len() < missing {
-        return Err(format!(
-            "requested number of devices unavailable for {resource}. Requested: {missing}, Available: {}",
-            left.len()
-        ));
+        return Err(DeviceError::Unavailable {
+            resource: resource.to_owned(),
+            missing,
+            available: left.len(),
+        });
     }
     let liked = preferred.iter().filter(|id| left.contains(id));
     for id in liked.chain(left.iter().copied()) {
@@ -246,7 +250,7 @@ mod tests {
         assert_eq!(pool.counts()[GPU], count(3, 2));
         pool.mark_unhealthy(GPU);
         assert_eq!(pool.counts()[GPU], count(3, 0));
-        let problem = pool.free(GPU, &PodDevices::new()).unwrap_err();
+        let problem = pool.free(GPU, &PodDevices::new()).unwrap_err().to_string();
         assert!(problem.starts_with("no healthy devices present"), "{problem}");
         pool.remove(GPU);
         assert_eq!(pool.counts()[GPU], count(0, 0));

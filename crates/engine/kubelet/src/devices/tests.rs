@@ -177,7 +177,7 @@ async fn devices_are_allocated_released_and_restored() {
     assert_eq!(devices.of("two", "init")[0].ids, devices.of("two", "web")[0].ids);
     let third = pod("three", json!({"containers": [asking("web", 1)]}));
     let expected = "requested number of devices unavailable for example.com/gpu. Requested: 1, Available: 0";
-    assert_eq!(devices.allocate(&third).await, Err(expected.to_owned()));
+    assert_eq!(devices.allocate(&third).await.unwrap_err().to_string(), expected);
     devices.release("one");
     assert_eq!(devices.allocate(&third).await, Ok(true));
 

@@ -9,6 +9,7 @@ use foundation::file;
 use parking_lot::{Mutex, MutexGuard};
 
 use super::claims::Claims;
+use super::error::DraError;
 
 /// Not upstream's `dra_manager_state`, whose format differs.
 const FILE: &str = "dra_claims.json";
@@ -47,11 +48,11 @@ impl Checkpoint {
     }
 
     /// Writes the current claims, unless the file already has them.
-    pub async fn save(self: &Arc<Self>) -> Result<(), String> {
+    pub async fn save(self: &Arc<Self>) -> Result<(), DraError> {
         let this = self.clone();
         let written = tokio::task::spawn_blocking(move || this.write()).await;
         let written = written.unwrap_or_else(|error| Err(io::Error::other(error)));
-        written.map_err(|error| format!("checkpoint ResourceClaim state: {error}"))
+        written.map_err(|error| DraError::Checkpoint { error })
     }
 
     fn write(&self) -> io::Result<()> {

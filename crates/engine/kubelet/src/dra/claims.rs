@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{Pod, ResourceClaim as ContainerClaim};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
+use super::error::DraError;
 use super::v1;
 use crate::pod_resources_v1::{CdiDevice, ClaimResource, DynamicResource};
 
@@ -30,7 +31,7 @@ pub(super) struct Reference {
 }
 
 /// Resolves a pod's claims. Entries for which the controller decided that no claim is needed are left out.
-pub(super) fn references(pod: &Pod) -> Result<Vec<Reference>, String> {
+pub(super) fn references(pod: &Pod) -> Result<Vec<Reference>, DraError> {
     let namespace = text(&pod.metadata.namespace);
     let mut references = Vec::new();
     for entry in pod.spec.iter().flat_map(|spec| spec.resource_claims.iter().flatten()) {
@@ -43,7 +44,10 @@ pub(super) fn references(pod: &Pod) -> Result<Vec<Reference>, String> {
                     .flat_map(|all| all.resource_claim_statuses.iter().flatten());
                 let Some(status) = statuses.find(|status| status.name == entry.name) else {
                     let name = text(&pod.metadata.name);
-                    return Err(format!("pod \"{namespace}/{name}\": ResourceClaim not created yet"));
+                    return Err(DraError::NotCreated {
+                        namespace: namespace.to_owned(),
+                        name: name.to_owned(),
+                    });
                 };
                 status.resource_claim_name.as_ref()
             }
@@ -70,7 +74,7 @@ pub(super) struct ClaimUse {
 
 impl ClaimUse {
     /// Checks that a claim is allocated, reserved for the pod and, if generated, owned by it.
-    pub fn check(pod: &Pod, reference: Reference, claim: &ResourceClaim) -> Result<Self, String> {
+    pub fn check(pod: &Pod, reference: Reference, claim: &ResourceClaim) -> Result<Self, DraError> {
         let ClaimKey { namespace, name } = &reference.key;
         let (pod_name, pod_uid, uid) = (
             text(&pod.metadata.name),
@@ -79,21 +83,26 @@ impl ClaimUse {
         );
         let mut owners = claim.metadata.owner_references.iter().flatten();
         if reference.is_generated && !owners.any(|owner| owner.controller == Some(true) && owner.uid == pod_uid) {
-            return Err(format!(
-                "ResourceClaim {namespace}/{name} was not created for pod {namespace}/{pod_name} (pod is not owner)"
-            ));
+            return Err(DraError::NotOwner {
+                namespace: namespace.to_owned(),
+                name: name.to_owned(),
+                pod_name: pod_name.to_owned(),
+            });
         }
         let mut consumers = claim
             .status
             .iter()
             .flat_map(|status| status.reserved_for.iter().flatten());
         if !consumers.any(|consumer| consumer.uid == pod_uid) {
-            return Err(format!(
-                "pod {pod_name} ({pod_uid}) is not allowed to use ResourceClaim {name} ({uid})"
-            ));
+            return Err(DraError::NotReserved {
+                pod_name: pod_name.to_owned(),
+                pod_uid: pod_uid.to_owned(),
+                name: name.to_owned(),
+                uid: uid.to_owned(),
+            });
         }
         let Some(allocation) = claim.status.as_ref().and_then(|status| status.allocation.as_ref()) else {
-            return Err(format!("ResourceClaim {name}: not allocated"));
+            return Err(DraError::NotAllocated { name: name.to_owned() });
         };
         let results = allocation
             .devices
@@ -170,17 +179,17 @@ impl Claims {
     }
 
     /// Records that a pod uses these claims, or changes nothing if one has replaced a claim that is still in use.
-    pub fn add_pod(&mut self, pod: &str, uses: Vec<ClaimUse>) -> Result<(), String> {
+    pub fn add_pod(&mut self, pod: &str, uses: Vec<ClaimUse>) -> Result<(), DraError> {
         for new in &uses {
             if let Some(old) = self
                 .claims
                 .iter()
                 .find(|old| old.key == new.reference.key && old.uid != new.uid)
             {
-                return Err(format!(
-                    "old ResourceClaim with same name {} and different UID {} still exists (previous pod force-deleted?!)",
-                    old.key.name, old.uid
-                ));
+                return Err(DraError::StaleClaim {
+                    name: old.key.name.clone(),
+                    uid: old.uid.clone(),
+                });
             }
         }
         for ClaimUse {
@@ -370,7 +379,11 @@ mod tests {
 
     #[test]
     fn generated_claims_are_resolved_through_the_pod_status() {
-        let names = |statuses| references(&pod(statuses)).map(|all| all.into_iter().map(|one| one.key.name).collect());
+        let names = |statuses| {
+            references(&pod(statuses))
+                .map_err(|error| error.to_string())
+                .map(|all| all.into_iter().map(|one| one.key.name).collect())
+        };
         assert_eq!(
             names(json!([{"name": "b", "resourceClaimName": "p-b"}])),
             Ok(strings(&["shared", "p-b"]))
@@ -390,16 +403,19 @@ mod tests {
             ClaimUse::check(&pod, references(&pod).unwrap().remove(1), &claim)
         };
         let mut claim = json!({"metadata": {"uid": "c1"}, "spec": {}, "status": {}});
-        assert!(check(&claim).unwrap_err().ends_with("(pod is not owner)"));
+        assert!(check(&claim).unwrap_err().to_string().ends_with("(pod is not owner)"));
         claim["metadata"]["ownerReferences"] =
             json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "p1", "controller": true}]);
         claim["status"]["reservedFor"] = json!([{"resource": "pods", "name": "p", "uid": "p0"}]);
         assert_eq!(
-            check(&claim).unwrap_err(),
+            check(&claim).unwrap_err().to_string(),
             "pod p (p1) is not allowed to use ResourceClaim p-b (c1)"
         );
         claim["status"]["reservedFor"][0]["uid"] = json!("p1");
-        assert_eq!(check(&claim).unwrap_err(), "ResourceClaim p-b: not allocated");
+        assert_eq!(
+            check(&claim).unwrap_err().to_string(),
+            "ResourceClaim p-b: not allocated"
+        );
         claim["status"]["allocation"] =
             json!({"devices": {"results": [{"driver": "gpu", "pool": "n", "device": "d", "request": "r"}]}});
         assert!(check(&claim).unwrap().drivers.iter().eq(["gpu"]));
@@ -435,7 +451,7 @@ mod tests {
         let mut claims = Claims::default();
         claims.add_pod("p1", vec![claim_use("a", "c1", &["gpu"])]).unwrap();
         let new = || vec![claim_use("b", "c3", &["gpu"]), claim_use("a", "c2", &["gpu"])];
-        let error = claims.add_pod("p2", new()).unwrap_err();
+        let error = claims.add_pod("p2", new()).unwrap_err().to_string();
         assert!(error.starts_with("old ResourceClaim with same name a and different UID c1 still exists"));
         assert_eq!(claims.of_pod("p2").count(), 0);
         claims.remove_pod("p1");

@@ -7,6 +7,7 @@ use engenho_mounts::PluginInfo;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
+use super::error::DraError;
 use super::metrics::Metrics;
 use super::{v1, v1beta1};
 
@@ -73,7 +74,7 @@ impl Client {
         &self,
         claims: Vec<v1::Claim>,
         metrics: &Metrics,
-    ) -> Result<BTreeMap<String, v1::NodePrepareResourceResponse>, String> {
+    ) -> Result<BTreeMap<String, v1::NodePrepareResourceResponse>, DraError> {
         const METHOD: &str = "NodePrepareResources";
         let request = request(v1::NodePrepareResourcesRequest { claims: claims.clone() });
         let channel = self.channel.clone();
@@ -97,7 +98,7 @@ impl Client {
     }
 
     /// Calls NodeUnprepareResources. Succeeds if all claims were unprepared.
-    pub async fn unprepare(&self, claims: Vec<v1::Claim>, metrics: &Metrics) -> Result<(), String> {
+    pub async fn unprepare(&self, claims: Vec<v1::Claim>, metrics: &Metrics) -> Result<(), DraError> {
         const METHOD: &str = "NodeUnprepareResources";
         let request = request(v1::NodeUnprepareResourcesRequest { claims: claims.clone() });
         let channel = self.channel.clone();
@@ -125,7 +126,7 @@ impl Client {
         method: &str,
         metrics: &Metrics,
         call: impl Future<Output = Result<Response<T>, Status>>,
-    ) -> Result<T, String> {
+    ) -> Result<T, DraError> {
         let started = Instant::now();
         let result = tokio::time::timeout(CALL_TIMEOUT, call).await;
         let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")));
@@ -140,9 +141,11 @@ impl Client {
             self.version.name()
         );
         metrics.observe_call(&self.driver, &path, &code, started.elapsed());
-        result
-            .map(Response::into_inner)
-            .map_err(|status| format!("{method}: rpc error: code = {code} desc = {}", status.message()))
+        result.map(Response::into_inner).map_err(|status| DraError::Rpc {
+            method: method.to_owned(),
+            code,
+            message: status.message().to_owned(),
+        })
     }
 }
 
@@ -159,19 +162,29 @@ fn check_results<T>(
     claims: &[v1::Claim],
     results: &BTreeMap<String, T>,
     error_of: fn(&T) -> &String,
-) -> Result<(), String> {
+) -> Result<(), DraError> {
     for (uid, result) in results {
         let Some(claim) = claims.iter().find(|claim| claim.uid == *uid) else {
-            return Err(format!("{method} returned result for unknown claim UID {uid}"));
+            return Err(DraError::UnknownClaim {
+                method: method.to_owned(),
+                uid: uid.to_owned(),
+            });
         };
         let error = error_of(result);
         if !error.is_empty() {
-            return Err(format!("{method} failed for ResourceClaim {}: {error}", claim.name));
+            return Err(DraError::ClaimFailed {
+                method: method.to_owned(),
+                name: claim.name.clone(),
+                error: error.to_owned(),
+            });
         }
     }
     match claims.len().saturating_sub(results.len()) {
         0 => Ok(()),
-        skipped => Err(format!("{method} skipped {skipped} ResourceClaims")),
+        skipped => Err(DraError::Skipped {
+            method: method.to_owned(),
+            skipped,
+        }),
     }
 }
 

@@ -7,6 +7,7 @@
 mod checkpoint;
 mod claims;
 mod client;
+mod error;
 mod metrics;
 mod plugins;
 mod slices;
@@ -27,6 +28,7 @@ use tokio_util::task::TaskTracker;
 
 use self::checkpoint::Checkpoint;
 use self::claims::{ClaimKey, ClaimUse};
+use self::error::DraError;
 use self::metrics::Metrics;
 use self::plugins::Plugins;
 use self::slices::SliceWiper;
@@ -122,7 +124,7 @@ impl Dra {
     ///
     /// # Errors
     /// A claim is not reserved for the pod, or a driver is missing or failed. The caller retries.
-    pub async fn prepare(self: &Arc<Self>, pod: &Pod) -> Result<(), String> {
+    pub async fn prepare(self: &Arc<Self>, pod: &Pod) -> Result<(), DraError> {
         let started = Instant::now();
         let result = match claims::references(pod) {
             Ok(references) if references.is_empty() => return Ok(()),
@@ -130,10 +132,10 @@ impl Dra {
             Err(error) => Err(error),
         };
         self.record("PrepareResources", started, result.is_err());
-        result.map_err(|error| format!("prepare dynamic resources: {error}"))
+        result.map_err(|error| DraError::Prepare { error: Box::new(error) })
     }
 
-    async fn prepare_claims(self: &Arc<Self>, pod: &Pod, references: Vec<claims::Reference>) -> Result<(), String> {
+    async fn prepare_claims(self: &Arc<Self>, pod: &Pod, references: Vec<claims::Reference>) -> Result<(), DraError> {
         // Nothing is recorded until all checks pass: a pod whose driver was never installed must stay deletable.
         let mut uses = Vec::new();
         for reference in references {
@@ -167,7 +169,7 @@ impl Dra {
     ///
     /// # Errors
     /// The pod's claims were not prepared, and cannot be now.
-    pub async fn cdi_devices(self: &Arc<Self>, pod: &Pod, container: &Container) -> Result<Vec<String>, String> {
+    pub async fn cdi_devices(self: &Arc<Self>, pod: &Pod, container: &Container) -> Result<Vec<String>, DraError> {
         let resources = container.resources.as_ref();
         let wanted = resources.and_then(|all| all.claims.as_deref()).unwrap_or_default();
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
@@ -189,7 +191,7 @@ impl Dra {
     ///
     /// # Errors
     /// A driver is missing or failed. The caller retries.
-    pub async fn unprepare(self: &Arc<Self>, pod_uid: &str) -> Result<(), String> {
+    pub async fn unprepare(self: &Arc<Self>, pod_uid: &str) -> Result<(), DraError> {
         let keys: BTreeSet<ClaimKey> = self
             .checkpoint
             .claims()
@@ -211,16 +213,20 @@ impl Dra {
             // A stale checkpoint only causes a repeated call after a restart, so a full disk must not block the
             // deletion.
             if let Err(error) = this.checkpoint.save().await {
-                tracing::warn!(uid, error, "failed to remove a pod from the DRA checkpoint");
+                tracing::warn!(
+                    uid,
+                    error = error.to_string(),
+                    "failed to remove a pod from the DRA checkpoint"
+                );
             }
             Ok(())
         });
         let result = unpreparing.await;
         self.record("UnprepareResources", started, result.is_err());
-        result.map_err(|error| format!("unprepare dynamic resources: {error}"))
+        result.map_err(|error| DraError::Unprepare { error: Box::new(error) })
     }
 
-    async fn fetch(&self, key: &ClaimKey) -> Result<ResourceClaim, String> {
+    async fn fetch(&self, key: &ClaimKey) -> Result<ResourceClaim, DraError> {
         let api = Api::<ResourceClaim>::namespaced(self.client.clone(), &key.namespace);
         let error = match tokio::time::timeout(API_TIMEOUT, api.get(&key.name)).await {
             Ok(Ok(claim)) => return Ok(claim),
@@ -228,7 +234,10 @@ impl Dra {
             Ok(Err(error)) => error.to_string(),
             Err(_) => "context deadline exceeded".to_owned(),
         };
-        Err(format!("fetch ResourceClaim {}: {error}", key.name))
+        Err(DraError::Fetch {
+            name: key.name.clone(),
+            error,
+        })
     }
 
     /// Locks claims in key order, which rules out deadlocks between pods that share several.
@@ -245,16 +254,16 @@ impl Dra {
     async fn run_detached(
         &self,
         locks: Vec<KeyGuard>,
-        calls: impl Future<Output = Result<(), String>> + Send + 'static,
-    ) -> Result<(), String> {
+        calls: impl Future<Output = Result<(), DraError>> + Send + 'static,
+    ) -> Result<(), DraError> {
         let calls = self.stop.clone().run_until_cancelled_owned(Box::pin(calls));
         let task = task::isolated("DRA driver call", async move {
             let _locks = locks;
             calls.await
         })
         .spawn_tracked(&self.tasks);
-        let result = task.await.map_err(|error| error.to_string())?;
-        result.unwrap_or_else(|| Err("the kubelet is stopping".to_owned()))
+        let result = task.await.map_err(|error| DraError::Interrupted(error.to_string()))?;
+        result.unwrap_or(Err(DraError::Stopping))
     }
 
     fn record(&self, operation: &str, started: Instant, is_error: bool) {

@@ -18,6 +18,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::client::Client;
+use super::error::DraError;
 use super::slices::SliceWiper;
 
 /// Longest driver name that the API accepts.
@@ -63,10 +64,12 @@ impl Plugins {
     }
 
     /// Returns the client of a driver's newest connected instance, or of its newest one if none is connected.
-    pub fn get(&self, driver: &str) -> Result<Client, String> {
+    pub fn get(&self, driver: &str) -> Result<Client, DraError> {
         let state = self.state.lock();
         let chosen = state.choose(driver).map(|instance| instance.client.clone());
-        chosen.ok_or_else(|| format!("DRA driver {driver} is not registered"))
+        chosen.ok_or_else(|| DraError::Unregistered {
+            driver: driver.to_owned(),
+        })
     }
 
     /// Schedules or cancels the wiping of a driver's slices. A pending wipe keeps its deadline.
@@ -285,7 +288,7 @@ mod tests {
         fixture.plugins.deregister(Path::new("new"));
         assert!(fixture.is_wipe_pending());
         assert_eq!(
-            fixture.plugins.get("gpu").unwrap_err(),
+            fixture.plugins.get("gpu").unwrap_err().to_string(),
             "DRA driver gpu is not registered"
         );
         let _next = fixture.start("next").await;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use serde::Deserialize;
@@ -59,6 +59,19 @@ enum KeyType {
     Global,
 }
 
+/// A failed run of a plugin.
+#[derive(Debug, thiserror::Error)]
+enum RunError {
+    #[error(transparent)]
+    Io(#[from] std::io::Error),
+    #[error("{status}: {output}")]
+    Exit { status: ExitStatus, output: String },
+    #[error("its output is not a CredentialProviderResponse of {0}")]
+    Response(String),
+    #[error("timed out")]
+    Timeout,
+}
+
 impl CredentialProvider {
     /// Reads a `CredentialProviderConfig` whose programs are in `bin_dir`.
     ///
@@ -97,7 +110,7 @@ impl CredentialProvider {
         }
     }
 
-    async fn run(&self, image: &str) -> Result<Response, String> {
+    async fn run(&self, image: &str) -> Result<Response, RunError> {
         let variables = self.env.iter().flatten();
         let mut child = Command::new(&self.program)
             .args(self.args.iter().flatten())
@@ -106,23 +119,22 @@ impl CredentialProvider {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
-            .spawn()
-            .map_err(|error| error.to_string())?;
+            .spawn()?;
         let request = json!({"apiVersion": self.api_version, "kind": "CredentialProviderRequest", "image": image});
         if let Some(mut stdin) = child.stdin.take() {
             // A plugin may respond without reading the request.
             let _ = stdin.write_all(format!("{request}\n").as_bytes()).await;
         }
         let (stdout, stderr) = tokio::join!(read(child.stdout.take()), read(child.stderr.take()));
-        let status = child.wait().await.map_err(|error| error.to_string())?;
+        let status = child.wait().await?;
         if !status.success() {
             let output: String = String::from_utf8_lossy(&stderr).trim().chars().take(500).collect();
-            return Err(format!("{status}: {output}"));
+            return Err(RunError::Exit { status, output });
         }
         // The parser's message could quote a password.
         let response = serde_json::from_slice::<Response>(&stdout).ok();
         let response = response.filter(|response| response.api_version == self.api_version);
-        response.ok_or_else(|| format!("its output is not a CredentialProviderResponse of {}", self.api_version))
+        response.ok_or_else(|| RunError::Response(self.api_version.clone()))
     }
 }
 
@@ -163,12 +175,12 @@ impl Providers {
             }
             let asked = async { ask(provider, &mut *cache.lock().await, registry, repository).await };
             let answer = tokio::time::timeout(TIMEOUT, asked).await;
-            match answer.unwrap_or_else(|_| Err("timed out".to_owned())) {
+            match answer.unwrap_or(Err(RunError::Timeout)) {
                 Ok(entries) => all.push(entries),
                 Err(error) => tracing::warn!(
                     provider = provider.name,
                     registry,
-                    error,
+                    error = error.to_string(),
                     "image credential provider failed"
                 ),
             }
@@ -182,7 +194,7 @@ async fn ask(
     cache: &mut Cache,
     registry: &str,
     repository: &str,
-) -> Result<Entries, String> {
+) -> Result<Entries, RunError> {
     let image = format!("{registry}/{repository}");
     let keys = [image.as_str(), registry, ""];
     cache.retain(|_, (expiry, _)| *expiry > Instant::now());

@@ -42,7 +42,7 @@ impl PodCleanup {
     pub(super) async fn release(&self, uid: &str) -> Result<(), String> {
         // The QoS class of an orphaned pod is unknown, so try the cgroup of each class.
         let names = cgroups::possible_cgroups(uid, &self.node.settings());
-        self.dra.unprepare(uid).await?;
+        self.dra.unprepare(uid).await.map_err(|error| error.to_string())?;
         let began = Instant::now();
         let unmounted = self.volumes.tear_down(uid).await;
         self.metrics.storage_called("volume_unmount", began, unmounted.is_ok());

@@ -5,6 +5,8 @@ use sigstore_verify::trust_root::SIGSTORE_PRODUCTION_TRUSTED_ROOT;
 
 use super::*;
 
+type TestResult<T> = Result<T, Box<dyn std::error::Error>>;
+
 const ISSUER: &str = "https://token.actions.githubusercontent.com";
 const SUBJECT: &str = "https://github.com/sigstore-conformance/extremely-dangerous-public-oidc-beacon/.github/workflows/\
                        extremely-dangerous-oidc-beacon.yml@refs/heads/main";
@@ -34,11 +36,11 @@ fn artifact(case: &Path) -> Vec<u8> {
         .unwrap()
 }
 
-fn bundle(case: &Path) -> Result<Value> {
+fn bundle(case: &Path) -> TestResult<Value> {
     Ok(serde_json::from_slice(&fs::read(case.join("bundle.sigstore.json"))?)?)
 }
 
-fn signer(case: &Path, issuer: &str, subject: &str) -> Result<Signer> {
+fn signer(case: &Path, issuer: &str, subject: &str) -> TestResult<Signer> {
     let read = |file: &str, default: &str| {
         fs::read_to_string(case.join(file))
             .unwrap_or_else(|_| default.to_owned())
@@ -46,17 +48,17 @@ fn signer(case: &Path, issuer: &str, subject: &str) -> Result<Signer> {
             .to_owned()
     };
     if case.join("key.pub").exists() {
-        return Signer::key(&read("key.pub", ""));
+        return Ok(Signer::key(&read("key.pub", ""))?);
     }
     let subject = Regex::new(&format!("^{}$", regex::escape(&read("identity", subject))))?;
-    Signer::keyless(
+    Ok(Signer::keyless(
         &read("trusted_root.json", SIGSTORE_PRODUCTION_TRUSTED_ROOT),
         vec![(read("issuer", issuer), subject)],
-    )
+    )?)
 }
 
 /// The suite signs files. Its DSSE bundles have the form of image signatures; the others enter below that layer.
-fn verify(case: &Path, issuer: &str, subject: &str) -> Result<()> {
+fn verify(case: &Path, issuer: &str, subject: &str) -> TestResult<()> {
     let (signer, bundle, artifact) = (signer(case, issuer, subject)?, bundle(case)?, artifact(case));
     if bundle.get("dsseEnvelope").is_some() {
         let signature = Signature {
@@ -64,14 +66,14 @@ fn verify(case: &Path, issuer: &str, subject: &str) -> Result<()> {
             annotations: Default::default(),
             content: bundle.to_string(),
         };
-        return signer.verify(&signature, &Digest::of(&artifact)).map(drop);
+        return Ok(signer.verify(&signature, &Digest::of(&artifact)).map(drop)?);
     }
     match &signer {
         Signer::Key { keys, .. } => Ok(keys[0].verify(
             &artifact,
             &SignatureBytes::new(decode(text(&bundle["messageSignature"]["signature"]))?),
         )?),
-        Signer::Keyless { .. } => signer.identity_of_message(&bundle, &artifact).map(drop),
+        Signer::Keyless { .. } => Ok(signer.identity_of_message(&bundle, &artifact).map(drop)?),
     }
 }
 

@@ -20,7 +20,7 @@ pub use self::frontend::{
     CertificateRef, ClientValidation, Frontend, KeyPair, Listener, Mode, OWNED_LISTENER, SELF_SIGNED_KEY, Socket,
     Transport, VALIDATION_LISTENER, is_validation_path, owner_listener,
 };
-pub use self::pattern::Pattern;
+pub use self::pattern::{Pattern, PatternError};
 pub use self::route::{
     Affinity, Attachment, BackendRef, Cors, Filter, HeaderChanges, Match, Mirror, PathMatch, PathRewrite, Redirect,
     Retry, Route, Rule, Timeouts, ValueMatch, compile_regex,

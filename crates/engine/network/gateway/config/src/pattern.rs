@@ -11,6 +11,26 @@ const GROUPS_MAX: usize = 64;
 /// Size of each lazy DFA, which grows with use, in each worker.
 const CACHE_BYTES_MAX: usize = 32 * 1024;
 
+/// The reason why an expression is refused, in one line.
+#[derive(Debug, thiserror::Error)]
+pub enum PatternError {
+    /// The source exceeds its length limit.
+    #[error("it is too long")]
+    TooLong,
+    /// The expression turns Unicode mode on.
+    #[error("the flag u is not supported")]
+    UnicodeFlag,
+    /// The compiled expression exceeds its size limit.
+    #[error("it is too large when compiled")]
+    TooLarge,
+    /// There are too many capture groups.
+    #[error("it has more than {GROUPS_MAX} groups")]
+    TooManyGroups,
+    /// The syntax is invalid.
+    #[error("{0}")]
+    Syntax(String),
+}
+
 /// A compiled regular expression that must match a whole value.
 #[derive(Debug, Clone)]
 pub struct Pattern {
@@ -26,30 +46,27 @@ impl Pattern {
     ///
     /// # Errors
     /// Returns the fault in one line, if the syntax is invalid or the expression is too large.
-    pub fn new(source: &str) -> Result<Self, String> {
+    pub fn new(source: &str) -> Result<Self, PatternError> {
         if source.len() > SOURCE_BYTES_MAX {
-            return Err("it is too long".to_owned());
+            return Err(PatternError::TooLong);
         }
         // Case folding of a Unicode class takes milliseconds, which the compiled size does not show.
         if has_unicode_flag(source) {
-            return Err("the flag u is not supported".to_owned());
+            return Err(PatternError::UnicodeFlag);
         }
         let syntax = syntax::Config::new().unicode(false).utf8(false);
         // The error's last line names the fault. The others draw the expression.
         let parse = |source: &str| {
             syntax::parse_with(source, &syntax).map_err(|error| {
                 let text = error.to_string();
-                text.lines()
-                    .last()
-                    .unwrap_or_default()
-                    .trim_start_matches("error: ")
-                    .to_owned()
+                let fault = text.lines().last().unwrap_or_default();
+                PatternError::Syntax(fault.trim_start_matches("error: ").to_owned())
             })
         };
         // An expression such as `a)|(b` is valid only inside the anchors.
         let groups = parse(source)?.properties().explicit_captures_len();
         if groups > GROUPS_MAX {
-            return Err(format!("it has more than {GROUPS_MAX} groups"));
+            return Err(PatternError::TooManyGroups);
         }
         let config = meta::Config::new()
             .utf8_empty(false)
@@ -58,7 +75,7 @@ impl Pattern {
             .backtrack(false);
         let anchored = parse(&format!("^(?:{source})$"))?;
         let regex = Regex::builder().configure(config).build_from_hir(&anchored);
-        let regex = regex.map_err(|_| "it is too large when compiled".to_owned())?;
+        let regex = regex.map_err(|_| PatternError::TooLarge)?;
         // A search keeps the positions of all groups for each state.
         let bytes = regex.memory_usage().saturating_mul(4 + groups) / 4;
         Ok(Self { regex, bytes })
