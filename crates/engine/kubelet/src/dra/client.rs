@@ -217,6 +217,7 @@ mod tests {
                 .map(|(uid, error)| (uid.to_string(), error.to_string()))
                 .collect();
             check_results("Call", &claims, &results, |error| error)
+                .map_err(|error| error.to_string())
                 .err()
                 .unwrap_or_default()
         };
