@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_sync::KeyGuard;
+use foundation::Backoff;
 use futures_util::StreamExt as _;
 use tokio::sync::{Mutex, OwnedMutexGuard, mpsc, oneshot};
 use tokio::task::JoinHandle;
@@ -25,8 +26,8 @@ use crate::store::{Store, files};
 const STALLS_MAX: u32 = 5;
 /// Bytes that an attempt must add to count as progress. This bounds the number of attempts for one blob.
 const PROGRESS_BYTES_MIN: u64 = 64 << 10;
-/// Base delay between attempts. It doubles with each attempt without progress.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay between attempts. It doubles with each attempt without progress.
+const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_millis(1600));
 /// Maximum number of retries from peers after a digest mismatch.
 const PEER_RETRIES_MAX: u32 = 2;
 /// Capacity of the queue to the writer thread, in chunks.
@@ -124,7 +125,7 @@ pub(crate) async fn download(
             stalls = 0;
         } else {
             sources.rotate_left(1);
-            tokio::time::sleep(RETRY_DELAY * 2_u32.pow(stalls)).await;
+            tokio::time::sleep(RETRY_BACKOFF.delay(stalls + 1)).await;
         }
     }
     Err(DownloadError::Sources(errors))

@@ -66,7 +66,9 @@ pub async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> 
             "set --out to a new file in a writable directory",
         )
     };
-    let file = tempfile::NamedTempFile::new_in(out.with_file_name(".")).map_err(|error| failed(error.into()))?;
+    let directory = out.with_file_name(".");
+    // `foundation::file::Staged` would overwrite an existing file.
+    let file = tempfile::NamedTempFile::new_in(&directory).map_err(|error| failed(error.into()))?;
     let mut parts = Vec::new();
     for (name, arguments) in OWN {
         let mut command = Command::new("/proc/self/exe");
@@ -89,8 +91,11 @@ pub async fn write(out: &Path, data_dir: &Path, effective: &EffectiveConfig) -> 
         Err(error) => parts.push(("member.log", Err(error.into()))),
     }
     pack(file.as_file(), parts).map_err(failed)?;
+    file.as_file().sync_all().map_err(|error| failed(error.into()))?;
     file.persist_noclobber(out)
         .map_err(|error| failed(error.error.into()))?;
+    // A write-only directory cannot be opened for the sync, and the archive is complete anyway.
+    let _ = foundation::file::sync_directory(&directory);
     print(&format!(
         "wrote {}; it contains hostnames and addresses, so review it before sharing",
         out.display()

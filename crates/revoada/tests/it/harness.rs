@@ -297,15 +297,11 @@ impl Node {
 
     /// Returns this replica's list after a linearizable read.
     pub async fn list(&self) -> Vec<String> {
-        let deadline = tokio::time::Instant::now() + Duration::from_secs(20);
-        loop {
-            // A handle is bound to the replica that was open when it was created, and a role change may open another.
-            match self.member.consensus().read_index(Duration::from_secs(10)).await {
-                Ok(_) => return self.local_list().unwrap(),
-                Err(error) => assert!(tokio::time::Instant::now() < deadline, "{}: {error}", self.name),
-            }
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
+        // A handle is bound to the replica that was open when it was created, and a role change may open another.
+        let read = async || self.member.consensus().read_index(Duration::from_secs(10)).await;
+        let wait = Wait::new(format!("a linearizable read on {}", self.name), Duration::from_secs(20));
+        wait.every(Duration::from_millis(50)).until(read).await.unwrap();
+        self.local_list().unwrap()
     }
 
     pub fn local_list(&self) -> Option<Vec<String>> {

@@ -305,16 +305,16 @@ impl World {
                 .then_some(())
         })
         .await;
-        let end = Instant::now() + DEADLINE;
         let mut last = (0, Instant::now());
-        while last.1.elapsed() < REST {
-            assert!(Instant::now() < end, "timed out waiting for writes to stop");
+        let is_quiet = || {
             let revision = self.store.store.revision();
             if revision != last.0 {
                 last = (revision, Instant::now());
             }
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
+            last.1.elapsed() >= REST
+        };
+        let wait = Wait::new("writes to stop", DEADLINE).every(Duration::from_millis(5));
+        wait.until_true(is_quiet).await.unwrap();
         last.0
     }
 }

@@ -2,14 +2,13 @@
 //! here.
 
 use std::collections::BTreeSet;
-use std::ffi::OsString;
 use std::fs;
 use std::io;
-use std::os::unix::ffi::OsStringExt as _;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, bail};
+use foundation::{Wait, mountinfo};
 use rustix::mount::{UnmountFlags, unmount};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -65,7 +64,11 @@ pub(super) fn clear(host: &Host) -> anyhow::Result<()> {
 }
 
 fn kill_all(host: &Host, paths: &MemberPaths) -> anyhow::Result<()> {
-    let started = Instant::now();
+    let wait = Wait::new(
+        format!("the processes of {} to exit after SIGKILL", host.name),
+        DEADLINE,
+    )
+    .every(PAUSE);
     // Stop fork bombs first.
     for group in paths.groups() {
         for (file, value) in [("pids.max", "0"), ("cgroup.kill", "1")] {
@@ -75,7 +78,7 @@ fn kill_all(host: &Host, paths: &MemberPaths) -> anyhow::Result<()> {
             }
         }
     }
-    loop {
+    wait.block_until(|| {
         let mut found = BTreeSet::new();
         for group in paths.groups() {
             processes_below(&group, &mut found);
@@ -86,15 +89,13 @@ fn kill_all(host: &Host, paths: &MemberPaths) -> anyhow::Result<()> {
         if found.is_empty() {
             return Ok(());
         }
-        if started.elapsed() > DEADLINE {
-            bail!("processes of {} did not exit after SIGKILL: {found:?}", host.name);
-        }
-        for pid in found.into_iter().filter_map(Pid::from_raw) {
+        for pid in found.iter().copied().filter_map(Pid::from_raw) {
             // The process may have exited in the meantime.
             let _ = kill_process(pid, Signal::KILL);
         }
-        std::thread::sleep(PAUSE);
-    }
+        Err(format!("{found:?} are still running"))
+    })?;
+    Ok(())
 }
 
 fn processes_below(group: &Path, found: &mut BTreeSet<i32>) {
@@ -120,24 +121,21 @@ fn remove_group(group: &Path) -> io::Result<()> {
     for below in groups_below(group) {
         remove_group(&below)?;
     }
-    let started = Instant::now();
-    loop {
-        match fs::remove_dir(group) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            // A cgroup stays busy until its exited processes are reaped.
-            Err(error) if error.kind() == io::ErrorKind::ResourceBusy && started.elapsed() < DEADLINE => {
-                std::thread::sleep(PAUSE);
-            }
-            done => return done,
-        }
-    }
+    let wait = Wait::new("the cgroup to become empty", DEADLINE).every(PAUSE);
+    wait.block_until(|| match fs::remove_dir(group) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Ok(())),
+        // A cgroup stays busy until its exited processes are reaped.
+        Err(error) if error.kind() == io::ErrorKind::ResourceBusy => Err(error),
+        done => Ok(done),
+    })
+    .map_err(|timed_out| io::Error::new(io::ErrorKind::ResourceBusy, timed_out))?
 }
 
 /// Unmounts everything below these directories, in reverse mount order.
 fn unmount_below(folders: &[&Path]) -> anyhow::Result<()> {
     let mounts = || {
-        let text = fs::read_to_string("/proc/self/mountinfo").context("failed to read /proc/self/mountinfo")?;
-        let points = text.lines().filter_map(|line| line.split(' ').nth(4)).map(unescaped);
+        let table = mountinfo::read().with_context(|| format!("failed to read {}", mountinfo::FILE))?;
+        let points = table.into_iter().map(|mount| mount.point);
         let mut below: Vec<PathBuf> = points
             .filter(|point| folders.iter().any(|of| point.starts_with(of)))
             .collect();
@@ -151,37 +149,5 @@ fn unmount_below(folders: &[&Path]) -> anyhow::Result<()> {
     match mounts()?.first() {
         None => Ok(()),
         Some(point) => bail!("failed to unmount {}", point.display()),
-    }
-}
-
-/// Decodes the octal escapes of `/proc/self/mountinfo`, such as `\040` for a space.
-fn unescaped(text: &str) -> PathBuf {
-    let mut bytes = Vec::new();
-    let mut rest = text.as_bytes();
-    while let Some((first, after)) = rest.split_first() {
-        let digits = after.get(..3).and_then(|digits| std::str::from_utf8(digits).ok());
-        match digits.and_then(|digits| u8::from_str_radix(digits, 8).ok()) {
-            Some(byte) if *first == b'\\' => {
-                bytes.push(byte);
-                rest = &after[3..];
-            }
-            _ => {
-                bytes.push(*first);
-                rest = after;
-            }
-        }
-    }
-    OsString::from_vec(bytes).into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn octal_escapes_in_mount_points_are_decoded() {
-        assert_eq!(unescaped(r"/a\040b\134"), Path::new(r"/a b\"));
-        assert_eq!(unescaped(r"/a\9"), Path::new(r"/a\9"));
-        assert_eq!(unescaped("/run/1234"), Path::new("/run/1234"));
     }
 }

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, until};
 use engenho_controller_runtime::{ControllerHealth, MemberInfo};
+use foundation::Wait;
 use serde_json::{Value, json};
 
 /// The time of the test clock.
@@ -78,14 +79,14 @@ async fn settled(world: &World, term: &Term) -> u64 {
         };
         rows.iter().all(is_idle).then(|| world.store.store.revision())
     };
-    loop {
+    let stable_revision = || async {
         let revision = until("all queues to be empty", idle).await;
         // Give the singleton controllers time to run.
         tokio::time::sleep(Duration::from_millis(150)).await;
-        if idle().await == Some(revision) {
-            return revision;
-        }
-    }
+        (idle().await == Some(revision)).then_some(revision)
+    };
+    let wait = Wait::new("writes to stop", Duration::from_secs(60)).every(Duration::ZERO);
+    wait.until_some(stable_revision).await.unwrap()
 }
 
 async fn patch(world: &World, path: &str, patch: Value) -> Value {

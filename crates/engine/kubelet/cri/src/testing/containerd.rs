@@ -3,7 +3,9 @@
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
+
+use foundation::Wait;
 
 use crate::{Client, Runtime};
 
@@ -99,16 +101,17 @@ state = "{path}/state"
             .stdout(Stdio::null())
             .stderr(log);
         self.process = Some(command.spawn().unwrap());
-        let (client, deadline) = (self.client(), Instant::now() + Duration::from_secs(60));
-        loop {
+        let client = self.client();
+        let ready = async || {
             let status = client.status().await;
             let conditions = status.as_ref().ok().and_then(|status| status.status.as_ref());
-            if conditions.is_some_and(|status| status.conditions.iter().all(|condition| condition.status)) {
-                return;
+            match conditions.is_some_and(|status| status.conditions.iter().all(|condition| condition.status)) {
+                true => Ok(()),
+                false => Err(format!("{status:?}")),
             }
-            assert!(Instant::now() < deadline, "containerd is not ready: {status:?}");
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
+        };
+        let wait = Wait::new("containerd to be ready", Duration::from_secs(60));
+        wait.every(Duration::from_millis(100)).until(ready).await.unwrap();
     }
 
     /// Kills containerd. Its pods keep running.

@@ -9,6 +9,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use foundation::Backoff;
 use foundation::mountinfo::{self, Mount};
 
 /// Standard cgroup mount point.
@@ -19,7 +20,7 @@ const PIDS_MAX: &str = "pids.max";
 /// Maximum number of kill rounds for a cgroup, and the pause between rounds. Together they give the kernel 10 s, for
 /// example to release a device.
 const KILL_ATTEMPTS_MAX: u32 = 500;
-const KILL_PAUSE: Duration = Duration::from_millis(20);
+const KILL_BACKOFF: Backoff = Backoff::new(Duration::from_millis(1), Duration::from_millis(20));
 
 /// The host's cgroup hierarchies.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -202,7 +203,7 @@ fn kill_until_empty(dir: &Path) -> io::Result<()> {
         for pid in processes {
             let _ = nix::sys::signal::kill(nix::unistd::Pid::from_raw(pid), nix::sys::signal::Signal::SIGKILL);
         }
-        std::thread::sleep(KILL_PAUSE.min(Duration::from_millis(1 << attempt.min(5))));
+        std::thread::sleep(KILL_BACKOFF.delay(attempt + 1));
     }
     Err(io::Error::new(
         io::ErrorKind::TimedOut,
