@@ -84,13 +84,13 @@ pub fn binaries(content: &ImageService) -> BoxFuture<'_, Result<Vec<BinaryRow>, 
 pub fn peers<'a>(content: &'a ImageService, name: &'a str) -> BoxFuture<'a, Result<ImagePeers, Failure>> {
     Box::pin(async move {
         let (open, exchange) = (content.open().await.map_err(failed)?, exchange(content).await?);
-        let holdings = exchange.holdings(name).await.ok_or_else(|| {
+        let holders = exchange.blob_holders(name).await.ok_or_else(|| {
             failed(format!(
                 "no member has the image {name}: run `engenho image pull` or `engenho image import` on one"
             ))
         })?;
         let name = |id| member_name(&content.member, &id);
-        let blobs = holdings.into_iter().map(|blob| BlobPeers {
+        let blobs = holders.into_iter().map(|blob| BlobPeers {
             digest: blob.digest.to_string(),
             bytes: blob.bytes,
             members: blob.members.into_iter().map(|(id, bytes)| (name(id), bytes)).collect(),

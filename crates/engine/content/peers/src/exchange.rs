@@ -215,7 +215,7 @@ impl Exchange {
     }
 
     /// Returns the members that have each blob of an image, or `None` if no member has the image.
-    pub fn holdings<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Vec<BlobHolders>>> {
+    pub fn blob_holders<'a>(&'a self, name: &'a str) -> BoxFuture<'a, Option<Vec<BlobHolders>>> {
         Box::pin(async move {
             let blobs = match self.images.find(name) {
                 Some(image) => self.describe(&image).blobs,
@@ -227,7 +227,7 @@ impl Exchange {
                 self.query_all::<BlobAvailability>(&Request::Blobs { digests, hash: false }, &HashSet::new())
                     .await,
             );
-            let holding = |(place, (digest, bytes)): (usize, (Digest, u64))| {
+            let holders_of = |(place, (digest, bytes)): (usize, (Digest, u64))| {
                 let members =
                     all.iter()
                         .filter_map(|(id, has): &(MemberId, BlobAvailability)| match has.get(place)? {
@@ -241,7 +241,7 @@ impl Exchange {
                     members: members.collect(),
                 }
             };
-            Some(blobs.into_iter().enumerate().map(holding).collect())
+            Some(blobs.into_iter().enumerate().map(holders_of).collect())
         })
     }
 

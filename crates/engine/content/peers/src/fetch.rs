@@ -272,7 +272,7 @@ impl Exchange {
             .await;
         responses
             .into_iter()
-            .filter_map(|(id, holdings)| Some((id, *holdings.first()?)))
+            .filter_map(|(id, availability)| Some((id, *availability.first()?)))
             .collect()
     }
 }

@@ -146,9 +146,9 @@ impl Exchange {
                 wire::write(&mut requester.stream, &image.map(|image| self.describe(&image))).await
             }
             Request::Blobs { digests, hash } => {
-                let mut holdings = Vec::with_capacity(digests.len());
+                let mut availability = Vec::with_capacity(digests.len());
                 for digest in digests {
-                    holdings.push(match self.has(&digest) {
+                    availability.push(match self.has(&digest) {
                         _ if !self.may_have(requester, &digest) => Availability::Nothing,
                         Availability::Whole(_) if hash => {
                             Availability::Whole(self.hash_of(digest).await.unwrap_or(None))
@@ -156,7 +156,7 @@ impl Exchange {
                         has => has,
                     });
                 }
-                wire::write(&mut requester.stream, &holdings).await
+                wire::write(&mut requester.stream, &availability).await
             }
             Request::Pieces { digest, .. } | Request::Bytes { digest, .. } if !self.may_have(requester, &digest) => {
                 Err(io::ErrorKind::PermissionDenied.into())

@@ -162,10 +162,10 @@ async fn one_holder_serves_all_members_without_the_registry() {
             2,
             "the layer arrived in verified pieces and is stored once"
         );
-        let holdings = world.machines[0].exchange.holdings(&world.name).await.unwrap();
+        let holders = world.machines[0].exchange.blob_holders(&world.name).await.unwrap();
         assert!(
-            holdings.len() == 3 && holdings.iter().all(|blob| blob.members.len() == 4),
-            "{holdings:?}"
+            holders.len() == 3 && holders.iter().all(|blob| blob.members.len() == 4),
+            "{holders:?}"
         );
     }
 }
@@ -533,7 +533,7 @@ async fn connection_survives_packet_loss_at_any_point_of_startup() {
             let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
             let holder = std::mem::replace(&mut roster[0].addresses[0], socket.local_addr().unwrap());
             *world.roster.lock() = roster;
-            let answered = async { while world.machines[1].exchange.holdings(&world.name).await.is_none() {} };
+            let answered = async { while world.machines[1].exchange.blob_holders(&world.name).await.is_none() {} };
             tokio::select! {
                 () = relay(socket, holder, before_loss) => {}
                 answered = tokio::time::timeout(Duration::from_secs(60), answered) => answered.unwrap(),
