@@ -5,12 +5,8 @@
 //! | `members` | members and blocks in the Kubernetes API; role changes as Events |
 //! | `witnesses` | checkpoints for outside witnesses |
 //! | `receipts` | receipts in the chain, and their deletion |
-//! | `compliance` | compliance scans |
-//! | `extensions` | engenho's own kinds, their admission plugins and the format level that they require |
-//! | `service` | access to all this from any member |
+//! | `service` | access to all this from any member; it also calls `engenho-compliance` and `engenho-extensions` |
 
-mod compliance;
-mod extensions;
 mod members;
 mod receipts;
 mod service;

@@ -7,8 +7,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use engenho_apiserver::extension::{Extensions, Loopback};
 use engenho_controller_runtime::Manager;
+use engenho_extensions::ChainKinds;
 use engenho_kensa::{MemberFacts, Report};
-use engenho_member::api::LocalApi;
+use engenho_member::api::{LocalApi, member_name};
 use engenho_sekiban::ImageAccess;
 use engenho_tameshi::{Attachments, ReceiptProof};
 use futures_util::future::BoxFuture;
@@ -19,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 use crate::receipts::{self, Batches};
-use crate::{compliance, extensions, members, witnesses};
+use crate::{members, witnesses};
 
 /// The mesh call with which control members put a question.
 pub const METHOD: &str = "attest";
@@ -62,7 +63,12 @@ impl Attestation {
 
     /// Returns engenho's own kinds, with their admission plugins.
     pub fn extensions(&self, images: Arc<dyn ImageAccess>) -> Extensions {
-        extensions::all(&self.member, images)
+        let chain = ChainKinds {
+            kinds: include_str!("kinds.yaml"),
+            admitter: Arc::new(witnesses::WitnessValidation),
+            derived: Arc::new(members::ClusterObjects(self.member.clone())),
+        };
+        engenho_extensions::all(&self.member, images, chain)
     }
 
     /// Adds the controllers of those kinds for one term.
@@ -166,8 +172,9 @@ impl Attestation {
             Ok(match serde_json::from_slice(question)? {
                 Question::Facts => serde_json::to_vec(&self.own_facts.get().context("the member is still starting")?()),
                 Question::Scan => {
-                    let member_facts = |id| self.ask(id, Question::Facts, SHORT);
-                    serde_json::to_vec(&compliance::scan(&self.member, &self.server()?, member_facts).await?)
+                    let name = |id: MemberId| member_name(&self.member, &id);
+                    let facts = |id| self.ask(id, Question::Facts, SHORT);
+                    serde_json::to_vec(&engenho_compliance::scan(&self.member, &self.server()?, name, facts).await?)
                 }
                 Question::Cosigned => serde_json::to_vec(&witnesses::cosigned(&self.member, || self.server()).await?),
                 Question::Receipts(wanted) => {

@@ -5,7 +5,6 @@ use engenho_apimachinery::time;
 use engenho_apiserver::Status;
 use engenho_apiserver::extension::Loopback;
 use engenho_kensa::{Facts, MemberFacts, PREFIXES, Probe, Report};
-use engenho_member::api::member_name;
 use futures_util::future::join_all;
 use http::Method;
 use revoada::Member;
@@ -15,16 +14,17 @@ use serde_json::{Value, json};
 /// The name of the objects in probes, which are dry runs.
 const NAME: &str = "engenho-compliance-probe";
 
-/// Runs a scan. `member_facts` asks one member for its facts.
+/// Runs a scan. `member_name` returns a member's name in the report, and `member_facts` asks it for its facts.
 pub async fn scan<F: Future<Output = anyhow::Result<MemberFacts>>>(
     member: &Member,
     server: &Loopback,
+    member_name: impl Fn(MemberId) -> String,
     member_facts: impl Fn(MemberId) -> F,
 ) -> Result<Report, Status> {
     let mut facts = observe(server).await?;
     let mut asking = Vec::new();
     for id in member.membership_view().members() {
-        let (name, answer) = (member_name(member, &id), member_facts(id));
+        let (name, answer) = (member_name(id), member_facts(id));
         asking.push(async move { (name, answer.await.map_err(|error| error.to_string())) });
     }
     facts.members = join_all(asking).await.into_iter().collect();

@@ -4,17 +4,25 @@ mod level;
 
 use std::sync::Arc;
 
-use engenho_apiserver::extension::Extensions;
+use engenho_apiserver::extension::{Admitter, DerivedObjects, Extensions};
 use engenho_sekiban::{ImageAccess, ImageAdmission};
 use revoada::Member;
 
-use crate::{members, witnesses};
+/// The kinds that expose the chain: Member, Block and ChainWitness. `engenho-attest` implements them.
+pub struct ChainKinds {
+    /// Their definitions, in the format of [`Extensions::kinds`].
+    pub kinds: &'static str,
+    /// Their admission plugin.
+    pub admitter: Arc<dyn Admitter>,
+    /// The source of Member and Block objects.
+    pub derived: Arc<dyn DerivedObjects>,
+}
 
 /// Returns the extensions of `member`'s API server.
-pub fn all(member: &Member, images: Arc<dyn ImageAccess>) -> Extensions {
+pub fn all(member: &Member, images: Arc<dyn ImageAccess>, chain: ChainKinds) -> Extensions {
     Extensions {
         kinds: vec![
-            include_str!("kinds.yaml"),
+            chain.kinds,
             engenho_sekiban::KINDS,
             engenho_tameshi::KINDS,
             engenho_cofre::KINDS,
@@ -23,12 +31,12 @@ pub fn all(member: &Member, images: Arc<dyn ImageAccess>) -> Extensions {
         admitters: vec![
             Arc::new(ImageAdmission::new(images)),
             Arc::new(engenho_cofre::SecretReferences),
-            Arc::new(witnesses::WitnessValidation),
+            chain.admitter,
             Arc::new(engenho_caixa::Validation),
             // After the others, so that an invalid object changes nothing.
             Arc::new(level::RequiredLevel(member.clone())),
         ],
         handlers: vec![Arc::new(engenho_cofre::SecretReferences)],
-        derived: Some(Arc::new(members::ClusterObjects(member.clone()))),
+        derived: Some(chain.derived),
     }
 }
