@@ -14,6 +14,10 @@ pub const FILE: &str = "/proc/self/mountinfo";
 /// One mount.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Mount {
+    /// The mount id, which `mnt_id` in `/proc/PID/fdinfo` refers to.
+    pub id: u32,
+    /// The major and minor number of the superblock's device.
+    pub device: (u32, u32),
     /// The mounted directory, relative to the root of its file system.
     pub root: PathBuf,
     /// The mount point, as a canonical path.
@@ -39,7 +43,10 @@ pub fn parse(table: &[u8]) -> Vec<Mount> {
 /// Parses `ID PARENT DEVICE ROOT POINT OPTIONS [TAG...] - TYPE SOURCE SUPER_OPTIONS`. The source can be empty.
 fn parse_line(line: &[u8]) -> Option<Mount> {
     let mut fields = line.split(|byte| *byte == b' ');
-    let root = unescape(fields.nth(3)?);
+    let id = str::from_utf8(fields.next()?).ok()?.parse().ok()?;
+    let (major, minor) = str::from_utf8(fields.nth(1)?).ok()?.split_once(':')?;
+    let device = (major.parse().ok()?, minor.parse().ok()?);
+    let root = unescape(fields.next()?);
     let point = unescape(fields.next()?);
     let mut is_shared = false;
     for tag in fields.by_ref().skip(1).take_while(|field| *field != b"-") {
@@ -48,6 +55,8 @@ fn parse_line(line: &[u8]) -> Option<Mount> {
     let fs_type = String::from_utf8_lossy(fields.next()?).into_owned();
     let super_options = String::from_utf8_lossy(fields.nth(1).unwrap_or_default()).into_owned();
     Some(Mount {
+        id,
+        device,
         root,
         point,
         is_shared,
@@ -97,6 +106,8 @@ mod tests {
             31 30 0:26 /x /a\\040b ro master:1 shared:2 - nfs4 s:/x rw,vers=4\n",
         );
         let expected = Mount {
+            id: 31,
+            device: (0, 26),
             root: "/x".into(),
             point: "/a b".into(),
             is_shared: true,
@@ -162,6 +173,8 @@ mod tests {
                 table.extend(escape(&source));
                 table.extend(b" rw,size=1k\n");
                 expected.push(Mount {
+                    id: 30,
+                    device: (0, 25),
                     root: OsString::from_vec(root).into(),
                     point: OsString::from_vec(point).into(),
                     is_shared,

@@ -16,6 +16,7 @@
 mod os;
 mod process;
 mod reaper;
+mod sock_diag;
 mod socket;
 mod starts;
 mod stderr;

@@ -5,13 +5,14 @@
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::AsRawFd as _;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use rustix::io::Errno;
 use rustix::process::{Signal, pidfd_send_signal};
 
-use super::{ControlSocket, Helper, os};
+use super::sock_diag::socket_inode;
+use super::{ControlSocket, Helper};
 
 /// The position of `starttime` in `stat`, counted from the state.
 const START_TIME_FIELD: usize = 19;
@@ -103,27 +104,4 @@ pub(super) fn stat_field(path: &Path, index: usize) -> Option<String> {
         .split_whitespace()
         .nth(index)
         .map(str::to_owned)
-}
-
-/// Returns the inode of the socket that is bound to the file at `path`, if exactly one matches.
-fn socket_inode(path: &Path) -> Option<u32> {
-    let file = File::options().read(true).custom_flags(libc::O_PATH).open(path).ok()?;
-    let wanted = (superblock_device(&file)?, file.metadata().ok()?.ino() as u32);
-    let mut sockets = os::bound_sockets().ok()?;
-    sockets.retain(|socket| (socket.file_device, socket.file_inode) == wanted);
-    match sockets.as_slice() {
-        [only] => Some(only.inode),
-        _ => None,
-    }
-}
-
-/// Returns the device that sock_diag reports for `file`. On btrfs and overlayfs, `stat` reports another.
-fn superblock_device(file: &File) -> Option<(u32, u32)> {
-    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
-    let id = info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim();
-    let mounts = fs::read("/proc/thread-self/mountinfo").ok()?;
-    let mounts = String::from_utf8_lossy(&mounts);
-    let mount = mounts.lines().find(|line| line.split(' ').next() == Some(id))?;
-    let (major, minor) = mount.split(' ').nth(2)?.split_once(':')?;
-    Some((major.parse().ok()?, minor.parse().ok()?))
 }

@@ -8,9 +8,10 @@ use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-use super::{Process, os};
+use super::Process;
 
 /// Maximum size of the response to a [`ControlSocket::call`].
 const RESPONSE_BYTES_MAX: u64 = 16 << 20;
@@ -65,12 +66,19 @@ impl ControlSocket {
 
     /// Opens a blocking connection on which each read and write takes at most `timeout`. Fails if the backlog is full.
     pub fn connect(&self, timeout: Duration) -> io::Result<UnixStream> {
-        let (_dir, address) = self.address()?;
-        let stream = os::connect(&address)?;
+        let stream = self.connect_nonblocking()?;
         stream.set_nonblocking(false)?;
         stream.set_read_timeout(Some(timeout))?;
         stream.set_write_timeout(Some(timeout))?;
         Ok(stream)
+    }
+
+    /// Opens a non-blocking connection. Fails with `WouldBlock` if the backlog is full.
+    pub(super) fn connect_nonblocking(&self) -> io::Result<UnixStream> {
+        let (_dir, address) = self.address()?;
+        let socket = Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)?;
+        socket.connect(&SockAddr::unix(address)?)?;
+        Ok(socket.into())
     }
 
     /// Sends a datagram without blocking. Returns false if no helper is running.
@@ -141,7 +149,7 @@ impl ControlSocket {
     }
 
     /// Returns a path that fits into a socket address. It is valid while the returned directory is open.
-    pub(super) fn address(&self) -> io::Result<(File, String)> {
+    fn address(&self) -> io::Result<(File, String)> {
         let dir = File::open(&self.dir)?;
         let address = format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), self.name);
         Ok((dir, address))

@@ -198,8 +198,7 @@ impl Watchdog {
             pipe.write_all(b"\n")?;
             return pipe.try_clone().map(Probe::Pipe);
         }
-        let (_dir, address) = self.socket.address()?;
-        match os::connect(&address) {
+        match self.socket.connect_nonblocking() {
             Ok(stream) => stream.shutdown(Shutdown::Write).map(|()| Probe::Connection(stream)),
             Err(error) if error.raw_os_error() == Some(libc::EPROTOTYPE) => {
                 self.socket.send_datagram(&[]).map(Probe::Datagram)
