@@ -21,6 +21,7 @@ use revoada_core::{Class, MemberId};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::delta_queue::DeltaQueue;
 use crate::leader::{Leader, METHOD_POLL, START_WAIT, WAIT_MAX};
 use crate::redirect::{self, Redirects};
 use crate::reserved::Refused;
@@ -57,6 +58,7 @@ pub struct FollowerDeps {
 struct Follower {
     deps: FollowerDeps,
     gateway: Arc<Mutex<Supervisor>>,
+    deltas: DeltaQueue,
     refused: Mutex<Refused>,
     /// Set if this member proxies the contracts of its pods.
     redirects: Option<Arc<Mutex<Redirects>>>,
@@ -80,6 +82,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
             .as_ref()
             .filter(|report| report.error.is_none())
             .map(|_| Arc::default()),
+        deltas: DeltaQueue::default(),
         refused: Mutex::default(),
         has_gateway: watch::Sender::new(false),
         addresses: watch::Sender::new(None),
@@ -89,6 +92,7 @@ pub fn follow(deps: FollowerDeps) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         tokio::join!(
             follower.follow_leader(),
+            follower.deltas.run(|delta| follower.apply(delta)),
             follower.repair_gateway(),
             follower.keep_addresses(),
             follower.report_abilities()
@@ -145,6 +149,8 @@ impl Follower {
     /// Ends a data plane that has private keys or routes, because only control members may hold those. This needs no
     /// leader.
     async fn drop_gateways(&self) {
+        // A queued change would hand the keys to the next process.
+        self.deltas.drained().await;
         loop {
             let gateway = Arc::clone(&self.gateway);
             let dropping = move || {
@@ -220,9 +226,9 @@ impl Follower {
                     continue;
                 }
             };
-            // The routes come first, so that an address never points to a member that cannot serve it yet.
+            // The routes come first, so that a healthy gateway can serve an address as soon as the member holds it.
             if reply.delta != Delta::default() {
-                self.apply(reply.delta).await;
+                self.deltas.push(reply.delta).await;
             }
             set(&self.api_vip, reply.api_vip);
             set(&self.addresses, Some(reply.addresses));

@@ -5,6 +5,7 @@
 //! (`follower.rs`), and hands it to two helper processes that outlive the member.
 
 mod compat;
+mod delta_queue;
 mod follower;
 mod hosts;
 mod leader;
