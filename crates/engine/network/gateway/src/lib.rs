@@ -20,6 +20,7 @@ mod access_log;
 mod compat;
 mod connection;
 mod control;
+mod draining;
 mod limits;
 mod os;
 mod path;

@@ -22,7 +22,7 @@ pub(crate) const HELPER: Helper = Helper {
 pub(crate) const NOBODY: u32 = 65_534;
 const WORKERS_MAX: usize = 16;
 /// Time for which a replaced process keeps its connections.
-const DRAIN_DEADLINE: Duration = Duration::from_secs(300);
+pub(crate) const DRAIN_DEADLINE: Duration = Duration::from_secs(300);
 /// Time for the member to send a request or read a response.
 const CLIENT_DEADLINE: Duration = Duration::from_secs(10);
 /// The access log, in the working directory.

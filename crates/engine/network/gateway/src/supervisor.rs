@@ -15,6 +15,7 @@ use engenho_gateway_config::{CONTRACT_PREFIX, Delta, Entries, Entry, Key, Socket
 use foundation::helper::{self, ControlSocket, Starts, Watchdog};
 
 use crate::control::{self, Request, Response, Sockets};
+use crate::draining;
 use crate::process::{HELPER, NOBODY};
 use crate::server::bind;
 use crate::stats::RouteStats;
@@ -63,6 +64,8 @@ impl Supervisor {
     /// Applies a change, of which the first must be complete. An empty change repairs a dead or hung process and
     /// retries sockets. Returns the sockets that could not be opened.
     pub fn apply(&mut self, delta: Delta) -> io::Result<Vec<(Socket, io::Error)>> {
+        // The next call tries again, and the current process does not depend on it.
+        let _ = draining::sweep(&self.dir);
         let delta = delta.apply(&mut self.entries);
         for (key, entry) in &delta.changes {
             match entry.as_deref() {
@@ -75,7 +78,7 @@ impl Supervisor {
             self.starts.stopped();
             // A draining process must not keep routes or private keys for its open connections.
             let _ = self.update(SOCKET, Delta::complete(&Entries::new()), &[]);
-            return end(&self.socket(SOCKET), &Request::Drain).map(|()| Vec::new());
+            return self.drain().map(|()| Vec::new());
         }
         if std::mem::take(&mut self.is_current) {
             let (new, failed) = self.open_sockets()?;
@@ -130,9 +133,22 @@ impl Supervisor {
         self.spawn()?;
         self.update(NEW_SOCKET, Delta::complete(&self.entries), &all)?;
         // A failure of the old process must not block its successor.
-        let _ = end(&self.socket(SOCKET), &Request::Drain);
+        let _ = self.drain();
         self.socket(NEW_SOCKET).replace(&self.socket(SOCKET))?;
         Ok(failed)
+    }
+
+    /// Tells the process, if there is one, to exit when its connections have ended.
+    fn drain(&self) -> io::Result<()> {
+        let socket = self.socket(SOCKET);
+        match call(&socket, &Request::Drain, &[], CALL_DEADLINE) {
+            Err(error) if helper::is_absent(&error) => socket.remove(),
+            answer => {
+                // The name must be free also on a full disk.
+                draining::record(&self.dir, &socket).or_else(|_| socket.remove())?;
+                answer.map(drop)
+            }
+        }
     }
 
     /// Closes the sockets that are no longer wanted. Returns copies of those that it opened, and the failures.
@@ -204,8 +220,7 @@ fn call_or_kill(
     sockets: &[(Socket, OwnedFd)],
 ) -> io::Result<(Response, Sockets)> {
     let answer = call(socket, request, sockets, CALL_DEADLINE);
-    // A draining process answers no probe.
-    if matches!(request, Request::Drain) || !answer.as_ref().is_err_and(helper::is_unanswered) {
+    if !answer.as_ref().is_err_and(helper::is_unanswered) {
         return answer;
     }
     Watchdog::new(HELPER, socket).blocking_kill_if_hung()?;
@@ -216,18 +231,20 @@ fn call_or_kill(
     }
 }
 
-/// Sends the last request to the process, if there is one.
-fn end(socket: &ControlSocket, request: &Request) -> io::Result<()> {
-    match call_or_kill(socket, request, &[]) {
+/// Stops the process behind `socket`, if there is one.
+fn stop_process(socket: &ControlSocket) -> io::Result<()> {
+    // The probe detects a hung process sooner than the call's deadline.
+    Watchdog::new(HELPER, socket).blocking_kill_if_hung()?;
+    match call_or_kill(socket, &Request::Stop, &[]) {
         Err(error) if !helper::is_absent(&error) => Err(error),
         _ => socket.remove(),
     }
 }
 
-/// Stops the data plane of `dir`, if there is one, and closes its connections. A hung one is killed.
+/// Stops the data plane of `dir`, if there is one, and closes its connections. Hung and draining processes are killed.
 pub fn stop(dir: &Path) -> io::Result<()> {
-    let [current, new] = [SOCKET, NEW_SOCKET].map(|name| end(&ControlSocket::new(dir, name), &Request::Stop));
-    current.and(new)
+    let [current, new] = [SOCKET, NEW_SOCKET].map(|name| stop_process(&ControlSocket::new(dir, name)));
+    current.and(new).and(draining::kill_all(dir))
 }
 
 /// Returns the counters of the data plane of `dir`; none if it is not running.

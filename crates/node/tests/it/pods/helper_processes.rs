@@ -1,11 +1,13 @@
 //! Helper processes that die, hang or run an old binary are replaced.
 
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use engenho_harness::eventually;
 use rustix::process::{Pid, Signal, kill_process};
+use tokio::io::AsyncWriteExt as _;
+use tokio::net::TcpStream;
 
 use super::SOON;
 use super::objects::service;
@@ -17,12 +19,16 @@ use crate::tasks::{require_logged, restart};
 const HELPERS: [&str; 3] = ["engenho-vip", "engenho-dns", "engenho-gateway"];
 const VIP: Ipv4Addr = Ipv4Addr::new(192, 168, 77, 120);
 
-/// Returns the running process of this name on the host n1.
-fn find(world: &World, name: &str) -> Result<Pid> {
+/// Returns the running processes of this name on the host n1.
+fn find_all(world: &World, name: &str) -> Result<Vec<Pid>> {
     let has_name = |pid: &u32| std::fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|own| own.trim() == name);
-    let pid = world.ground.host("n1")?.processes().into_iter().find(has_name);
-    pid.and_then(|pid| Pid::from_raw(pid.cast_signed()))
-        .with_context(|| format!("no process {name}"))
+    let pids = world.ground.host("n1")?.processes().into_iter().filter(has_name);
+    Ok(pids.filter_map(|pid| Pid::from_raw(pid.cast_signed())).collect())
+}
+
+fn find(world: &World, name: &str) -> Result<Pid> {
+    let first = find_all(world, name)?.into_iter().next();
+    first.with_context(|| format!("no process {name}"))
 }
 
 async fn until_replaced(world: &World, name: &str, old: Pid) -> Result<()> {
@@ -57,15 +63,7 @@ fn dead_and_hung_helpers_are_replaced() {
         until_replaced(world, "engenho-dns", hung).await?;
 
         // This gateway is no child of the member. A new route shows that the member has taken it over.
-        let session = world.session();
-        session
-            .ok("create ingress other --class engenho --rule other.example/*=shop:80")
-            .await?;
-        let address = (world.ground.host("n1")?.address, 80).into();
-        eventually("the new route is served", SOON, async || {
-            engenho_harness::web::expect(address, "other.example", 200).await
-        })
-        .await?;
+        serve_other_host(world).await?;
         kill_until_replaced(world, "engenho-gateway").await?;
         until_site_is_served(world).await?;
         require_logged(world.cluster.member("n1")?, "helper process no longer answers")?;
@@ -76,7 +74,20 @@ fn dead_and_hung_helpers_are_replaced() {
     });
 }
 
-async fn until_vip_is_served(world: &World) -> Result<()> {
+async fn serve_other_host(world: &World) -> Result<()> {
+    let session = world.session();
+    session
+        .ok("create ingress other --class engenho --rule other.example/*=shop:80")
+        .await?;
+    let address = (world.ground.host("n1")?.address, 80).into();
+    eventually("the new route is served", SOON, async || {
+        engenho_harness::web::expect(address, "other.example", 200).await
+    })
+    .await?;
+    Ok(())
+}
+
+async fn until_vip_is_served() -> Result<()> {
     eventually("the virtual IP answers", SOON, async || {
         engenho_harness::web::expect((VIP, 80).into(), "other.example", 200)
             .await
@@ -106,12 +117,12 @@ async fn hang_while_the_member_runs(world: &World) -> Result<()> {
     let pool = format!("-n kube-system create configmap engenho-addresses --from-literal lb-pool={VIP}");
     session.ok(&pool).await?;
     session.apply(&[service("shop", "LoadBalancer")]).await?;
-    until_vip_is_served(world).await?;
+    until_vip_is_served().await?;
     remove_pid_file(world, "gateway.sock.pid")?;
     for (name, hung) in HELPERS.into_iter().zip(hang_all(world)?) {
         until_replaced(world, name, hung).await?;
     }
-    until_vip_is_served(world).await?;
+    until_vip_is_served().await?;
     until_site_is_served(world).await
 }
 
@@ -130,12 +141,42 @@ async fn upgrade_replaces_the_speaker(world: &mut World) -> Result<()> {
     member.binary = binary().to_owned();
     until_replaced(world, "engenho-vip", old[0]).await?;
     until_replaced(world, "engenho-gateway", old[1]).await?;
-    until_vip_is_served(world).await
+    until_vip_is_served().await
+}
+
+/// Returns a connection on which the gateway waits for the rest of a request.
+async fn unfinished_request(world: &World) -> Result<TcpStream> {
+    let address = SocketAddr::from((world.ground.host("n1")?.address, 80));
+    let mut stream = TcpStream::connect(address).await?;
+    stream.write_all(b"GET / HTTP/1.1\r\n").await?;
+    // Connections are accepted in order.
+    engenho_harness::web::expect(address, "other.example", 200).await?;
+    Ok(stream)
+}
+
+/// Leaves a hung gateway that was draining, beside a new one.
+async fn hang_a_draining_gateway(world: &World) -> Result<()> {
+    let (session, host) = (world.session(), world.ground.host("n1")?);
+    let old = find(world, "engenho-gateway")?;
+    let _request = unfinished_request(world).await?;
+    session.ok("delete ingress --all").await?;
+    eventually("the gateway drains", SOON, async || {
+        ensure!(!host.data_dir.join("gateway/gateway.sock").exists());
+        Ok(())
+    })
+    .await?;
+    kill_process(old, Signal::STOP).context("the gateway did not wait for its connection")?;
+    serve_other_host(world).await
 }
 
 async fn reset_kills_hung_helpers(world: &mut World) -> Result<()> {
+    hang_a_draining_gateway(world).await?;
     world.cluster.member_mut("n1")?.kill().await?;
-    hang_all(world)?;
+    for name in HELPERS {
+        for pid in find_all(world, name)? {
+            kill_process(pid, Signal::STOP)?;
+        }
+    }
     let host = world.ground.host("n1")?;
     let mut command = host.netns.command(binary());
     let output = command
