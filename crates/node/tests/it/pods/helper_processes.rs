@@ -1,16 +1,15 @@
 //! Helper processes that die, hang or run an old binary are replaced.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::Ipv4Addr;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use engenho_harness::eventually;
+use engenho_harness::{eventually, web};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::TcpStream;
 
 use super::SOON;
-use super::objects::service;
 use super::tasks::{start_site, until_kubelet_is_ready, until_site_is_served};
 use super::world::{HostKind, World, on_hosts};
 use crate::support::{READY, binary};
@@ -63,7 +62,8 @@ fn dead_and_hung_helpers_are_replaced() {
         until_replaced(world, "engenho-dns", hung).await?;
 
         // This gateway is no child of the member. A new route shows that the member has taken it over.
-        serve_other_host(world).await?;
+        create_route(world).await?;
+        until_route_is_served(world.ground.host("n1")?.address).await?;
         kill_until_replaced(world, "engenho-gateway").await?;
         until_site_is_served(world).await?;
         require_logged(world.cluster.member("n1")?, "helper process no longer answers")?;
@@ -74,24 +74,14 @@ fn dead_and_hung_helpers_are_replaced() {
     });
 }
 
-async fn serve_other_host(world: &World) -> Result<()> {
-    let session = world.session();
-    session
-        .ok("create ingress other --class engenho --rule other.example/*=shop:80")
-        .await?;
-    let address = (world.ground.host("n1")?.address, 80).into();
-    eventually("the new route is served", SOON, async || {
-        engenho_harness::web::expect(address, "other.example", 200).await
-    })
-    .await?;
-    Ok(())
+async fn create_route(world: &World) -> Result<()> {
+    let command = "create ingress other --class engenho --rule other.example/*=shop:80";
+    world.session().ok(command).await.map(drop)
 }
 
-async fn until_vip_is_served() -> Result<()> {
-    eventually("the virtual IP answers", SOON, async || {
-        engenho_harness::web::expect((VIP, 80).into(), "other.example", 200)
-            .await
-            .map(drop)
+async fn until_route_is_served(address: Ipv4Addr) -> Result<()> {
+    eventually("the route is served", SOON, async || {
+        web::expect((address, 80).into(), "other.example", 200).await.map(drop)
     })
     .await
 }
@@ -113,17 +103,15 @@ fn remove_pid_file(world: &World, name: &str) -> Result<()> {
 }
 
 async fn hang_while_the_member_runs(world: &World) -> Result<()> {
-    let session = world.session();
+    // From here on, the gateway listens only on the virtual IP.
     let pool = format!("-n kube-system create configmap engenho-addresses --from-literal lb-pool={VIP}");
-    session.ok(&pool).await?;
-    session.apply(&[service("shop", "LoadBalancer")]).await?;
-    until_vip_is_served().await?;
+    world.session().ok(&pool).await?;
+    until_route_is_served(VIP).await?;
     remove_pid_file(world, "gateway.sock.pid")?;
     for (name, hung) in HELPERS.into_iter().zip(hang_all(world)?) {
         until_replaced(world, name, hung).await?;
     }
-    until_vip_is_served().await?;
-    until_site_is_served(world).await
+    until_route_is_served(VIP).await
 }
 
 async fn upgrade_replaces_the_speaker(world: &mut World) -> Result<()> {
@@ -141,16 +129,15 @@ async fn upgrade_replaces_the_speaker(world: &mut World) -> Result<()> {
     member.binary = binary().to_owned();
     until_replaced(world, "engenho-vip", old[0]).await?;
     until_replaced(world, "engenho-gateway", old[1]).await?;
-    until_vip_is_served().await
+    until_route_is_served(VIP).await
 }
 
 /// Returns a connection on which the gateway waits for the rest of a request.
-async fn unfinished_request(world: &World) -> Result<TcpStream> {
-    let address = SocketAddr::from((world.ground.host("n1")?.address, 80));
-    let mut stream = TcpStream::connect(address).await?;
+async fn unfinished_request() -> Result<TcpStream> {
+    let mut stream = TcpStream::connect((VIP, 80)).await?;
     stream.write_all(b"GET / HTTP/1.1\r\n").await?;
     // Connections are accepted in order.
-    engenho_harness::web::expect(address, "other.example", 200).await?;
+    until_route_is_served(VIP).await?;
     Ok(stream)
 }
 
@@ -158,7 +145,7 @@ async fn unfinished_request(world: &World) -> Result<TcpStream> {
 async fn hang_a_draining_gateway(world: &World) -> Result<()> {
     let (session, host) = (world.session(), world.ground.host("n1")?);
     let old = find(world, "engenho-gateway")?;
-    let _request = unfinished_request(world).await?;
+    let _request = unfinished_request().await?;
     session.ok("delete ingress --all").await?;
     eventually("the gateway drains", SOON, async || {
         ensure!(!host.data_dir.join("gateway/gateway.sock").exists());
@@ -166,7 +153,8 @@ async fn hang_a_draining_gateway(world: &World) -> Result<()> {
     })
     .await?;
     kill_process(old, Signal::STOP).context("the gateway did not wait for its connection")?;
-    serve_other_host(world).await
+    create_route(world).await?;
+    until_route_is_served(VIP).await
 }
 
 async fn reset_kills_hung_helpers(world: &mut World) -> Result<()> {
