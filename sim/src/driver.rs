@@ -9,10 +9,7 @@ use anyhow::{Context, ensure};
 
 use crate::clock::Stopwatch;
 use crate::single_run::Summary;
-
-/// Real-time limit of one run, in seconds. CI runs the slower dev build at the lowest priority, in parallel with the
-/// tests.
-const RUN_S_MAX: f64 = if cfg!(debug_assertions) { 1500.0 } else { 300.0 };
+use crate::watchdog::{RUN_S_MAX, kill_if_stalled};
 
 /// One run: a seed of a random plan or of a scenario.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,25 +57,13 @@ pub fn run_case(case: &Case) -> anyhow::Result<Summary> {
         .context("failed to spawn the simulation process")?;
     let pid = rustix::process::Pid::from_child(&child);
     let ended = AtomicBool::new(false);
-    let output = std::thread::scope(|scope| {
-        // Watchdog: a run whose simulated time stalls never exits.
-        scope.spawn(|| {
-            let started = Stopwatch::start();
-            while !ended.load(Ordering::Acquire) {
-                if started.elapsed_s() > RUN_S_MAX {
-                    // The child may have just exited.
-                    let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
-                    return;
-                }
-                // Timed parking would compare against a frozen clock here, and spin.
-                std::thread::sleep(std::time::Duration::from_millis(30));
-            }
-        });
+    let (output, is_stalled) = std::thread::scope(|scope| {
+        let watchdog = scope.spawn(|| kill_if_stalled(pid, &ended));
         let output = child.wait_with_output();
         ended.store(true, Ordering::Release);
-        output
-    })
-    .context("failed to wait for the simulation process")?;
+        (output, watchdog.join().expect("the watchdog does not panic"))
+    });
+    let output = output.context("failed to wait for the simulation process")?;
     let text = String::from_utf8_lossy(&output.stdout);
     let line = text.lines().rev().find(|line| line.starts_with('{'));
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -88,7 +73,11 @@ pub fn run_case(case: &Case) -> anyhow::Result<Summary> {
         _ => {
             let last: Vec<&str> = errors.lines().rev().take(20).collect();
             let last: Vec<&str> = last.into_iter().rev().collect();
-            anyhow::bail!("{}: {}\n{}", case.replay(), output.status, last.join("\n"))
+            let cause = match is_stalled {
+                true => format!("killed, because it did not end within {RUN_S_MAX} s"),
+                false => output.status.to_string(),
+            };
+            anyhow::bail!("{}: {cause}\n{}", case.replay(), last.join("\n"))
         }
     }
 }

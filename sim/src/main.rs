@@ -6,6 +6,7 @@ mod driver;
 #[cfg(feature = "mutations")]
 mod mutations;
 mod single_run;
+mod watchdog;
 mod world;
 
 use std::ops::Range;
