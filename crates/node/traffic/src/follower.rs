@@ -149,6 +149,8 @@ impl Follower {
     /// Ends a data plane that has private keys or routes, because only control members may hold those. This needs no
     /// leader.
     async fn drop_gateways(&self) {
+        // No poll confirms the addresses meanwhile.
+        set(&self.addresses, None);
         // A queued change would hand the keys to the next process.
         self.deltas.drained().await;
         loop {
@@ -165,7 +167,6 @@ impl Follower {
                 Err(error) => {
                     let warning = format!("failed to stop the gateway, which still holds private keys: {error}");
                     self.deps.warnings.set("gateway", vec![warning]);
-                    set(&self.addresses, None);
                     sleep(REPAIR_INTERVAL).await;
                 }
             }

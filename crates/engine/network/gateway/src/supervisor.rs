@@ -107,7 +107,8 @@ impl Supervisor {
             key.starts_with(CONTRACT_PREFIX) || matches!(**entry, Entry::Frontend(_))
         };
         if sockets.all(is_of_contracts) && self.entries.iter().all(is_clean) {
-            return Ok(false);
+            // A draining process cannot be asked for its configuration.
+            return draining::kill_all(&self.dir).map(|()| false);
         }
         stop(&self.dir)?;
         *self = Self::new(self.dir.clone(), self.access_log);

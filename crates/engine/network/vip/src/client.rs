@@ -27,6 +27,8 @@ struct Observed {
     watchdog: Watchdog,
     /// True if it is known to run this binary.
     is_current: bool,
+    /// True once it was told to stop. It reads no later message.
+    is_stopping: bool,
     addresses: Option<Vec<IpAddr>>,
     /// Probes answered since `addresses` changed.
     answers: u8,
@@ -37,6 +39,7 @@ impl Observed {
         Self {
             watchdog: Watchdog::new(HELPER, socket),
             is_current: false,
+            is_stopping: false,
             addresses: None,
             answers: 0,
         }
@@ -100,7 +103,8 @@ impl SpeakerClient {
             // Poll also if the queue is full.
             let is_applied = observed.poll(desired)?;
             sent?;
-            if !is_needed {
+            observed.is_stopping |= message == STOP;
+            if !is_needed || observed.is_stopping {
                 return Ok(true);
             }
             self.starts.answered();
