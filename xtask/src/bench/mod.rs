@@ -3,6 +3,7 @@
 mod api;
 mod content;
 mod control;
+mod deadlines;
 mod failover;
 mod gateway;
 mod gossip;
@@ -43,6 +44,8 @@ enum Benchmark {
     Node(NodeArgs),
     /// Measure pod-to-pod throughput and latency across two hosts, with and without --pod-encryption
     Encryption,
+    /// Measure the time to refuse a start or a write, to stop, to delete abusive pods and to leave a dead host
+    Deadlines,
     /// Measure image distribution to many hosts over slow links; compare with docker-registry
     Content(content::Args),
     /// Measure the gateway's throughput, memory and route changes; compare with nginx and Traefik
@@ -132,6 +135,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Benchmark::Control(args) => runtime.block_on(control::measure(&binary, &args)),
         Benchmark::Node(args) => node::measure(&binary, &args),
         Benchmark::Encryption => node::measure_encryption(&binary),
+        Benchmark::Deadlines => deadlines::measure(&runtime, &binary),
         Benchmark::Content(args) => runtime.block_on(content::measure(&binary, &args)),
         Benchmark::Gateway(args) => gateway::measure(&binary, &args),
         Benchmark::Store(args) => runtime.block_on(store::measure(&binary, &args)),

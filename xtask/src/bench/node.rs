@@ -27,9 +27,7 @@ const MIB: f64 = 1024.0 * 1024.0;
 
 /// Runs the benchmark on hosts in new network namespaces, with the client outside them.
 pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
-    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
-        return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
-    }
+    require_pods()?;
     let with_containerd = match (Containerd::is_installed(), args.no_containerd) {
         (true, false) => true,
         (false, false) => {
@@ -46,7 +44,6 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
         Ok(stats)
     })?;
     Testbed::with(binary, "embedded", &mut rows, wasm::measure)?;
-    Testbed::with(binary, "embedded", &mut rows, failures::measure)?;
     if with_containerd {
         let other = Testbed::with(binary, "cri", &mut rows, async |testbed, rows| {
             let stats = pods::measure(testbed).await?;
@@ -60,12 +57,25 @@ pub fn measure(binary: &Path, args: &NodeArgs) -> anyhow::Result<Report> {
 
 /// Measures the pod network between two hosts, with and without encryption.
 pub fn measure_encryption(binary: &Path) -> anyhow::Result<Report> {
-    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
-        return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
-    }
+    require_pods()?;
     let mut rows = Vec::new();
     Testbed::with(binary, "embedded", &mut rows, encryption::measure)?;
     Ok(Report::new(rows))
+}
+
+/// Measures the deletion of abusive pods, and the failure of a host behind a Service.
+pub fn measure_failures(binary: &Path) -> anyhow::Result<Vec<Row>> {
+    require_pods()?;
+    let mut rows = Vec::new();
+    Testbed::with(binary, "embedded", &mut rows, failures::measure)?;
+    Ok(rows)
+}
+
+fn require_pods() -> anyhow::Result<()> {
+    if let Some(reason) = NetnsTestbed::missing().or_else(images::missing) {
+        return Err(anyhow!("cannot run the pod benchmark on this machine: {reason}"));
+    }
+    Ok(())
 }
 
 /// A member that runs pods, with the test images imported.

@@ -41,7 +41,7 @@ async fn refused_start(data_dir: &str, api: SocketAddr, mesh: SocketAddr) -> any
         "--metrics",
         "off",
     ];
-    // `cargo xtask bench failover` measures how long the refusal takes.
+    // `cargo xtask bench deadlines` measures how long the refusal takes.
     let output = run_cli(binary(), &args).await?;
     ensure!(!output.stderr.contains("shutdown timed out"), "{}", output.stderr);
     ensure!(

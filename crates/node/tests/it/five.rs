@@ -107,7 +107,7 @@ async fn no_writes_without_a_majority(
     .await?;
     ensure!(reply.retry_after.is_some(), "a 503 without Retry-After");
     ensure!(reply.json()?["kind"] == "Status", "{}", reply.text());
-    // `cargo xtask bench failover` measures how long this refusal takes.
+    // `cargo xtask bench deadlines` measures how long this refusal takes.
     let again = api
         .post(&config_maps(""), &config_map("refused", "x"))
         .await?

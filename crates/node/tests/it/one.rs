@@ -41,7 +41,7 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         stranger.get(&config_maps("kept")).await?.want(401)?;
 
         let member = &mut cluster.members[0];
-        // `cargo xtask bench failover` measures how long the shutdown takes.
+        // `cargo xtask bench deadlines` measures how long the shutdown takes.
         member.stop(READY).await?;
         let log = std::fs::read_to_string(member.log())?;
         ensure!(!log.contains("shutdown timed out"), "{log}");

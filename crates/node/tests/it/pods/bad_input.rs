@@ -168,7 +168,7 @@ async fn stubborn(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     let started = Instant::now();
     session.ok("delete pod stubborn").await?;
     let took = started.elapsed();
-    // A slow machine cannot break a lower bound. `cargo xtask bench node` has the upper one.
+    // A slow machine cannot break a lower bound. `cargo xtask bench deadlines` has the upper one.
     ensure!(took >= Duration::from_secs(2), "deletion took {took:?}");
     let log = std::fs::read_to_string(world.cluster.member("n1")?.log())?;
     let killing = log
@@ -244,7 +244,7 @@ async fn forks(world: &World, session: &Session<'_>) -> anyhow::Result<()> {
     })
     .await?;
     ensure_healthy(session, "n1").await?;
-    // kubectl returns once the kubelet has confirmed the termination. `cargo xtask bench node` measures the time.
+    // kubectl returns once the kubelet has confirmed the termination. `cargo xtask bench deadlines` measures the time.
     session.ok("delete pod forks").await?;
     Ok(())
 }

@@ -17,7 +17,7 @@ pub async fn traffic(world: &mut World) -> anyhow::Result<()> {
     let questions = vec!["http://echo:80/".to_owned(); QUESTIONS];
     world.ground.link(&last.host, false)?;
     world.cluster.member_mut(&last.host)?.kill().await?;
-    // `cargo xtask bench node` measures how long this takes.
+    // `cargo xtask bench deadlines` measures how long this takes.
     eventually("requests leave the dead host", SOON, async || {
         // While there is no leader, exec may fail as well.
         let answers = world.session().ask(&first.name, &questions).await?;

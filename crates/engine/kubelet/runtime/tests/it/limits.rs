@@ -34,7 +34,7 @@ async fn fork_bomb_pod_can_be_stopped() {
         (current.trim().parse::<u32>().expect("a number") >= 60).then_some(())
     })
     .await;
-    // `cargo xtask bench node` measures how long this takes.
+    // `cargo xtask bench deadlines` measures how long this takes.
     runtime.stop_container(&bomb, Duration::ZERO).await.expect("an end");
     runtime.remove_pod_sandbox(&pod.id).await.expect("removed");
     // The kernel removes a cgroup only when it has no processes.
