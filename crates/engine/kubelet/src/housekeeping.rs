@@ -66,7 +66,7 @@ impl Housekeeping {
         for uid in uids {
             let mut pod = Pod::default();
             pod.metadata.uid = Some(uid);
-            self.workers.terminate_if_orphaned(pod);
+            self.workers.terminate_if_orphaned(pod).await;
         }
         if let Some(links) = self.log_links.clone() {
             let removed = blocking::run("log symlink cleanup", move || logs::remove_dead_links(&links)).await;

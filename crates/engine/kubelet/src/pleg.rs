@@ -148,7 +148,7 @@ impl Pleg {
                 self.workers.runtime_changed(uid);
             }
             if is_complete && let Some(pod) = pod_from_sandbox(&sandboxes, uid) {
-                self.workers.terminate_if_orphaned(pod);
+                self.workers.terminate_if_orphaned(pod).await;
             }
         }
         *before = now;

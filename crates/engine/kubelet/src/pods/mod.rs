@@ -20,16 +20,17 @@ mod update;
 mod worker;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_podspec::status::Failure;
-use engenho_podspec::{AdmissionError, POD_TOO_LARGE, check_size, is_static};
+use engenho_podspec::{POD_TOO_LARGE, check_size, is_static};
 use foundation::task;
 use futures_util::FutureExt;
 use k8s_openapi::api::core::v1::{Container, Pod};
 use parking_lot::Mutex;
-use tokio::sync::watch;
+use tokio::sync::{MutexGuard, watch};
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::admission::Admission;
@@ -59,8 +60,8 @@ pub(crate) struct PodWorkers {
     workers: Mutex<BTreeMap<String, WorkerHandle>>,
     /// Checkpoints from before the restart by pod UID, until a worker claims them.
     checkpoints: Mutex<BTreeMap<String, PodCheckpoint>>,
-    /// Serialises admission, so that each pod sees the resources allocated to earlier pods.
-    admitting: tokio::sync::Mutex<()>,
+    /// Held while a worker is added, so that no pod gets two and admission sees the resources of earlier pods.
+    adding: tokio::sync::Mutex<()>,
 }
 
 struct WorkerHandle {
@@ -85,7 +86,7 @@ impl PodWorkers {
             tasks,
             workers: Mutex::default(),
             checkpoints: Mutex::new(checkpoints.into_iter().map(by_uid).collect()),
-            admitting: tokio::sync::Mutex::default(),
+            adding: tokio::sync::Mutex::default(),
         })
     }
 
@@ -120,7 +121,14 @@ impl PodWorkers {
         if self.update(&uid, &pod) {
             return;
         }
-        let _admitting = self.admitting.lock().await;
+        let adding = self.adding.lock().await;
+        if !self.update(&uid, &pod) {
+            self.admit(&adding, uid, pod).await;
+        }
+    }
+
+    /// Admits or rejects a pod that has no worker, and adds one.
+    async fn admit(self: &Arc<Self>, adding: &MutexGuard<'_, ()>, uid: String, pod: Arc<Pod>) {
         let checkpoint = self.checkpoints.lock().remove(&uid);
         let has_run = checkpoint.is_some() || phase(&pod).is_some_and(|phase| phase != "Pending");
         let is_new = !has_run && pod.metadata.deletion_timestamp.is_none();
@@ -132,7 +140,13 @@ impl PodWorkers {
                 Err(refusal) => rejection = Some(refusal),
             }
         }
-        self.spawn_worker(uid, pod, checkpoint, rejection, false);
+        let first = PodUpdate {
+            pod,
+            termination: None,
+            is_removed: false,
+            rejection,
+        };
+        self.add_worker(adding, uid, first, checkpoint);
     }
 
     /// Passes an update to the pod's worker. Returns false if the pod has no worker.
@@ -166,22 +180,30 @@ impl PodWorkers {
         }
     }
 
-    fn spawn_worker(
+    /// Adds the worker of a pod. The caller has seen under `adding` that the pod has none.
+    fn add_worker(
         self: &Arc<Self>,
+        _adding: &MutexGuard<'_, ()>,
         uid: String,
-        pod: Arc<Pod>,
+        first: PodUpdate,
         checkpoint: Option<PodCheckpoint>,
-        rejection: Option<AdmissionError>,
-        is_removed: bool,
     ) {
-        let (updates, receiver) = watch::channel(PodUpdate {
-            pod,
-            termination: None,
-            is_removed,
-            rejection,
-        });
-        let wakeup = Arc::new(Wakeup::default());
-        let (deps, first, woken) = (self.deps.clone(), receiver.borrow().clone(), wakeup.clone());
+        let handle = WorkerHandle {
+            updates: watch::Sender::new(first),
+            wakeup: Arc::default(),
+            next: None,
+        };
+        self.workers.lock().insert(uid.clone(), handle);
+        self.spawn_worker(uid, checkpoint);
+    }
+
+    /// Starts a task for the pod's handle.
+    fn spawn_worker(self: &Arc<Self>, uid: String, checkpoint: Option<PodCheckpoint>) {
+        let subscribe = |worker: &WorkerHandle| (worker.updates.subscribe(), worker.wakeup.clone());
+        let Some((receiver, woken)) = self.workers.lock().get(&uid).map(subscribe) else {
+            return;
+        };
+        let (deps, first) = (self.deps.clone(), receiver.borrow().clone());
         let is_live = !first.requires_termination();
         let run = match first
             .rejection
@@ -193,14 +215,12 @@ impl PodWorkers {
                 }
             }
             .boxed(),
-            None => PodWorker::new(deps, receiver, woken, checkpoint).run().boxed(),
+            // Created here, because the next admission must see the pod. A panic goes to the supervisor below.
+            None => match catch_unwind(AssertUnwindSafe(|| PodWorker::new(deps, receiver, woken, checkpoint))) {
+                Ok(worker) => worker.run().boxed(),
+                Err(panic) => async move { resume_unwind(panic) }.boxed(),
+            },
         };
-        let handle = WorkerHandle {
-            updates,
-            wakeup,
-            next: None,
-        };
-        self.workers.lock().insert(uid.clone(), handle);
         let workers = self.clone();
         let supervisor = async move {
             // The inner task contains a panic, so that it stops neither the pod nor the kubelet.
@@ -215,21 +235,9 @@ impl PodWorkers {
     /// Replaces a worker that panicked. The pod keeps running meanwhile.
     async fn worker_panicked(self: &Arc<Self>, uid: String, error: &tokio::task::JoinError) {
         tracing::error!(uid, %error, "pod worker panicked; restarting it");
-        let stop = &self.deps.stop;
-        if stop
-            .run_until_cancelled(tokio::time::sleep(PANIC_RESTART_DELAY))
-            .await
-            .is_none()
-        {
-            return;
-        }
-        let update = self
-            .workers
-            .lock()
-            .get(&uid)
-            .map(|worker| worker.updates.borrow().clone());
-        if let Some(update) = update {
-            self.spawn_worker(uid, update.pod, None, update.rejection, update.is_removed);
+        let delay = tokio::time::sleep(PANIC_RESTART_DELAY);
+        if self.deps.stop.run_until_cancelled(delay).await.is_some() {
+            self.spawn_worker(uid, None);
         }
     }
 
@@ -238,10 +246,12 @@ impl PodWorkers {
         if self.deps.stop.is_cancelled() {
             return;
         }
+        // Locked first, so that a newer version of the successor is applied after this one.
+        let adding = self.adding.lock().await;
         let next = self.workers.lock().remove(uid).and_then(|worker| worker.next);
         if let Some(next) = next {
-            // Boxed because the call is recursive: `apply` spawns the task that calls this function.
-            Box::pin(self.apply(next)).await;
+            // Boxed, so that the task of every pod does not hold room for an admission.
+            Box::pin(self.admit(&adding, uid.to_owned(), next)).await;
         }
     }
 
@@ -282,13 +292,26 @@ impl PodWorkers {
 
     /// Terminates and cleans up a pod that was found in the runtime or on disk, unless it has a worker. As upstream, it
     /// gets no grace period.
-    pub fn terminate_if_orphaned(self: &Arc<Self>, mut pod: Pod) {
+    pub async fn terminate_if_orphaned(self: &Arc<Self>, mut pod: Pod) {
         let Some(uid) = pod.metadata.uid.clone() else { return };
-        if !self.workers.lock().contains_key(&uid) {
-            tracing::info!(uid, name = pod.metadata.name, "cleaning up orphaned pod");
-            end_grace_period(&mut pod);
-            self.spawn_worker(uid, Arc::new(pod), None, None, true);
+        let has_worker = || self.workers.lock().contains_key(&uid);
+        // Most pods have one, and must not make the caller wait for another pod's admission.
+        if has_worker() {
+            return;
         }
+        let adding = self.adding.lock().await;
+        if has_worker() {
+            return;
+        }
+        tracing::info!(uid, name = pod.metadata.name, "cleaning up orphaned pod");
+        end_grace_period(&mut pod);
+        let first = PodUpdate {
+            pod: Arc::new(pod),
+            termination: None,
+            is_removed: true,
+            rejection: None,
+        };
+        self.add_worker(&adding, uid, first, None);
     }
 
     /// Terminates a pod for eviction, preemption or node shutdown. Returns false if the pod has no worker.

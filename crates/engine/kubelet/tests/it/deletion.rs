@@ -116,6 +116,28 @@ async fn pod_removed_while_the_kubelet_is_down_has_no_grace_period() {
     kubelet.stop().await;
 }
 
+/// The PLEG finds the sandboxes while housekeeping finds the directories.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn orphans_that_are_found_twice_are_stopped_once() {
+    let Some(fixture) = Fixture::new() else { return };
+    let kubelet = fixture.start();
+    let names: Vec<String> = (0..20).map(|index| format!("orphan{index}")).collect();
+    for name in &names {
+        fixture.run(slow(name, &Value::Null)).await;
+    }
+    kubelet.stop().await;
+    std::fs::rename(fixture.path("kubelet/agent"), fixture.path("lost")).unwrap();
+    for name in &names {
+        fixture.api.remove("pods", &format!("default/{name}"));
+    }
+    let kubelet = fixture.start();
+    until("nothing runs", || fixture.runtime.running().is_empty()).await;
+    for name in &names {
+        assert_eq!(fixture.stops(name), [format!("stop {name}#0 in 2")]);
+    }
+    kubelet.stop().await;
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn pod_missing_from_a_stale_list_keeps_running() {
     let Some(fixture) = Fixture::new() else { return };

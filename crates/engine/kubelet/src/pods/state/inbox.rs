@@ -23,7 +23,7 @@ pub(crate) enum InterruptOn {
 
 /// An event that a pod worker receives during a long operation.
 pub(crate) enum Received {
-    /// The kubelet is stopping, or there will be no more updates.
+    /// The kubelet is stopping.
     Stop,
     /// A pod update. It counts as read until [`Inbox::mark_unread`].
     Update,
@@ -90,7 +90,7 @@ impl Inbox {
         tokio::select! {
             biased;
             () = self.stop.cancelled() => Received::Stop,
-            changed = self.updates.changed() => changed.map_or(Received::Stop, |()| Received::Update),
+            Ok(()) = self.updates.changed() => Received::Update,
             () = self.wakeup.notify.notified() => Received::Wakeup,
         }
     }
