@@ -30,7 +30,8 @@ const SIGNALS: [Signal; 7] = [
 /// As PID 1, runs the command line in a child and returns its exit code. Returns `None` if this process must run the
 /// command itself. Call it before any thread starts, because a signal mask applies to one thread.
 pub(crate) fn run(arguments: &[OsString]) -> Option<ExitCode> {
-    if std::process::id() != 1 {
+    // By default, systemd accepts notifications only from the process that it started.
+    if std::process::id() != 1 || std::env::var_os("NOTIFY_SOCKET").is_some() {
         return None;
     }
     let (name, arguments) = arguments.split_first()?;
@@ -53,10 +54,6 @@ pub(crate) fn run(arguments: &[OsString]) -> Option<ExitCode> {
 fn spawn(name: &OsString, arguments: &[OsString]) -> io::Result<Pid> {
     let mut command = Command::new(std::env::current_exe()?);
     command.arg0(name).args(arguments);
-    // The child feeds systemd's watchdog only if this variable names no other process.
-    if std::env::var_os("WATCHDOG_PID").is_some_and(|pid| pid == "1") {
-        command.env_remove("WATCHDOG_PID");
-    }
     // On a terminal, the child stays in the foreground process group so that it can read. Otherwise it leaves, so that
     // a signal to the group reaches it only once.
     if File::open("/dev/tty").is_err() {

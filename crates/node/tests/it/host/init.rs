@@ -1,10 +1,14 @@
 //! The binary as PID 1 of a PID namespace, as in a container.
 
+use std::os::fd::AsRawFd;
+use std::os::unix::net::UnixDatagram;
 use std::process::Stdio;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use engenho_harness::{eventually, run};
 use nix::sys::signal::{Signal, kill};
+use nix::sys::socket::sockopt::PassCred;
+use nix::sys::socket::{ControlMessageOwned, MsgFlags, UnixCredentials, recvmsg, setsockopt};
 use nix::unistd::Pid;
 use tokio::process::Command;
 
@@ -56,4 +60,48 @@ fn pid_1_reaps_orphans_and_forwards_signals() {
         assert_eq!(status.code(), Some(143));
         Ok(())
     });
+}
+
+/// With its default `NotifyAccess=main`, systemd drops the notifications of any other process.
+#[test]
+fn pid_1_notifies_systemd_itself() {
+    if let Some(reason) = crate::pods::missing() {
+        return eprintln!("skipped: {reason}");
+    }
+    side_by_side(async || {
+        let dir = tempfile::tempdir()?;
+        let systemd = UnixDatagram::bind(dir.path().join("notify"))?;
+        setsockopt(&systemd, PassCred, &true)?;
+        let mut unshare = Command::new("unshare")
+            .args(["--net", "--pid", "--fork", "--mount-proc", "--kill-child"])
+            .args(["sh", "-c", r#"ip link set lo up && exec "$0" "$@""#])
+            .arg(binary())
+            .args(["up", "--runtime", "none", "--advertise", "127.0.0.1", "--data-dir"])
+            .arg(dir.path().join("data"))
+            .env("NOTIFY_SOCKET", dir.path().join("notify"))
+            .stdout(Stdio::null())
+            .kill_on_drop(true)
+            .spawn()?;
+        let main = only_child(unshare.id().context("unshare has exited")?.cast_signed()).await?;
+        let sender = eventually("a notification arrives", HANG, async || next_sender(&systemd)).await?;
+        assert_eq!(sender, main);
+        unshare.kill().await?;
+        Ok(())
+    });
+}
+
+/// Returns the PID that sent the next datagram, without waiting for one.
+fn next_sender(socket: &UnixDatagram) -> Result<i32> {
+    let mut control = nix::cmsg_space!(UnixCredentials);
+    let mut no_data = [];
+    let message = recvmsg::<()>(
+        socket.as_raw_fd(),
+        &mut no_data,
+        Some(&mut control),
+        MsgFlags::MSG_DONTWAIT,
+    )?;
+    match message.cmsgs()?.next() {
+        Some(ControlMessageOwned::ScmCredentials(sender)) => Ok(sender.pid()),
+        other => bail!("expected credentials, got {other:?}"),
+    }
 }
