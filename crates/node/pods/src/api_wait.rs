@@ -2,24 +2,19 @@
 
 use std::time::Duration;
 
+use foundation::Wait;
+
 /// Maximum wait for an API server. Pods start without one afterwards.
 const OPEN_WAIT_MAX: Duration = Duration::from_secs(5);
 /// Maximum further wait for a new cluster's bootstrap objects.
 const BOOTSTRAP_WAIT_MAX: Duration = Duration::from_secs(10);
-const POLL: Duration = Duration::from_millis(20);
 
 /// Waits until an API server is available and has its bootstrap objects. A new cluster's leader serves before it has
 /// created the default roles, so an informer that started earlier would log a 403 and back off.
 pub(super) async fn wait(is_open: impl Fn() -> bool, is_bootstrapping: impl Fn() -> bool) {
-    poll(OPEN_WAIT_MAX, is_open).await;
-    poll(BOOTSTRAP_WAIT_MAX, move || !is_bootstrapping()).await;
-}
-
-async fn poll(wait_max: Duration, is_done: impl Fn() -> bool) {
-    let started = tokio::time::Instant::now();
-    while !is_done() && started.elapsed() < wait_max {
-        tokio::time::sleep(POLL).await;
-    }
+    let _ = Wait::new("an API server", OPEN_WAIT_MAX).until_true(is_open).await;
+    let bootstrap = Wait::new("the bootstrap objects", BOOTSTRAP_WAIT_MAX);
+    let _ = bootstrap.until_true(move || !is_bootstrapping()).await;
 }
 
 #[cfg(test)]
