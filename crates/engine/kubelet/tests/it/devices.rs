@@ -1,5 +1,7 @@
 //! Device plugin allocation, from registration to the CRI container config.
 
+use std::os::unix::net::UnixStream;
+
 use engenho_kubelet::testing::offer_device;
 use serde_json::json;
 
@@ -10,7 +12,9 @@ async fn device_is_allocated_to_one_pod_at_a_time() {
     let Some(fixture) = Fixture::new() else { return };
     let kubelet = fixture.start();
     let dir = fixture.path("kubelet/device-plugins");
-    until("the registration socket exists", || dir.join("kubelet.sock").exists()).await;
+    // The file exists from `bind` on, but connections are refused until `listen`.
+    let accepts = || UnixStream::connect(dir.join("kubelet.sock")).is_ok();
+    until("the registration socket listens", accepts).await;
     let _plugin = offer_device(&dir, None).await.unwrap();
     let facts = kubelet.handle().node_status();
     until("the node reports the device", || {
