@@ -47,7 +47,8 @@ impl Client {
         // Send the request in two frames, as tonic does.
         stream.send_data(framed(req), false).unwrap();
         stream.send_data(Bytes::new(), true).unwrap();
-        let mut body = response.await.unwrap().into_body();
+        let (head, mut body) = response.await.unwrap().into_parts();
+        assert_eq!(head.headers.get("grpc-message"), None);
         let all = read(&mut body, usize::MAX).await;
         assert_eq!(body.trailers().await.unwrap().unwrap()["grpc-status"], "0");
         A::decode(&all[5..]).unwrap()
@@ -82,7 +83,8 @@ fn put(key: impl Into<Bytes>, bytes: usize) -> pb::PutRequest {
     }
 }
 
-#[tokio::test]
+/// Time is paused, because the server's request timeout would limit how slow the machine may be.
+#[tokio::test(start_paused = true)]
 async fn connection_handles_thousands_of_calls_and_messages_larger_than_the_window() {
     let fixture = Fixture::new(EtcdOptions::default());
     let client = Client::of(&fixture).await;
