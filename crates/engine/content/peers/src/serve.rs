@@ -29,8 +29,9 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// Interval of polling a partial download for new data.
 const POLL: Duration = Duration::from_millis(20);
 
-/// Minimum size of a blob that is hashed in advance. Smaller blobs are hashed quickly on demand.
-const PREPARED_BYTES_MIN: u64 = 64 << 20;
+/// Minimum size of a blob that is hashed in advance. On a busy member, hashing on demand can outlast the first
+/// requester's wait. That one then takes plain bytes, and the holder sends the blob a second time for the others.
+const PREPARED_BYTES_MIN: u64 = 4 << 20;
 
 /// The requesting member and its response stream.
 struct Requester {

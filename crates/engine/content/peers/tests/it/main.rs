@@ -493,7 +493,8 @@ async fn slow_peers_fall_back_to_the_registry() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn prepare_hashes_large_layers_in_advance() {
-    let world = World::new(2, 64 << 20).await;
+    // iroh-blobs keeps the hash tree of a blob up to 4 MiB in its database, not in a file.
+    let world = World::new(2, 5 << 20).await;
     let machine = world.pull(0).await;
     let trees = || {
         let files = std::fs::read_dir(machine.images.dir().join("shared/data"));
