@@ -23,6 +23,9 @@ use super::pb::raft_server::{Raft, RaftServer};
 /// Maximum number of streams queued for the server. Beyond it the mesh's accept loop waits.
 const BACKLOG: usize = 64;
 
+/// Maximum number of concurrent calls in one HTTP/2 session.
+const CALLS_MAX: u32 = 1024;
+
 /// Task name of the server for members.
 pub const MESH_SERVER: &str = "mesh gRPC server";
 
@@ -91,7 +94,7 @@ pub fn mesh_server<R: Raft, P: Peer>(
     stop: CancellationToken,
 ) -> (mpsc::Sender<PeerStream<RpcPeer>>, Task<()>) {
     let (tx, rx) = mpsc::channel(BACKLOG);
-    let router = builder()
+    let router = member_builder()
         .add_service(tonic::service::interceptor::InterceptedService::new(
             RaftServer::new(raft)
                 .max_decoding_message_size(MESSAGE_BYTES_MAX)
@@ -117,7 +120,13 @@ fn builder() -> Server {
     Server::builder()
         .initial_stream_window_size(1024 * 1024)
         .initial_connection_window_size(4 * 1024 * 1024)
-        .max_concurrent_streams(1024)
+        .max_concurrent_streams(CALLS_MAX)
+}
+
+/// While this member is slow or paused, a peer may cancel all its calls before they are read. By default, h2 takes more
+/// than 20 for a rapid reset attack and ends the session, which also fails the calls in progress.
+fn member_builder() -> Server {
+    builder().http2_max_pending_accept_reset_streams(Some(CALLS_MAX as usize))
 }
 
 async fn serve<P: Clone + Send + Sync + Unpin + 'static>(
@@ -132,5 +141,55 @@ async fn serve<P: Clone + Send + Sync + Unpin + 'static>(
         .await
     {
         tracing::error!(%error, "mesh gRPC server failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tonic::codegen::http;
+    use tonic::service::Routes;
+
+    use super::*;
+
+    /// Cancels `cancelled` calls before the server reads anything, and returns the result of the next call.
+    async fn call_after_cancelling(mut server: Server, cancelled: u32) -> Result<http::StatusCode, h2::Error> {
+        let (near, far) = tokio::io::duplex(1 << 20);
+        let (client, connection) = h2::client::handshake(near).await?;
+        let _connection = task::isolated("client", connection).spawn();
+        let call = || {
+            let request = http::Request::post("http://member.mesh/call").body(()).unwrap();
+            client.clone().send_request(request, true).unwrap()
+        };
+        // Paused time advances only once the client has written its frames.
+        let flush = || tokio::time::sleep(Duration::from_millis(1));
+        let calls: Vec<_> = (0..cancelled).map(|_| call()).collect();
+        flush().await;
+        drop(calls);
+        flush().await;
+        let (response, _) = call();
+        flush().await;
+
+        let (streams, accepted) = mpsc::channel(1);
+        assert!(streams.try_send(PeerStream::new(MeshStream::new(far), ())).is_ok());
+        tokio::select! {
+            response = response => Ok(response?.status()),
+            () = serve(server.add_routes(Routes::default()), accepted, CancellationToken::new()) => {
+                panic!("the server stopped")
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn member_keeps_its_session_after_cancelling_all_calls() {
+        let status = call_after_cancelling(member_builder(), CALLS_MAX).await.unwrap();
+        assert_eq!(status, http::StatusCode::OK);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn joining_peer_loses_its_session_after_cancelling_many_calls() {
+        let error = call_after_cancelling(builder(), 100).await.unwrap_err();
+        assert_eq!(error.reason(), Some(h2::Reason::ENHANCE_YOUR_CALM), "{error}");
     }
 }
