@@ -17,8 +17,8 @@ use tokio::task::JoinHandle;
 use crate::api::ApiClient;
 use crate::wait::eventually;
 
-/// Maximum number of concurrent writes.
-const IN_FLIGHT_MAX: usize = 400;
+/// Default maximum number of concurrent writes.
+const IN_FLIGHT_MAX: u32 = 400;
 
 /// Settings of a [`Load`].
 #[derive(Debug, Clone)]
@@ -124,10 +124,16 @@ pub async fn prepare(client: &ApiClient, namespace: &str) -> anyhow::Result<()> 
 impl Load {
     /// Starts writing through `clients`, round-robin.
     pub fn start(clients: Vec<ApiClient>, options: LoadOptions) -> Self {
+        Self::start_limited(clients, options, IN_FLIGHT_MAX)
+    }
+
+    /// Like [`Load::start`], with at most `in_flight_max` concurrent writes. If the cluster is slower than the load, a
+    /// write queues behind that many others.
+    pub fn start_limited(clients: Vec<ApiClient>, options: LoadOptions, in_flight_max: u32) -> Self {
         let (targets, targets_rx) = watch::channel(clients);
         let (stop, stop_rx) = watch::channel(false);
         let record = Arc::new(Mutex::new(LoadRecord::default()));
-        let task = tokio::spawn(run(targets_rx, stop_rx, Arc::clone(&record), options));
+        let task = tokio::spawn(run(targets_rx, stop_rx, Arc::clone(&record), options, in_flight_max));
         Self {
             targets,
             stop,
@@ -175,8 +181,9 @@ async fn run(
     stop: watch::Receiver<bool>,
     record: Arc<Mutex<LoadRecord>>,
     options: LoadOptions,
+    in_flight_max: u32,
 ) {
-    let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
+    let permits = Arc::new(Semaphore::new(in_flight_max as usize));
     let mut tick = tokio::time::interval(options.interval);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut id = options.first_id;
@@ -212,9 +219,7 @@ async fn run(
         id += 1;
     }
     // Acquiring all permits waits for all writes.
-    let _ = permits
-        .acquire_many(u32::try_from(IN_FLIGHT_MAX).unwrap_or(u32::MAX))
-        .await;
+    let _ = permits.acquire_many(in_flight_max).await;
 }
 
 async fn write(client: &ApiClient, options: &LoadOptions, id: u64) -> Outcome {

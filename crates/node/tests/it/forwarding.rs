@@ -11,6 +11,10 @@ use crate::support::{RESUME, SETTLED, alone, binary, gentle, require_all};
 
 const LOADS: &str = "loads";
 
+/// Maximum number of concurrent writes. A busy machine is slower than the load, and a longer queue would make the
+/// writes' deadline a test of its speed.
+const IN_FLIGHT_MAX: u32 = 64;
+
 #[test]
 fn forwarded_writes_have_a_definite_outcome_across_failures() {
     alone(async || {
@@ -33,12 +37,13 @@ fn forwarded_writes_have_a_definite_outcome_across_failures() {
             .iter()
             .map(|name| cluster.member(name)?.api())
             .collect::<anyhow::Result<Vec<_>>>()?;
-        let load = Load::start(
+        let load = Load::start_limited(
             clients,
             LoadOptions {
                 interval: Duration::from_millis(10),
                 ..gentle(LOADS, 0)
             },
+            IN_FLIGHT_MAX,
         );
         load.resumed_after(Instant::now(), RESUME).await?;
 
