@@ -108,6 +108,22 @@ pub(crate) fn set<T: PartialEq>(channel: &watch::Sender<T>, value: T) {
     });
 }
 
+/// Releases the addresses that are not in `next` at once, because another member may already hold them. Adds new ones
+/// after `prepare`, so that a healthy gateway can serve them from the start.
+async fn replace_addresses(
+    addresses: &watch::Sender<Option<Vec<IpAddr>>>,
+    next: Vec<IpAddr>,
+    prepare: impl Future<Output = ()>,
+) {
+    let mut kept = addresses.borrow().clone();
+    if let Some(kept) = &mut kept {
+        kept.retain(|address| next.contains(address));
+    }
+    set(addresses, kept);
+    prepare.await;
+    set(addresses, Some(next));
+}
+
 /// Returns the leader, if it and a majority of the voters are alive as this member sees them.
 fn leader_in_touch(member: &Member) -> Option<MemberId> {
     let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
@@ -227,12 +243,13 @@ impl Follower {
                     continue;
                 }
             };
-            // The routes come first, so that a healthy gateway can serve an address as soon as the member holds it.
-            if reply.delta != Delta::default() {
-                self.deltas.push(reply.delta).await;
-            }
-            set(&self.api_vip, reply.api_vip);
-            set(&self.addresses, Some(reply.addresses));
+            let prepare = async {
+                if reply.delta != Delta::default() {
+                    self.deltas.push(reply.delta).await;
+                }
+                set(&self.api_vip, reply.api_vip);
+            };
+            replace_addresses(&self.addresses, reply.addresses, prepare).await;
             (poll.feed, poll.version, poll.wait) = (reply.feed, reply.version, true);
             backoff.reset();
         }
@@ -387,6 +404,23 @@ impl Follower {
         change(&mut report);
         if report != before {
             self.deps.announcer.update(|_, extra| extra.traffic = Some(report));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn only_new_addresses_wait_for_the_gateway() {
+        let [lost, kept, new] = [1, 2, 3].map(|host| IpAddr::from([192, 0, 2, host]));
+        for (before, meanwhile) in [(Some(vec![lost, kept]), Some(vec![kept])), (None, None)] {
+            let (addresses, mut seen) = (watch::Sender::new(before), None);
+            let prepare = async { seen = Some(addresses.borrow().clone()) };
+            replace_addresses(&addresses, vec![kept, new], prepare).await;
+            assert_eq!(seen, Some(meanwhile));
+            assert_eq!(*addresses.borrow(), Some(vec![kept, new]));
         }
     }
 }
