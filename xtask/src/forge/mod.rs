@@ -5,6 +5,7 @@
 
 mod boot;
 mod columns;
+mod gates;
 mod go_types;
 mod kinds;
 mod live;
@@ -31,6 +32,9 @@ pub struct Args {
     /// Start this kube-apiserver binary and read the reference data from it
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types"])]
     kube_apiserver: Option<PathBuf>,
+    /// Generate only the feature gate table, from upstream's versioned_feature_list.yaml; repeat for each version
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types", "kube_apiserver"])]
+    feature_list: Vec<PathBuf>,
     /// etcd binary for kube-apiserver
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     etcd: PathBuf,
@@ -52,6 +56,9 @@ const SERVED: [(&str, TableGenerator); 4] = [
 
 /// Writes or checks the tables that the selected source provides.
 pub fn run(args: Args) -> anyhow::Result<()> {
+    if !args.feature_list.is_empty() {
+        return gates::run(&args.feature_list, args.check);
+    }
     if let Some(from) = &args.go_types {
         return tables(from, &[("zeros.txt", go_types::table)], args.check);
     }

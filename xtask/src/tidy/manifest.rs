@@ -5,7 +5,7 @@ use std::path::Path;
 use super::{File, Violation};
 
 /// Crates that use no async runtime, clock, socket, disk or thread.
-const PURE: [&str; 20] = [
+const PURE: [&str; 21] = [
     "engenho-kensa",
     "engenho-tameshi",
     "revoada-core",
@@ -14,6 +14,7 @@ const PURE: [&str; 20] = [
     "engenho-catalog",
     "engenho-cel",
     "engenho-defaults",
+    "engenho-features",
     "engenho-flowcontrol",
     "engenho-patch",
     "engenho-protobuf",

@@ -12,13 +12,14 @@ const LINES_MAX: usize = 800;
 const LEFTOVERS: [&str; 3] = ["todo", "unimplemented", "dbg"];
 
 /// Directories of pure code, whose results depend only on its arguments.
-const PURE: [&str; 21] = [
+const PURE: [&str; 22] = [
     "crates/engine/caixa/src/plan",
     "crates/engine/kensa/src",
     "crates/engine/tameshi/src",
     "crates/revoada/core/src",
     "crates/engine/apimachinery/src",
     "crates/engine/catalog/src",
+    "crates/engine/catalog/features/src",
     "crates/engine/apiserver/patch/src",
     "crates/engine/apiserver/authz/src",
     "crates/engine/apiserver/admission/src",

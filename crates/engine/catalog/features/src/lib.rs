@@ -1,0 +1,15 @@
+//! Kubernetes versions and their feature gates.
+//!
+//! Code that differs between versions takes a [`Features`] value. There is no global, because one process can run
+//! several clusters.
+//!
+//! The table has upstream's defaults. `verdicts.toml`, next to this crate's manifest, records which gates engenho
+//! implements. Only the tests read it.
+
+mod gate;
+mod table;
+mod version;
+
+pub use gate::{FeatureSpec, Features, Stage};
+pub use table::Feature;
+pub use version::{KubernetesVersion, UnknownVersion};
