@@ -144,6 +144,8 @@ pub async fn serve(client: Arc<Client>, stream: impl AsyncRead + AsyncWrite + Se
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .max_concurrent_streams(STREAMS_MAX)
+            // A busy worker reads requests together with their resets. By default, h2 closes the connection after 20.
+            .max_pending_accept_reset_streams(CANCELS_MAX as usize)
             .max_header_list_size(HEAD_BYTES_MAX as u32);
         let connection = Box::pin(builder.serve_connection(stream, service));
         supervise(&client, connection, Duration::ZERO, |connection| {
@@ -195,5 +197,77 @@ async fn supervise<C: Future>(
     // A request may have arrived just before the shutdown.
     while timeout(grace, &mut connection).await.is_err() && !grace.is_zero() && client.open.load(Ordering::Relaxed) > 0
     {
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_gateway_config::Transport;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    use super::*;
+
+    // Frame types, flags and error codes of RFC 9113.
+    const HEADERS: u8 = 1;
+    const RST_STREAM: u8 = 3;
+    const SETTINGS: u8 = 4;
+    const GOAWAY: u8 = 7;
+    const END_STREAM_AND_HEADERS: u8 = 5;
+    const CANCEL: u32 = 8;
+    const ENHANCE_YOUR_CALM: u32 = 11;
+    /// `GET http://a/` in HPACK.
+    const GET: &[u8] = &[0x82, 0x86, 0x84, 1, 1, b'a'];
+
+    fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
+        let mut bytes = vec![0, 0, u8::try_from(payload.len()).unwrap(), kind, flags];
+        bytes.extend(stream.to_be_bytes());
+        bytes.extend_from_slice(payload);
+        bytes
+    }
+
+    /// Cancels `cancelled` requests and sends one more, all before the server reads anything. Fails with the code of
+    /// the GOAWAY frame if that request gets no response.
+    async fn request_after_cancelling(cancelled: u32) -> Result<(), u32> {
+        let last = 2 * cancelled + 1;
+        let mut sent = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec();
+        sent.extend(frame(SETTINGS, 0, 0, &[]));
+        for stream in (1..last).step_by(2) {
+            sent.extend(frame(HEADERS, END_STREAM_AND_HEADERS, stream, GET));
+            sent.extend(frame(RST_STREAM, 0, stream, &CANCEL.to_be_bytes()));
+        }
+        sent.extend(frame(HEADERS, END_STREAM_AND_HEADERS, last, GET));
+        let (mut near, far) = tokio::io::duplex(1 << 20);
+        near.write_all(&sent).await.unwrap();
+
+        let worker = Arc::new(Worker {
+            shared: Arc::default(),
+            pool: Arc::default(),
+        });
+        let (transport, address) = (Transport::Tcp, SocketAddr::from(([192, 0, 2, 1], 80)));
+        let permit = worker.shared.connections.admit(address.ip()).unwrap();
+        let client = Client::new(worker, Socket { transport, address }, address, None, None, permit);
+        tokio::spawn(serve(client, far, true));
+        // The server closes an idle connection, which bounds this loop.
+        loop {
+            let mut head = [0_u8; 9];
+            near.read_exact(&mut head).await.unwrap();
+            let mut payload = vec![0_u8; u32::from_be_bytes([0, head[0], head[1], head[2]]) as usize];
+            near.read_exact(&mut payload).await.unwrap();
+            match head[3] {
+                HEADERS if head.ends_with(&last.to_be_bytes()) => return Ok(()),
+                GOAWAY => return Err(u32::from_be_bytes(payload[4..8].try_into().unwrap())),
+                _ => {}
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn unread_cancellations_up_to_the_limit_keep_the_connection() {
+        assert_eq!(request_after_cancelling(CANCELS_MAX).await, Ok(()));
+    }
+
+    #[tokio::test]
+    async fn unread_cancellations_beyond_the_limit_close_the_connection() {
+        assert_eq!(request_after_cancelling(CANCELS_MAX + 1).await, Err(ENHANCE_YOUR_CALM));
     }
 }
