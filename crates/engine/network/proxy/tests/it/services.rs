@@ -110,6 +110,46 @@ fn external_traffic_policy_local_preserves_the_source_ip() {
     expect(&testbed.client, "203.0.113.2:80", "a 192.0.2.9");
 }
 
+/// With the node's address as the source, replies would bypass the overlay. See docs/adr/0013.
+#[test]
+fn request_to_own_node_port_has_the_address_of_the_outgoing_interface() {
+    let Some(testbed) = Testbed::new() else { return };
+    for node in [&testbed.one, &testbed.two] {
+        node.sysctl(&["net/ipv4/conf/all/rp_filter=1", "net/ipv4/conf/eth0/rp_filter=1"]);
+    }
+    let (_one, _two) = (testbed.start("one"), testbed.start("two"));
+    let local = json!({"type": "NodePort", "externalTrafficPolicy": "Local"});
+    testbed.api.put([
+        service("web", &["10.96.0.1", "fd96::1"], local),
+        slice("web", &[("one", "10.1.1.1")]),
+        slice("web", &[("one", "fd01::1:1")]),
+    ]);
+    let check = |to: &str, answer: &str| {
+        expect(&testbed.two, to, answer);
+        expect_udp(&testbed.two, to, answer);
+    };
+    // Direct routes.
+    check("192.0.2.2:30080", "a 192.0.2.2");
+    check("[2001:db8::2]:30080", "a 2001:db8::2");
+
+    for (node, own, other) in [(&testbed.one, 1, 2), (&testbed.two, 2, 1)] {
+        node.ip(&format!(
+            "link add overlay type vxlan id 1 dstport 8472 remote 192.0.2.{other}
+            addr add 10.1.{own}.254/32 dev overlay
+            addr add fd01::{own}:fe/128 dev overlay nodad
+            addr add fe80::{own}/64 dev overlay nodad
+            link set overlay up
+            route replace 10.1.{other}.0/24 via 10.1.{other}.254 dev overlay onlink
+            -6 route replace fd01::{other}:0/112 via fe80::{other} dev overlay"
+        ));
+    }
+    check("192.0.2.2:30080", "a 10.1.2.254");
+    check("[2001:db8::2]:30080", "a fd01::2:fe");
+    // A request to the endpoint's node does not use the overlay, and keeps its source.
+    check("192.0.2.1:30080", "a 192.0.2.2");
+    check("[2001:db8::1]:30080", "a 2001:db8::2");
+}
+
 /// A UDP client keeps its source port, so its conntrack entry must be deleted.
 #[test]
 fn udp_clients_find_new_endpoints() {
