@@ -1,27 +1,45 @@
-//! Fields behind feature gates that are off by default in Kubernetes 1.34.
+//! Fields behind feature gates.
 
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use crate::json;
 
-/// The fields of one disabled feature, as patterns (see [`crate::json`]).
-pub(crate) struct Gate(pub &'static [&'static str]);
+/// The fields of one feature, as patterns (see [`crate::json`]).
+pub(crate) struct Gate {
+    feature: Option<Feature>,
+    fields: &'static [&'static str],
+}
 
 impl Gate {
-    /// Returns whether an object has any of the feature's fields.
-    pub fn is_used_by(&self, object: &Value) -> bool {
-        self.0.iter().any(|pattern| json::any(object, pattern, &json::is_set))
+    /// Declares fields that are dropped while `feature` is off.
+    pub const fn new(feature: Feature, fields: &'static [&'static str]) -> Self {
+        Self {
+            feature: Some(feature),
+            fields,
+        }
     }
 
-    /// Drops the feature's fields, unless the stored object already uses the feature. `old` is null on create.
-    pub fn apply(&self, new: &mut Value, old: &Value) {
-        if !self.is_used_by(old) {
-            self.0.iter().for_each(|pattern| json::remove(new, pattern));
+    /// Declares the fields of a feature that upstream withdrew before the oldest known version.
+    pub const fn withdrawn(fields: &'static [&'static str]) -> Self {
+        Self { feature: None, fields }
+    }
+
+    /// Returns whether a write may set the fields: the feature is on, or the stored object already uses it.
+    pub fn allows(&self, old: &Value, features: Features) -> bool {
+        self.feature.is_some_and(|feature| features.enabled(feature))
+            || self.fields.iter().any(|pattern| json::any(old, pattern, &json::is_set))
+    }
+
+    /// Drops the fields unless they are allowed. `old` is null on create.
+    pub fn apply(&self, new: &mut Value, old: &Value, features: Features) {
+        if !self.allows(old, features) {
+            self.fields.iter().for_each(|pattern| json::remove(new, pattern));
         }
     }
 }
 
 /// Applies several gates.
-pub(crate) fn apply_all(gates: &[Gate], new: &mut Value, old: &Value) {
-    gates.iter().for_each(|gate| gate.apply(new, old));
+pub(crate) fn apply_all(gates: &[Gate], new: &mut Value, old: &Value, features: Features) {
+    gates.iter().for_each(|gate| gate.apply(new, old, features));
 }

@@ -1,5 +1,6 @@
 //! The description of a kind and of its subresources. Each kind overrides fields of [`Kind::DEFAULT`].
 
+use engenho_features::Features;
 use engenho_validation::FieldError;
 use serde_json::{Value, json};
 
@@ -46,10 +47,13 @@ pub(crate) struct Kind {
     pub generation: Generation,
     /// Path of the pod spec that the kind contains; its disabled fields are dropped.
     pub pod_spec: Option<&'static str>,
-    /// The kind's own disabled fields. They are dropped on every subresource.
+    /// The kind's own gated fields. The disabled ones are dropped on every subresource.
     pub gates: &'static [Gate],
     /// Defaults that upstream applies when it converts the request, and that belong to the client's field manager.
     pub on_decode: Option<fn(&mut Value)>,
+    /// Runs just before `on_create` and `on_update`, for rules that depend on feature gates. Takes the new object, then
+    /// the stored one, which is null on create.
+    pub on_write: Option<fn(&mut Value, &Value, Features)>,
     /// Runs last on create.
     pub on_create: Option<OnCreate>,
     /// Runs last on an update of the main resource.
@@ -77,6 +81,7 @@ impl Kind {
         pod_spec: None,
         gates: &[],
         on_decode: None,
+        on_write: None,
         on_create: None,
         on_update: None,
         canonicalize: None,

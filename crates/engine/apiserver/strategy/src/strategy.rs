@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use engenho_catalog::Resource;
+use engenho_features::{Features, KubernetesVersion};
 use engenho_patch::managed::{FieldSet, PathElement};
 use engenho_patch::{defaults, meta, round_trip};
 use engenho_validation::FieldError;
@@ -37,10 +38,13 @@ pub struct Strategy<'a> {
     resource: &'a Resource,
     kind: &'static Kind,
     endpoint: Endpoint,
+    features: Features,
 }
 
 impl<'a> Strategy<'a> {
     /// Looks up the strategy of a built-in or custom resource. An empty `subresource` is the main resource.
+    ///
+    /// It has the feature gates of Kubernetes 1.34, unless [`Strategy::with_features`] sets others.
     pub fn of(resource: &'a Resource, subresource: &str) -> Self {
         let kind = kinds::of(resource);
         let endpoint = match subresource {
@@ -55,7 +59,14 @@ impl<'a> Strategy<'a> {
             resource,
             kind,
             endpoint,
+            features: Features::for_version(KubernetesVersion::V1_34),
         }
+    }
+
+    /// Returns the strategy for a cluster with these feature gates.
+    #[must_use]
+    pub fn with_features(self, features: Features) -> Self {
+        Self { features, ..self }
     }
 
     /// Drops zero values and applies defaults. Does nothing to a custom resource, whose defaults come from its CRD.
@@ -127,6 +138,9 @@ impl<'a> Strategy<'a> {
         }
         kind.generation.start(object);
         self.drop_disabled_fields(object, &Value::Null);
+        if let Some(on_write) = kind.on_write {
+            on_write(object, &Value::Null, self.features);
+        }
         let warnings = kind.on_create.map(|on_create| on_create(object, request));
         if let Some(canonicalize) = kind.canonicalize {
             canonicalize(object);
@@ -145,6 +159,9 @@ impl<'a> Strategy<'a> {
                 }
                 self.drop_disabled_fields(new, old);
                 kind.generation.advance(new, old);
+                if let Some(on_write) = kind.on_write {
+                    on_write(new, old, self.features);
+                }
                 if let Some(on_update) = kind.on_update {
                     on_update(new, old, request);
                 }
@@ -161,7 +178,7 @@ impl<'a> Strategy<'a> {
                     self.drop_disabled_fields(new, old);
                     kind.generation.advance(new, old);
                 } else {
-                    gate::apply_all(kind.gates, new, old);
+                    gate::apply_all(kind.gates, new, old, self.features);
                     json::restore(new, old, "metadata.generation");
                 }
             }
@@ -193,11 +210,11 @@ impl<'a> Strategy<'a> {
     }
 
     fn drop_disabled_fields(&self, new: &mut Value, old: &Value) {
-        gate::apply_all(self.kind.gates, new, old);
+        gate::apply_all(self.kind.gates, new, old, self.features);
         if let Some(path) = self.kind.pod_spec
             && let Some(spec) = json::at_mut(new, path)
         {
-            pod::drop_disabled_fields(spec, json::at(old, path));
+            pod::drop_disabled_fields(spec, json::at(old, path), self.features);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use engenho_catalog::resource::SchemaSource;
 use engenho_catalog::{Catalog, Resource};
+use engenho_features::{Features, KubernetesVersion};
 use engenho_patch::managed::PathElement;
 use serde_json::{Value, json};
 
@@ -211,6 +212,70 @@ fn disabled_fields_of_other_kinds_are_dropped() {
             "x",
             "{path}"
         );
+    }
+}
+
+/// Returns an object with one value at `pattern`, in which each `*` is a list with one item.
+fn object_with_field(pattern: &str) -> Value {
+    pattern.rsplit('.').fold(json!("x"), |value, field| match field {
+        "*" => json!([value]),
+        _ => json!({field: value}),
+    })
+}
+
+/// Returns whether a write can add a field in Kubernetes 1.34 and in 1.36.
+fn accepted_by_version(endpoint: &str, pattern: &str) -> [bool; 2] {
+    let has_field = |object: &Value| crate::json::any(object, pattern, &crate::json::is_set);
+    [KubernetesVersion::V1_34, KubernetesVersion::V1_36].map(|version| {
+        let strategy = strategy(endpoint).with_features(Features::for_version(version));
+        let mut updated = object_with_field(pattern);
+        strategy.prepare_for_update(&mut updated, &json!({}), &request());
+        if !endpoint.ends_with("/status") {
+            let mut created = object_with_field(pattern);
+            strategy.prepare_for_create(&mut created, &request());
+            assert_eq!(has_field(&created), has_field(&updated), "{pattern} in {version}");
+        }
+        let mut in_use = object_with_field(pattern);
+        strategy.prepare_for_update(&mut in_use, &object_with_field(pattern), &request());
+        assert!(has_field(&in_use), "{pattern} in {version}");
+        has_field(&updated)
+    })
+}
+
+#[test]
+fn fields_are_kept_once_their_gate_is_on() {
+    for (endpoint, pattern) in [
+        ("/v1/podtemplates", "template.spec.hostnameOverride"),
+        ("/v1/podtemplates", "template.spec.containers.*.restartPolicyRules"),
+        ("/v1/podtemplates", "template.spec.initContainers.*.restartPolicy"),
+        ("/v1/pods/status", "status.allocatedResources"),
+        ("/v1/nodes/status", "status.declaredFeatures"),
+        ("apps/v1/deployments/status", "status.terminatingReplicas"),
+        ("resource.k8s.io/v1/resourceslices", "spec.devices.*.taints"),
+        ("storage.k8s.io/v1/csidrivers", "spec.serviceAccountTokenInSecrets"),
+    ] {
+        assert_eq!(accepted_by_version(endpoint, pattern), [false, true], "{pattern}");
+    }
+}
+
+#[test]
+fn fields_are_dropped_in_every_version_whose_gate_is_off() {
+    let slices = "resource.k8s.io/v1/resourceslices";
+    for (endpoint, pattern) in [
+        ("/v1/podtemplates", "template.spec.schedulingGroup"),
+        ("/v1/podtemplates", "template.spec.containers.*.lifecycle.stopSignal"),
+        ("/v1/pods/status", "status.nodeAllocatableResourceClaimStatuses"),
+        (
+            "/v1/pods/status",
+            "status.containerStatuses.*.volumeMounts.*.volumeStatus",
+        ),
+        ("/v1/nodes", "spec.configSource"),
+        ("/v1/persistentvolumeclaims", "spec.dataSourceRef.namespace"),
+        (slices, "spec.devices.*.attributes.model.ints"),
+        (slices, "spec.devices.*.nodeAllocatableResourceMappings"),
+        ("storage.k8s.io/v1/csidrivers", "spec.preventPodSchedulingIfMissing"),
+    ] {
+        assert_eq!(accepted_by_version(endpoint, pattern), [false, false], "{pattern}");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Strategies of the `apps/v1` workloads, ReplicationControllers and PodTemplates.
 
+use engenho_features::Feature;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -10,8 +11,10 @@ use crate::selectable::Selectable;
 
 /// The annotation in which `apps/v1` carries a DaemonSet's template generation.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-/// The DeploymentReplicaSetTerminatingReplicas feature gate.
-const TERMINATING_REPLICAS: Gate = Gate(&["status.terminatingReplicas"]);
+const TERMINATING_REPLICAS: Gate = Gate::new(
+    Feature::DeploymentReplicaSetTerminatingReplicas,
+    &["status.terminatingReplicas"],
+);
 
 /// A kind with `spec.template` and a status.
 pub(super) const WORKLOAD: Kind = Kind {
@@ -56,8 +59,10 @@ pub(super) const DEPLOYMENT: Kind = Kind {
 
 pub(super) const STATEFUL_SET: Kind = Kind {
     status: Status::Reset(|| json!({"replicas": 0, "availableReplicas": 0})),
-    // MaxUnavailableStatefulSet.
-    gates: &[Gate(&["spec.updateStrategy.rollingUpdate.maxUnavailable"])],
+    gates: &[Gate::new(
+        Feature::MaxUnavailableStatefulSet,
+        &["spec.updateStrategy.rollingUpdate.maxUnavailable"],
+    )],
     ..WORKLOAD
 };
 

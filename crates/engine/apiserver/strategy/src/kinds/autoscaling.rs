@@ -1,5 +1,6 @@
 //! Strategies of HorizontalPodAutoscalers. `autoscaling/v1` carries parts of spec and status in annotations.
 
+use engenho_features::Feature;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -18,8 +19,10 @@ const STATUS_ANNOTATIONS: [&str; 2] = [
 
 pub(super) const V2: Kind = Kind {
     status: Status::Reset(|| json!({"desiredReplicas": 0, "currentMetrics": null})),
-    // HPAConfigurableTolerance.
-    gates: &[Gate(&["spec.behavior.scaleUp|scaleDown.tolerance"])],
+    gates: &[Gate::new(
+        Feature::HPAConfigurableTolerance,
+        &["spec.behavior.scaleUp|scaleDown.tolerance"],
+    )],
     canonicalize: Some(hpa::drop_annotations),
     ..Kind::WITH_STATUS
 };

@@ -1,5 +1,6 @@
 //! Strategies of Leases, RBAC, PodDisruptionBudgets, PriorityClasses, RuntimeClasses and API Priority and Fairness.
 
+use engenho_features::Feature;
 use serde_json::json;
 
 use crate::gate::Gate;
@@ -9,8 +10,10 @@ use crate::kind::{Kind, Status, Subresource};
 pub(super) const LEASE: Kind = Kind {
     create_on_update: true,
     unconditional_update: false,
-    // CoordinatedLeaderElection.
-    gates: &[Gate(&["spec.strategy"]), Gate(&["spec.preferredHolder"])],
+    gates: &[
+        Gate::new(Feature::CoordinatedLeaderElection, &["spec.strategy"]),
+        Gate::new(Feature::CoordinatedLeaderElection, &["spec.preferredHolder"]),
+    ],
     ..Kind::DEFAULT
 };
 

@@ -1,6 +1,7 @@
 //! Strategies of Namespaces, Nodes, Events, Secrets, ServiceAccounts and LimitRanges.
 
 use engenho_apimachinery::json::items;
+use engenho_features::Feature;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -58,8 +59,12 @@ fn label_namespace(namespace: &mut Value) {
 pub(super) const NODE: Kind = Kind {
     // A kubelet registers its Node with a status.
     status: Status::WritableOnCreate,
-    // DynamicKubeletConfig, which was removed.
-    gates: &[Gate(&["spec.configSource"]), Gate(&["status.config"])],
+    gates: &[
+        // DynamicKubeletConfig.
+        Gate::withdrawn(&["spec.configSource"]),
+        Gate::withdrawn(&["status.config"]),
+        Gate::new(Feature::NodeDeclaredFeatures, &["status.declaredFeatures"]),
+    ],
     selectable: Selectable::of(&["spec.unschedulable"]),
     ..Kind::WITH_STATUS
 };

@@ -1,9 +1,11 @@
 //! Strategies of the kinds that extend the API: CRDs, custom resources, APIServices, admission webhooks and policies.
 
 use engenho_crd::conditions;
+use engenho_features::Feature;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
+use crate::gate::Gate;
 use crate::generation::Generation;
 use crate::json;
 use crate::kind::{Deletion, Kind, Status, Subresource};
@@ -35,6 +37,10 @@ pub(super) const CUSTOM_RESOURCE_WITH_STATUS: Kind = Kind {
 
 pub(super) const CUSTOM_RESOURCE_DEFINITION: Kind = Kind {
     generation: Generation::SPEC,
+    gates: &[Gate::new(
+        Feature::CRDObservedGenerationTracking,
+        &["status.observedGeneration", "status.conditions.*.observedGeneration"],
+    )],
     on_create: Some(|crd, _| {
         let status = conditions::initial_status(&crd["spec"]);
         json::set(crd, "status", status);

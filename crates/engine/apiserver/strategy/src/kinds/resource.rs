@@ -1,6 +1,7 @@
 //! Strategies of the Dynamic Resource Allocation (DRA) kinds in `resource.k8s.io`.
 
 use engenho_apimachinery::json::items;
+use engenho_features::Feature;
 use engenho_validation::FieldError;
 use serde_json::Value;
 
@@ -15,26 +16,29 @@ const ADMIN_ACCESS: &str = "resource.kubernetes.io/admin-access";
 
 pub(super) const DEVICE_CLASS: Kind = Kind {
     generation: Generation::SPEC,
-    // DRAExtendedResource.
-    gates: &[Gate(&["spec.extendedResourceName"])],
+    gates: &[Gate::new(Feature::DRAExtendedResource, &["spec.extendedResourceName"])],
     ..Kind::DEFAULT
 };
 
 /// Kubernetes 1.34 does not drop `tolerations` and `distinctAttribute` from requests, although their gates are off.
 pub(super) const RESOURCE_CLAIM: Kind = Kind {
     gates: &[
-        // DRADeviceBindingConditions.
-        Gate(&[
-            "status.allocation.allocationTimestamp",
-            "status.allocation.devices.results.*.bindingConditions|bindingFailureConditions",
-        ]),
-        // DRAConsumableCapacity.
-        Gate(&[
-            "spec.devices.requests.*.exactly.capacity",
-            "spec.devices.requests.*.firstAvailable.*.capacity",
-            "status.allocation.devices.results.*.shareID|consumedCapacity",
-            "status.devices.*.shareID",
-        ]),
+        Gate::new(
+            Feature::DRADeviceBindingConditions,
+            &[
+                "status.allocation.allocationTimestamp",
+                "status.allocation.devices.results.*.bindingConditions|bindingFailureConditions",
+            ],
+        ),
+        Gate::new(
+            Feature::DRAConsumableCapacity,
+            &[
+                "spec.devices.requests.*.exactly.capacity",
+                "spec.devices.requests.*.firstAvailable.*.capacity",
+                "status.allocation.devices.results.*.shareID|consumedCapacity",
+                "status.devices.*.shareID",
+            ],
+        ),
     ],
     namespace_label: Some(|new, old| match old {
         Value::Null => requested_admin_access(&new["spec"]),
@@ -70,40 +74,51 @@ fn drop_deallocated_devices(new: &mut Value, old: &Value, _: &Request<'_>) {
 }
 
 pub(super) const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
-    // DRAConsumableCapacity.
-    gates: &[Gate(&[
-        "spec.spec.devices.requests.*.exactly.capacity",
-        "spec.spec.devices.requests.*.firstAvailable.*.capacity",
-    ])],
+    gates: &[Gate::new(
+        Feature::DRAConsumableCapacity,
+        &[
+            "spec.spec.devices.requests.*.exactly.capacity",
+            "spec.spec.devices.requests.*.firstAvailable.*.capacity",
+        ],
+    )],
     namespace_label: Some(|new, old| requested_admin_access(&new["spec"]["spec"]).filter(|_| old.is_null())),
     ..Kind::DEFAULT
 };
 
-const SLICE_GATES: [Gate; 4] = [
-    // DRADeviceTaints.
-    Gate(&["spec.devices.*.taints"]),
-    // DRAPartitionableDevices.
-    Gate(&[
-        "spec.sharedCounters|perDeviceNodeSelection",
-        "spec.devices.*.consumesCounters|nodeName|nodeSelector|allNodes",
-    ]),
-    // DRADeviceBindingConditions.
-    Gate(&["spec.devices.*.bindingConditions|bindingFailureConditions|bindsToNode"]),
-    // DRAConsumableCapacity.
-    Gate(&[
-        "spec.devices.*.allowMultipleAllocations",
-        "spec.devices.*.capacity.*.requestPolicy",
-    ]),
+const SLICE_GATES: [Gate; 6] = [
+    Gate::new(Feature::DRADeviceTaints, &["spec.devices.*.taints"]),
+    Gate::new(
+        Feature::DRAPartitionableDevices,
+        &[
+            "spec.sharedCounters|perDeviceNodeSelection",
+            "spec.devices.*.consumesCounters|nodeName|nodeSelector|allNodes",
+        ],
+    ),
+    Gate::new(
+        Feature::DRADeviceBindingConditions,
+        &["spec.devices.*.bindingConditions|bindingFailureConditions|bindsToNode"],
+    ),
+    Gate::new(
+        Feature::DRAConsumableCapacity,
+        &[
+            "spec.devices.*.allowMultipleAllocations",
+            "spec.devices.*.capacity.*.requestPolicy",
+        ],
+    ),
+    Gate::new(
+        Feature::DRANodeAllocatableResources,
+        &["spec.devices.*.nodeAllocatableResourceMappings"],
+    ),
+    Gate::new(
+        Feature::DRAListTypeAttributes,
+        &["spec.devices.*.attributes.*.bools|ints|strings|versions"],
+    ),
 ];
 
-/// Disabled fields are dropped after the generation is set, so they increment it, as in Kubernetes 1.34.
+/// Disabled fields are dropped after the generation is set, so they increment it, as upstream.
 pub(super) const RESOURCE_SLICE: Kind = Kind {
     generation: Generation::SPEC,
-    on_create: Some(|slice, _| {
-        gate::apply_all(&SLICE_GATES, slice, &Value::Null);
-        Vec::new()
-    }),
-    on_update: Some(|new, old, _| gate::apply_all(&SLICE_GATES, new, old)),
+    on_write: Some(|new, old, features| gate::apply_all(&SLICE_GATES, new, old, features)),
     selectable: Selectable {
         unsupported: |resource, label| {
             let version = resource.api_version();

@@ -1,6 +1,7 @@
 //! Strategies of PersistentVolumes, PersistentVolumeClaims and the kinds in `storage.k8s.io`.
 
 use engenho_apimachinery::json::{given, text};
+use engenho_features::{Feature, Features};
 use serde_json::{Value, json};
 
 use crate::gate::Gate;
@@ -38,19 +39,15 @@ fn stamp_phase_transition(new: &mut Value, old: &Value, request: &Request<'_>) {
 
 pub(super) const PERSISTENT_VOLUME_CLAIM: Kind = Kind {
     status: PENDING,
-    on_create: Some(|claim, _| {
-        prepare_data_sources(claim, &Value::Null);
-        Vec::new()
-    }),
-    on_update: Some(|new, old, _| prepare_data_sources(new, old)),
+    on_write: Some(prepare_data_sources),
     ..Kind::WITH_STATUS
 };
 
 /// Drops data sources that cannot be used, then makes `dataSource` and `dataSourceRef` agree.
-fn prepare_data_sources(claim: &mut Value, old: &Value) {
+fn prepare_data_sources(claim: &mut Value, old: &Value, features: Features) {
     let (had_source, had_reference) = (given(&old["spec"]["dataSource"]), given(&old["spec"]["dataSourceRef"]));
-    // CrossNamespaceVolumeDataSource.
-    if !had_reference && !text(&claim["spec"]["dataSourceRef"]["namespace"]).is_empty() {
+    let may_cross_namespaces = had_reference || features.enabled(Feature::CrossNamespaceVolumeDataSource);
+    if !may_cross_namespaces && !text(&claim["spec"]["dataSourceRef"]["namespace"]).is_empty() {
         json::remove(claim, "spec.dataSourceRef");
     }
     // Without `dataSourceRef`, `dataSource` may refer only to a claim or a snapshot. Anything else is dropped.
@@ -67,8 +64,17 @@ fn prepare_data_sources(claim: &mut Value, old: &Value) {
 
 pub(super) const CSI_DRIVER: Kind = Kind {
     generation: Generation::TracksUpdates(&["spec"]),
-    // MutableCSINodeAllocatableCount.
-    gates: &[Gate(&["spec.nodeAllocatableUpdatePeriodSeconds"])],
+    gates: &[
+        Gate::new(
+            Feature::MutableCSINodeAllocatableCount,
+            &["spec.nodeAllocatableUpdatePeriodSeconds"],
+        ),
+        Gate::new(
+            Feature::CSIServiceAccountTokenSecrets,
+            &["spec.serviceAccountTokenInSecrets"],
+        ),
+        Gate::new(Feature::VolumeLimitScaling, &["spec.preventPodSchedulingIfMissing"]),
+    ],
     unconditional_update: false,
     ..Kind::DEFAULT
 };
@@ -81,10 +87,15 @@ pub(super) const CSI_REPORT: Kind = Kind {
 
 pub(super) const VOLUME_ATTACHMENT: Kind = Kind {
     status: Status::Reset(|| json!({"attached": false})),
-    // MutableCSINodeAllocatableCount.
     gates: &[
-        Gate(&["status.attachError.errorCode"]),
-        Gate(&["status.detachError.errorCode"]),
+        Gate::new(
+            Feature::MutableCSINodeAllocatableCount,
+            &["status.attachError.errorCode"],
+        ),
+        Gate::new(
+            Feature::MutableCSINodeAllocatableCount,
+            &["status.detachError.errorCode"],
+        ),
     ],
     subresources: &[Subresource::STATUS_ONLY],
     unconditional_update: false,

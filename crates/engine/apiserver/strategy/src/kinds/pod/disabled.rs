@@ -1,5 +1,6 @@
-//! Pod spec fields whose feature gates are off. Unlike upstream, image volumes are kept: the kubelet supports them.
+//! Pod fields behind feature gates. Unlike in Kubernetes 1.34, image volumes are kept: the kubelet supports them.
 
+use engenho_features::{Feature, Features};
 use serde_json::{Map, Value};
 
 use crate::gate::{self, Gate};
@@ -7,28 +8,66 @@ use crate::json;
 
 const CONTAINERS: &str = "containers|initContainers|ephemeralContainers.*";
 
-const GATES: [Gate; 4] = [
-    // ClusterTrustBundleProjection.
-    Gate(&["volumes.*.projected.sources.*.clusterTrustBundle"]),
-    // PodCertificateRequest.
-    Gate(&["volumes.*.projected.sources.*.podCertificate"]),
-    // HostnameOverride.
-    Gate(&["hostnameOverride"]),
-    // EnvFiles.
-    Gate(&["containers|initContainers|ephemeralContainers.*.env.*.valueFrom.fileKeyRef"]),
+pub(super) const STATUS_GATES: &[Gate] = &[
+    Gate::new(Feature::DRAExtendedResource, &["status.extendedResourceClaimStatus"]),
+    Gate::new(
+        Feature::DRANodeAllocatableResources,
+        &["status.nodeAllocatableResourceClaimStatuses"],
+    ),
+    Gate::new(
+        Feature::InPlacePodLevelResourcesVerticalScaling,
+        &["status.allocatedResources|resources"],
+    ),
+    Gate::new(
+        Feature::ResourceHealthStatus,
+        &["status.containerStatuses|initContainerStatuses|ephemeralContainerStatuses.*.allocatedResourcesStatus"],
+    ),
+    Gate::new(
+        Feature::ResourceHealthStatusMessage,
+        &[
+            "status.containerStatuses|initContainerStatuses.*.allocatedResourcesStatus.*.resources.*.message",
+            "status.ephemeralContainerStatuses.*.allocatedResourcesStatus.*.resources.*.message",
+        ],
+    ),
+    Gate::new(
+        Feature::ImageVolumeWithDigest,
+        &["status.containerStatuses|initContainerStatuses|ephemeralContainerStatuses.*.volumeMounts.*.volumeStatus"],
+    ),
 ];
-/// The ContainerStopSignals feature gate.
-const STOP_SIGNALS: Gate = Gate(&["containers|initContainers|ephemeralContainers.*.lifecycle.stopSignal"]);
-/// The ContainerRestartRules feature gate. It also covers init container restart policies other than `Always`.
-const RESTART_RULES: Gate = Gate(&[
-    "containers|ephemeralContainers.*.restartPolicy",
-    "containers|initContainers|ephemeralContainers.*.restartPolicyRules",
-]);
+
+const SPEC_GATES: [Gate; 5] = [
+    Gate::new(
+        Feature::ClusterTrustBundleProjection,
+        &["volumes.*.projected.sources.*.clusterTrustBundle"],
+    ),
+    Gate::new(
+        Feature::PodCertificateRequest,
+        &["volumes.*.projected.sources.*.podCertificate"],
+    ),
+    Gate::new(Feature::HostnameOverride, &["hostnameOverride"]),
+    Gate::new(
+        Feature::EnvFiles,
+        &["containers|initContainers|ephemeralContainers.*.env.*.valueFrom.fileKeyRef"],
+    ),
+    Gate::new(Feature::GenericWorkload, &["schedulingGroup"]),
+];
+const STOP_SIGNALS: Gate = Gate::new(
+    Feature::ContainerStopSignals,
+    &["containers|initContainers|ephemeralContainers.*.lifecycle.stopSignal"],
+);
+/// This gate also covers init container restart policies other than `Always`.
+const RESTART_RULES: Gate = Gate::new(
+    Feature::ContainerRestartRules,
+    &[
+        "containers|ephemeralContainers.*.restartPolicy",
+        "containers|initContainers|ephemeralContainers.*.restartPolicyRules",
+    ],
+);
 
 /// Drops the disabled fields of a pod spec, except for features that `old` already uses.
-pub(crate) fn drop_disabled_fields(spec: &mut Value, old: &Value) {
-    gate::apply_all(&GATES, spec, old);
-    if !STOP_SIGNALS.is_used_by(old) {
+pub(crate) fn drop_disabled_fields(spec: &mut Value, old: &Value, features: Features) {
+    gate::apply_all(&SPEC_GATES, spec, old, features);
+    if !STOP_SIGNALS.allows(old, features) {
         json::for_each(spec, CONTAINERS, &mut |container| {
             if !container["lifecycle"]["stopSignal"].is_null() {
                 json::remove(container, "lifecycle.stopSignal");
@@ -39,8 +78,8 @@ pub(crate) fn drop_disabled_fields(spec: &mut Value, old: &Value) {
         });
     }
     let is_disabled_policy = |policy: &Value| !policy.is_null() && policy != "Always";
-    if !RESTART_RULES.is_used_by(old) && !json::any(old, "initContainers.*.restartPolicy", &is_disabled_policy) {
-        RESTART_RULES.apply(spec, old);
+    if !RESTART_RULES.allows(old, features) && !json::any(old, "initContainers.*.restartPolicy", &is_disabled_policy) {
+        RESTART_RULES.apply(spec, old, features);
         json::for_each(spec, "initContainers.*", &mut |container| {
             if is_disabled_policy(&container["restartPolicy"]) {
                 json::remove(container, "restartPolicy");
@@ -52,6 +91,7 @@ pub(crate) fn drop_disabled_fields(spec: &mut Value, old: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engenho_features::KubernetesVersion;
     use serde_json::json;
 
     #[test]
@@ -67,10 +107,11 @@ mod tests {
                 {"projected": {"sources": [{"clusterTrustBundle": {}}, {"podCertificate": {}}]}},
                 {"image": {"reference": "r"}}],
         });
+        let features = Features::for_version(KubernetesVersion::V1_34);
         let mut spec = sent.clone();
-        drop_disabled_fields(&mut spec, &sent);
+        drop_disabled_fields(&mut spec, &sent, features);
         assert_eq!(spec, sent);
-        drop_disabled_fields(&mut spec, &Value::Null);
+        drop_disabled_fields(&mut spec, &Value::Null, features);
         let expected = json!({
             "containers": [{"name": "c"}, {"lifecycle": {"preStop": hook}, "env": [{"valueFrom": {}}]}],
             "initContainers": [{"restartPolicy": "Always"}, {}],

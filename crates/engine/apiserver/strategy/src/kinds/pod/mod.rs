@@ -9,7 +9,6 @@ use engenho_apimachinery::json::{int, items, text};
 use serde_json::{Value, json};
 
 pub(crate) use self::disabled::drop_disabled_fields;
-use crate::gate::Gate;
 use crate::generation::Generation;
 use crate::kind::{Deletion, Kind, Status, Subresource};
 use crate::selectable::Selectable;
@@ -24,12 +23,7 @@ pub(super) const POD: Kind = Kind {
     status: Status::WritableOnCreate,
     generation: Generation::SPEC,
     pod_spec: Some("spec"),
-    gates: &[
-        // DRAExtendedResource.
-        Gate(&["status.extendedResourceClaimStatus"]),
-        // ResourceHealthStatus.
-        Gate(&["status.containerStatuses|initContainerStatuses|ephemeralContainerStatuses.*.allocatedResourcesStatus"]),
-    ],
+    gates: disabled::STATUS_GATES,
     on_create: Some(prepare_for_create),
     subresources: &[
         Subresource {
