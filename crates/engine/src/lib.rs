@@ -11,6 +11,7 @@ pub use engenho_control as control;
 pub use engenho_cri as cri;
 pub use engenho_dns as dns;
 pub use engenho_etcd as etcd;
+pub use engenho_features as features;
 pub use engenho_kubelet as kubelet;
 pub use engenho_mounts as volumes;
 pub use engenho_patch as patch;

@@ -22,6 +22,7 @@ use std::sync::Arc;
 
 pub use engenho_announce::ports;
 use engenho_control::Settings;
+use engenho_features::KubernetesVersion;
 pub use engenho_keyfile as copy;
 use revoada::Member;
 use tokio_util::sync::CancellationToken;
@@ -33,7 +34,7 @@ use self::keys::KeyStore;
 pub use self::compat::material;
 
 /// The Kubernetes version that the API server reports.
-pub const KUBERNETES_VERSION: &str = "v1.34.5";
+pub const KUBERNETES_VERSION: &str = KubernetesVersion::V1_34.release();
 
 /// Spawns the control plane's tasks, which run until `stop`: the API server of this member's replica, the handler of
 /// requests that other members forward, and the controllers while this member is the leader.

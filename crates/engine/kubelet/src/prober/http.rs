@@ -4,6 +4,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use http::{HeaderName, HeaderValue, Request, Uri, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper_util::rt::TokioIo;
@@ -17,8 +18,6 @@ use super::tls;
 const BODY_BYTES_MAX: usize = 10 * 1024;
 /// Maximum number of redirects.
 const REDIRECTS_MAX: usize = 10;
-/// Upstream's value, because servers may treat probes specially.
-const USER_AGENT: &str = "kube-probe/1.34";
 
 /// The URL of an HTTP probe or hook.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -191,9 +190,11 @@ fn request(probe_url: &ProbeUrl, headers: &[HTTPHeader]) -> Result<Request<Empty
     }
     let default = |value: &str| HeaderValue::from_str(value).ok();
     let authority = default(&authority(&probe_url.host, probe_url.port));
+    // Upstream's value, because servers may treat probes specially.
+    let user_agent = format!("kube-probe/{}", KubernetesVersion::V1_34);
     for (name, value) in [
         (header::HOST, authority),
-        (header::USER_AGENT, default(USER_AGENT)),
+        (header::USER_AGENT, default(&user_agent)),
         (header::ACCEPT, default("*/*")),
     ] {
         if let (false, Some(value)) = (fields.contains_key(&name), value) {

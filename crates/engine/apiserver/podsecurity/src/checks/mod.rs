@@ -8,13 +8,14 @@ mod sysctls;
 mod users;
 mod volumes;
 
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use crate::level::{Level, LevelVersion, Version};
 use pod::Pod;
 
 /// The newest supported minor version. `latest` and newer versions use its rules.
-pub const NEWEST_MINOR: u64 = 34;
+pub const NEWEST_MINOR: u64 = KubernetesVersion::V1_34.minor() as u64;
 
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
