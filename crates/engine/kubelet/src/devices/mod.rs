@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use engenho_cri::v1;
 use engenho_podspec::Devices as CriDevices;
-use foundation::task;
+use foundation::{file, task};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
@@ -69,6 +69,8 @@ struct Registered {
 pub(crate) struct DeviceManager {
     dir: PathBuf,
     pool: Mutex<DevicePool>,
+    /// Serialises changes, so that an older checkpoint cannot replace a newer one.
+    changing: Mutex<()>,
     /// Plugins by resource name.
     plugins: Mutex<BTreeMap<String, Registered>>,
     counts: watch::Sender<BTreeMap<String, DeviceCount>>,
@@ -93,6 +95,7 @@ impl DeviceManager {
             dir,
             counts: watch::channel(pool.counts()).0,
             pool: Mutex::new(pool),
+            changing: Mutex::default(),
             plugins: Mutex::default(),
             allocating: tokio::sync::Mutex::default(),
             stop,
@@ -137,6 +140,7 @@ impl DeviceManager {
 
     /// Updates the pool, persists the resource names if they changed, and notifies watchers.
     fn change(&self, how: impl FnOnce(&mut DevicePool)) {
+        let _changing = self.changing.lock();
         let (before, after, counts) = {
             let mut pool = self.pool.lock();
             let before = pool.resources();
@@ -146,7 +150,7 @@ impl DeviceManager {
         if before != after {
             let written = serde_json::to_vec(&after)
                 .map_err(io::Error::from)
-                .and_then(|text| std::fs::write(self.dir.join(RESOURCES), text));
+                .and_then(|text| file::replace(&self.dir.join(RESOURCES), text, 0o600));
             if let Err(error) = written {
                 tracing::warn!(%error, "failed to checkpoint device plugin resources");
             }

@@ -210,3 +210,15 @@ async fn invalid_registrations_are_rejected() {
     }
     assert!(fixture.devices.counts().borrow().is_empty());
 }
+
+#[test]
+fn checkpoint_is_replaced_and_not_overwritten_in_place() {
+    let dir = tempfile::tempdir().unwrap();
+    let devices = DeviceManager::new(dir.path().to_owned(), CancellationToken::new());
+    let path = dir.path().join(RESOURCES);
+    devices.change(|pool| pool.set(GPU, BTreeMap::new()));
+    let old = std::fs::File::open(&path).unwrap();
+    devices.change(|pool| pool.remove(GPU));
+    assert_eq!(io::read_to_string(old).unwrap(), json!([GPU]).to_string());
+    assert_eq!(std::fs::read_to_string(&path).unwrap(), "[]");
+}
