@@ -1,8 +1,8 @@
 use std::sync::Arc;
 
 use engenho_apiserver::ApiServer;
-use engenho_controller_runtime::Kind as _;
 use engenho_controller_runtime::testing::{World, condition, until};
+use engenho_controller_runtime::{Client, Kind as _, Readiness};
 use k8s_openapi::api::core::v1::Secret;
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
@@ -234,4 +234,27 @@ async fn new_source_gets_a_seed_although_a_resolved_secret_already_refers_to_it(
     create_source(&world).await;
     wait_for_reason(&world, "Available").await;
     term.stop().await;
+}
+
+#[tokio::test]
+async fn report_keeps_conditions_of_other_writers() {
+    let (world, term) = world().await;
+    term.stop().await;
+    let path = format!("{SOURCES}/random");
+    let stale = world.get(&path).await.unwrap();
+    let foreign = json!({"type": "example.com/Audited", "status": "True"});
+    let patch = json!({"status": {"conditions": [foreign, condition(&stale, "Ready")]}});
+    assert_eq!(world.send("PATCH", &format!("{path}/status"), patch).await.0, 200);
+
+    let client = Client::control(world.api.clone(), 1, "test");
+    let readiness = Readiness {
+        is_ready: false,
+        reason: "Unavailable",
+        message: "down".to_owned(),
+    };
+    assert!(client.report(&path, &stale, json!({}), &readiness).await.unwrap());
+    let written = world.get(&path).await.unwrap();
+    assert_eq!(written["status"]["conditions"][0], foreign);
+    assert_eq!(condition(&written, "Ready")["reason"], "Unavailable");
+    assert!(!client.report(&path, &written, json!({}), &readiness).await.unwrap());
 }

@@ -7,7 +7,7 @@ use std::io::{Read, Write};
 use anyhow::{Result, ensure};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{ListParams, Patch, PatchParams, PostParams};
+use kube::api::{ListParams, ObjectMeta, Patch, PatchParams, PostParams};
 use kube::{Api, ResourceExt};
 use serde_json::{Value, json};
 
@@ -66,7 +66,7 @@ pub async fn list(secrets: &Api<Secret>) -> Result<Stored> {
                 .and_then(|raw| serde_json::from_slice(&raw).ok());
             queue = PruneQueue {
                 pending: stored.unwrap_or_default(),
-                version: addon.0.resource_version(),
+                metadata: addon.0.metadata,
             };
         } else if let Some(name) = addon.annotation(FILE).filter(|name| is_manifest(name)) {
             addons.insert(name.to_owned(), addon);
@@ -79,7 +79,8 @@ pub async fn list(secrets: &Api<Secret>) -> Result<Stored> {
 #[derive(Default)]
 pub struct PruneQueue {
     pub pending: Vec<Pending>,
-    version: Option<String>,
+    /// The stored Secret's metadata, which an update must keep.
+    metadata: ObjectMeta,
 }
 
 impl PruneQueue {
@@ -97,19 +98,19 @@ impl PruneQueue {
             "too many objects wait to be pruned"
         );
         let mut secret = Secret {
+            metadata: self.metadata.clone(),
             data: Some([("pending".to_owned(), compressed)].into()),
             ..Secret::default()
         };
         secret.metadata.name = Some(PRUNE_QUEUE.to_owned());
-        secret.metadata.labels = Some([(LABEL.to_owned(), "true".to_owned())].into());
-        secret.metadata.resource_version = self.version.clone();
-        let written = match self.version {
+        secret.labels_mut().insert(LABEL.to_owned(), "true".to_owned());
+        let written = match self.metadata.resource_version {
             Some(_) => secrets.replace(PRUNE_QUEUE, &PostParams::default(), &secret).await?,
             None => secrets.create(&PostParams::default(), &secret).await?,
         };
         *self = Self {
             pending,
-            version: written.resource_version(),
+            metadata: written.metadata,
         };
         Ok(())
     }

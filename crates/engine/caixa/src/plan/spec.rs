@@ -83,6 +83,11 @@ impl Caixa {
         state.recent_restarts.truncate(RECENT_RESTARTS_MAX);
         state.recent_restarts.shrink_to_fit();
         if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
+            // Other writers' conditions must not count against the size limit.
+            if let Some(Value::Array(conditions)) = status.get_mut("conditions") {
+                conditions.retain(|condition| condition["type"] == "Ready");
+                conditions.shrink_to_fit();
+            }
             // A field that is larger than any that we write counts as missing, and is written again.
             let values_max = 16 * (1 + spec.application.contratos.len());
             status.retain(|_, field| Size::of(field).values <= values_max);

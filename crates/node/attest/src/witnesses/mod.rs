@@ -11,6 +11,7 @@ use engenho_apiserver::extension::{Admitter, Loopback, Write};
 use engenho_apiserver::outbound::url;
 use engenho_apiserver::storage::TxnExtras;
 use engenho_apiserver::{Status, object};
+use engenho_controller_runtime::Readiness;
 use engenho_tameshi::cosigning;
 use revoada::{Alarm, Member};
 use serde_json::Value;
@@ -50,7 +51,7 @@ fn list(server: &Loopback) -> Result<Vec<Value>> {
 /// Returns an alarm for each witness that knows another history.
 pub fn alarms(server: &Loopback) -> Vec<Alarm> {
     let alarm = |witness: &Value| {
-        let condition = &witness["status"]["conditions"][0];
+        let condition = Readiness::condition(witness);
         let message = format!(
             "ChainWitness {}: {}",
             object::name(witness),
@@ -68,7 +69,7 @@ pub async fn cosigned(member: &Member, server: impl Fn() -> Result<Loopback>) ->
     loop {
         let (witnesses, height) = (list(&server()?)?, member.membership_view().chain().height());
         let is_behind = |witness: &Value| {
-            witness["status"]["conditions"][0]["status"] == "True" && witness["status"]["blocks"] != height
+            Readiness::condition(witness)["status"] == "True" && witness["status"]["blocks"] != height
         };
         if started.elapsed() > CATCH_UP_MAX || !witnesses.iter().any(is_behind) {
             return Ok(witnesses

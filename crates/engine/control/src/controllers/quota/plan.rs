@@ -123,8 +123,10 @@ pub(super) fn with_status(quota: &Value, counted: &Amounts) -> Option<Value> {
         .map(|(name, amount)| (name.clone(), amount.to_string().into()));
     let written: Map<String, Value> = written.collect();
     let mut wanted = quota.clone();
-    let status = json!({"hard": hard, "used": written});
-    wanted.as_object_mut()?.insert("status".to_owned(), status);
+    let mut status = fields(status);
+    status.insert("hard".to_owned(), json!(hard));
+    status.insert("used".to_owned(), written.into());
+    wanted.as_object_mut()?.insert("status".to_owned(), status.into());
     Some(wanted)
 }
 

@@ -7,7 +7,7 @@ use engenho_controller_runtime::{
 };
 use engenho_scheduler::resource_claims::{self, FINALIZER};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimStatus};
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
 
 use super::{ACCOUNT, plan};
@@ -31,7 +31,7 @@ impl ClaimRelease {
         let before = claim.status.clone().unwrap_or_default();
         let mut status = before.clone();
         if plan.deallocate {
-            status = ResourceClaimStatus::default();
+            (status.allocation, status.reserved_for, status.devices) = (None, None, None);
         } else if let Some(reserved_for) = plan.reserved_for {
             status.reserved_for = Some(reserved_for).filter(|consumers| !consumers.is_empty());
         }
