@@ -17,6 +17,8 @@
 mod repair;
 pub mod response;
 mod scan;
+#[cfg(feature = "testing")]
+pub mod testing;
 
 use std::borrow::Cow;
 

@@ -12,6 +12,8 @@ use engenho_apiserver::{
 use engenho_authn::{Issuer, TokenKeys};
 use engenho_store::testing::SingleNode;
 use engenho_store::{Store, StoreClient};
+pub use engenho_typed::testing::assert_kept;
+use engenho_typed::testing::{samples_of, schemas};
 use foundation::Wait;
 use http::Request;
 use parking_lot::Mutex;
@@ -23,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::{
-    Capacity, ControlDeps, ControllerHealth, Machine, Manager, ManagerHandle, MemberInfo, Members, NodeReport,
+    Capacity, ControlDeps, ControllerHealth, Kind, Machine, Manager, ManagerHandle, MemberInfo, Members, NodeReport,
     NodeVersions,
 };
 
@@ -328,4 +330,23 @@ pub async fn until<T, F: Future<Output = Option<T>>>(what: &str, check: impl FnM
 pub fn condition(object: &Value, name: &str) -> Value {
     let conditions = object["status"]["conditions"].as_array().cloned().unwrap_or_default();
     conditions.into_iter().find(|c| c["type"] == name).unwrap_or_default()
+}
+
+/// Returns random objects with the fields of each known Kubernetes version, as JSON and as a controller reads them.
+pub fn samples<T: Kind>() -> Vec<(Value, T)> {
+    let mut samples = Vec::new();
+    for mut json in schemas(T::GROUP, T::VERSION, T::KIND).into_iter().flat_map(samples_of) {
+        // Controllers do not read them, and the API server keeps them.
+        if let Some(Value::Object(metadata)) = json.get_mut("metadata") {
+            metadata.remove("managedFields");
+        }
+        let typed = T::from_json(json.to_string().as_bytes()).unwrap();
+        samples.push((json, typed));
+    }
+    samples
+}
+
+/// Returns an object as the typed client sends it.
+pub fn sent<T: Kind>(object: &T) -> Value {
+    object.to_json().unwrap().parse().unwrap()
 }

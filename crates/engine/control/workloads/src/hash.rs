@@ -26,6 +26,8 @@ pub(crate) fn of(template: &PodTemplateSpec, collisions: i32) -> String {
 
 #[cfg(test)]
 mod tests {
+    use engenho_controller_runtime::testing::samples;
+    use k8s_openapi::api::apps::v1::DaemonSet;
     use serde_json::json;
 
     use super::*;
@@ -36,9 +38,19 @@ mod tests {
             serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "image": image}]}})).unwrap()
         };
         let name = of(&template("a:1"), 0);
-        assert_eq!(name, of(&template("a:1"), 0));
+        // These are in the names of stored ReplicaSets and ControllerRevisions.
+        assert_eq!(name, "6b9797b4c5");
         assert!((1..=10).contains(&name.len()) && name.bytes().all(|letter| ALPHABET.contains(&letter)));
         assert_ne!(name, of(&template("a:2"), 0));
-        assert_ne!(name, of(&template("a:1"), 1));
+        assert_eq!(of(&template("a:1"), 1), "66b6d66754");
+    }
+
+    /// Fails if a newer k8s-openapi adds, drops or reorders a field of an existing template.
+    #[test]
+    fn hashed_text_is_the_sorted_json_in_every_known_version() {
+        for (json, set) in samples::<DaemonSet>() {
+            let text = serde_json::to_string(&set.spec.unwrap().template).unwrap();
+            assert_eq!(text, json["spec"]["template"].to_string());
+        }
     }
 }

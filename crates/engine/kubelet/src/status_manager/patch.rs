@@ -11,10 +11,11 @@ const TRANSIENT: [&str; 2] = ["PodResizePending", "PodResizeInProgress"];
 /// A condition that other components also set, and the reason that marks it as the kubelet's.
 const DISRUPTION: (&str, &str) = ("DisruptionTarget", "TerminationByKubelet");
 /// Fields that other components own.
-const FOREIGN: [&str; 3] = [
+const FOREIGN: [&str; 4] = [
     "nominatedNodeName",
     "resourceClaimStatuses",
     "extendedResourceClaimStatus",
+    "nodeAllocatableResourceClaimStatuses",
 ];
 /// Fields that are cleared when absent.
 const OPTIONAL: [&str; 6] = ["reason", "message", "podIP", "podIPs", "hostIP", "hostIPs"];
@@ -66,6 +67,7 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
 mod tests {
     use engenho_catalog::Catalog;
     use engenho_patch::strategic;
+    use engenho_typed::testing::{assert_kept, samples_of, schemas};
 
     use super::*;
 
@@ -103,5 +105,42 @@ mod tests {
             first["status"]["conditions"],
             json!([{"type": "Ready", "status": "False"}])
         );
+    }
+
+    /// The kubelet starts from the status in the API, so its copy of another writer's field can be stale. A new field
+    /// fails this test until it is listed here or in `FOREIGN`.
+    #[test]
+    fn patches_keep_fields_of_every_known_version() {
+        let owned = [
+            "status.allocatedResources",
+            "status.containerStatuses",
+            "status.ephemeralContainerStatuses",
+            "status.hostIP",
+            "status.hostIPs",
+            "status.initContainerStatuses",
+            "status.message",
+            "status.observedGeneration",
+            "status.phase",
+            "status.podIP",
+            "status.podIPs",
+            "status.qosClass",
+            "status.reason",
+            "status.resize",
+            "status.resources",
+            "status.startTime",
+        ];
+        for schema in schemas("", "v1", "Pod") {
+            let statuses = samples_of(schema.property("status").unwrap());
+            let stored = json!({"metadata": {"uid": "u"}, "status": statuses[0]});
+            for status in statuses {
+                let patch = patch("u", &serde_json::from_value(status).unwrap());
+                for field in patch["status"].as_object().unwrap().keys() {
+                    let path = format!("status.{field}");
+                    assert!(field == "conditions" || owned.contains(&path.as_str()), "{path}");
+                }
+                let after = strategic::apply(stored.clone(), patch, &schema).unwrap();
+                assert_kept(&stored, &after, &owned);
+            }
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Properties of decoding, for every kind that a controller, the scheduler, the kubelet, the proxy or DNS reads.
 
 use engenho_catalog::Schema;
-use engenho_catalog::schema::definitions::builtin;
 use engenho_patch::{round_trip, typecheck};
+use engenho_typed::testing::{Generator, Level, assert_kept, samples_of, schemas};
 use k8s_openapi::Resource;
 use k8s_openapi::api::{
     apps, authentication, authorization, autoscaling, batch, certificates, coordination, core, discovery, networking,
@@ -14,23 +14,23 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::generate::{Generator, Level};
-
 /// A kind's schema, and a function that decodes an object and encodes it again as a typed writer does.
 type Reader = (Schema<'static>, fn(&Value) -> serde_json::Result<Value>);
 
-fn reader<T: Resource + Serialize + DeserializeOwned>() -> Reader {
-    let schema = builtin().by_kind(T::GROUP, T::VERSION, T::KIND).unwrap();
-    (schema, |stored| {
+/// Returns a kind's reader for each known Kubernetes version.
+fn readers_of<T: Resource + Serialize + DeserializeOwned>() -> Vec<Reader> {
+    let read: fn(&Value) -> serde_json::Result<Value> = |stored| {
         let typed: T = engenho_typed::from_slice(stored.to_string().as_bytes())?;
         serde_json::from_slice(&serde_json::to_vec(&typed)?)
-    })
+    };
+    let schemas = schemas(T::GROUP, T::VERSION, T::KIND);
+    schemas.into_iter().map(|schema| (schema, read)).collect()
 }
 
 fn readers() -> Vec<Reader> {
     macro_rules! readers {
         ($($group:ident::$version:ident::{$($kind:ident),*}),* $(,)?) => {
-            vec![$($(reader::<$group::$version::$kind>()),*),*]
+            [$($(readers_of::<$group::$version::$kind>()),*),*].concat()
         };
     }
     readers![
@@ -120,6 +120,24 @@ proptest! {
             prop_assert_eq!(name.map_err(|error| error.to_string()), Ok(json!("n")), "{:?}", schema.body().kinds);
         }
     }
+}
+
+/// Fails if the catalog has a field that k8s-openapi lacks, which every typed update would erase.
+#[test]
+fn structs_keep_fields_of_every_known_version() {
+    for (schema, read) in readers() {
+        for object in samples_of(schema) {
+            assert_kept(&object, &read(&object).unwrap(), &[]);
+        }
+    }
+}
+
+#[test]
+#[should_panic(expected = "erased or changed: spec.containers.future")]
+fn field_that_the_structs_lack_is_detected() {
+    let (_, read) = readers_of::<core::v1::Pod>()[0];
+    let pod = json!({"spec": {"containers": [{"name": "a", "future": 1}]}});
+    assert_kept(&pod, &read(&pod).unwrap(), &[]);
 }
 
 #[test]

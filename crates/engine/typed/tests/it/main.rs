@@ -1,5 +1,4 @@
 //! Integration tests: every object that the API stores can be decoded into k8s-openapi's structs.
 
-mod generate;
 mod kinds;
 mod responses;

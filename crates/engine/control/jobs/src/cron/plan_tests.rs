@@ -1,5 +1,6 @@
 //! Table tests of CronJob planning.
 
+use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use serde_json::{Value, json};
 
 use super::*;
@@ -251,5 +252,17 @@ fn most_recent_time_is_found_for_irregular_schedules() {
     for (schedule, begin, now, expected) in table {
         let latest = latest(&parse(schedule), at(begin), at(now)).unwrap().time;
         assert_eq!(latest, expected.map(at), "{schedule} {begin} {now}");
+    }
+}
+
+#[test]
+fn jobs_keep_fields_of_every_known_version() {
+    let at = Scheduled {
+        time: 0,
+        name: "c-0".to_owned(),
+    };
+    for (json, cron) in samples::<CronJob>() {
+        let made = sent(&job(&cron, &cron.spec, &at));
+        assert_kept(&json["spec"]["jobTemplate"]["spec"], &made["spec"], &[]);
     }
 }

@@ -84,6 +84,7 @@ fn add_index_env(container: &mut Container) {
 
 #[cfg(test)]
 mod tests {
+    use engenho_controller_runtime::testing::{assert_kept, samples, sent};
     use serde_json::json;
 
     use super::*;
@@ -133,5 +134,17 @@ mod tests {
         assert_eq!(prefix("sum", None), "sum-");
         let long = prefix(&"x".repeat(63), Some(12));
         assert_eq!((long.len(), long.ends_with("x-12-")), (58, true));
+    }
+
+    #[test]
+    fn pods_keep_fields_of_every_known_version() {
+        let new = NewPod {
+            index: Some(3),
+            failures: None,
+        };
+        for (json, job) in samples::<Job>() {
+            let made = sent(&pod(&job, &new));
+            assert_kept(&json["spec"]["template"]["spec"], &made["spec"], &["hostname"]);
+        }
     }
 }

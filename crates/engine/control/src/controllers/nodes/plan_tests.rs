@@ -1,6 +1,8 @@
 //! Tests of the desired state of a Node.
 
+use engenho_controller_runtime::testing::{assert_kept, samples};
 use engenho_controller_runtime::{Capacity, KubeletHealth, Machine, NodeReport, NodeTaint, NodeVersions};
+use k8s_openapi::api::core::v1::Node;
 use proptest::prelude::*;
 use revoada_core::{MemberId, Role};
 
@@ -351,5 +353,22 @@ proptest! {
             prop_assert_eq!(unreachable, if is_alive { 0 } else { 2 });
             node = Some(after);
         }
+    }
+}
+
+#[test]
+fn writes_keep_fields_of_every_known_version() {
+    for (mut node, _) in samples::<Node>() {
+        node["metadata"]["deletionTimestamp"] = Value::Null;
+        let written = settled(Some(node.clone()), &member_info(), NOW);
+        assert!(is_ready(&written));
+        let owned = [
+            "status.addresses",
+            "status.nodeInfo.architecture",
+            "status.nodeInfo.containerRuntimeVersion",
+            "status.nodeInfo.kubeletVersion",
+            "status.nodeInfo.operatingSystem",
+        ];
+        assert_kept(&node, &written, &owned);
     }
 }

@@ -1,5 +1,6 @@
 //! Table tests of DaemonSet planning, and a property test of rolling updates.
 
+use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -217,5 +218,26 @@ proptest! {
             prop_assert!(there.len() <= most, "more than {most} Pods in turn {turn}");
         }
         prop_assert!(all.len() == count && all.iter().all(|pod| is_updated(pod, "b") && pods::is_ready(pod)));
+    }
+}
+
+#[test]
+fn writes_keep_fields_of_every_known_version() {
+    for (json, mut set) in samples::<DaemonSet>() {
+        let pod = sent(&new_pod(&set, "hash", "node"));
+        let pinned = "affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution";
+        assert_kept(&json["spec"]["template"]["spec"], &pod["spec"], &[pinned]);
+        set.status = Some(status(&set, &NodeMap::new(), "hash", 0));
+        let owned = [
+            "status.currentNumberScheduled",
+            "status.desiredNumberScheduled",
+            "status.numberAvailable",
+            "status.numberMisscheduled",
+            "status.numberReady",
+            "status.numberUnavailable",
+            "status.observedGeneration",
+            "status.updatedNumberScheduled",
+        ];
+        assert_kept(&json, &sent(&set), &owned);
     }
 }

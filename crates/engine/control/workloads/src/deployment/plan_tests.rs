@@ -1,5 +1,6 @@
 //! Table tests of Deployment planning.
 
+use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
 use serde_json::{Value, json};
 
@@ -231,4 +232,30 @@ fn progressing_condition_tracks_the_rollout() {
     assert_eq!(reason(&done), DONE);
     let rest = decide(&done, sets("a 2/2/2", 2), 9_999);
     assert_eq!((rest.writes.len(), rest.deployment, rest.requeue_ms), (0, None, None));
+}
+
+#[test]
+fn writes_keep_fields_of_every_known_version() {
+    for (json, mut deployment) in samples::<Deployment>() {
+        // Either would prevent the rollout.
+        deployment.metadata.deletion_timestamp = None;
+        deployment.spec.as_mut().unwrap().paused = None;
+        let plan = decide(&deployment, Vec::new(), 0);
+        let Write::Create(set) = &plan.writes[0] else {
+            panic!("{plan:?}")
+        };
+        assert_kept(&json["spec"]["template"], &sent(set)["spec"]["template"], &[]);
+        let owned = [
+            "metadata.deletionTimestamp",
+            "spec.paused",
+            "status.availableReplicas",
+            "status.observedGeneration",
+            "status.readyReplicas",
+            "status.replicas",
+            "status.terminatingReplicas",
+            "status.unavailableReplicas",
+            "status.updatedReplicas",
+        ];
+        assert_kept(&json, &sent(&plan.deployment.unwrap()), &owned);
+    }
 }

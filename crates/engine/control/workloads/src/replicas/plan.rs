@@ -105,6 +105,10 @@ pub(crate) fn status(
 
 #[cfg(test)]
 mod tests {
+    use engenho_controller_runtime::testing::{assert_kept, samples, sent};
+    use k8s_openapi::api::core::v1::ReplicationController;
+
+    use super::super::kinds::Replicated;
     use super::super::samples::set;
     use super::*;
     use crate::pods::samples::pod;
@@ -146,5 +150,28 @@ mod tests {
         let again = status(&set, &pods, Some(("FailedCreate", "still".to_owned())), 200_000);
         assert_eq!(again.conditions, Some(failure));
         assert_eq!(status(&set, &pods, None, 200_000).conditions, None);
+    }
+
+    #[test]
+    fn writes_keep_fields_of_every_known_version() {
+        fn check<T: Replicated>() {
+            for (json, owner) in samples::<T>() {
+                let set = owner.as_set();
+                if let Some(spec) = json.pointer("/spec/template/spec") {
+                    assert_kept(spec, &sent(&new_pod(&set, OwnerReference::default()))["spec"], &[]);
+                }
+                let owned = [
+                    "status.availableReplicas",
+                    "status.fullyLabeledReplicas",
+                    "status.observedGeneration",
+                    "status.readyReplicas",
+                    "status.replicas",
+                    "status.terminatingReplicas",
+                ];
+                assert_kept(&json, &sent(&owner.with_status(status(&set, &[], None, 0))), &owned);
+            }
+        }
+        check::<ReplicaSet>();
+        check::<ReplicationController>();
     }
 }

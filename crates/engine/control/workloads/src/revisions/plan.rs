@@ -116,6 +116,9 @@ pub(crate) fn surplus(
 
 #[cfg(test)]
 mod tests {
+    use engenho_controller_runtime::testing::samples;
+    use k8s_openapi::api::apps::v1::DaemonSet;
+
     use super::*;
 
     fn of(image: &str) -> PodTemplateSpec {
@@ -184,5 +187,22 @@ mod tests {
         assert_eq!(gone(Some(1)), [2, 3]);
         assert_eq!(gone(Some(0)), [2, 3, 4]);
         assert_eq!(gone(None), [0; 0]);
+    }
+
+    /// A stored revision that no longer matched its template after an upgrade would restart every Pod.
+    #[test]
+    fn revisions_keep_fields_of_every_known_version() {
+        for (json, set) in samples::<DaemonSet>() {
+            let present = set.spec.unwrap().template;
+            let mut data = json!({"spec": {"template": json["spec"]["template"]}});
+            data["spec"]["template"]["$patch"] = "replace".into();
+            assert_eq!(patch(&present), data);
+            let stored = ControllerRevision {
+                data: Some(RawExtension(data)),
+                revision: 1,
+                ..ControllerRevision::default()
+            };
+            assert_eq!(choose(&[Arc::new(stored)], &present), Choice::Keep(0));
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! Table tests of StatefulSet planning.
 
+use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
 use serde_json::{Value, json};
 
@@ -214,5 +215,46 @@ fn claims_cannot_multiply_a_large_selector() {
         let more = json!({"selector": {"matchLabels": labels}, "volumeClaimTemplates": vec![json!({}); claims]});
         let spec = set(1, "Parallel", &more).spec.unwrap();
         assert_eq!(crate::statefulset::storage::check_size(&spec).is_ok(), is_ok);
+    }
+}
+
+#[test]
+fn writes_keep_fields_of_every_known_version() {
+    for (json, mut set) in samples::<StatefulSet>() {
+        let spec = set.spec.clone().unwrap();
+        let pod = sent(&new_pod(&set, &spec.template, "r", 0));
+        assert_kept(
+            &json["spec"]["template"]["spec"],
+            &pod["spec"],
+            &["hostname", "subdomain"],
+        );
+        for (at, claim) in claims(&set, &spec, 0).iter().enumerate() {
+            let template = &json["spec"]["volumeClaimTemplates"][at];
+            assert_kept(&template["spec"], &sent(claim)["spec"], &[]);
+        }
+        let current = Revision {
+            name: "r",
+            template: &spec.template,
+        };
+        let counted = status(&View {
+            set: &set,
+            current,
+            update: current,
+            pods: &[],
+            claim: &|_| None,
+            now_unix_ms: 0,
+        });
+        set.status = Some(counted);
+        let owned = [
+            "status.availableReplicas",
+            "status.currentReplicas",
+            "status.currentRevision",
+            "status.observedGeneration",
+            "status.readyReplicas",
+            "status.replicas",
+            "status.updateRevision",
+            "status.updatedReplicas",
+        ];
+        assert_kept(&json, &sent(&set), &owned);
     }
 }
