@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::declarations::{FUNCTIONS, Overload, type_named};
-use crate::environment::Environment;
+use crate::environment::{Dialect, Environment};
 use crate::error::Issue;
 use crate::expr::{Call, Comprehension, Expr, Kind, Select};
 use crate::types::{Substitutions, Type, instantiate, more_general};
@@ -12,16 +12,16 @@ use crate::value::Value;
 /// Maximum depth of the syntax tree. Evaluation recurses once per level.
 const DEPTH_MAX: usize = 700;
 
-/// Type-checks an expression and rewrites its identifiers to fully qualified names. `strict` enables the literal checks
-/// that apply only to new expressions.
+/// Type-checks an expression and rewrites its identifiers to fully qualified names.
 pub(crate) fn check(
     expr: &mut Expr,
     environment: &Environment,
     source: &str,
-    strict: bool,
+    dialect: Dialect,
 ) -> Result<Type, Vec<Issue>> {
     let mut checker = Checker {
         environment,
+        dialect,
         lines: Lines::of(source),
         found: Substitutions::default(),
         locals: Vec::new(),
@@ -33,7 +33,7 @@ pub(crate) fn check(
     let of = checker.found.apply(&of, true);
     if checker.issues.is_empty() {
         checker.finalize(expr);
-        for (at, message) in crate::literals::check(expr, strict) {
+        for (at, message) in crate::literals::check(expr, dialect.strict) {
             checker.report(at, message);
         }
     }
@@ -68,6 +68,7 @@ impl<'e> Lines<'e> {
 
 struct Checker<'e> {
     environment: &'e Environment,
+    dialect: Dialect,
     lines: Lines<'e>,
     found: Substitutions,
     /// Comprehension variables in scope, innermost last.
@@ -102,7 +103,18 @@ impl Checker<'_> {
         if let Some(of) = self.environment.variables.get(name) {
             return Some((of.clone(), false));
         }
+        if self.dialect.strict && name == "dyn" {
+            return None;
+        }
         type_named(name).map(|of| (Type::Type(Some(Arc::new(of))), true))
+    }
+
+    /// Returns the name and the overloads of a function, if the dialect has it.
+    fn function(&self, name: &str) -> Option<(&'static String, &'static Vec<Overload>)> {
+        if !self.dialect.lists && crate::lists::NAMES.contains(&name) {
+            return None;
+        }
+        FUNCTIONS.get_key_value(name)
     }
 
     fn check(&mut self, expr: &mut Expr) -> Type {
@@ -273,7 +285,7 @@ impl Checker<'_> {
             let full = format!("{prefix}.{}", call.function);
             let full = full.trim_start_matches('.');
             let shadowed = self.local(prefix.split('.').next().unwrap_or_default()).is_some();
-            if !shadowed && FUNCTIONS.contains_key(full) {
+            if !shadowed && self.function(full).is_some() {
                 call.function = Arc::from(full);
                 call.target = None;
                 return self.check_function(at, call, arguments);
@@ -285,7 +297,7 @@ impl Checker<'_> {
     }
 
     fn check_function(&mut self, at: usize, call: &mut Call, arguments: Vec<Type>) -> Type {
-        let Some((name, overloads)) = FUNCTIONS.get_key_value(call.function.trim_start_matches('.')) else {
+        let Some((name, overloads)) = self.function(call.function.trim_start_matches('.')) else {
             return self.report(
                 at,
                 format!("undeclared reference to '{}' (in container '')", call.function),

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
+use crate::lists::SORT_BY_KEYS;
 use crate::types::Type;
 
 /// One signature of a function. The first argument of a member function is its receiver.
@@ -94,6 +95,11 @@ findAll: string.(string) list(string) | string.(string, int) list(string)
 sets.contains: (list(A), list(A)) bool
 sets.equivalent: (list(A), list(A)) bool
 sets.intersects: (list(A), list(A)) bool
+distinct: list(A).() list(A)
+flatten: list(list(A)).() list(A) | list(dyn).(int) list(dyn)
+lists.range: (int) list(int)
+reverse: list(A).() list(A)
+slice: list(A).(int, int) list(A)
 cel.@mapInsert: (map(A, B), A, B) map(A, B) | (map(A, B), map(A, B)) map(A, B)
 url: (string) URL
 isURL: (string) bool
@@ -202,6 +208,8 @@ pub(crate) static FUNCTIONS: LazyLock<BTreeMap<String, Vec<Overload>>> = LazyLoc
     }
     for of in COMPARABLE {
         declare("isSorted", Overload::read(&format!("list({of}).() bool")));
+        declare("sort", Overload::read(&format!("list({of}).() list({of})")));
+        declare(SORT_BY_KEYS, Overload::read(&format!("list(A).(list({of})) list(A)")));
         declare("min", Overload::read(&format!("list({of}).() {of}")));
         declare("max", Overload::read(&format!("list({of}).() {of}")));
     }

@@ -9,9 +9,10 @@ use serde_json::Value as Json;
 use crate::bindings::Bindings;
 use crate::declarations::library_type;
 use crate::environment::Environment;
+use crate::error::CompileError;
 use crate::estimate::Step;
 use crate::meter::Budget;
-use crate::program::{Program, compile_new};
+use crate::program::{Program, compile, compile_new};
 use crate::semver::Version;
 use crate::types::Type;
 use crate::value::{Key, Map, Value};
@@ -157,12 +158,24 @@ fn insert(domains: &mut Domains, driver: &str, qualified_name: &str, value: Valu
 pub struct Selector(Program);
 
 impl Selector {
-    /// Compiles `selectors[].cel.expression`.
+    /// Compiles a new `selectors[].cel.expression`.
     ///
     /// # Errors
     /// Fails if the expression does not compile or its result cannot be a bool.
     pub fn compile(expression: &str) -> Result<Self, SelectorError> {
-        let program = compile_new(expression, &ENVIRONMENT).map_err(|why| SelectorError(why.to_string()))?;
+        Self::checked(compile_new(expression, &ENVIRONMENT))
+    }
+
+    /// Compiles a stored expression, accepting everything that earlier releases accepted.
+    ///
+    /// # Errors
+    /// As [`Selector::compile`].
+    pub fn compile_stored(expression: &str) -> Result<Self, SelectorError> {
+        Self::checked(compile(expression, &ENVIRONMENT))
+    }
+
+    fn checked(compiled: Result<Program, CompileError>) -> Result<Self, SelectorError> {
+        let program = compiled.map_err(|why| SelectorError(why.to_string()))?;
         match program.result_type() {
             Type::Bool | Type::Any => Ok(Self(program)),
             other => Err(SelectorError(format!(
@@ -260,6 +273,15 @@ mod tests {
             assert!(Selector::compile(expression).unwrap().estimated_cost() < 200);
         }
         assert_eq!(matches("device.attributes[device.driver].cores < 2", &gpu()), Ok(false));
+    }
+
+    #[test]
+    fn stored_selectors_accept_more_than_new_ones() {
+        for expression in ["[1, 2].existsOne(x, x == 1)", "cel.bind(x, [2, 1], x.sort() == [1, 2])"] {
+            assert!(Selector::compile(expression).is_err(), "{expression}");
+            let stored = Selector::compile_stored(expression).unwrap();
+            assert!(stored.matches(&gpu()).unwrap(), "{expression}");
+        }
     }
 
     #[test]

@@ -8,14 +8,25 @@ use crate::declarations::library_type;
 use crate::schema::type_of_schema;
 use crate::types::Type;
 
-/// Declared variables and their types. All functions are available in every environment.
+/// The parts of the language that not every expression may use.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Dialect {
+    /// Rejects the expressions that upstream rejects and that earlier releases accepted.
+    pub(crate) strict: bool,
+    /// Enables `cel.bind`.
+    pub(crate) bind: bool,
+    /// Enables the list extension.
+    pub(crate) lists: bool,
+}
+
+/// Declared variables and their types.
 #[derive(Debug, Clone, Default)]
 pub struct Environment {
     pub(crate) variables: BTreeMap<String, Type>,
     /// Types of the policy's composited variables, which are the fields of `variables`.
     composed: Option<BTreeMap<String, Type>>,
     /// Enables `cel.bind`.
-    pub(crate) bind_macro: bool,
+    bind_macro: bool,
 }
 
 impl Environment {
@@ -85,6 +96,17 @@ impl Environment {
     pub(crate) fn with_bind_macro(mut self) -> Self {
         self.bind_macro = true;
         self
+    }
+
+    /// Returns the dialect of new or of stored expressions.
+    pub(crate) fn dialect(&self, is_new: bool) -> Dialect {
+        Dialect {
+            strict: is_new,
+            bind: self.bind_macro,
+            // So that it can be rolled back, upstream opens a library to new expressions one minor version after it
+            // adds it. It added this one in 1.34.
+            lists: !is_new,
+        }
     }
 
     fn with_composed(self) -> Self {

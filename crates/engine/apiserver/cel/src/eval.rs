@@ -190,6 +190,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         };
         let known = known
             .or_else(|| crate::functions::call(function, arguments, call.pattern.as_ref(), &mut self.meter))
+            .or_else(|| crate::lists::call(function, arguments, &mut self.meter))
             .or_else(|| crate::authorizer::call(self.bindings.authorizer, function, arguments));
         let Some(result) = known else {
             return Err(no_overload(function, arguments));
@@ -350,7 +351,7 @@ impl<'a, 'b> Evaluator<'a, 'b> {
                 }
                 Ok(())
             }
-            _ => Err(EvalError::no_overload()),
+            other => Err(not_iterable(fold, other)),
         }
     }
 
@@ -381,26 +382,30 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Value::Bool(true) => {}
             _ => return Ok(false),
         }
-        if self.accumulate_in_place(fold, accumulator, &fold.step)? {
-            return Ok(true);
-        }
-        let step = self.eval(&fold.step);
-        let goes_on = match &step {
-            Ok(_) => true,
-            Err(why) if !why.can_be_absorbed() => return Err(why.clone()),
-            // Only comprehensions whose loop condition reads the accumulator can absorb an error.
-            Err(_) => !matches!(fold.condition.kind, Kind::Literal(_)),
+        let step = match self.accumulate_in_place(fold, accumulator, &fold.step) {
+            Ok(true) => return Ok(true),
+            Ok(false) => self.eval(&fold.step),
+            Err(why) => Err(why),
         };
+        // The loop continues after a runtime error, which a later element may absorb or replace with its own.
+        if let Err(why) = &step
+            && !why.can_be_absorbed()
+        {
+            return Err(why.clone());
+        }
         if let Some(slot) = self.locals.get_mut(accumulator) {
             slot.1 = step;
         }
-        Ok(goes_on)
+        Ok(true)
     }
 
     /// Appends to the accumulator in place if that is all the step does, because copying it for each element would be
     /// quadratic. Returns whether the step was handled.
     fn accumulate_in_place(&mut self, fold: &Comprehension, accumulator: usize, step: &Expr) -> Result<bool> {
         let Kind::Call(call) = &step.kind else { return Ok(false) };
+        if matches!(self.locals.get(accumulator), Some((_, Err(_)))) {
+            return Ok(false);
+        }
         let is_accumulator = |part: &Expr| matches!(&part.kind, Kind::Ident(name) if *name == fold.accumulator);
         match (&*call.function, call.arguments.as_slice()) {
             ("_?_:_", [condition, yes, no]) if is_accumulator(no) => {
@@ -492,14 +497,37 @@ fn no_overload(function: &str, arguments: &[Value<'_>]) -> EvalError {
     if is_operator || matches!(function, "contains" | "startsWith" | "endsWith") {
         return EvalError::no_overload();
     }
-    if matches!(function, "size" | "matches") {
+    if matches!(function, "size" | "matches" | "sort") {
         return EvalError::failed(format!("no such overload: {function}"));
     }
     let names: Vec<&str> = arguments.iter().map(Value::type_name).collect();
     EvalError::failed(format!("no such overload: {function}({})", names.join(", ")))
 }
 
-fn shown(value: &Value<'_>) -> String {
+/// Returns the error for a comprehension over a value that is neither a list nor a map. cel-go names its Go type.
+fn not_iterable(fold: &Comprehension, range: &Value<'_>) -> EvalError {
+    let go_type = match range {
+        Value::Null => "types.Null",
+        Value::Bool(_) => "types.Bool",
+        Value::Int(_) => "types.Int",
+        Value::Uint(_) => "types.Uint",
+        Value::Double(_) => "types.Double",
+        Value::String(_) => "types.String",
+        Value::Bytes(_) => "types.Bytes",
+        Value::Duration(_) => "types.Duration",
+        Value::Timestamp(_) => "types.Timestamp",
+        Value::Type(_) => "*types.Type",
+        Value::Optional(_) => "*types.Optional",
+        other => other.type_name(),
+    };
+    EvalError::failed(match fold.second {
+        Some(_) => format!("unsupported comprehension range type: {go_type}"),
+        None => format!("got '{go_type}', expected iterable type"),
+    })
+}
+
+/// Formats a value for an error message.
+pub(crate) fn shown(value: &Value<'_>) -> String {
     match value {
         Value::String(text) => match text {
             Text::Borrowed(text) => (*text).to_owned(),

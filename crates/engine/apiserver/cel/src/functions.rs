@@ -15,9 +15,10 @@ use crate::operators;
 use crate::patterns::{Pattern, PatternError};
 use crate::semver::Version;
 use crate::strings;
-use crate::time::{Timestamp, zone_offset};
+use crate::time::Timestamp;
 use crate::url::Url;
 use crate::value::{Key, List, Map, Value};
+use crate::zones;
 
 type Result<T> = std::result::Result<T, EvalError>;
 
@@ -39,7 +40,7 @@ pub(crate) fn call<'a>(
     match arguments {
         [value @ Value::String(_), rest @ ..] => on_text(function, value, rest, pattern, meter),
         [Value::List(list), rest @ ..] => on_list(function, list, rest, meter),
-        [Value::Timestamp(time), rest @ ..] => on_time(function, *time, rest),
+        [Value::Timestamp(time), rest @ ..] => on_time(function, *time, rest, meter),
         [Value::Optional(of), rest @ ..] => on_optional(function, of.as_deref(), rest),
         [Value::Quantity(amount), rest @ ..] => on_quantity(function, *amount, rest),
         [Value::Cidr(network), rest @ ..] => on_network(function, *network, rest),
@@ -319,7 +320,7 @@ fn unwrap_optionals<'a>(list: &List<'a>, meter: &mut Meter) -> Result<Value<'a>>
     for item in list.iter() {
         match item {
             Value::Optional(of) => values.extend(of.map(Arc::unwrap_or_clone)),
-            _ => return Err(EvalError::no_overload()),
+            other => return failed(format!("value {} is not optional", crate::eval::shown(&other))),
         }
     }
     Ok(Value::list(values))
@@ -461,16 +462,19 @@ fn on_quantity<'a>(function: &str, of: Quantity, rest: &[Value<'a>]) -> Option<R
     })
 }
 
-fn on_time<'a>(function: &str, time: Timestamp, rest: &[Value<'a>]) -> Option<Result<Value<'a>>> {
+fn on_time<'a>(function: &str, time: Timestamp, rest: &[Value<'a>], meter: &mut Meter) -> Option<Result<Value<'a>>> {
     if !function.starts_with("get") {
         return None;
     }
     let offset = match rest {
         [] => 0,
-        [Value::String(zone)] => match zone_offset(zone) {
-            Some(offset) => offset,
-            None => return Some(failed(format!("unknown time zone {}", &**zone))),
-        },
+        [Value::String(zone)] => {
+            let counted = meter.step(zone.len() as u64);
+            match counted.and_then(|()| zones::offset_seconds(zone, time.seconds)) {
+                Ok(offset) => offset,
+                Err(why) => return Some(Err(why)),
+            }
+        }
         _ => return None,
     };
     let civil = time.civil(offset);

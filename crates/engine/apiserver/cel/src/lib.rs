@@ -23,6 +23,7 @@ mod format;
 mod formats;
 mod functions;
 mod json;
+mod lists;
 mod literals;
 mod macros;
 mod meter;
@@ -39,6 +40,7 @@ mod time;
 mod types;
 mod url;
 mod value;
+mod zones;
 
 #[cfg(test)]
 mod properties;

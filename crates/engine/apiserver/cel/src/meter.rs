@@ -187,7 +187,7 @@ pub(crate) fn call_cost(function: &str, arguments: &[Value<'_>], meter: &mut Met
             }
             _ => 1,
         },
-        _ => 1,
+        _ => crate::lists::call_cost(function, arguments).unwrap_or(1),
     })
 }
 
@@ -204,7 +204,8 @@ fn is_text(value: &Value<'_>) -> bool {
     matches!(value, Value::String(_) | Value::Bytes(_))
 }
 
-fn text_bytes(value: &Value<'_>) -> u64 {
+/// Returns the length of a string or byte string in bytes, and 0 for other values.
+pub(crate) fn text_bytes(value: &Value<'_>) -> u64 {
     match value {
         Value::String(text) => text.len() as u64,
         Value::Bytes(bytes) => bytes.len() as u64,

@@ -25,7 +25,10 @@ pub(crate) fn equal(a: &Value<'_>, b: &Value<'_>, meter: &mut Meter) -> Result<b
             meter.step(a.len() as u64 / 64)?;
             **a == **b
         }
-        (Value::Bytes(a), Value::Bytes(b)) => a == b,
+        (Value::Bytes(a), Value::Bytes(b)) => {
+            meter.step(a.len().min(b.len()) as u64 / 64)?;
+            a == b
+        }
         (Value::Duration(a), Value::Duration(b)) => a == b,
         (Value::Timestamp(a), Value::Timestamp(b)) => a == b,
         (Value::List(a), Value::List(b)) => equal_lists(a, b, meter)?,
@@ -82,7 +85,8 @@ fn equal_lists(a: &List<'_>, b: &List<'_>, meter: &mut Meter) -> Result<bool> {
     }
 }
 
-fn position(values: &[Value<'_>], wanted: &Value<'_>, meter: &mut Meter) -> Result<Option<usize>> {
+/// Returns the index of the first value that equals `wanted`.
+pub(crate) fn position(values: &[Value<'_>], wanted: &Value<'_>, meter: &mut Meter) -> Result<Option<usize>> {
     for (at, value) in values.iter().enumerate() {
         if equal(value, wanted, meter)? {
             return Ok(Some(at));
@@ -193,7 +197,7 @@ fn add<'a>(a: &Value<'a>, b: &Value<'a>, meter: &mut Meter) -> Result<Value<'a>>
         }
         (Value::Duration(a), Value::Duration(b)) => {
             let sum = a.plus(*b).map(Value::Duration);
-            sum.ok_or_else(|| EvalError::failed("duration overflow"))
+            sum.ok_or_else(|| EvalError::failed("integer overflow"))
         }
         (Value::Timestamp(time), Value::Duration(span)) | (Value::Duration(span), Value::Timestamp(time)) => {
             let sum = time.plus(*span).map(Value::Timestamp);
@@ -264,7 +268,7 @@ fn subtract<'a>(a: &Value<'a>, b: &Value<'a>) -> Result<Value<'a>> {
         (Value::Double(a), Value::Double(b)) => Ok(Value::Double(a - b)),
         (Value::Duration(a), Value::Duration(b)) => {
             let rest = a.minus(*b).map(Value::Duration);
-            rest.ok_or_else(|| EvalError::failed("duration overflow"))
+            rest.ok_or_else(|| EvalError::failed("integer overflow"))
         }
         (Value::Timestamp(a), Value::Duration(b)) => {
             let rest = a.minus(*b).map(Value::Timestamp);
@@ -272,7 +276,7 @@ fn subtract<'a>(a: &Value<'a>, b: &Value<'a>) -> Result<Value<'a>> {
         }
         (Value::Timestamp(a), Value::Timestamp(b)) => {
             let between = a.since(*b).map(Value::Duration);
-            between.ok_or_else(|| EvalError::failed("duration overflow"))
+            between.ok_or_else(|| EvalError::failed("integer overflow"))
         }
         _ => Err(EvalError::no_overload()),
     }

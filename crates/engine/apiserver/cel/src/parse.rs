@@ -3,11 +3,12 @@
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, OnceLock};
 
 use cel::common::ast::{self, EntryExpr, IdedExpr, LiteralValue, SourceInfo, operators};
 use cel::{Env, ParseErrors};
 
+use crate::environment::Dialect;
 use crate::error::Issue;
 use crate::expr::{Call, Comprehension, Element, Entry, Expr, Kind, Select};
 use crate::types::Type;
@@ -23,12 +24,16 @@ const CHAIN_MAX: usize = 500;
 /// Maximum number of error recoveries by the parser, as upstream.
 const RECOVERIES_MAX: u32 = 30;
 
-/// Parser environments with all macros. Built once, because that takes longer than parsing most expressions.
-static PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment);
-static BINDING_PARSERS: LazyLock<Env> = LazyLock::new(crate::macros::environment_with_bind);
+/// Returns the parser environment of a dialect. Built once, because that takes longer than parsing most expressions.
+fn parser_environment(dialect: Dialect) -> &'static Env {
+    static BUILT: [OnceLock<Env>; 8] = [const { OnceLock::new() }; 8];
+    let Dialect { strict, bind, lists } = dialect;
+    let index = 4 * usize::from(strict) + 2 * usize::from(bind) + usize::from(lists);
+    BUILT[index].get_or_init(|| crate::macros::environment(dialect))
+}
 
-/// Parses an expression. `bind_macro` enables `cel.bind`.
-pub(crate) fn parse(source: &str, bind_macro: bool) -> Result<Expr, Vec<Issue>> {
+/// Parses an expression and expands its macros.
+pub(crate) fn parse(source: &str, dialect: Dialect) -> Result<Expr, Vec<Issue>> {
     let nowhere = |message: String| {
         vec![Issue {
             line: 0,
@@ -45,7 +50,7 @@ pub(crate) fn parse(source: &str, bind_macro: bool) -> Result<Expr, Vec<Issue>> 
     if longest_chain(source) > CHAIN_MAX {
         return Err(nowhere(format!("expression recursion limit exceeded: {CHAIN_MAX}")));
     }
-    let parsers = if bind_macro { &BINDING_PARSERS } else { &PARSERS };
+    let parsers = parser_environment(dialect);
     let read = || {
         parsers
             .parser()

@@ -25,7 +25,8 @@ pub fn compile(expression: &str, environment: &Environment) -> Result<Program, C
     checked(expression, environment, false)
 }
 
-/// Like [`compile`], with all of Kubernetes' checks of literals.
+/// Like [`compile`], with all of Kubernetes' checks of literals, and without the list extension (`sort` and others) and
+/// the one-variable `existsOne`.
 ///
 /// # Errors
 /// As [`compile`]; also if a list or map literal mixes `dyn` with another type, a constant format string does not fit
@@ -38,10 +39,11 @@ pub fn compile_new(expression: &str, environment: &Environment) -> Result<Progra
     }
 }
 
-fn checked(expression: &str, environment: &Environment, strict: bool) -> Result<Program, CompileError> {
+fn checked(expression: &str, environment: &Environment, is_new: bool) -> Result<Program, CompileError> {
+    let dialect = environment.dialect(is_new);
     let invalid = |issues| CompileError::of_issues(issues, expression);
-    let mut expr = crate::parse::parse(expression, environment.bind_macro).map_err(invalid)?;
-    let result = crate::check::check(&mut expr, environment, expression, strict).map_err(invalid)?;
+    let mut expr = crate::parse::parse(expression, dialect).map_err(invalid)?;
+    let result = crate::check::check(&mut expr, environment, expression, dialect).map_err(invalid)?;
     Ok(Program { expr, result })
 }
 

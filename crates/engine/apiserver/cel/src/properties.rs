@@ -116,6 +116,10 @@ fn expression() -> impl Strategy<Value = String> {
         "major",
         "size",
         "sign",
+        "sort",
+        "distinct",
+        "reverse",
+        "flatten",
     ]);
     let second = prop::sample::select(vec![
         "indexOf",
@@ -137,7 +141,7 @@ fn expression() -> impl Strategy<Value = String> {
         "join",
         "replace",
     ]);
-    let walk = prop::sample::select(vec!["all", "exists", "exists_one", "map", "filter"]);
+    let walk = prop::sample::select(vec!["all", "exists", "exists_one", "map", "filter", "sortBy"]);
     leaf.prop_recursive(5, 40, 3, move |inner| {
         prop_oneof![
             (inner.clone(), operator.clone(), inner.clone()).prop_map(|(a, op, b)| format!("dyn({a}) {op} dyn({b})")),

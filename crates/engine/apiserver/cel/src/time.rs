@@ -9,10 +9,10 @@ use engenho_apimachinery::duration;
 use jiff::SignedDuration;
 use jiff::civil::Date;
 
-const NANOS_PER_SECOND: i64 = 1_000_000_000;
+pub(crate) const NANOS_PER_SECOND: i64 = 1_000_000_000;
 const SECONDS_PER_DAY: i64 = 86_400;
 /// The Gregorian calendar, weekdays included, repeats every 400 years.
-const SECONDS_PER_400_YEARS: i64 = 146_097 * SECONDS_PER_DAY;
+pub(crate) const SECONDS_PER_400_YEARS: i64 = 146_097 * SECONDS_PER_DAY;
 const UNIX_EPOCH: Date = Date::constant(1970, 1, 1);
 /// Unix times of the first second of year 1 and the last second of year 9999.
 const SECONDS_MIN: i64 = -62_135_596_800;
@@ -280,27 +280,6 @@ impl fmt::Display for Timestamp {
     }
 }
 
-/// Returns a time zone's offset in seconds east of UTC. Only numeric offsets (`+02:00`, `-5:30`) and the names of UTC
-/// are supported.
-pub(crate) fn zone_offset(zone: &str) -> Option<i64> {
-    if matches!(zone, "" | "UTC" | "Etc/UTC" | "GMT" | "Etc/GMT" | "Z") {
-        return Some(0);
-    }
-    let (sign, rest) = match zone.as_bytes().first()? {
-        b'-' => (-1, &zone[1..]),
-        b'+' => (1, &zone[1..]),
-        _ => (1, zone),
-    };
-    let (hours, minutes) = rest.split_once(':')?;
-    let number = |text: &str| {
-        text.bytes()
-            .all(|b| b.is_ascii_digit())
-            .then(|| text.parse::<u8>().ok())?
-    };
-    let (hours, minutes) = (i64::from(number(hours)?), i64::from(number(minutes)?));
-    (minutes < 60).then_some(sign * (hours * 3600 + minutes * 60))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -347,8 +326,6 @@ mod tests {
             (civil.month, civil.day, civil.day_of_year, civil.day_of_week),
             (2, 29, 59, 4)
         );
-        assert_eq!(zone_offset("-05:30"), Some(-19_800));
-        assert_eq!(zone_offset("America/Nowhere"), None);
     }
 
     #[test]

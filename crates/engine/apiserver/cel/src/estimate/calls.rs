@@ -3,6 +3,7 @@
 use super::Size;
 use crate::declarations::Overload;
 use crate::expr::{Call, Kind};
+use crate::lists::{self, SORT_BY_KEYS};
 use crate::meter::{CHECK_COST, scaled, selector_cost};
 use crate::types::Type;
 use crate::value::Value;
@@ -21,7 +22,26 @@ fn traversal(size: Size) -> u64 {
     scaled(size.max, 0.1)
 }
 
+/// Returns the estimate for a function of the list extension that costs `factor` for each element of its result.
+fn new_list(size: Size, factor: f64) -> (u64, Option<Size>) {
+    (scaled(size.max, factor).saturating_add(lists::BASE_COST), Some(size))
+}
+
+/// Returns the estimate for a function that compares the elements of a list with each other. Like upstream, this takes
+/// the number of pairs for the size of the result.
+fn pairwise(size: Size, is_text: bool) -> (u64, Option<Size>) {
+    new_list(size.times(size), lists::pair_cost(is_text))
+}
+
 impl Operands<'_> {
+    /// Returns an argument that is an integer literal, with 0 for a negative one.
+    fn literal(&self, index: usize) -> Option<u64> {
+        match &self.call.arguments.get(index)?.kind {
+            Kind::Literal(Value::Int(number)) => Some(u64::try_from(*number).unwrap_or(0)),
+            _ => None,
+        }
+    }
+
     fn argument(&self, index: usize) -> Size {
         self.arguments.get(index).copied().flatten().unwrap_or(Size::UNKNOWN)
     }
@@ -61,6 +81,18 @@ impl Operands<'_> {
                 return sized(traversal(first.plus(second)), first.plus(second));
             }
             ("_?_:_", _) => return sized(0, second.union(self.argument(2))),
+            ("slice", _) => {
+                let (start, end) = (self.literal(0).unwrap_or(0), self.literal(1).unwrap_or(target.max));
+                return new_list(Size::exactly(end.wrapping_sub(start)), 1.0);
+            }
+            ("lists.range", _) => return new_list(Size::exactly(self.literal(0).unwrap_or(u64::MAX)), 1.0),
+            ("reverse" | "flatten", [_]) => return new_list(target, 1.0),
+            ("flatten", _) => return new_list(target, self.literal(0).unwrap_or(u64::MAX) as f64),
+            ("distinct", _) => return pairwise(target, false),
+            ("sort", [Type::List(key)]) => return pairwise(target, matches!(**key, Type::String | Type::Bytes)),
+            (SORT_BY_KEYS, [_, Type::List(key)]) => {
+                return pairwise(first, matches!(**key, Type::String | Type::Bytes));
+            }
             ("_&&_" | "_||_", _) => 0,
             ("check", _) => CHECK_COST,
             ("fieldSelector" | "labelSelector", _) => selector_cost(first.max),

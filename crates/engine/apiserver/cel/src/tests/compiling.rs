@@ -96,6 +96,18 @@ fn literals_of_new_expressions_are_checked_strictly() {
 }
 
 #[test]
+fn stored_expressions_keep_forms_that_upstream_rejects() {
+    for expression in [
+        "[1, 2].existsOne(x, x == 1)",
+        "[1].all(__result__, __result__ == 1)",
+        "dyn == dyn",
+    ] {
+        assert!(compile_new(expression, &Environment::new()).is_err(), "{expression}");
+        assert_eq!(super::gives(expression), "true", "{expression}");
+    }
+}
+
+#[test]
 fn result_types_are_inferred() {
     for (expression, wanted) in [
         ("object.x == 1", "ok bool"),

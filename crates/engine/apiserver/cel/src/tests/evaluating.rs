@@ -7,7 +7,7 @@ use crate::authorizer::{Attributes, Authorizer, Decision, ResourceCheck, Target}
 use crate::{Bindings, Budget, Environment, Identity, Type, compile};
 
 #[track_caller]
-fn all(table: &[(&str, &str)]) {
+pub(super) fn all(table: &[(&str, &str)]) {
     for (expression, wanted) in table {
         assert_eq!(gives(expression), *wanted, "{expression}");
     }
@@ -120,7 +120,6 @@ fn comprehension_macros_evaluate() {
             "error: insert failed: key x already exists",
         ),
         ("[1].map(x, [x].map(x, x + 1))", "[[2]]"),
-        ("dyn(1).all(x, true)", "error: no such overload"),
     ]);
 }
 

@@ -4,6 +4,7 @@ mod compiling;
 mod costs;
 mod evaluating;
 mod limits;
+mod recorded;
 
 use serde_json::{Value as Json, json};
 

@@ -33,6 +33,8 @@ impl Expression {
 
     /// Returns the compiled selector.
     pub fn compiled(&self) -> Result<&Selector, &SelectorError> {
-        self.compiled.get_or_init(|| Selector::compile(&self.text)).as_ref()
+        self.compiled
+            .get_or_init(|| Selector::compile_stored(&self.text))
+            .as_ref()
     }
 }
