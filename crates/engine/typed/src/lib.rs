@@ -23,7 +23,8 @@ pub mod testing;
 use std::borrow::Cow;
 
 use engenho_catalog::Schema;
-use engenho_catalog::schema::definitions::builtin;
+use engenho_catalog::schema::definitions::{self, Definitions};
+use engenho_features::KubernetesVersion;
 use k8s_openapi::Resource;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -33,7 +34,7 @@ use serde_json::Value;
 /// # Errors
 /// Fails if the bytes are not a JSON object of that kind.
 pub fn from_slice<T: Resource + DeserializeOwned>(json: &[u8]) -> serde_json::Result<T> {
-    serde_json::from_slice(&readable(json, builtin().by_kind(T::GROUP, T::VERSION, T::KIND)))
+    serde_json::from_slice(&readable(json, struct_schemas().by_kind(T::GROUP, T::VERSION, T::KIND)))
 }
 
 /// Decodes part of an object, given the name of its definition, such as `io.k8s.api.core.v1.PodTemplateSpec`.
@@ -41,11 +42,17 @@ pub fn from_slice<T: Resource + DeserializeOwned>(json: &[u8]) -> serde_json::Re
 /// # Errors
 /// Fails if the value itself has the wrong type.
 pub fn from_value<T: DeserializeOwned>(mut value: Value, definition: &str) -> serde_json::Result<T> {
-    if let Some(schema) = builtin().get(definition) {
+    if let Some(schema) = struct_schemas().get(definition) {
         repair::repair(&mut value, schema);
     }
     // Decode from bytes, because each deserializer type compiles the struct's `Deserialize` impl again.
     serde_json::from_slice(&serde_json::to_vec(&value)?)
+}
+
+/// Returns the schemas of k8s-openapi's structs. They are those of the newest known version, whichever a cluster serves.
+fn struct_schemas() -> &'static Definitions {
+    const NEWEST: KubernetesVersion = KubernetesVersion::KNOWN[KubernetesVersion::KNOWN.len() - 1];
+    definitions::for_version(NEWEST)
 }
 
 /// Returns JSON that the schema's k8s-openapi struct can decode. Most objects need no repair and are only scanned.

@@ -5,7 +5,6 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use engenho_catalog::schema::definitions::builtin;
 use http::{Response, Uri, header};
 use http_body::{Body, Frame};
 use serde::Deserialize;
@@ -143,7 +142,7 @@ fn readable_object(json: &[u8]) -> Cow<'_, [u8]> {
     }
     let schema = serde_json::from_slice::<TypeMeta<'_>>(json).ok().and_then(|meta| {
         let (group, version) = meta.api_version.split_once('/').unwrap_or(("", meta.api_version));
-        builtin().by_kind(group, version, meta.kind)
+        crate::struct_schemas().by_kind(group, version, meta.kind)
     });
     crate::readable(json, schema)
 }
