@@ -371,3 +371,20 @@ async fn refusals_name_the_line_and_the_field_but_no_value() {
         );
     }
 }
+
+#[tokio::test]
+async fn prune_queue_keeps_metadata_of_other_writers() {
+    let mut rig = Rig::new().await;
+    for text in [map("a") + &map("b"), map("a")] {
+        rig.write("app.yaml", &text);
+        rig.after(0).await;
+    }
+    let path = "/api/v1/namespaces/kube-system/secrets/engenho-addons-pruning";
+    let patch = json!({"metadata": {"labels": {"backup": "daily"}}});
+    let (code, before) = rig.world.send("PATCH", path, patch).await;
+    assert_eq!(code, 200);
+    rig.much_later().await;
+    let after = rig.world.get(path).await.unwrap();
+    assert_ne!(after["data"], before["data"]);
+    assert_eq!(after["metadata"]["labels"], before["metadata"]["labels"]);
+}
