@@ -103,7 +103,7 @@ impl Checker<'_> {
         if let Some(of) = self.environment.variables.get(name) {
             return Some((of.clone(), false));
         }
-        if self.dialect.strict && name == "dyn" {
+        if self.dialect.strict_names() && name == "dyn" {
             return None;
         }
         type_named(name).map(|of| (Type::Type(Some(Arc::new(of))), true))

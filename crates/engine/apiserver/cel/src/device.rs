@@ -277,11 +277,14 @@ mod tests {
 
     #[test]
     fn stored_selectors_accept_more_than_new_ones() {
-        for expression in ["[1, 2].existsOne(x, x == 1)", "cel.bind(x, [2, 1], x.sort() == [1, 2])"] {
-            assert!(Selector::compile(expression).is_err(), "{expression}");
-            let stored = Selector::compile_stored(expression).unwrap();
-            assert!(stored.matches(&gpu()).unwrap(), "{expression}");
-        }
+        let expression = "cel.bind(x, [2, 1], x.sort() == [1, 2])";
+        assert!(Selector::compile(expression).is_err());
+        assert!(Selector::compile_stored(expression).unwrap().matches(&gpu()).unwrap());
+    }
+
+    #[test]
+    fn selectors_of_stored_templates_are_valid_in_new_claims() {
+        assert_eq!(matches("[1, 2].existsOne(x, x == 1)", &gpu()), Ok(true));
     }
 
     #[test]

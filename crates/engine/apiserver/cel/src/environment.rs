@@ -19,6 +19,15 @@ pub(crate) struct Dialect {
     pub(crate) lists: bool,
 }
 
+impl Dialect {
+    /// Returns whether `existsOne` with one variable, and the names `dyn` and `__result__`, are rejected.
+    ///
+    /// Device selectors, which alone have `cel.bind`, are exempt: stored ResourceClaimTemplates copy them into new claims.
+    pub(crate) fn strict_names(self) -> bool {
+        self.strict && !self.bind
+    }
+}
+
 /// Declared variables and their types.
 #[derive(Debug, Clone, Default)]
 pub struct Environment {

@@ -61,7 +61,7 @@ type Shape = fn(&mut MacroExprHelper<'_>, MacroArgs) -> Expansion;
 /// Returns a parser environment with the macros of a dialect.
 pub(crate) fn environment(dialect: Dialect) -> Env {
     let mapping = Variables {
-        reserves_result: dialect.strict,
+        reserves_result: dialect.strict_names(),
         ..Variables::MAPPING
     };
     let quantifier = Variables {
@@ -88,7 +88,7 @@ pub(crate) fn environment(dialect: Dialect) -> Env {
             comprehension("transformMapEntry", arguments, Variables::TWO, transform_map_entry),
         ]);
     }
-    if !dialect.strict {
+    if !dialect.strict_names() {
         // Upstream has this spelling only with two variables.
         macros.push(comprehension("existsOne", 2, quantifier, exists_one));
     }
