@@ -4,15 +4,19 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use anyhow::Context;
+use engenho_catalog::schema::Description;
 use engenho_catalog::table::FIELD_PREFIX;
 use serde_json::Value;
 
 use super::source::{Source, list, text};
 
+/// Start of the text that OpenAPI appends to the description of an enum, and columns do not.
+const ENUM_VALUES: &str = "\n\nPossible enum values:";
+
 /// Generates the table: a header line per resource, then one line `type[/format] priority field name` per column.
 /// `field` is an API field with the same description as the column, or `-`.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
-    let fields = fields();
+    let fields = fields(source)?;
     let mut out = String::new();
     for file in source.names("tables", "api")? {
         let document = source.json(&format!("tables/{file}.json"))?;
@@ -42,21 +46,26 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
 }
 
 /// Returns the fields of built-in kinds, keyed by their description.
-fn fields() -> BTreeMap<String, Vec<String>> {
-    let mut fields = BTreeMap::<_, Vec<_>>::new();
-    for (name, definition) in engenho_descriptions::all() {
+fn fields(source: &mut Source) -> anyhow::Result<BTreeMap<String, Vec<String>>> {
+    let swagger = source.json("openapi/v2.json")?;
+    let definitions = swagger["definitions"]
+        .as_object()
+        .context("/openapi/v2 has no definitions")?;
+    let mut fields = BTreeMap::<String, Vec<String>>::new();
+    for (name, definition) in definitions {
         let Some(name) = name.strip_prefix(FIELD_PREFIX) else {
             continue;
         };
-        for (property, described) in definition.properties {
+        for (property, described) in Description::of(definition).properties {
+            let description = described.text.split(ENUM_VALUES).next().unwrap_or_default();
             fields
-                .entry(described.text)
+                .entry(description.to_owned())
                 .or_default()
                 .push(format!("{name}.{property}"));
         }
     }
     fields.remove("");
-    fields
+    Ok(fields)
 }
 
 /// Sort key for fields with the same description: `ObjectMeta` fields first, then fields of the same API group and

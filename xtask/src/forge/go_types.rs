@@ -7,7 +7,6 @@ use std::fmt::Write as _;
 use std::sync::LazyLock;
 
 use anyhow::{Context, bail, ensure};
-use engenho_catalog::schema::definitions;
 use regex::Regex;
 
 use super::source::Source;
@@ -64,17 +63,14 @@ enum ZeroEncoding {
 
 /// Generates the table from a directory of Go module checkouts (`api`, `apimachinery`, ...).
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
+    let schemas = super::read_table(source.kubernetes, "schemas.txt")?;
     let mut types = Types {
         source,
         packages: BTreeMap::new(),
     };
-    let definitions = definitions::builtin();
     let mut out = String::from("\n");
-    for name in definitions.names() {
-        let Some(node) = definitions.find(name).and_then(|at| definitions.node(at)) else {
-            bail!("failed to read definition {name}");
-        };
-        if node.properties.is_empty() {
+    for (name, properties) in outline(&schemas) {
+        if properties.is_empty() {
             continue;
         }
         let (package, type_name) = go_type_of(name).with_context(|| format!("no Go package for {name}"))?;
@@ -83,13 +79,13 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
             .zeros(&package, type_name, &mut zeros)
             .with_context(|| name.to_owned())?;
         let mut by_zero: BTreeMap<ZeroEncoding, Vec<&str>> = BTreeMap::new();
-        for (property, _) in &node.properties {
+        for &property in &properties {
             let zero = zeros
-                .get(property.as_ref())
+                .get(property)
                 .with_context(|| format!("{name} has no field {property}"))?;
             // An object's `kind` and `apiVersion` are always set.
             if let Some(zero) = zero
-                && !matches!(property.as_ref(), "kind" | "apiVersion" if node.property("metadata").is_some())
+                && !matches!(property, "kind" | "apiVersion" if properties.contains(&"metadata"))
             {
                 by_zero.entry(*zero).or_default().push(property);
             }
@@ -109,6 +105,23 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
         out.push('\n');
     }
     Ok(out)
+}
+
+/// Returns the name of each definition in a schema table, with the names of its properties.
+fn outline(schemas: &str) -> Vec<(&str, Vec<&str>)> {
+    let mut definitions: Vec<(&str, Vec<&str>)> = Vec::new();
+    for line in schemas
+        .lines()
+        .filter(|line| !line.is_empty() && !line.starts_with('#'))
+    {
+        let name = line.split_whitespace().next().unwrap_or_default();
+        if !line.starts_with(' ') {
+            definitions.push((name, Vec::new()));
+        } else if let Some((_, properties)) = definitions.last_mut() {
+            properties.push(name);
+        }
+    }
+    definitions
 }
 
 /// Returns the Go package and type of a definition: `io.k8s.api.core.v1.Pod` is `Pod` in `api/core/v1`.
@@ -328,6 +341,20 @@ func (p Phase) MarshalJSON() ([]byte, error) {
             ("switch", "*bool", false),
         ];
         assert_eq!(parsed, expected);
+    }
+
+    #[test]
+    fn outline_agrees_with_the_catalog() {
+        for &kubernetes in engenho_features::KubernetesVersion::KNOWN {
+            let schemas = crate::forge::read_table(kubernetes, "schemas.txt").expect("a table");
+            let definitions = engenho_catalog::schema::definitions::for_version(kubernetes);
+            let found = outline(&schemas);
+            assert_eq!(found.len(), definitions.len());
+            for (name, properties) in found {
+                let schema = definitions.get(name).expect("a definition");
+                assert!(schema.properties().map(|(name, _)| name).eq(properties), "{name}");
+            }
+        }
     }
 
     #[test]

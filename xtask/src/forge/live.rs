@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use engenho_features::KubernetesVersion;
 use engenho_harness::{ApiClient, eventually};
 use serde_json::Value;
 
@@ -14,8 +15,8 @@ use crate::upstream::Upstream;
 const JSON: &str = "application/json";
 const TABLE: &str = "application/json;as=Table;v=v1;g=meta.k8s.io";
 
-/// Starts the server and fills `root` with `discovery/`, `openapi/v3/`, `tables/` and `boot/`.
-pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow::Result<()> {
+/// Starts the server and fills `root` with `discovery/`, `openapi/`, `tables/` and `boot/`. Returns its version.
+pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow::Result<KubernetesVersion> {
     let upstream = Upstream::start(kube_apiserver, etcd).await?;
     let folder = ResponseSaver {
         client: &upstream.client,
@@ -23,10 +24,10 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
     };
     let version = upstream.client.get("/version").await?.want(200)?.json()?;
     let version = text(&version, "gitVersion")?;
-    ensure!(
-        version.starts_with("v1.34."),
-        "kube-apiserver is {version}; the catalog describes 1.34"
-    );
+    let minor = version.split('.').take(2).collect::<Vec<_>>().join(".");
+    let kubernetes = minor
+        .parse::<KubernetesVersion>()
+        .with_context(|| format!("kube-apiserver is {version}; see \"Add a Kubernetes version\" in CONTRIBUTING.md"))?;
     // A controller inside the server writes this status, possibly after the server is ready.
     eventually("every FlowSchema has a status", Duration::from_secs(60), async || {
         let schemas = upstream
@@ -63,6 +64,7 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
             }
         }
     }
+    folder.save("openapi/v2", JSON, "openapi/v2").await?;
     let index = folder.save("openapi/v3", JSON, "openapi/v3/index").await?;
     for path in index["paths"].as_object().context("/openapi/v3 lists no paths")?.keys() {
         folder
@@ -74,7 +76,8 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
             .await?;
     }
     println!("forge: read the reference data from kube-apiserver {version}");
-    upstream.stop().await
+    upstream.stop().await?;
+    Ok(kubernetes)
 }
 
 /// Saves responses as files.

@@ -15,7 +15,8 @@ mod source;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
+use engenho_features::KubernetesVersion;
 
 use source::Source;
 
@@ -35,6 +36,9 @@ pub struct Args {
     /// Generate only the feature gate table, from upstream's versioned_feature_list.yaml; repeat for each version
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "go_types", "kube_apiserver"])]
     feature_list: Vec<PathBuf>,
+    /// Kubernetes version of --from or --go-types, as MAJOR.MINOR
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["kube_apiserver", "feature_list"])]
+    kubernetes_version: Option<KubernetesVersion>,
     /// etcd binary for kube-apiserver
     #[arg(long, value_name = "FILE", default_value = "etcd")]
     etcd: PathBuf,
@@ -59,15 +63,19 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     if !args.feature_list.is_empty() {
         return gates::run(&args.feature_list, args.check);
     }
-    if let Some(from) = &args.go_types {
-        return tables(from, &[("zeros.txt", go_types::table)], args.check);
-    }
     if let Some(kube_apiserver) = &args.kube_apiserver {
         let folder = tempfile::tempdir()?;
-        tokio::runtime::Runtime::new()?.block_on(live::download(kube_apiserver, &args.etcd, folder.path()))?;
-        return tables(folder.path(), &SERVED, args.check);
+        let download = live::download(kube_apiserver, &args.etcd, folder.path());
+        let kubernetes = tokio::runtime::Runtime::new()?.block_on(download)?;
+        return tables(kubernetes, folder.path(), &SERVED, args.check);
     }
-    let default = crate::workspace().join("../shared/k8s-1.34");
+    let kubernetes = args
+        .kubernetes_version
+        .context("no Kubernetes version; pass --kubernetes-version, or a server with --kube-apiserver")?;
+    if let Some(from) = &args.go_types {
+        return tables(kubernetes, from, &[("zeros.txt", go_types::table)], args.check);
+    }
+    let default = crate::workspace().join(format!("../shared/k8s-{kubernetes}"));
     let from = args.from.unwrap_or(default);
     if !from.is_dir() {
         if args.check {
@@ -79,17 +87,42 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             from.display()
         );
     }
-    tables(&from, &SERVED, args.check)
+    tables(kubernetes, &from, &SERVED, args.check)
 }
 
-fn tables(from: &Path, made: &[(&str, TableGenerator)], check: bool) -> anyhow::Result<()> {
-    let data = crate::workspace().join("crates/engine/catalog/data");
+fn data_folder(kubernetes: KubernetesVersion) -> PathBuf {
+    crate::workspace().join(format!("crates/engine/catalog/data/{kubernetes}"))
+}
+
+/// Reads a table of the catalog from disk, so that xtask need not be rebuilt between two generators.
+pub fn read_table(kubernetes: KubernetesVersion, file: &str) -> anyhow::Result<String> {
+    let path = data_folder(kubernetes).join(file);
+    let table = fs::read_to_string(&path).with_context(|| format!("failed to read {}", path.display()))?;
+    ensure!(
+        is_of_version(&table, kubernetes),
+        "{file} of {kubernetes} is not generated yet; run `cargo xtask forge --kube-apiserver FILE` first"
+    );
+    Ok(table)
+}
+
+fn is_of_version(table: &str, kubernetes: KubernetesVersion) -> bool {
+    table.starts_with(&format!("# Kubernetes {kubernetes},"))
+}
+
+fn tables(
+    kubernetes: KubernetesVersion,
+    from: &Path,
+    made: &[(&str, TableGenerator)],
+    check: bool,
+) -> anyhow::Result<()> {
+    let data = data_folder(kubernetes);
     let mut stale = Vec::new();
     for (file, make) in made {
-        let mut source = Source::new(from);
+        let mut source = Source::new(from, kubernetes);
         let body = make(&mut source).with_context(|| format!("failed to generate {file}"))?;
         let table = format!(
-            "# Kubernetes 1.34, facts only. Written by `cargo xtask forge`: edit the generator, not this file.\n\
+            "# Kubernetes {kubernetes}, facts only. \
+             Written by `cargo xtask forge`: edit the generator, not this file.\n\
              # BLAKE3 of the {} source files: {}\n{body}",
             source.count(),
             source.hash(),
@@ -97,14 +130,20 @@ fn tables(from: &Path, made: &[(&str, TableGenerator)], check: bool) -> anyhow::
         let path = data.join(file);
         let current = fs::read_to_string(&path).unwrap_or_default();
         // Ignore the hash, because a live server's responses have different uids and times on every start.
-        if facts(&current).eq(facts(&table)) {
-            println!("forge: {file} is current ({} KiB)", table.len().div_ceil(1024));
+        if is_of_version(&current, kubernetes) && facts(&current).eq(facts(&table)) {
+            println!(
+                "forge: {kubernetes}/{file} is current ({} KiB)",
+                table.len().div_ceil(1024)
+            );
         } else if check {
-            println!("forge: {file} differs: {}", first_difference(&current, &table));
+            println!(
+                "forge: {kubernetes}/{file} differs: {}",
+                first_difference(&current, &table)
+            );
             stale.push(*file);
         } else {
             fs::write(&path, &table).with_context(|| format!("failed to write {}", path.display()))?;
-            println!("forge: wrote {file} ({} KiB)", table.len().div_ceil(1024));
+            println!("forge: wrote {kubernetes}/{file} ({} KiB)", table.len().div_ceil(1024));
         }
     }
     if !stale.is_empty() {

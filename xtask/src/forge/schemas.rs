@@ -9,10 +9,13 @@ use serde_json::{Map, Value};
 
 use super::source::Source;
 
+const KINDS: &str = "x-kubernetes-group-version-kind";
+
 /// Generates the table. Fails if a definition differs between documents, or uses a keyword that `Node` cannot
 /// represent.
 pub fn table(source: &mut Source) -> anyhow::Result<String> {
     let mut definitions: BTreeMap<String, Value> = BTreeMap::new();
+    let swagger = source.json("openapi/v2.json")?;
     for name in source.names("openapi/v3", "")? {
         if name == "index" {
             continue;
@@ -20,7 +23,11 @@ pub fn table(source: &mut Source) -> anyhow::Result<String> {
         let document = source.json(&format!("openapi/v3/{name}.json"))?;
         let schemas = document.pointer("/components/schemas").and_then(Value::as_object);
         for (definition, schema) in schemas.into_iter().flatten() {
-            let schema = without_descriptions(schema);
+            let mut schema = without_descriptions(schema);
+            // A v3 document may list a kind such as DeleteOptions only for its own group. v2 lists all groups.
+            if let Some(kinds) = swagger["definitions"][definition].get(KINDS) {
+                schema[KINDS] = kinds.clone();
+            }
             match definitions.get(definition) {
                 Some(have) => ensure!(*have == schema, "{definition} differs between documents"),
                 None => drop(definitions.insert(definition.clone(), schema)),

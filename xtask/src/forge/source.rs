@@ -5,18 +5,22 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 /// Reads documents under one directory.
 pub struct Source {
+    /// The version that the documents describe.
+    pub kubernetes: KubernetesVersion,
     root: PathBuf,
     read: BTreeMap<String, blake3::Hash>,
 }
 
 impl Source {
     /// Creates a reader for `root`.
-    pub fn new(root: &Path) -> Source {
+    pub fn new(root: &Path, kubernetes: KubernetesVersion) -> Source {
         Source {
+            kubernetes,
             root: root.to_owned(),
             read: BTreeMap::new(),
         }

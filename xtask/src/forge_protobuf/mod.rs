@@ -12,6 +12,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail};
+use engenho_features::KubernetesVersion;
 
 use golang::Package;
 
@@ -22,6 +23,9 @@ pub struct Args {
     /// `k8s.io/kube-aggregator`
     #[arg(long)]
     from: PathBuf,
+    /// Kubernetes version of the sources, as MAJOR.MINOR
+    #[arg(long, value_name = "VERSION")]
+    kubernetes_version: KubernetesVersion,
     /// Do not write; fail if the committed table is out of date
     #[arg(long)]
     check: bool,
@@ -29,6 +33,9 @@ pub struct Args {
 
 /// Writes or checks the table.
 pub fn run(args: Args) -> anyhow::Result<()> {
+    let kubernetes = args.kubernetes_version;
+    let kinds = crate::forge::read_table(kubernetes, "kinds.txt")?;
+    let api_versions: Vec<&str> = kinds.lines().filter_map(|line| line.strip_prefix("version ")).collect();
     let mut files = Vec::new();
     find(&args.from, &args.from, &mut files)?;
     files.sort();
@@ -55,13 +62,16 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         sources += package.sources.len();
         packages.push((file.clone(), package));
     }
-    let body = table::render(&compiler.file_descriptor_set(), &packages)?;
+    let body = table::render(&compiler.file_descriptor_set(), &packages, &api_versions)?;
     let table = format!(
-        "# Kubernetes 1.34, facts only. Written by `cargo xtask forge-protobuf`: edit the generator, not this file.\n\
+        "# Kubernetes {kubernetes}, facts only. \
+         Written by `cargo xtask forge-protobuf`: edit the generator, not this file.\n\
          # BLAKE3 of the {sources} source files: {}\n{body}",
         hasher.finalize(),
     );
-    let path = crate::workspace().join("crates/engine/apiserver/protobuf/data/messages.txt");
+    let path = crate::workspace().join(format!(
+        "crates/engine/apiserver/protobuf/data/{kubernetes}/messages.txt"
+    ));
     let current = fs::read_to_string(&path).unwrap_or_default();
     if current == table {
         println!(

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
-use engenho_catalog::Catalog;
+use engenho_catalog::resource::api_version;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 
@@ -30,11 +30,14 @@ struct Message<'a> {
     go: &'a Package,
 }
 
-/// Returns the body of the table.
-pub fn render(set: &FileDescriptorSet, packages: &[(PathBuf, Package)]) -> anyhow::Result<String> {
+/// Returns the body of the table for the kinds of `api_versions`, such as `apps/v1`.
+pub fn render(
+    set: &FileDescriptorSet,
+    packages: &[(PathBuf, Package)],
+    api_versions: &[&str],
+) -> anyhow::Result<String> {
     let mut messages = BTreeMap::new();
     let mut served = BTreeMap::new();
-    let catalog = Catalog::builtin();
     for file in &set.file {
         let found = packages
             .iter()
@@ -44,9 +47,9 @@ pub fn render(set: &FileDescriptorSet, packages: &[(PathBuf, Package)]) -> anyho
         let version = package.rsplit('.').next().unwrap_or_default();
         if let Some(group) = &found.1.group
             && (package.starts_with("k8s.io.apimachinery.pkg.apis.meta.")
-                || catalog.group_version(group, version).is_some())
+                || api_versions.contains(&api_version(group, version).as_str()))
         {
-            served.insert(package, engenho_catalog::resource::api_version(group, version));
+            served.insert(package, api_version(group, version));
         }
         for descriptor in &file.message_type {
             let message = Message {

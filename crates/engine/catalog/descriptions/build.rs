@@ -54,6 +54,8 @@ fn definitions() -> Map<String, Value> {
     let mut generator = SchemaGenerator::default();
     describe!(
         generator,
+        admissionregistration::MutatingAdmissionPolicy,
+        admissionregistration::MutatingAdmissionPolicyBinding,
         admissionregistration::MutatingWebhookConfiguration,
         admissionregistration::ValidatingAdmissionPolicy,
         admissionregistration::ValidatingAdmissionPolicyBinding,

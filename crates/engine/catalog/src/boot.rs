@@ -1,30 +1,38 @@
 //! Bootstrap objects of a new cluster: RBAC policy, APF configuration, PriorityClasses and system namespaces.
 
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
-static TABLE: &str = include_str!("../data/boot.txt");
+use crate::embedded::{IMPLIED, PerVersion, slot};
+
+static TABLES: PerVersion<&str> = crate::include_tables!("../data", "boot.txt");
+
+/// Returns [`objects_for_version`] of Kubernetes 1.34.
+pub fn objects() -> impl Iterator<Item = Value> {
+    objects_for_version(IMPLIED)
+}
 
 /// Parses and returns all bootstrap objects: namespaces first, then sorted by kind, namespace and name.
 ///
 /// They lack the fields that the server sets on creation (uid, resourceVersion, creationTimestamp, managedFields, and
 /// lastTransitionTime of conditions). Objects that depend on configuration, such as the `kubernetes` Service, are not
 /// included.
-pub fn objects() -> impl Iterator<Item = Value> {
+pub fn objects_for_version(kubernetes: KubernetesVersion) -> impl Iterator<Item = Value> {
     // The table is embedded, and a test checks that every line parses.
-    lines().filter_map(|line| serde_json::from_str(line).ok())
+    lines(kubernetes).filter_map(|line| serde_json::from_str(line).ok())
 }
 
 /// Returns the bootstrap objects of one kind, such as `("rbac.authorization.k8s.io/v1", "ClusterRole")`, without
-/// parsing the others.
+/// parsing the others. They are those of Kubernetes 1.34.
 pub fn objects_of(api_version: &str, kind: &str) -> impl Iterator<Item = Value> {
     let head = format!(r#"{{"apiVersion":"{api_version}","kind":"{kind}","#);
-    lines()
+    lines(IMPLIED)
         .filter(move |line| line.starts_with(&head))
         .filter_map(|line| serde_json::from_str(line).ok())
 }
 
-fn lines() -> impl Iterator<Item = &'static str> {
-    TABLE.lines().filter(|line| line.starts_with('{'))
+fn lines(kubernetes: KubernetesVersion) -> impl Iterator<Item = &'static str> {
+    TABLES[slot(kubernetes)].lines().filter(|line| line.starts_with('{'))
 }
 
 #[cfg(test)]
@@ -34,17 +42,19 @@ mod tests {
 
     #[test]
     fn every_object_parses_and_is_of_a_served_kind() {
-        assert_eq!(objects().count(), lines().count());
-        for object in objects() {
-            let version = object["apiVersion"].as_str().expect("apiVersion");
-            let (group, version) = version.split_once('/').unwrap_or(("", version));
-            let kind = object["kind"].as_str().expect("kind");
-            assert!(
-                Catalog::builtin().kind(group, version, kind).is_some(),
-                "{group}/{version} {kind}"
-            );
-            assert!(object["metadata"]["name"].is_string());
-            assert!(object["metadata"].get("uid").is_none());
+        for &kubernetes in KubernetesVersion::KNOWN {
+            assert_eq!(objects_for_version(kubernetes).count(), lines(kubernetes).count());
+            for object in objects_for_version(kubernetes) {
+                let version = object["apiVersion"].as_str().expect("apiVersion");
+                let (group, version) = version.split_once('/').unwrap_or(("", version));
+                let kind = object["kind"].as_str().expect("kind");
+                assert!(
+                    Catalog::for_version(kubernetes).kind(group, version, kind).is_some(),
+                    "{group}/{version} {kind}"
+                );
+                assert!(object["metadata"]["name"].is_string());
+                assert!(object["metadata"].get("uid").is_none());
+            }
         }
     }
 

@@ -3,8 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use engenho_features::KubernetesVersion;
+
+use crate::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
 use crate::resource::Resource;
-use crate::schema::{Schema, definitions};
+use crate::schema::Schema;
+use crate::schema::definitions::{self, Definitions};
 use crate::{Str, kinds};
 
 /// An API group with its versions, most preferred first.
@@ -26,19 +30,50 @@ pub struct GroupVersion {
 }
 
 /// All served API resources. Cheap to clone, because the resources are shared.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct Catalog {
+    kubernetes: KubernetesVersion,
     groups: Vec<Group>,
     /// Number of leading groups that are built in.
     builtin_groups: usize,
     versions: BTreeMap<(Str, Str), GroupVersion>,
 }
 
+impl Default for Catalog {
+    fn default() -> Self {
+        Self::empty(IMPLIED)
+    }
+}
+
 impl Catalog {
+    pub(crate) fn empty(kubernetes: KubernetesVersion) -> Self {
+        Self {
+            kubernetes,
+            groups: Vec::new(),
+            builtin_groups: 0,
+            versions: BTreeMap::new(),
+        }
+    }
+
     /// Returns the catalog of a Kubernetes 1.34 API server without custom resources.
     pub fn builtin() -> &'static Catalog {
-        static BUILTIN: OnceLock<Catalog> = OnceLock::new();
-        BUILTIN.get_or_init(kinds::builtin)
+        Self::for_version(IMPLIED)
+    }
+
+    /// Returns the catalog of a Kubernetes version, without custom resources.
+    pub fn for_version(kubernetes: KubernetesVersion) -> &'static Catalog {
+        static PARSED: PerVersion<OnceLock<Catalog>> = [const { OnceLock::new() }; VERSIONS];
+        PARSED[slot(kubernetes)].get_or_init(|| kinds::read(kubernetes))
+    }
+
+    /// Returns the Kubernetes version of the built-in resources.
+    pub fn kubernetes_version(&self) -> KubernetesVersion {
+        self.kubernetes
+    }
+
+    /// Returns the built-in definitions of this catalog's Kubernetes version.
+    pub fn definitions(&self) -> &'static Definitions {
+        definitions::for_version(self.kubernetes)
     }
 
     /// Returns the groups in discovery order: the core group (named "") first, then as `/apis` lists them.
@@ -103,7 +138,7 @@ impl Catalog {
     pub fn schema(&self, group: &str, version: &str, kind: &str) -> Option<Schema<'_>> {
         match self.kind(group, version, kind) {
             Some(resource) => resource.schema(),
-            None => definitions::builtin().by_kind(group, version, kind),
+            None => self.definitions().by_kind(group, version, kind),
         }
     }
 
@@ -234,6 +269,25 @@ mod tests {
         assert!(catalog.resource("apps", "v2", "deployments").is_none());
         assert!(catalog.resource("apps", "v1", "pods").is_none());
         assert_eq!(catalog.resources().count(), 66);
+    }
+
+    #[test]
+    fn kinds_and_nested_fields_are_those_of_the_kubernetes_version() {
+        for (catalog, is_new) in [
+            (Catalog::builtin(), false),
+            (Catalog::for_version(KubernetesVersion::V1_36), true),
+        ] {
+            let policy = catalog.kind("admissionregistration.k8s.io", "v1", "MutatingAdmissionPolicy");
+            assert_eq!(policy.is_some(), is_new);
+            for (kind, parent, field) in [
+                ("Deployment", "spec.template.spec", "schedulingGroup"),
+                ("DeploymentList", "metadata", "shardInfo"),
+            ] {
+                let root = catalog.schema("apps", "v1", kind).expect("a kind");
+                let parent = parent.split('.').try_fold(root, |schema, name| schema.property(name));
+                assert_eq!(parent.expect("a field").property(field).is_some(), is_new, "{field}");
+            }
+        }
     }
 
     #[test]

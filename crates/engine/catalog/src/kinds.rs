@@ -17,23 +17,23 @@
 
 use std::sync::Arc;
 
+use engenho_features::KubernetesVersion;
+
 use crate::Str;
 use crate::catalog::Catalog;
+use crate::embedded::{PerVersion, slot};
 use crate::resource::{GroupVersionKind, Resource, SchemaSource, Subresource, Verb, VerbSet};
-use crate::schema::{SchemaType, definitions};
+use crate::schema::SchemaType;
+use crate::schema::definitions::Definitions;
 
-pub(crate) const TABLE: &str = include_str!("../data/kinds.txt");
+pub(crate) const TABLES: PerVersion<&str> = crate::include_tables!("../data", "kinds.txt");
 
 /// Builds the catalog of the built-in resources.
-pub(crate) fn builtin() -> Catalog {
-    read(TABLE)
-}
-
-fn read(table: &'static str) -> Catalog {
-    let mut catalog = Catalog::default();
+pub(crate) fn read(kubernetes: KubernetesVersion) -> Catalog {
+    let mut catalog = Catalog::empty(kubernetes);
     let mut current: (&str, &str) = ("", "");
     let mut pending: Option<Resource> = None;
-    for line in table.lines() {
+    for line in TABLES[slot(kubernetes)].lines() {
         if line.starts_with('#') || line.is_empty() {
             continue;
         }
@@ -51,7 +51,7 @@ fn read(table: &'static str) -> Catalog {
                 current = name.split_once('/').unwrap_or(("", name));
                 catalog.push_version(Str::Borrowed(current.0), Str::Borrowed(current.1));
             }
-            None => pending = resource(current, line),
+            None => pending = resource(catalog.definitions(), current, line),
         }
     }
     if let Some(done) = pending {
@@ -60,10 +60,14 @@ fn read(table: &'static str) -> Catalog {
     catalog
 }
 
-fn resource((group, version): (&'static str, &'static str), line: &'static str) -> Option<Resource> {
+fn resource(
+    definitions: &Definitions,
+    (group, version): (&'static str, &'static str),
+    line: &'static str,
+) -> Option<Resource> {
     let mut words = line.split(' ');
     let (plural, singular, kind, scope) = (words.next()?, words.next()?, words.next()?, words.next()?);
-    let schema = match definitions::builtin().find_kind(group, version, kind) {
+    let schema = match definitions.find_kind(group, version, kind) {
         Some(index) => SchemaSource::Builtin(index),
         None => SchemaSource::None,
     };
@@ -140,26 +144,28 @@ mod tests {
 
     #[test]
     fn every_line_of_the_table_is_a_resource() {
-        let lines = |indent: bool| {
-            let entries = TABLE
-                .lines()
-                .filter(|line| !line.starts_with('#') && !line.starts_with("version "));
-            entries
-                .filter(|line| !line.is_empty() && line.starts_with("  ") == indent)
-                .count()
-        };
-        let catalog = builtin();
-        assert_eq!(catalog.resources().count(), lines(false));
-        assert_eq!(
-            catalog
-                .resources()
-                .map(|resource| resource.subresources.len())
-                .sum::<usize>(),
-            lines(true)
-        );
-        for resource in catalog.resources() {
-            assert!(!resource.verbs.is_empty(), "{}", resource.plural);
-            assert!(resource.schema().is_some(), "no schema for {}", resource.kind);
+        for &kubernetes in KubernetesVersion::KNOWN {
+            let lines = |indent: bool| {
+                let entries = TABLES[slot(kubernetes)]
+                    .lines()
+                    .filter(|line| !line.starts_with('#') && !line.starts_with("version "));
+                entries
+                    .filter(|line| !line.is_empty() && line.starts_with("  ") == indent)
+                    .count()
+            };
+            let catalog = read(kubernetes);
+            assert_eq!(catalog.resources().count(), lines(false));
+            assert_eq!(
+                catalog
+                    .resources()
+                    .map(|resource| resource.subresources.len())
+                    .sum::<usize>(),
+                lines(true)
+            );
+            for resource in catalog.resources() {
+                assert!(!resource.verbs.is_empty(), "{}", resource.plural);
+                assert!(resource.schema().is_some(), "no schema for {}", resource.kind);
+            }
         }
     }
 }

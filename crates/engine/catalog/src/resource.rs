@@ -141,7 +141,7 @@ impl Subresource {
 /// Source of a resource's schema.
 #[derive(Clone, Debug)]
 pub enum SchemaSource {
-    /// A definition in the built-in table, by index.
+    /// A definition in a built-in table, by index. The index also identifies the Kubernetes version.
     Builtin(u16),
     /// Built at run time from a CRD.
     Owned(Arc<CustomSchema>),
@@ -259,7 +259,7 @@ impl Resource {
     /// Returns the schema of this resource's kind.
     pub fn schema(&self) -> Option<Schema<'_>> {
         match &self.schema {
-            SchemaSource::Builtin(index) => definitions::builtin().at(*index),
+            SchemaSource::Builtin(index) => definitions::containing(*index)?.at(*index),
             SchemaSource::Owned(of) => Some(Schema::new(&of.node)),
             SchemaSource::None => None,
         }

@@ -1,8 +1,11 @@
 //! Table column definitions (`meta.k8s.io/v1 Table`) of built-in resources, as printed by `kubectl get`.
 
-use crate::Str;
+use engenho_features::KubernetesVersion;
 
-static TABLE: &str = include_str!("../data/columns.txt");
+use crate::Str;
+use crate::embedded::{IMPLIED, PerVersion, slot};
+
+static TABLES: PerVersion<&str> = crate::include_tables!("../data", "columns.txt");
 
 /// A Table column definition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,10 +27,18 @@ pub const FIELD_PREFIX: &str = "io.k8s.";
 /// Placeholder in the table for a column without a field.
 const NO_FIELD: &str = "-";
 
-/// Returns the columns of a resource, or [`default_columns`] if it has none.
+/// Returns [`columns_for_version`] of Kubernetes 1.34.
 pub fn columns(group: &str, version: &str, plural: &str) -> Vec<Column> {
+    columns_for_version(IMPLIED, group, version, plural)
+}
+
+/// Returns the columns of a resource, or [`default_columns`] if it has none.
+pub fn columns_for_version(kubernetes: KubernetesVersion, group: &str, version: &str, plural: &str) -> Vec<Column> {
     let head = format!("{} {plural}", crate::resource::api_version(group, version));
-    let mut lines = TABLE.lines().skip_while(|line| *line != head).skip(1);
+    let mut lines = TABLES[slot(kubernetes)]
+        .lines()
+        .skip_while(|line| *line != head)
+        .skip(1);
     let columns: Vec<Column> = lines
         .by_ref()
         .map_while(|line| line.strip_prefix("  "))
@@ -53,9 +64,16 @@ pub fn default_columns() -> Vec<Column> {
     .into()
 }
 
-/// Iterates over the fields of all columns, with duplicates.
+/// Returns [`fields_for_version`] of Kubernetes 1.34.
 pub fn fields() -> impl Iterator<Item = &'static str> {
-    let columns = TABLE.lines().filter_map(|line| line.strip_prefix("  "));
+    fields_for_version(IMPLIED)
+}
+
+/// Iterates over the fields of all columns, with duplicates.
+pub fn fields_for_version(kubernetes: KubernetesVersion) -> impl Iterator<Item = &'static str> {
+    let columns = TABLES[slot(kubernetes)]
+        .lines()
+        .filter_map(|line| line.strip_prefix("  "));
     columns
         .filter_map(|line| line.split(' ').nth(2))
         .filter(|field| *field != NO_FIELD)
@@ -83,18 +101,24 @@ mod tests {
 
     #[test]
     fn every_listable_resource_has_columns_and_starts_with_its_name() {
-        for resource in Catalog::builtin()
-            .resources()
-            .filter(|resource| resource.verbs.contains(Verb::List))
-        {
-            let head = format!("\n{} {}\n", resource.api_version(), resource.plural);
-            assert!(TABLE.contains(&head), "no columns for {}", head.trim());
-            let columns = columns(&resource.group, &resource.version, &resource.plural);
-            let expected = match resource.plural.as_ref() {
-                "events" => "Last Seen",
-                _ => "Name",
-            };
-            assert_eq!(columns[0].name, expected, "{}", resource.plural);
+        for &kubernetes in KubernetesVersion::KNOWN {
+            for resource in Catalog::for_version(kubernetes)
+                .resources()
+                .filter(|resource| resource.verbs.contains(Verb::List))
+            {
+                let head = format!("\n{} {}\n", resource.api_version(), resource.plural);
+                assert!(
+                    TABLES[slot(kubernetes)].contains(&head),
+                    "no columns for {}",
+                    head.trim()
+                );
+                let columns = columns_for_version(kubernetes, &resource.group, &resource.version, &resource.plural);
+                let expected = match resource.plural.as_ref() {
+                    "events" => "Last Seen",
+                    _ => "Name",
+                };
+                assert_eq!(columns[0].name, expected, "{}", resource.plural);
+            }
         }
     }
 

@@ -1,10 +1,15 @@
 //! The `/version` response (`k8s.io/apimachinery/pkg/version.Info`).
 
+use std::sync::OnceLock;
+
+use engenho_features::KubernetesVersion;
 use serde::Serialize;
+
+use crate::embedded::{PerVersion, VERSIONS, slot};
 
 /// Major version of the Kubernetes API that the catalog describes.
 pub const MAJOR: &str = "1";
-/// Minor version of the Kubernetes API that the catalog describes.
+/// Minor version that [`VersionInfo::new`] reports.
 pub const MINOR: &str = "34";
 /// Oldest minor version whose behaviour this one is compatible with.
 pub const MIN_COMPATIBILITY_MINOR: &str = "33";
@@ -33,7 +38,7 @@ pub struct VersionInfo {
 }
 
 impl VersionInfo {
-    /// Creates the version information of a build.
+    /// Creates the version information of a build, for Kubernetes 1.34.
     ///
     /// `git_version` is the version that clients compare: `v1.34.x` with a suffix after `+`. `tree_state` is `clean` or
     /// `dirty`, and `compiler_version` is the Rust version.
@@ -60,6 +65,21 @@ impl VersionInfo {
             platform: platform(),
         }
     }
+
+    /// Returns this build's information for a cluster at another Kubernetes version. `git_version` keeps its suffix.
+    pub fn for_version(&self, kubernetes: KubernetesVersion) -> VersionInfo {
+        static MINORS: PerVersion<OnceLock<[String; 2]>> = [const { OnceLock::new() }; VERSIONS];
+        let numbers = [kubernetes.minor(), kubernetes.minor() - 1];
+        let [minor, previous] = MINORS[slot(kubernetes)].get_or_init(|| numbers.map(|number| number.to_string()));
+        let suffix = self.git_version.find('+').map_or("", |at| &self.git_version[at..]);
+        VersionInfo {
+            minor,
+            emulation_minor: minor,
+            min_compatibility_minor: previous,
+            git_version: format!("{}{suffix}", kubernetes.release()),
+            ..self.clone()
+        }
+    }
 }
 
 /// Returns the `os/architecture` of this build, using Go's names.
@@ -79,6 +99,25 @@ mod tests {
 
     use super::*;
     use crate::reference;
+
+    #[test]
+    fn for_version_changes_only_the_kubernetes_version() {
+        let release = |kubernetes: KubernetesVersion| format!("{}+engenho", kubernetes.release());
+        let old = VersionInfo::new(
+            release(KubernetesVersion::V1_34),
+            "c".into(),
+            "clean",
+            "d".into(),
+            "r".into(),
+        );
+        let new = old.for_version(KubernetesVersion::V1_36);
+        assert_eq!(
+            [new.minor, new.emulation_minor, new.min_compatibility_minor],
+            ["36", "36", "35"]
+        );
+        assert_eq!(new.git_version, release(KubernetesVersion::V1_36));
+        assert_eq!(new.for_version(KubernetesVersion::V1_34), old);
+    }
 
     #[test]
     fn fields_match_upstream() {

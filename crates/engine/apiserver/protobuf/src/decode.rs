@@ -3,6 +3,7 @@
 use data_encoding::BASE64;
 use serde_json::{Map, Value};
 
+use crate::codec::Codec;
 use crate::envelope::Envelope;
 use crate::error::DecodeError;
 use crate::table::{Cardinality, Field, Form, Kind, MessageId, Mode, Table};
@@ -31,20 +32,27 @@ const OBJECT_BYTES: usize = 640;
 /// Estimated bytes of any other value, excluding string contents.
 const VALUE_BYTES: usize = 64;
 
-/// Decodes an enveloped object. `default` (apiVersion, kind) is used if the envelope names no kind, as upstream uses
-/// the request's kind.
-pub fn decode(bytes: &[u8], default: Option<(&str, &str)>) -> Result<Value, DecodeError> {
-    decode_with(bytes, default, Limits::default())
-}
+impl Codec {
+    /// Decodes an enveloped object. `default` (apiVersion, kind) is used if the envelope names no kind, as upstream
+    /// uses the request's kind.
+    pub fn decode(self, bytes: &[u8], default: Option<(&str, &str)>) -> Result<Value, DecodeError> {
+        self.decode_with(bytes, default, Limits::default())
+    }
 
-/// Like [`decode`], with custom limits.
-pub fn decode_with(bytes: &[u8], default: Option<(&str, &str)>, limits: Limits) -> Result<Value, DecodeError> {
-    let mut decoder = Decoder {
-        table: Table::get(),
-        limits,
-        memory_left: limits.memory_bytes_max,
-    };
-    decoder.object(bytes, default, 1)
+    /// Like [`Codec::decode`], with custom limits.
+    pub fn decode_with(
+        self,
+        bytes: &[u8],
+        default: Option<(&str, &str)>,
+        limits: Limits,
+    ) -> Result<Value, DecodeError> {
+        let mut decoder = Decoder {
+            table: self.table,
+            limits,
+            memory_left: limits.memory_bytes_max,
+        };
+        decoder.object(bytes, default, 1)
+    }
 }
 
 pub(crate) struct Decoder {

@@ -3,31 +3,34 @@
 use engenho_patch::scalar::decode_base64;
 use serde_json::{Map, Value};
 
+use crate::codec::Codec;
 use crate::envelope;
 use crate::error::EncodeError;
 use crate::table::{Cardinality, Field, Form, Kind, MessageId, Mode, Table};
 use crate::wire::{FIXED64, put_bytes, put_nested, put_number, put_tag};
 
-/// Encodes an object with its envelope. `apiVersion` and `kind` select the message. Fields that the message lacks are
-/// dropped, as a typed encoder would.
-pub fn encode(object: &Value) -> Result<Vec<u8>, EncodeError> {
-    let mut out = Vec::with_capacity(1024);
-    put_object(&mut out, object)?;
-    Ok(out)
-}
-
-/// Appends an object with its envelope.
-pub(crate) fn put_object(out: &mut Vec<u8>, object: &Value) -> Result<(), EncodeError> {
-    let Value::Object(map) = object else {
-        return Err(EncodeError::unexpected("an object", object));
-    };
-    let text = |member: &str| map.get(member).and_then(Value::as_str).unwrap_or_default();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
-    if api_version.is_empty() || kind.is_empty() {
-        return Err(EncodeError::NoKind);
+impl Codec {
+    /// Encodes an object with its envelope. `apiVersion` and `kind` select the message. Fields that the message lacks
+    /// are dropped, as a typed encoder would.
+    pub fn encode(self, object: &Value) -> Result<Vec<u8>, EncodeError> {
+        let mut out = Vec::with_capacity(1024);
+        self.put_object(&mut out, object)?;
+        Ok(out)
     }
-    let (encoder, id) = Encoder::of_kind(api_version, kind)?;
-    envelope::put(out, api_version, kind, |out| encoder.fields(id, map, out))
+
+    /// Appends an object with its envelope.
+    pub(crate) fn put_object(self, out: &mut Vec<u8>, object: &Value) -> Result<(), EncodeError> {
+        let Value::Object(map) = object else {
+            return Err(EncodeError::unexpected("an object", object));
+        };
+        let text = |member: &str| map.get(member).and_then(Value::as_str).unwrap_or_default();
+        let (api_version, kind) = (text("apiVersion"), text("kind"));
+        if api_version.is_empty() || kind.is_empty() {
+            return Err(EncodeError::NoKind);
+        }
+        let (encoder, id) = Encoder::of_kind(self.table, api_version, kind)?;
+        envelope::put(out, api_version, kind, |out| encoder.fields(id, map, out))
+    }
 }
 
 pub(crate) struct Encoder {
@@ -36,8 +39,11 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     /// Returns an encoder and the message of a kind.
-    pub(crate) fn of_kind(api_version: &str, kind: &str) -> Result<(Self, MessageId), EncodeError> {
-        let table = Table::get();
+    pub(crate) fn of_kind(
+        table: &'static Table,
+        api_version: &str,
+        kind: &str,
+    ) -> Result<(Self, MessageId), EncodeError> {
         let id = table.kind(api_version, kind).ok_or_else(|| EncodeError::UnknownKind {
             api_version: api_version.to_owned(),
             kind: kind.to_owned(),

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 
 use serde_json::Value;
 
+use crate::codec::Codec;
 use crate::encode::Encoder;
 use crate::error::EncodeError;
 use crate::wire::{LENGTH, put_bytes, put_tag, put_varint};
@@ -42,43 +43,46 @@ pub enum ListPart<'a, T> {
     Item(T),
 }
 
-/// Emits a list of the kind `list_kind` part by part, without copying its items.
-pub fn frame_list<T: AsRef<[u8]>>(
-    api_version: &str,
-    list_kind: &str,
-    metadata: &Value,
-    items: Vec<T>,
-    mut emit: impl FnMut(ListPart<'_, T>),
-) -> Result<(), EncodeError> {
-    let (encoder, id) = Encoder::of_kind(api_version, list_kind)?;
-    let field = |name: &str| {
-        let mut fields = encoder.table.message(id).fields.iter();
-        fields.find(|field| field.name == name).ok_or(EncodeError::NoKind)
-    };
-    let (metadata_field, item_number) = (field("metadata")?, field("items")?.number);
-    let mut encoded_metadata = Vec::new();
-    encoder.value(metadata_field, metadata_field.number, metadata, &mut encoded_metadata)?;
+impl Codec {
+    /// Emits a list of the kind `list_kind` part by part, without copying its items.
+    pub fn frame_list<T: AsRef<[u8]>>(
+        self,
+        api_version: &str,
+        list_kind: &str,
+        metadata: &Value,
+        items: Vec<T>,
+        mut emit: impl FnMut(ListPart<'_, T>),
+    ) -> Result<(), EncodeError> {
+        let (encoder, id) = Encoder::of_kind(self.table, api_version, list_kind)?;
+        let field = |name: &str| {
+            let mut fields = encoder.table.message(id).fields.iter();
+            fields.find(|field| field.name == name).ok_or(EncodeError::NoKind)
+        };
+        let (metadata_field, item_number) = (field("metadata")?, field("items")?.number);
+        let mut encoded_metadata = Vec::new();
+        encoder.value(metadata_field, metadata_field.number, metadata, &mut encoded_metadata)?;
 
-    let mut header = Vec::new();
-    let mut length = encoded_metadata.len();
-    for item in &items {
-        length += field_header(&mut header, item_number, item.as_ref().len()).len() + item.as_ref().len();
+        let mut header = Vec::new();
+        let mut length = encoded_metadata.len();
+        for item in &items {
+            length += field_header(&mut header, item_number, item.as_ref().len()).len() + item.as_ref().len();
+        }
+        let mut head = Vec::new();
+        envelope::put_head(&mut head, api_version, list_kind);
+        head.extend_from_slice(field_header(&mut header, envelope::RAW, length));
+        head.extend_from_slice(&encoded_metadata);
+        emit(ListPart::Framing(&head));
+        for item in items {
+            emit(ListPart::Framing(field_header(
+                &mut header,
+                item_number,
+                item.as_ref().len(),
+            )));
+            emit(ListPart::Item(item));
+        }
+        emit(ListPart::Framing(envelope::TAIL));
+        Ok(())
     }
-    let mut head = Vec::new();
-    envelope::put_head(&mut head, api_version, list_kind);
-    head.extend_from_slice(field_header(&mut header, envelope::RAW, length));
-    head.extend_from_slice(&encoded_metadata);
-    emit(ListPart::Framing(&head));
-    for item in items {
-        emit(ListPart::Framing(field_header(
-            &mut header,
-            item_number,
-            item.as_ref().len(),
-        )));
-        emit(ListPart::Item(item));
-    }
-    emit(ListPart::Framing(envelope::TAIL));
-    Ok(())
 }
 
 fn field_header(buffer: &mut Vec<u8>, number: u32, length: usize) -> &[u8] {

@@ -6,8 +6,9 @@
 //! decoding omits the zero values that its JSON encoder omits, and encoding writes the zero values that its protobuf
 //! encoder writes, in the same order.
 //!
-//! Custom resources have no protobuf encoding.
+//! Each Kubernetes version has its own table and [`Codec`]. Custom resources have no protobuf encoding.
 
+mod codec;
 mod compat;
 mod custom;
 mod decode;
@@ -22,23 +23,18 @@ mod transcode;
 mod watch;
 mod wire;
 
+pub use codec::{
+    Codec, decode, decode_watch_event, decode_with, encode, encode_watch_event, frame_list, supports, transcode,
+};
 #[allow(deprecated)]
 pub use compat::knows;
-pub use decode::{Limits, decode, decode_with};
-pub use encode::encode;
+pub use decode::Limits;
 pub use envelope::MAGIC;
 pub use error::{DecodeError, EncodeError};
-pub use framing::{ListPart, frame_list, frame_object, frame_watch_event};
+pub use framing::{ListPart, frame_object, frame_watch_event};
 pub use openapi::{OPENAPI_V2_MEDIA_TYPE, OPENAPI_V3_MEDIA_TYPE, openapi_v2, openapi_v3};
-pub use transcode::transcode;
-pub use watch::{decode_watch_event, encode_watch_event};
 
 /// Media type of protobuf-encoded objects.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// Media type of a protobuf-encoded watch stream.
 pub const WATCH_MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf;stream=watch";
-
-/// Returns whether a kind has a protobuf encoding. `api_version` is `v1` or `group/version`.
-pub fn supports(api_version: &str, kind: &str) -> bool {
-    table::Table::get().kind(api_version, kind).is_some()
-}

@@ -10,19 +10,16 @@
 //! message of this package or, with dots, of another.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::OnceLock;
+
+use engenho_catalog::embedded::{PerVersion, VERSIONS, slot};
+use engenho_features::KubernetesVersion;
 
 use crate::custom::Custom;
 
-const TEXT: &str = include_str!("../data/messages.txt");
+static TABLES: PerVersion<&str> = engenho_catalog::include_tables!("../data", "messages.txt");
 /// The package whose kinds (Status, DeleteOptions, ...) are part of every group and version.
 const META: &str = "meta.v1";
-
-static TABLE: LazyLock<Table> = LazyLock::new(|| match Table::parse(TEXT) {
-    Ok(table) => table,
-    // Covered by a test that parses the same text.
-    Err(fault) => unreachable!("failed to parse the embedded protobuf message table: {fault}"),
-});
 
 /// Index of a message in the table.
 pub(crate) type MessageId = usize;
@@ -111,9 +108,15 @@ pub(crate) struct Table {
 }
 
 impl Table {
-    /// Returns the embedded table.
-    pub(crate) fn get() -> &'static Table {
-        &TABLE
+    /// Returns the embedded table of a Kubernetes version.
+    pub(crate) fn get(kubernetes: KubernetesVersion) -> &'static Table {
+        static PARSED: PerVersion<OnceLock<Table>> = [const { OnceLock::new() }; VERSIONS];
+        let at = slot(kubernetes);
+        PARSED[at].get_or_init(|| match Table::parse(TABLES[at]) {
+            Ok(table) => table,
+            // Covered by a test that parses the same text.
+            Err(fault) => unreachable!("failed to parse the embedded protobuf message table: {fault}"),
+        })
     }
 
     pub(crate) fn message(&self, id: MessageId) -> &Message {
@@ -230,27 +233,29 @@ mod tests {
 
     #[test]
     fn embedded_table_covers_served_kinds() {
-        let table = Table::parse(TEXT).unwrap();
-        assert!(table.messages.len() > 500, "{}", table.messages.len());
-        for (api_version, kind) in [
-            ("v1", "Pod"),
-            ("v1", "PodList"),
-            ("v1", "Status"),
-            ("v1", "List"),
-            ("apps/v1", "Deployment"),
-            ("apps/v1", "DeleteOptions"),
-            ("autoscaling/v1", "Scale"),
-            ("policy/v1", "Eviction"),
-            ("authentication.k8s.io/v1", "TokenRequest"),
-            ("meta.k8s.io/v1", "PartialObjectMetadataList"),
-            ("meta.k8s.io/v1beta1", "PartialObjectMetadataList"),
-            ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
-            ("apiregistration.k8s.io/v1", "APIService"),
-        ] {
-            assert!(table.kind(api_version, kind).is_some(), "{api_version} {kind}");
+        for &kubernetes in KubernetesVersion::KNOWN {
+            let table = Table::parse(TABLES[slot(kubernetes)]).unwrap();
+            assert!(table.messages.len() > 500, "{}", table.messages.len());
+            for (api_version, kind) in [
+                ("v1", "Pod"),
+                ("v1", "PodList"),
+                ("v1", "Status"),
+                ("v1", "List"),
+                ("apps/v1", "Deployment"),
+                ("apps/v1", "DeleteOptions"),
+                ("autoscaling/v1", "Scale"),
+                ("policy/v1", "Eviction"),
+                ("authentication.k8s.io/v1", "TokenRequest"),
+                ("meta.k8s.io/v1", "PartialObjectMetadataList"),
+                ("meta.k8s.io/v1beta1", "PartialObjectMetadataList"),
+                ("apiextensions.k8s.io/v1", "CustomResourceDefinition"),
+                ("apiregistration.k8s.io/v1", "APIService"),
+            ] {
+                assert!(table.kind(api_version, kind).is_some(), "{api_version} {kind}");
+            }
+            assert!(table.kind("v1", "Container").is_none());
+            assert!(table.kind("example.com/v1", "Widget").is_none());
         }
-        assert!(table.kind("v1", "Container").is_none());
-        assert!(table.kind("example.com/v1", "Widget").is_none());
     }
 
     #[test]

@@ -12,34 +12,37 @@ use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, Seq
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use crate::codec::Codec;
 use crate::custom::Custom;
 use crate::encode::Encoder;
 use crate::error::EncodeError;
 use crate::table::{Cardinality, Field, Form, Kind, MessageId, Mode, Table};
 use crate::wire::{put_bytes, put_nested};
 
-/// Returns the message of an object without its envelope, or `None` if `json` is not an object of this kind.
-pub fn transcode(api_version: &str, kind: &str, json: &[u8]) -> Option<Vec<u8>> {
-    let (encoder, id) = Encoder::of_kind(api_version, kind).ok()?;
-    let mut state = State {
-        encoder,
-        written: Vec::with_capacity(32),
-        scratch: Vec::with_capacity(json.len()),
-    };
-    let mut out = Vec::with_capacity(json.len());
-    let seed = Seed {
-        state: &mut state,
-        out: &mut out,
-        expected: Expected::Message(id),
-    };
-    let json = str::from_utf8(json).ok()?;
-    if seed.deserialize(&mut serde_json::Deserializer::from_str(json)).is_err() {
-        // Rare input, such as null in a list or a map with unsorted keys, is left to the general encoder.
-        out.clear();
-        let object = serde_json::from_str(json).ok()?;
-        state.encoder.fields(id, &object, &mut out).ok()?;
+impl Codec {
+    /// Returns the message of an object without its envelope, or `None` if `json` is not an object of this kind.
+    pub fn transcode(self, api_version: &str, kind: &str, json: &[u8]) -> Option<Vec<u8>> {
+        let (encoder, id) = Encoder::of_kind(self.table, api_version, kind).ok()?;
+        let mut state = State {
+            encoder,
+            written: Vec::with_capacity(32),
+            scratch: Vec::with_capacity(json.len()),
+        };
+        let mut out = Vec::with_capacity(json.len());
+        let seed = Seed {
+            state: &mut state,
+            out: &mut out,
+            expected: Expected::Message(id),
+        };
+        let json = str::from_utf8(json).ok()?;
+        if seed.deserialize(&mut serde_json::Deserializer::from_str(json)).is_err() {
+            // Rare input, such as null in a list or a map with unsorted keys, is left to the general encoder.
+            out.clear();
+            let object = serde_json::from_str(json).ok()?;
+            state.encoder.fields(id, &object, &mut out).ok()?;
+        }
+        Some(out)
     }
-    Some(out)
 }
 
 struct State {

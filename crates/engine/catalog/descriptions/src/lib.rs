@@ -1,6 +1,7 @@
 //! Descriptions of the built-in kinds and their fields, as `kubectl explain` prints them.
 //!
-//! The text is the Kubernetes project's. `build.rs` extracts it from `k8s-openapi`.
+//! The text is the Kubernetes project's. `build.rs` extracts it from `k8s-openapi`, so all Kubernetes versions share
+//! the wording of the newest. A document takes only the descriptions of the fields that its own version has.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -8,6 +9,7 @@ use std::sync::LazyLock;
 
 use engenho_catalog::schema::{Description, Descriptions};
 use engenho_catalog::table;
+use engenho_features::KubernetesVersion;
 use flate2::read::DeflateDecoder;
 use serde_json::Value;
 
@@ -34,9 +36,16 @@ pub fn of_column(field: &str) -> &'static str {
     static BY_FIELD: LazyLock<BTreeMap<&str, String>> = LazyLock::new(|| {
         let all = all();
         let text = |field: &'static str| Some((field, find(&all, field)?.to_owned()));
-        table::fields().filter_map(text).collect()
+        column_fields().filter_map(text).collect()
     });
     BY_FIELD.get(field).map_or("", String::as_str)
+}
+
+fn column_fields() -> impl Iterator<Item = &'static str> {
+    KubernetesVersion::KNOWN
+        .iter()
+        .copied()
+        .flat_map(table::fields_for_version)
 }
 
 fn find<'a>(all: &'a Descriptions, field: &str) -> Option<&'a str> {
@@ -47,14 +56,15 @@ fn find<'a>(all: &'a Descriptions, field: &str) -> Option<&'a str> {
 
 #[cfg(test)]
 mod tests {
-    use engenho_catalog::Catalog;
+    use engenho_catalog::{Catalog, openapi};
 
     use super::*;
 
     #[test]
     fn every_field_of_a_kind_is_described() {
         let all = all();
-        for resource in Catalog::builtin().resources() {
+        let catalogs = KubernetesVersion::KNOWN.iter().copied().map(Catalog::for_version);
+        for resource in catalogs.flat_map(|catalog| catalog.resources()) {
             let name = all
                 .keys()
                 .find(|name| name.ends_with(&format!(".{}.{}", resource.version, resource.kind)));
@@ -70,8 +80,20 @@ mod tests {
     }
 
     #[test]
+    fn documents_describe_only_the_fields_of_their_version() {
+        let all = all();
+        let field = |kubernetes| {
+            let document = openapi::document(Catalog::for_version(kubernetes), "apis/batch/v1", &all).unwrap();
+            let document: Value = serde_json::from_slice(&document).unwrap();
+            document["components"]["schemas"]["io.k8s.api.core.v1.PodSpec"]["properties"]["schedulingGroup"].clone()
+        };
+        assert!(field(KubernetesVersion::V1_34).is_null());
+        assert!(field(KubernetesVersion::V1_36)["description"].is_string());
+    }
+
+    #[test]
     fn fields_of_columns_exist() {
-        let missing: Vec<&str> = table::fields().filter(|field| of_column(field).is_empty()).collect();
+        let missing: Vec<&str> = column_fields().filter(|field| of_column(field).is_empty()).collect();
         assert!(missing.is_empty(), "{missing:?}");
         assert_eq!(of_column(""), "");
     }

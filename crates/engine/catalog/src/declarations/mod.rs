@@ -1,7 +1,7 @@
 //! The declaration of each built-in kind: its strategy, defaults, validation, warnings, table printer and hooks.
 //!
 //! Every field is required. `None` and `NONE` say that upstream has nothing there. `engenho-strategy` does not compile
-//! while a kind of `data/kinds.txt` has no declaration.
+//! while a kind of a served Kubernetes version has no declaration.
 //!
 //! The declarations are macros, because their functions are in crates that depend on this one, and that are also used
 //! without the API server. Each of these crates expands one field into a constant with [`declared!`](crate::declared).
@@ -13,7 +13,7 @@
 //! | `defaults` | Defaults that the schema does not express | `defaults/src/lib.rs` |
 //! | `validation` | Validation on create, on update and of subresources | `validation/src/kinds.rs` |
 //! | `warnings` | Warnings on create, on update and of subresources | `warnings/src/lib.rs` |
-//! | `table` | The cells of `kubectl get`, in the order of `data/columns.txt` | `src/handlers/table/mod.rs` |
+//! | `table` | The cells of `kubectl get`, in the order of `columns.txt` | `src/handlers/table/mod.rs` |
 //! | `hooks` | Reads and writes of other objects | `src/strategy/mod.rs` |
 
 mod auth;
@@ -22,6 +22,10 @@ mod core;
 mod networking;
 mod storage;
 mod workloads;
+
+use engenho_features::KubernetesVersion;
+
+use crate::embedded::slot;
 
 /// The group, version and plural name of a kind.
 pub type Key = (&'static str, &'static str, &'static str);
@@ -93,11 +97,18 @@ pub fn find<T: 'static>(declared: Declared<T>, group: &str, version: &str, plura
     Some(&exact.unwrap_or(first).1)
 }
 
-/// Returns the first line of `data/kinds.txt` whose kind has no declaration.
+/// Returns the first line of a served version's `kinds.txt` whose kind has no declaration.
 ///
 /// This crate does not assert it itself, because `cargo xtask forge` needs it while a kind is being added.
 pub const fn first_undeclared() -> Option<&'static str> {
-    first_undeclared_in(crate::kinds::TABLE)
+    let mut versions = KubernetesVersion::SERVED;
+    while let [kubernetes, newer @ ..] = versions {
+        if let Some(line) = first_undeclared_in(crate::kinds::TABLES[slot(*kubernetes)]) {
+            return Some(line);
+        }
+        versions = newer;
+    }
+    None
 }
 
 const fn first_undeclared_in(mut table: &str) -> Option<&str> {
@@ -154,16 +165,18 @@ const fn same(a: &str, b: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::{Declared, KINDS, find, find_exact, first_undeclared, first_undeclared_in, iter};
+    use super::{Declared, KINDS, KubernetesVersion, find, find_exact, first_undeclared, first_undeclared_in, iter};
     use crate::Catalog;
 
     #[test]
     fn each_kind_of_the_catalog_is_declared_once_and_no_other() {
         let mut declared: Vec<(&str, &str, &str)> = iter(KINDS).map(|(key, ())| *key).collect();
-        let resources = Catalog::builtin().resources();
+        let catalogs = KubernetesVersion::SERVED.iter().copied().map(Catalog::for_version);
+        let resources = catalogs.flat_map(|catalog| catalog.resources());
         let mut served: Vec<_> = resources.map(|it| (&*it.group, &*it.version, &*it.plural)).collect();
         declared.sort_unstable();
         served.sort_unstable();
+        served.dedup();
         assert_eq!(declared, served);
         assert_eq!(first_undeclared(), None);
     }

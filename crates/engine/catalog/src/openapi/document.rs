@@ -1,5 +1,6 @@
 //! Content of an OpenAPI document: its paths and the definitions that they reference.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use super::names;
 use super::operation::{Body, PathItem, Produces};
 use crate::catalog::Catalog;
 use crate::resource::Resource;
-use crate::schema::{Node, definitions};
+use crate::schema::Node;
 
 /// Returns the sorted paths of all OpenAPI v3 documents.
 pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
@@ -24,7 +25,7 @@ pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
         if group.name.is_empty() {
             paths.extend(group.versions.iter().map(|version| format!("api/{version}")));
         } else {
-            if is_builtin(&group.name) {
+            if is_builtin(catalog, &group.name) {
                 paths.push(format!("apis/{}", group.name));
             }
             paths.extend(
@@ -40,14 +41,16 @@ pub(super) fn paths(catalog: &Catalog) -> Vec<String> {
 }
 
 /// Returns whether a group is built in. CRD groups have documents for their versions only, not for the group itself.
-fn is_builtin(group: &str) -> bool {
-    Catalog::builtin().group(group).is_some()
+fn is_builtin(catalog: &Catalog, group: &str) -> bool {
+    Catalog::for_version(catalog.kubernetes_version())
+        .group(group)
+        .is_some()
 }
 
 /// Returns whether the document at `path` covers only custom resources.
-pub(super) fn is_custom(path: &str) -> bool {
+pub(super) fn is_custom(catalog: &Catalog, path: &str) -> bool {
     matches!(path.split('/').collect::<Vec<_>>().as_slice(), ["apis", group, version]
-        if Catalog::builtin().group_version(group, version).is_none())
+        if Catalog::for_version(catalog.kubernetes_version()).group_version(group, version).is_none())
 }
 
 /// Returns the path items of the document at `path`.
@@ -107,7 +110,7 @@ pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
         ["apis", group] => {
             let group = catalog
                 .group(group)
-                .filter(|of| is_builtin(&of.name) && !of.name.is_empty())?;
+                .filter(|of| is_builtin(catalog, &of.name) && !of.name.is_empty())?;
             let id = format!("get{}APIGroup", names::group_identifier(&group.name));
             return Some(vec![about(&names::group_tag(&group.name), id, names::API_GROUP)]);
         }
@@ -118,7 +121,7 @@ pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
     let served = catalog.group_version(group, version)?;
     let id = format!("get{}APIResources", names::identifier(group, version));
     let mut items = Vec::new();
-    if !is_custom(path) {
+    if !is_custom(catalog, path) {
         items.push(about(&names::tag(group, version), id, names::API_RESOURCE_LIST));
     }
     items.extend(super::paths::of(catalog, served));
@@ -128,7 +131,7 @@ pub(super) fn items(catalog: &Catalog, path: &str) -> Option<Vec<PathItem>> {
 /// A schema definition in a document.
 pub(super) enum Definition {
     /// From the built-in table.
-    Builtin(&'static Node),
+    Builtin(Cow<'static, Node>),
     /// The kind of a custom resource.
     Custom(Arc<Resource>),
     /// The list kind of a custom resource.
@@ -137,7 +140,7 @@ pub(super) enum Definition {
 
 /// Returns all definitions that the paths reference, transitively.
 pub(super) fn definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<String, Definition> {
-    let table = definitions::builtin();
+    let table = catalog.definitions();
     let custom = custom_definitions(catalog, items);
     let mut found = BTreeMap::new();
     let mut wanted: BTreeSet<u16> = BTreeSet::new();
@@ -162,7 +165,7 @@ pub(super) fn definitions(catalog: &Catalog, items: &[PathItem]) -> BTreeMap<Str
         };
         if !found.contains_key(name) {
             references(node, &mut wanted);
-            found.insert(name.to_owned(), Definition::Builtin(node));
+            found.insert(name.to_owned(), Definition::Builtin(Cow::Borrowed(node)));
         }
     }
     found

@@ -24,7 +24,10 @@ pub const KIND: &str = "Kind is a string value representing the REST resource th
 /// Returns the definition name of a resource's kind. For a custom resource it starts with the reversed group domain.
 pub(super) fn definition(resource: &Resource) -> String {
     match resource.schema {
-        SchemaSource::Builtin(index) => definitions::builtin().name(index).unwrap_or_default().to_owned(),
+        SchemaSource::Builtin(index) => definitions::containing(index)
+            .and_then(|table| table.name(index))
+            .unwrap_or_default()
+            .to_owned(),
         _ => custom_definition(resource, &resource.kind),
     }
 }
@@ -46,11 +49,11 @@ pub(super) fn list_kind(resource: &Resource) -> String {
 /// Returns the definition name of a resource's list kind.
 pub(super) fn list_definition(resource: &Resource) -> String {
     let kind = list_kind(resource);
-    if resource.is_custom() {
+    let SchemaSource::Builtin(index) = resource.schema else {
         return custom_definition(resource, &kind);
-    }
-    let builtin = definitions::builtin().find_kind(&resource.group, &resource.version, &kind);
-    match builtin.and_then(|index| definitions::builtin().name(index)) {
+    };
+    let table = definitions::containing(index);
+    match table.and_then(|table| table.name(table.find_kind(&resource.group, &resource.version, &kind)?)) {
         Some(name) => name.to_owned(),
         None => format!("{}List", definition(resource)),
     }
@@ -61,9 +64,9 @@ pub(super) fn kind_definition(catalog: &Catalog, kind: &GroupVersionKind) -> Str
     if let Some(resource) = catalog.kind(&kind.group, &kind.version, &kind.kind) {
         return definition(resource);
     }
-    let found = definitions::builtin().find_kind(&kind.group, &kind.version, &kind.kind);
+    let found = catalog.definitions().find_kind(&kind.group, &kind.version, &kind.kind);
     found
-        .and_then(|index| definitions::builtin().name(index))
+        .and_then(|index| catalog.definitions().name(index))
         .unwrap_or_default()
         .to_owned()
 }

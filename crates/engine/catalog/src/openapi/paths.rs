@@ -1,6 +1,8 @@
 //! OpenAPI paths of a group version. They follow a regular pattern, so they are derived from its resources instead of
 //! stored.
 
+use engenho_features::KubernetesVersion;
+
 use super::names;
 use super::operation::{Body, Consumes, Method, Operation, Parameter, PathItem, Produces};
 use crate::Str;
@@ -21,6 +23,7 @@ const LIST: &[(&str, &str)] = &[
     ("resourceVersion", STRING),
     ("resourceVersionMatch", STRING),
     ("sendInitialEvents", BOOLEAN),
+    ("shardSelector", STRING),
     ("timeoutSeconds", INTEGER),
     ("watch", BOOLEAN),
 ];
@@ -38,6 +41,7 @@ const DELETE_COLLECTION: &[(&str, &str)] = &[
     ("resourceVersion", STRING),
     ("resourceVersionMatch", STRING),
     ("sendInitialEvents", BOOLEAN),
+    ("shardSelector", STRING),
     ("timeoutSeconds", INTEGER),
 ];
 
@@ -64,14 +68,8 @@ const PATCH: &[(&str, &str)] = &[
     ("force", BOOLEAN),
 ];
 
-fn query(table: &'static [(&'static str, &'static str)]) -> Vec<Parameter> {
-    let parameter = |(name, ty): &(&'static str, &'static str)| Parameter {
-        name: Str::Borrowed(name),
-        in_path: false,
-        ty,
-    };
-    table.iter().map(parameter).collect()
-}
+/// Parameters that older Kubernetes versions lack, each with the first version that has it.
+const ADDED: &[(&str, KubernetesVersion)] = &[("shardSelector", KubernetesVersion::V1_36)];
 
 fn in_path(name: &'static str) -> Parameter {
     Parameter {
@@ -193,7 +191,7 @@ impl PathBuilder<'_> {
         if has(Verb::DeleteCollection) {
             let mut operation = self.operation(TEMPLATE_DELETE_COLLECTION, "delete", "Collection", "");
             if resource.is_custom() {
-                operation.parameters = query(LIST);
+                operation.parameters = self.query(LIST);
             } else {
                 operation.body = Some((Body::Definition(names::DELETE_OPTIONS.to_owned()), false));
             }
@@ -337,7 +335,7 @@ impl PathBuilder<'_> {
     fn read(&self) -> Operation {
         let mut operation = self.operation(TEMPLATE_GET, "read", "", "");
         if self.resource.is_custom() {
-            operation.parameters = query(READ);
+            operation.parameters = self.query(READ);
         }
         operation
     }
@@ -380,7 +378,7 @@ impl PathBuilder<'_> {
                 version: resource.version.clone(),
                 kind: resource.kind.clone(),
             }),
-            parameters: query(template.parameters),
+            parameters: self.query(template.parameters),
             body: None,
             consumes: match resource.is_custom() {
                 true => Consumes::Custom,
@@ -408,6 +406,19 @@ impl PathBuilder<'_> {
             operation.kind = Some(kind);
         }
         operation
+    }
+
+    fn query(&self, table: &[(&'static str, &'static str)]) -> Vec<Parameter> {
+        let kubernetes = self.catalog.kubernetes_version();
+        let is_newer = |name: &str| ADDED.iter().any(|&(added, since)| added == name && since > kubernetes);
+        let known = table.iter().filter(|(name, _)| !is_newer(name));
+        known
+            .map(|&(name, ty)| Parameter {
+                name: Str::Borrowed(name),
+                in_path: false,
+                ty,
+            })
+            .collect()
     }
 
     fn prefix(&self) -> String {

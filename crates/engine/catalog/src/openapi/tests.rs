@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Map, Value};
 
 use super::*;
@@ -93,6 +94,23 @@ fn index_lists_the_same_paths_as_upstream() {
     }
     if let Some(want) = reference::json("openapi/v3/index.json") {
         assert_eq!(serde_json::to_value(listed).expect("names"), want["paths"]);
+    }
+}
+
+#[test]
+fn documents_follow_the_kubernetes_version() {
+    for (kubernetes, is_new) in [(KubernetesVersion::V1_34, false), (KubernetesVersion::V1_36, true)] {
+        let catalog = Catalog::for_version(kubernetes);
+        let got = parsed(&document(catalog, "apis/apps/v1", &Descriptions::new()).expect("a document"));
+        assert_eq!(got["info"]["version"].as_str(), Some(kubernetes.to_string().as_str()));
+        let parameters = got["paths"]["/apis/apps/v1/deployments"]["parameters"].to_string();
+        assert_eq!(parameters.contains("shardSelector"), is_new);
+        let schemas = &got["components"]["schemas"];
+        assert!(schemas["io.k8s.api.apps.v1.DeploymentList"].is_object());
+        assert_eq!(schemas["io.k8s.api.core.v1.PodSchedulingGroup"].is_object(), is_new);
+        let kinds = schemas[names::DELETE_OPTIONS]["x-kubernetes-group-version-kind"].to_string();
+        assert_eq!((kinds.contains("apps"), kinds.contains("batch")), (true, !is_new));
+        assert!(catalog.schema("batch", "v1", "DeleteOptions").is_some());
     }
 }
 

@@ -22,7 +22,7 @@ pub fn swagger(catalog: &Catalog, descriptions: &Descriptions) -> Bytes {
     let definitions = document::definitions(catalog, &items);
     let document = Document {
         swagger: "2.0",
-        info: Info::default(),
+        info: Info::builtin(catalog),
         paths: Paths(&items),
         definitions: Schemas {
             definitions: &definitions,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use engenho_features::KubernetesVersion;
 use serde::ser::{Serialize, SerializeMap, Serializer};
 use serde_json::{Value, json};
 
@@ -12,15 +13,17 @@ use super::operation::{Body, Operation, Parameter, PathItem};
 use crate::catalog::Catalog;
 use crate::resource::{Resource, SchemaSource};
 use crate::schema::{Descriptions, Dialect, Rendered};
-use crate::version;
 
 /// Renders one document.
 pub(super) fn render(catalog: &Catalog, path: &str, items: &[PathItem], descriptions: &Descriptions) -> Bytes {
-    let definitions = document::definitions(catalog, items);
-    let custom = document::is_custom(path);
+    let mut definitions = document::definitions(catalog, items);
+    let custom = document::is_custom(catalog, path);
+    if !custom && catalog.kubernetes_version() >= KubernetesVersion::V1_36 {
+        narrow_shared_kinds(&mut definitions, path);
+    }
     let document = Document {
         openapi: "3.0.0",
-        info: if custom { Info::custom() } else { Info::default() },
+        info: if custom { Info::custom() } else { Info::builtin(catalog) },
         paths: Paths(items),
         components: Components {
             schemas: Schemas {
@@ -33,6 +36,17 @@ pub(super) fn render(catalog: &Catalog, path: &str, items: &[PathItem], descript
     };
     // Keys are strings and values are JSON already, so this can't fail.
     serde_json::to_vec(&document).unwrap_or_default().into()
+}
+
+/// Reduces the group versions of the kinds that every group has to core `v1` and that of the document at `path`.
+fn narrow_shared_kinds(definitions: &mut BTreeMap<String, Definition>, path: &str) {
+    let own = path.strip_prefix("apis/").and_then(|rest| rest.split_once('/'));
+    for name in [names::DELETE_OPTIONS, names::WATCH_EVENT] {
+        if let Some(Definition::Builtin(node)) = definitions.get_mut(name) {
+            let kinds = &mut node.to_mut().kinds;
+            kinds.retain(|kind| kind.group.is_empty() || own == Some((&*kind.group, &*kind.version)));
+        }
+    }
 }
 
 /// Renders the index of all documents.
@@ -67,6 +81,14 @@ struct Document<'a> {
 }
 
 impl Info {
+    /// Returns the info of a document with built-in resources.
+    pub(super) fn builtin(catalog: &Catalog) -> Info {
+        Info {
+            title: "Kubernetes",
+            version: catalog.kubernetes_version().to_string(),
+        }
+    }
+
     /// Returns the info of a document that covers only custom resources.
     fn custom() -> Info {
         Info {
@@ -81,15 +103,6 @@ impl Info {
 pub(super) struct Info {
     title: &'static str,
     version: String,
-}
-
-impl Default for Info {
-    fn default() -> Self {
-        Info {
-            title: "Kubernetes",
-            version: format!("{}.{}", version::MAJOR, version::MINOR),
-        }
-    }
 }
 
 #[derive(serde::Serialize)]

@@ -1,13 +1,23 @@
 //! Built-in OpenAPI definitions: an index of the embedded table, with each definition parsed on first use.
+//!
+//! Each Kubernetes version has its own range of indices. A reference therefore leads to a definition of the same
+//! version, and code that traverses a schema needs no version argument.
 
 use std::sync::OnceLock;
+
+use engenho_features::KubernetesVersion;
 
 use super::handle::Schema;
 use super::node::Node;
 use super::text;
 use super::zeros;
+use crate::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
 
-static TABLE: &str = include_str!("../../data/schemas.txt");
+static TABLES: PerVersion<&str> = crate::include_tables!("../../data", "schemas.txt");
+static INDEXED: PerVersion<OnceLock<Definitions>> = [const { OnceLock::new() }; VERSIONS];
+
+/// Size of each version's range of indices.
+const DEFINITIONS_MAX: usize = 2048;
 
 /// One entry of the table.
 struct Entry {
@@ -18,8 +28,10 @@ struct Entry {
     node: OnceLock<Box<Node>>,
 }
 
-/// All definitions, sorted by name.
+/// All definitions of one Kubernetes version, sorted by name.
 pub struct Definitions {
+    /// Index of the first entry.
+    first: usize,
     entries: Vec<Entry>,
     /// Sorted group, version and kind of the definitions that declare them, with the definition's index.
     kinds: Vec<(&'static str, &'static str, &'static str, u16)>,
@@ -27,17 +39,38 @@ pub struct Definitions {
 
 /// Returns the definitions of Kubernetes 1.34.
 pub fn builtin() -> &'static Definitions {
-    static BUILTIN: OnceLock<Definitions> = OnceLock::new();
-    BUILTIN.get_or_init(|| Definitions::index(TABLE))
+    for_version(IMPLIED)
+}
+
+/// Returns the definitions of a Kubernetes version.
+pub fn for_version(kubernetes: KubernetesVersion) -> &'static Definitions {
+    INDEXED[slot(kubernetes)].get_or_init(|| Definitions::index(kubernetes))
+}
+
+/// Returns the definitions in whose range an index lies.
+#[inline]
+pub(crate) fn containing(index: u16) -> Option<&'static Definitions> {
+    let at = usize::from(index) / DEFINITIONS_MAX;
+    Some(
+        INDEXED
+            .get(at)?
+            .get_or_init(|| Definitions::index(KubernetesVersion::KNOWN[at])),
+    )
+}
+
+/// Returns the definition at an index of any version.
+pub(super) fn resolve(index: u16) -> Option<&'static Node> {
+    containing(index)?.node(index)
 }
 
 impl Definitions {
-    fn index(table: &'static str) -> Definitions {
+    fn index(kubernetes: KubernetesVersion) -> Definitions {
+        let first = slot(kubernetes) * DEFINITIONS_MAX;
         let mut entries: Vec<Entry> = Vec::with_capacity(600);
         let mut kinds = Vec::with_capacity(400);
-        let mut field_lists = zeros::lines().peekable();
-        for (name, text) in text::definitions(table) {
-            let at = u16::try_from(entries.len()).unwrap_or(u16::MAX);
+        let mut field_lists = zeros::lines(kubernetes).peekable();
+        for (name, text) in text::definitions(TABLES[slot(kubernetes)]) {
+            let at = u16::try_from(first + entries.len()).unwrap_or(u16::MAX);
             kinds.extend(text::kinds_of(text).map(|(group, version, kind)| (group, version, kind, at)));
             while field_lists.next_if(|(about, _)| *about < name).is_some() {}
             let zeros = field_lists
@@ -51,7 +84,11 @@ impl Definitions {
             });
         }
         kinds.sort_unstable();
-        Definitions { entries, kinds }
+        Definitions { first, entries, kinds }
+    }
+
+    fn entry(&self, index: u16) -> Option<&Entry> {
+        self.entries.get(usize::from(index).wrapping_sub(self.first))
     }
 
     /// Returns the number of definitions.
@@ -71,13 +108,13 @@ impl Definitions {
 
     /// Returns the name of the definition at an index.
     pub fn name(&self, index: u16) -> Option<&'static str> {
-        self.entries.get(usize::from(index)).map(|entry| entry.name)
+        self.entry(index).map(|entry| entry.name)
     }
 
     /// Returns the index of a definition by name.
     pub fn find(&self, name: &str) -> Option<u16> {
         let at = self.entries.binary_search_by(|entry| entry.name.cmp(name)).ok()?;
-        u16::try_from(at).ok()
+        u16::try_from(self.first + at).ok()
     }
 
     /// Returns the index of a kind's definition. Options kinds declare many groups, all of which lead to the same
@@ -92,7 +129,7 @@ impl Definitions {
 
     /// Returns the definition at an index, parsing it on first use.
     pub fn node(&self, index: u16) -> Option<&Node> {
-        let entry = self.entries.get(usize::from(index))?;
+        let entry = self.entry(index)?;
         Some(entry.node.get_or_init(|| {
             // The table is embedded, and a test checks that every definition parses.
             let mut node = text::parse_definition(entry.text, &|name| self.find(name)).unwrap_or_default();
@@ -128,12 +165,25 @@ mod tests {
 
     #[test]
     fn every_definition_parses_and_every_reference_resolves() {
-        let all = Definitions::index(TABLE);
-        assert!(all.len() > 500, "only {} definitions", all.len());
-        for entry in &all.entries {
-            text::parse_definition(entry.text, &|name| all.find(name))
-                .unwrap_or_else(|error| panic!("{}: {error}", entry.name));
+        for &kubernetes in KubernetesVersion::KNOWN {
+            let all = Definitions::index(kubernetes);
+            assert!(
+                (500..=DEFINITIONS_MAX).contains(&all.len()),
+                "{} definitions",
+                all.len()
+            );
+            for entry in &all.entries {
+                text::parse_definition(entry.text, &|name| all.find(name))
+                    .unwrap_or_else(|error| panic!("{}: {error}", entry.name));
+                let index = all.find(entry.name).expect("an index");
+                for &other in KubernetesVersion::KNOWN {
+                    assert_eq!(
+                        for_version(other).name(index),
+                        (other == kubernetes).then_some(entry.name)
+                    );
+                }
+            }
+            assert!(all.names().is_sorted());
         }
-        assert!(all.names().is_sorted());
     }
 }

@@ -31,7 +31,7 @@ impl<'a> Schema<'a> {
         // The table has at most one level of definitions that are themselves references, so four steps suffice.
         for _ in 0..4 {
             match &body.reference {
-                Some(reference) => match definitions::builtin().node(reference.index) {
+                Some(reference) => match definitions::resolve(reference.index) {
                     Some(target) => body = target,
                     None => break,
                 },

@@ -41,7 +41,7 @@ pub enum UnknownKeywords {
 }
 
 impl Node {
-    /// Parses an OpenAPI v3 schema, resolving references in the built-in table.
+    /// Parses an OpenAPI v3 schema, resolving references in the built-in table of Kubernetes 1.34.
     ///
     /// # Errors
     /// Fails with the path and keyword of the first invalid or unsupported part.

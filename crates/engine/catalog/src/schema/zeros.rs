@@ -1,11 +1,14 @@
 //! Encoding of zero values (`omitempty`) in the API's Go types, which OpenAPI does not describe.
 //!
-//! `data/zeros.txt` has one line per definition, in the order of the schema table: its name, then `omitted=`, `null=`
+//! `zeros.txt` has one line per definition, in the order of the schema table: its name, then `omitted=`, `null=`
 //! and `written=` with field names. `cargo xtask forge --go-types` generates it.
 
-use super::node::Node;
+use engenho_features::KubernetesVersion;
 
-static TABLE: &str = include_str!("../../data/zeros.txt");
+use super::node::Node;
+use crate::embedded::{PerVersion, slot};
+
+static TABLES: PerVersion<&str> = crate::include_tables!("../../data", "zeros.txt");
 
 /// Output of Go's JSON encoder for a field that has its zero value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,8 +25,8 @@ pub enum Zero {
 }
 
 /// Iterates over the table's lines as a definition name and its field lists.
-pub(super) fn lines() -> impl Iterator<Item = (&'static str, &'static str)> {
-    let lines = TABLE.lines().filter(|line| !line.starts_with('#'));
+pub(super) fn lines(kubernetes: KubernetesVersion) -> impl Iterator<Item = (&'static str, &'static str)> {
+    let lines = TABLES[slot(kubernetes)].lines().filter(|line| !line.starts_with('#'));
     lines.filter_map(|line| line.split_once(' '))
 }
 
@@ -47,7 +50,7 @@ pub(super) fn apply(field_lists: &str, node: &mut Node) {
 
 #[cfg(test)]
 mod tests {
-    use super::super::definitions::builtin;
+    use super::super::definitions::{builtin, for_version};
     use super::*;
 
     fn zero(definition: &str, field: &str) -> Zero {
@@ -80,21 +83,23 @@ mod tests {
 
     #[test]
     fn every_line_names_an_existing_definition_and_fields() {
-        let definitions = builtin();
-        let mut count = 0;
-        for (name, field_lists) in lines() {
-            count += 1;
-            let node = definitions.find(name).and_then(|at| definitions.node(at));
-            let node = node.unwrap_or_else(|| panic!("no {name}"));
-            for field_list in field_lists.split(' ') {
-                let (word, fields) = field_list.split_once('=').expect("a word and fields");
-                assert!(["omitted", "null", "written"].contains(&word), "{word}");
-                for field in fields.split(',') {
-                    let found = node.property(field).unwrap_or_else(|| panic!("no {field} in {name}"));
-                    assert_ne!(found.zero, Zero::Unset, "{name} {field}");
+        for &kubernetes in KubernetesVersion::KNOWN {
+            let definitions = for_version(kubernetes);
+            let mut count = 0;
+            for (name, field_lists) in lines(kubernetes) {
+                count += 1;
+                let node = definitions.find(name).and_then(|at| definitions.node(at));
+                let node = node.unwrap_or_else(|| panic!("no {name}"));
+                for field_list in field_lists.split(' ') {
+                    let (word, fields) = field_list.split_once('=').expect("a word and fields");
+                    assert!(["omitted", "null", "written"].contains(&word), "{word}");
+                    for field in fields.split(',') {
+                        let found = node.property(field).unwrap_or_else(|| panic!("no {field} in {name}"));
+                        assert_ne!(found.zero, Zero::Unset, "{name} {field}");
+                    }
                 }
             }
+            assert!(count > 400, "only {count} lines");
         }
-        assert!(count > 400, "only {count} lines");
     }
 }

@@ -3,6 +3,7 @@
 use engenho_catalog::discovery::{self, AggregatedRoot, AggregatedVersion};
 use engenho_catalog::schema::{Descriptions, definitions};
 use engenho_catalog::{Catalog, openapi};
+use engenho_features::KubernetesVersion;
 
 /// Must be the only test, so that nothing else in the process parses definitions meanwhile.
 #[test]
@@ -37,4 +38,6 @@ fn definitions_are_parsed_lazily() {
         .into_iter()
         .filter_map(|path| Some(openapi::document(catalog, &path, &Descriptions::new())?.len()));
     assert!(sizes.max() < Some(2 << 20));
+    let unused = definitions::for_version(KubernetesVersion::V1_36);
+    assert_eq!(unused.parsed(), 0, "other versions stay unparsed");
 }

@@ -4,3 +4,4 @@ mod arbitrary;
 mod forms;
 mod transcoding;
 mod vectors;
+mod versions;

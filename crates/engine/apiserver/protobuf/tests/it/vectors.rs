@@ -4,6 +4,8 @@
 use std::fs;
 use std::path::Path;
 
+use engenho_features::KubernetesVersion;
+use engenho_protobuf::Codec;
 use serde_json::Value;
 
 /// Kinds whose encoding may differ from upstream's while being equivalent, with the reason.
@@ -11,7 +13,13 @@ const ENCODED_DIFFERENTLY: [(&str, &str); 0] = [];
 
 #[test]
 fn codec_matches_upstream_vectors() {
-    let folder = Path::new("../../../../../shared/k8s-1.34/wire");
+    for &kubernetes in KubernetesVersion::KNOWN {
+        let folder = format!("../../../../../shared/k8s-{kubernetes}/wire");
+        check_vectors(Codec::for_version(kubernetes), Path::new(&folder));
+    }
+}
+
+fn check_vectors(codec: Codec, folder: &Path) {
     if !folder.is_dir() {
         println!("skipped: there is no reference data at {}", folder.display());
         return;
@@ -25,19 +33,19 @@ fn codec_matches_upstream_vectors() {
         let bytes = fs::read(&path).unwrap();
         let json: Value = serde_json::from_slice(&fs::read(path.with_extension("json")).unwrap()).unwrap();
         let text = |member: &str| json[member].as_str().unwrap_or_default();
-        if !engenho_protobuf::supports(text("apiVersion"), text("kind")) {
+        if !codec.supports(text("apiVersion"), text("kind")) {
             unknown.push(name);
             continue;
         }
-        match engenho_protobuf::decode(&bytes, None) {
+        match codec.decode(&bytes, None) {
             Ok(decoded) if decoded == json => {}
             Ok(decoded) => faults.push(format!("{name} decodes differently: {}", difference(&json, &decoded))),
             Err(error) => faults.push(format!("{name} doesn't decode: {error}")),
         }
-        match engenho_protobuf::encode(&json) {
+        match codec.encode(&json) {
             Ok(encoded) if encoded == bytes => {}
             Ok(encoded) if ENCODED_DIFFERENTLY.iter().any(|(kind, _)| *kind == name) => {
-                assert_eq!(engenho_protobuf::decode(&encoded, None).as_ref(), Ok(&json), "{name}");
+                assert_eq!(codec.decode(&encoded, None).as_ref(), Ok(&json), "{name}");
             }
             Ok(encoded) => {
                 let at = encoded.iter().zip(&bytes).take_while(|(a, b)| a == b).count();
@@ -54,7 +62,7 @@ fn codec_matches_upstream_vectors() {
             Err(error) => faults.push(format!("{name} doesn't encode: {error}")),
         }
         let (api_version, kind) = (text("apiVersion"), text("kind"));
-        let message = engenho_protobuf::transcode(api_version, kind, json.to_string().as_bytes());
+        let message = codec.transcode(api_version, kind, json.to_string().as_bytes());
         if message.map(|message| engenho_protobuf::frame_object(api_version, kind, &message)) != Some(bytes) {
             faults.push(format!("{name} transcodes differently"));
         }
