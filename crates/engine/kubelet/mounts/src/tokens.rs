@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, RandomState};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec, TokenRequestStatus};
+use k8s_openapi::api::authentication::v1::{BoundObjectReference, TokenRequest, TokenRequestSpec};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::api::PostParams;
 use kube::{Api, Client};
@@ -38,7 +38,8 @@ struct Key {
 /// A cached token.
 #[derive(Debug, Clone)]
 pub(crate) struct Token {
-    pub status: TokenRequestStatus,
+    pub jwt: String,
+    pub expires: Time,
     /// Time at which to refresh the token.
     pub replace_at: Timestamp,
 }
@@ -64,7 +65,7 @@ impl Tokens {
 
     fn is_of_old_key(&self, token: &Token) -> bool {
         let wanted = self.signing_key.borrow();
-        wanted.is_some() && key_id(&token.status.token) != *wanted
+        wanted.is_some() && key_id(&token.jwt) != *wanted
     }
 
     /// Schedules an early refresh if the token was signed with an old key: the issuing replica may have been behind.
@@ -94,19 +95,23 @@ impl Tokens {
             return Ok(token.clone());
         }
         match self.request(pod, &key).await {
-            Ok(status) => {
+            Ok((jwt, expires)) => {
                 let jitter = SignedDuration::from_millis(
                     i64::try_from(self.jitter.hash_one(&key) % JITTER_MS_MAX).unwrap_or_default(),
                 );
                 // Never refresh immediately, however short a lifetime the server grants.
                 let soonest = now.saturating_add(SignedDuration::from_secs(1)).unwrap_or(now);
-                let replace_at = replace_at(status.expiration_timestamp.0, key.seconds, jitter).max(soonest);
-                let token = Token { status, replace_at };
+                let replace_at = replace_at(expires.0, key.seconds, jitter).max(soonest);
+                let token = Token {
+                    jwt,
+                    expires,
+                    replace_at,
+                };
                 self.held.lock().insert(key, token.clone());
                 Ok(self.due_soon_if_old(token, now))
             }
             Err(error) => match held {
-                Some(token) if now < token.status.expiration_timestamp.0 => {
+                Some(token) if now < token.expires.0 => {
                     tracing::warn!(
                         pod = pod.metadata.name,
                         %error,
@@ -124,20 +129,18 @@ impl Tokens {
         }
     }
 
-    async fn request(&self, pod: &Pod, key: &Key) -> Result<TokenRequestStatus, VolumeError> {
+    /// Returns a new token and its expiry.
+    async fn request(&self, pod: &Pod, key: &Key) -> Result<(String, Time), VolumeError> {
         let spec = pod.spec.as_ref();
         let account = spec
             .and_then(|spec| spec.service_account_name.as_deref())
             .unwrap_or("default");
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+        let audience = (!key.audience.is_empty()).then(|| key.audience.clone());
         let request = TokenRequest {
             metadata: ObjectMeta::default(),
-            spec: TokenRequestSpec {
-                audiences: Some(&key.audience)
-                    .filter(|audience| !audience.is_empty())
-                    .cloned()
-                    .into_iter()
-                    .collect(),
+            spec: Some(TokenRequestSpec {
+                audiences: Some(audience.into_iter().collect()),
                 bound_object_ref: Some(BoundObjectReference {
                     api_version: Some("v1".into()),
                     kind: Some("Pod".into()),
@@ -145,7 +148,7 @@ impl Tokens {
                     uid: pod.metadata.uid.clone(),
                 }),
                 expiration_seconds: Some(key.seconds),
-            },
+            }),
             status: None,
         };
         let api: Api<ServiceAccount> = Api::namespaced(self.client.clone(), namespace);
@@ -154,6 +157,7 @@ impl Tokens {
         let answer = answer.map_err(|error| refused(error.to_string()))?;
         answer
             .status
+            .and_then(|status| status.token.zip(status.expiration_timestamp))
             .ok_or_else(|| refused("TokenRequest response has no token".into()))
     }
 

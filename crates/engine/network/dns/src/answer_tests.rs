@@ -360,7 +360,7 @@ proptest! {
             } else {
                 let label = "kubernetes.io/service-name";
                 let own = slices.values().filter(|slice| slice.metadata.labels.as_ref().unwrap()[label] == name);
-                let ready = own.flat_map(|slice| &slice.endpoints);
+                let ready = own.flat_map(|slice| slice.endpoints.iter().flatten());
                 let ready = ready.filter(|endpoint| endpoint.conditions.as_ref().unwrap().ready == Some(true));
                 let ready: HashSet<_> = ready.map(|endpoint| &endpoint.addresses[0]).collect();
                 let found = if answer == "nxdomain" { 0 } else { answer.lines().count() };

@@ -337,6 +337,7 @@ fn reduced(slice: &EndpointSlice) -> Option<Slice> {
         endpoints: slice
             .endpoints
             .iter()
+            .flatten()
             .filter(|endpoint| ready(endpoint))
             .flat_map(addresses)
             .collect(),

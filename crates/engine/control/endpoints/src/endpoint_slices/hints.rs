@@ -59,7 +59,7 @@ pub(super) fn assign(service: &Service, zones: &Zones, family: &str, drafts: &mu
     if mode == Mode::Auto {
         let bases = drafts.iter().filter_map(|draft| draft.base);
         let had_hints = bases
-            .flat_map(|base| &base.endpoints)
+            .flat_map(|base| base.endpoints.iter().flatten())
             .any(|endpoint| endpoint.hints.is_some());
         let refused = distribute(zones, drafts).err();
         if refused.is_some() {

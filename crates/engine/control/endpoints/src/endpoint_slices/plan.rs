@@ -245,17 +245,18 @@ fn fill<'a>(
 ) {
     let mut own: Vec<Draft<'a>> = Vec::new();
     for slice in slices {
-        let kept = slice.endpoints.iter().filter_map(|old| {
+        let stored = slice.endpoints.as_deref().unwrap_or_default();
+        let kept = stored.iter().filter_map(|old| {
             let mut new = wanted.remove(&EndpointId::of(old))?;
             new.hints = old.hints.clone();
             Some(new)
         });
         let endpoints: Vec<Endpoint> = kept.collect();
-        if endpoints.is_empty() && !slice.endpoints.is_empty() {
+        if endpoints.is_empty() && !stored.is_empty() {
             spare.push(slice);
             continue;
         }
-        let is_changed = endpoints != slice.endpoints || slice.metadata.labels.as_ref() != Some(labels);
+        let is_changed = endpoints != stored || slice.metadata.labels.as_ref() != Some(labels);
         own.push(Draft {
             base: Some(slice),
             ports: ports.clone(),
@@ -307,12 +308,13 @@ fn replacement(
     view: &View<'_>,
 ) -> Option<EndpointSlice> {
     let has_labels = base.metadata.labels.as_ref() == Some(labels);
-    if base.endpoints == draft.endpoints && has_labels && Ports::of_slice(base) == draft.ports {
+    let stored = base.endpoints.as_deref().unwrap_or_default();
+    if stored == draft.endpoints && has_labels && Ports::of_slice(base) == draft.ports {
         return None;
     }
     let mut slice = EndpointSlice {
         address_type: base.address_type.clone(),
-        endpoints: draft.endpoints,
+        endpoints: Some(draft.endpoints),
         metadata: base.metadata.clone(),
         ports: draft.ports.to_list(),
     };
@@ -333,7 +335,7 @@ fn new_slice(draft: Draft<'_>, family: &str, labels: BTreeMap<String, String>, v
     trigger_time::annotate(&mut metadata.annotations, view.trigger_unix_ms);
     EndpointSlice {
         address_type: family.to_owned(),
-        endpoints: draft.endpoints,
+        endpoints: Some(draft.endpoints),
         metadata,
         ports: draft.ports.to_list(),
     }

@@ -76,7 +76,11 @@ impl Fixture {
     }
 
     fn sizes(&self) -> Vec<usize> {
-        let mut sizes: Vec<usize> = self.slices.iter().map(|slice| slice.endpoints.len()).collect();
+        let mut sizes: Vec<usize> = self
+            .slices
+            .iter()
+            .map(|slice| slice.endpoints.as_ref().map_or(0, Vec::len))
+            .collect();
         sizes.sort_unstable();
         sizes
     }
@@ -147,6 +151,8 @@ fn endpoint_conditions_follow_the_pod() {
         fixture.settled();
         let conditions = fixture.slices[0]
             .endpoints
+            .as_ref()
+            .unwrap()
             .first()
             .and_then(|endpoint| endpoint.conditions.clone());
         let conditions = conditions.map(|c| [c.ready, c.serving, c.terminating].map(Option::unwrap));
@@ -227,7 +233,11 @@ fn small_changes_write_few_slices() {
     fixture.pods.push(Arc::new(pod(300)));
     assert_eq!((fixture.settled(), fixture.sizes()), ((0, 1, 0), vec![51, 100, 100]));
     // A new endpoint takes the place of one removed from a full slice.
-    let first = fixture.slices[0].endpoints[0].target_ref.clone().unwrap().name;
+    let first = fixture.slices[0].endpoints.as_ref().unwrap()[0]
+        .target_ref
+        .clone()
+        .unwrap()
+        .name;
     fixture.pods.retain(|pod| pod.metadata.name != first);
     fixture.pods.push(Arc::new(pod(301)));
     assert_eq!(fixture.settled(), (0, 1, 0));
@@ -324,7 +334,7 @@ fn auto_mode(nodes: &[usize], pods: &[usize]) -> Fixture {
 /// Counts the endpoints hinted for each zone.
 fn for_zones(fixture: &Fixture) -> BTreeMap<String, usize> {
     let mut zones = BTreeMap::new();
-    let endpoints = fixture.slices.iter().flat_map(|slice| &slice.endpoints);
+    let endpoints = fixture.slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     for zone in endpoints
         .filter_map(|endpoint| endpoint.hints.as_ref()?.for_zones.as_ref())
         .flatten()
@@ -395,7 +405,7 @@ proptest! {
             prop_assert!(replaced <= before);
             let second = fixture.plan().changes;
             prop_assert!(second.is_empty(), "{:?}", (second.create.len(), second.replace.len(), second.delete.len()));
-            let endpoints = fixture.slices.iter().flat_map(|slice| &slice.endpoints);
+            let endpoints = fixture.slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
             let mut names: Vec<String> = endpoints.map(|e| e.target_ref.clone().unwrap().name.unwrap()).collect();
             names.sort_unstable();
             let wanted: Vec<String> = pods.iter().map(|number| format!("p{number:04}")).collect();

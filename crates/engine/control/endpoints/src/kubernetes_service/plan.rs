@@ -94,7 +94,7 @@ pub(super) fn slice(
     });
     let mut new = EndpointSlice {
         address_type: if is_v6 { "IPv6" } else { "IPv4" }.to_owned(),
-        endpoints: endpoints.collect(),
+        endpoints: Some(endpoints.collect()),
         metadata: metadata(existing.map(|existing| &existing.metadata)),
         ports: Some(vec![EndpointPort {
             name: Some(PORT_NAME.to_owned()),

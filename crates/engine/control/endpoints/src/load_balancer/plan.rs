@@ -91,7 +91,11 @@ fn is_own_endpoint(view: &View<'_>, used: &UsedPort) -> bool {
             port.port == Some(used.port.into()) && port.protocol.as_deref().unwrap_or("TCP") == used.protocol
         })
     };
-    let endpoints = view.slices.iter().filter(has_port).flat_map(|slice| &slice.endpoints);
+    let endpoints = view
+        .slices
+        .iter()
+        .filter(has_port)
+        .flat_map(|slice| slice.endpoints.iter().flatten());
     endpoints
         .filter_map(|endpoint| endpoint.addresses.first()?.parse::<IpAddr>().ok())
         .any(|endpoint| addresses.iter().any(|(_, address)| *address == endpoint))
@@ -237,7 +241,7 @@ fn occupied_nodes<'a>(conflicts: &[&'a UsedPort], ports: usize) -> BTreeSet<&'a 
 
 /// Returns the nodes that have ready endpoints.
 fn serving_nodes(slices: &[Arc<EndpointSlice>]) -> BTreeSet<&str> {
-    let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+    let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
     let ready = endpoints.filter(|endpoint| {
         let conditions = endpoint.conditions.as_ref();
         conditions.and_then(|conditions| conditions.ready).unwrap_or(true)

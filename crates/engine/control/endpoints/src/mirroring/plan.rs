@@ -54,7 +54,7 @@ pub(super) fn plan(endpoints: &Endpoints, slices: &[Arc<EndpointSlice>]) -> Plan
         spare.extend(own);
         let new = EndpointSlice {
             address_type: family.to_owned(),
-            endpoints: addresses,
+            endpoints: Some(addresses),
             metadata: ObjectMeta {
                 namespace: endpoints.metadata.namespace.clone(),
                 labels: Some(labels.clone()),
@@ -154,7 +154,7 @@ fn annotations(endpoints: &Endpoints) -> Option<BTreeMap<String, String>> {
 /// Compares two slices, ignoring the order of endpoints.
 fn is_same(old: &EndpointSlice, new: &EndpointSlice) -> bool {
     let by_id = |slice: &EndpointSlice| -> BTreeMap<EndpointId, Endpoint> {
-        let endpoints = slice.endpoints.iter();
+        let endpoints = slice.endpoints.iter().flatten();
         endpoints
             .map(|endpoint| (EndpointId::of(endpoint), endpoint.clone()))
             .collect()

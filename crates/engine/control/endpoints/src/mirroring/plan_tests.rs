@@ -55,7 +55,10 @@ fn each_subset_and_family_gets_one_slice() {
     ]));
     let mut slices = Vec::new();
     assert_eq!(settle(&both, &mut slices), (3, 0, 0));
-    let first = slices.iter().find(|slice| slice.endpoints.len() == 2).unwrap();
+    let first = slices
+        .iter()
+        .find(|slice| slice.endpoints.as_ref().map_or(0, Vec::len) == 2)
+        .unwrap();
     let first = serde_json::to_value(&**first).unwrap();
     assert_eq!(
         first["endpoints"],
@@ -94,5 +97,5 @@ fn invalid_and_excess_addresses_are_counted() {
     addresses.extend(many);
     let plan = plan(&endpoints(json!([{"addresses": addresses, "ports": null}])), &[]);
     assert_eq!((plan.invalid, plan.skipped), (1, 11));
-    assert_eq!(plan.changes.create[0].endpoints.len(), 1000);
+    assert_eq!(plan.changes.create[0].endpoints.as_ref().map_or(0, Vec::len), 1000);
 }

@@ -70,11 +70,11 @@ fn is_deleted(job: &Job) -> bool {
 /// Returns the next step and the Events to record.
 pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
     let mut events = Vec::new();
-    let spec = view.cron.spec.clone().unwrap_or_default();
+    let spec = &view.cron.spec;
     let old = view.cron.status.clone().unwrap_or_default();
     let mut status = old.clone();
     let due = match view.cron.metadata.deletion_timestamp {
-        None => due(view, &spec, &mut events),
+        None => due(view, spec, &mut events),
         Some(_) => Due::Never,
     };
     let mut wait = None;
@@ -109,7 +109,7 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
         return (Step::Write(status), events);
     }
     // Delete only after the status is up to date. A deleted Job whose time was never recorded would be created again.
-    let surplus = surplus(&spec, view.jobs);
+    let surplus = surplus(spec, view.jobs);
     if !surplus.is_empty() {
         return (Step::Delete(surplus), events);
     }
@@ -135,7 +135,7 @@ pub(crate) fn plan(view: View<'_>) -> (Step, Vec<PlannedEvent>) {
         }
         _ => {}
     }
-    (Step::Create(Box::new(job(view.cron, &spec, &at)), wait), events)
+    (Step::Create(Box::new(job(view.cron, spec, &at)), wait), events)
 }
 
 /// Returns the oldest finished Jobs that exceed the history limits.
@@ -171,11 +171,7 @@ fn surplus(spec: &CronJobSpec, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
 /// Updates `status.active` and `status.lastSuccessfulTime` from the existing Jobs.
 fn list_active(view: View<'_>, started: Option<&Arc<Job>>, status: &mut CronJobStatus, events: &mut Vec<PlannedEvent>) {
     let known: BTreeMap<&str, &Arc<Job>> = view.jobs.iter().map(|job| (uid(job), job)).collect();
-    let replaces = view
-        .cron
-        .spec
-        .as_ref()
-        .is_some_and(|spec| spec.concurrency_policy.as_deref() == Some("Replace"));
+    let replaces = view.cron.spec.concurrency_policy.as_deref() == Some("Replace");
     let mut active = status.active.take().unwrap_or_default();
     let is_listed = |active: &[ObjectReference], job: &Job| active.iter().any(|a| a.uid.as_deref() == Some(uid(job)));
     for job in view.jobs {

@@ -112,11 +112,11 @@ pub(crate) fn plan(view: View<'_>) -> Result<Plan, BudgetError> {
     let generation = view.budget.metadata.generation;
     let mut status = PodDisruptionBudgetStatus {
         conditions: old.conditions.clone(),
-        current_healthy: healthy,
-        desired_healthy: desired,
+        current_healthy: Some(healthy),
+        desired_healthy: Some(desired),
         disrupted_pods: Some(disrupted).filter(|disrupted| !disrupted.is_empty()),
-        disruptions_allowed: allowed,
-        expected_pods: expected,
+        disruptions_allowed: Some(allowed),
+        expected_pods: Some(expected),
         observed_generation: generation,
     };
     let (state, reason) = if allowed > 0 {
@@ -156,7 +156,7 @@ fn events(view: View<'_>, spec: &PodDisruptionBudgetSpec) -> Vec<PlannedEvent> {
 pub(crate) fn fail_safe(budget: &PodDisruptionBudget, why: &str, now: u64) -> Option<PodDisruptionBudgetStatus> {
     let old = budget.status.clone().unwrap_or_default();
     let mut status = old.clone();
-    status.disruptions_allowed = 0;
+    status.disruptions_allowed = Some(0);
     let generation = status.observed_generation;
     set_condition(&mut status, "False", "SyncFailed", why, generation, now);
     (normal(&status) != normal(&old)).then_some(status)
@@ -247,10 +247,10 @@ mod tests {
         for (spec, pods, scale, expected) in table {
             let status = look(spec.clone(), json!({}), pods, scale).unwrap().status.unwrap();
             let have = (
-                status.expected_pods,
-                status.desired_healthy,
-                status.current_healthy,
-                status.disruptions_allowed,
+                status.expected_pods.unwrap(),
+                status.desired_healthy.unwrap(),
+                status.current_healthy.unwrap(),
+                status.disruptions_allowed.unwrap(),
             );
             assert_eq!(have, expected, "{spec} {pods:?} {scale}");
             let condition = &status.conditions.unwrap()[0];
@@ -278,11 +278,17 @@ mod tests {
         };
         let early = look(spec.clone(), status(100), &["a", "b"], 0).unwrap();
         let written = early.status.unwrap();
-        assert_eq!((written.current_healthy, written.disruptions_allowed), (1, 0));
+        assert_eq!(
+            (written.current_healthy, written.disruptions_allowed),
+            (Some(1), Some(0))
+        );
         assert_eq!(written.disrupted_pods.unwrap().into_keys().collect::<Vec<_>>(), ["a"]);
         assert_eq!(early.wait_ms, Some(20_001));
         let late = look(spec, status(121), &["a", "b"], 0).unwrap();
-        assert_eq!((late.undeleted.len(), late.status.unwrap().disruptions_allowed), (1, 1));
+        assert_eq!(
+            (late.undeleted.len(), late.status.unwrap().disruptions_allowed),
+            (1, Some(1))
+        );
     }
 
     #[test]

@@ -132,7 +132,7 @@ impl HpaController {
     }
 
     async fn decide(&self, key: &Key, autoscaler: &HorizontalPodAutoscaler, scale: &Scale) -> Decision {
-        let spec = autoscaler.spec.clone().unwrap_or_default();
+        let spec = autoscaler.spec.clone();
         let (mut pods, mut input) = (Vec::new(), Input::Unneeded);
         if plan::needs_metrics(&spec, scale.wanted()) {
             input = match self.select(key, scale.selector()) {
@@ -187,7 +187,7 @@ impl HpaController {
         key: &Key,
         autoscaler: &HorizontalPodAutoscaler,
     ) -> Result<Scale, crate::scales::ScaleError> {
-        let target = autoscaler.spec.clone().unwrap_or_default().scale_target_ref;
+        let target = &autoscaler.spec.scale_target_ref;
         let group = group_of(target.api_version.as_deref().unwrap_or_default());
         self.scales.get(group, &target.kind, &key.namespace, &target.name).await
     }
@@ -265,7 +265,7 @@ impl Reconciler for HpaController {
                 None => {
                     let message = format!("New size: {to}; reason: {reason}");
                     self.recorder.normal(&*autoscaler, "SuccessfulRescale", message);
-                    let behavior = autoscaler.spec.as_ref().and_then(|spec| spec.behavior.as_ref());
+                    let behavior = autoscaler.spec.behavior.as_ref();
                     let mut known = self.known.lock();
                     known
                         .entry(key.clone())

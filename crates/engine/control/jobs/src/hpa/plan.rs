@@ -87,7 +87,7 @@ pub(crate) fn set(
 
 /// Computes the status, the Events and any rescale.
 pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Decision {
-    let spec = view.autoscaler.spec.clone().unwrap_or_default();
+    let spec = &view.autoscaler.spec;
     let mut status = view.autoscaler.status.clone().unwrap_or_default();
     let reason_message = (
         "SucceededGetScale",
@@ -97,7 +97,7 @@ pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Dec
     status.current_replicas = Some(view.current);
     status.current_metrics = None;
     history.begin(view.current, view.now);
-    let (min, max) = (min(&spec), spec.max_replicas);
+    let (min, max) = (min(spec), spec.max_replicas);
     let mut decision = Decision {
         status,
         events: Vec::new(),
@@ -115,7 +115,7 @@ pub(crate) fn decide(view: View<'_>, input: Input, history: &mut History) -> Dec
     } else if view.current < min {
         decision.rescale = Some((min, "Current number of replicas below Spec.MinReplicas".into()));
     } else {
-        by_metrics(view, &spec, input, history, &mut decision);
+        by_metrics(view, spec, input, history, &mut decision);
     }
     decision
 }

@@ -36,7 +36,11 @@ impl Failure {
             } else {
                 let asked = rule.on_pod_conditions.as_deref().unwrap_or_default();
                 let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
-                let is_asked = |type_: &str, status: &str| asked.iter().any(|a| a.type_ == type_ && a.status == status);
+                let is_asked = |type_: &str, status: &str| {
+                    asked
+                        .iter()
+                        .any(|a| a.type_ == type_ && a.status.as_deref() == Some(status))
+                };
                 conditions.find(|c| is_asked(&c.type_, &c.status)).map(|condition| {
                     format!(
                         "Pod {}/{} has condition {} matching {} rule at index {at}",

@@ -41,7 +41,7 @@ pub fn request(service: &Service, cache: &Cache) -> Result<Request, String> {
         .filter(|text| !text.is_empty());
     let nodes = || {
         let slices = slices_of(cache, &Key::of(service));
-        let endpoints = slices.iter().flat_map(|slice| &slice.endpoints);
+        let endpoints = slices.iter().flat_map(|slice| slice.endpoints.iter().flatten());
         let ready = endpoints.filter(|endpoint| {
             endpoint
                 .conditions

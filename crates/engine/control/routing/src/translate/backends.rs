@@ -107,7 +107,7 @@ pub fn endpoint_bytes(service: &Key, cluster: &dyn Cluster) -> usize {
     BACKEND_BYTES
         + slices
             .iter()
-            .map(|slice| (1 + slice.endpoints.len()) * ENDPOINT_BYTES)
+            .map(|slice| (1 + slice.endpoints.as_ref().map_or(0, Vec::len)) * ENDPOINT_BYTES)
             .sum::<usize>()
 }
 
@@ -157,7 +157,7 @@ fn usable(slice: &EndpointSlice, port_name: &str, must_be_ready: bool) -> impl I
     let port = port
         .and_then(|port| u16::try_from(port.port?).ok())
         .filter(|_| slice.address_type != "FQDN");
-    slice.endpoints.iter().filter_map(move |endpoint| {
+    slice.endpoints.iter().flatten().filter_map(move |endpoint| {
         let conditions = endpoint.conditions.clone().unwrap_or_default();
         let is_usable = match must_be_ready {
             true => conditions.ready.unwrap_or(true),

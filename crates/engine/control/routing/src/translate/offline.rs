@@ -47,7 +47,7 @@ impl Cluster for Named {
 
     fn endpoint_slices(&self, service: &Key) -> Vec<Arc<EndpointSlice>> {
         let hundred = Arc::new(EndpointSlice {
-            endpoints: vec![Endpoint::default(); 100],
+            endpoints: Some(vec![Endpoint::default(); 100]),
             ..EndpointSlice::default()
         });
         vec![hundred; number(service, "web-").unwrap_or(0) / 100]

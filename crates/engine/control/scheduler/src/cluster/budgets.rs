@@ -37,7 +37,7 @@ impl Cluster {
             } else {
                 selector
             },
-            allowed: status.map_or(0, |status| status.disruptions_allowed),
+            allowed: status.and_then(|status| status.disruptions_allowed).unwrap_or(0),
             disrupted: disrupted.into_iter().flatten().map(|(name, _)| name.clone()).collect(),
         };
         self.budgets.insert(key, row);

@@ -334,7 +334,8 @@ impl Csi {
                 .tokens
                 .get(pod, &request.audience, request.expiration_seconds)
                 .await?;
-            tokens.insert(request.audience.clone(), json!(token.status));
+            let status = json!({"expirationTimestamp": token.expires, "token": token.jwt});
+            tokens.insert(request.audience.clone(), status);
         }
         let key = "csi.storage.k8s.io/serviceAccount.tokens";
         Ok((!tokens.is_empty()).then(|| (key.to_owned(), Value::Object(tokens).to_string())))

@@ -187,7 +187,7 @@ async fn content(
         SourceWatch::Token(projection) => {
             let audience = projection.audience.as_deref().unwrap_or_default();
             match origins.tokens.get(pod, audience, projection.expiration_seconds).await {
-                Ok(token) => (Content::Token(token.status.token), Some(token.replace_at)),
+                Ok(token) => (Content::Token(token.jwt), Some(token.replace_at)),
                 Err(error) => (failed(error), None),
             }
         }

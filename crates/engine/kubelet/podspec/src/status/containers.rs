@@ -169,6 +169,7 @@ fn volume_mounts(observed: &Observed<'_>, container: &Container) -> Option<Vec<V
             mount_path: mount.mount_path.clone(),
             read_only: is_read_only.then_some(true),
             recursive_read_only: is_read_only.then(|| mode.to_owned()),
+            ..VolumeMountStatus::default()
         }
     };
     Some(mounts.iter().map(status).collect())

@@ -216,7 +216,7 @@ impl CompactObject for SliceInfo {
             "IPv6" => Version::V6,
             _ => return None,
         };
-        let endpoints = slice.endpoints.into_iter();
+        let endpoints = slice.endpoints.unwrap_or_default().into_iter();
         let ports = slice.ports.unwrap_or_default().into_iter().filter_map(|port| {
             let protocol = read_protocol(port.protocol.as_deref())?;
             Some((port.name.unwrap_or_default(), protocol, read_port(port.port?)?))
