@@ -438,9 +438,9 @@ impl Network {
     async fn guard_overlay(&self, plan: &Plan, nodes: &BTreeMap<String, NodeInfo>) -> Option<String> {
         let mut members = self.inner.members.borrow().clone();
         members.extend(nodes.values().flat_map(|node| &node.addresses));
-        let (link, pods) = (plan.tunnel.as_ref().map(|tunnel| tunnel.link), plan.pods.clone());
-        let guard = move || match link {
-            Some(link) => Ok(overlay::guard::apply(link, &members, &pods)?),
+        let (tunnel, pods) = (plan.tunnel.clone(), plan.pods.clone());
+        let guard = move || match tunnel {
+            Some(tunnel) => Ok(overlay::guard::apply(&tunnel, &members, &pods)?),
             None => Ok(overlay::guard::remove()?),
         };
         let error = blocking(guard).await.err()?;

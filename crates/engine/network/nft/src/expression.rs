@@ -266,6 +266,20 @@ pub enum Expression {
         burst: u32,
     },
     Counter,
+    /// Overwrites `length` bytes of a header, and updates the Internet checksum at `checksum_offset`. Some kernels
+    /// refuse it in a user namespace.
+    SetPayload {
+        from: Register,
+        header: Header,
+        offset: u32,
+        length: u32,
+        checksum_offset: Option<u32>,
+    },
+    /// Loads the connection's destination address before DNAT (`ct original ip daddr`).
+    OriginalDestination {
+        to: Register,
+        version: crate::Version,
+    },
 }
 
 impl Expression {
@@ -386,6 +400,34 @@ impl Expression {
                 out.put_u32(5, 0);
             }),
             Self::Counter => named(out, "counter", |_| {}),
+            Self::SetPayload {
+                from,
+                header,
+                offset,
+                length,
+                checksum_offset,
+            } => named(out, "payload", |out| {
+                out.put_u32(2, *header as u32);
+                out.put_u32(3, *offset);
+                out.put_u32(4, *length);
+                out.put_u32(5, from.number());
+                if let Some(checksum_offset) = checksum_offset {
+                    // NFT_PAYLOAD_CSUM_INET
+                    out.put_u32(6, 1);
+                    out.put_u32(7, *checksum_offset);
+                }
+            }),
+            Self::OriginalDestination { to, version } => named(out, "ct", |out| {
+                // NFT_CT_DST_IP, NFT_CT_DST_IP6
+                let key = match version {
+                    crate::Version::V4 => 20,
+                    crate::Version::V6 => 22,
+                };
+                out.put_u32(1, to.number());
+                out.put_u32(2, key);
+                // IP_CT_DIR_ORIGINAL
+                out.put(3, &[0]);
+            }),
         });
     }
 }

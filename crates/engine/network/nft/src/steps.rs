@@ -1,5 +1,6 @@
-//! Common nftables expression sequences: comparisons, conntrack state, local addresses and ports.
+//! Common nftables expression sequences: comparisons, conntrack state, local addresses, ports and hop limits.
 
+use crate::address::Version;
 use crate::expression::{CompareOp, ConntrackKey, Expression, Header, Meta, Register, Side};
 
 /// Bits of [`ConntrackKey::State`].
@@ -70,4 +71,58 @@ pub fn load_port(to: Register) -> [Expression; 2] {
         length: 2,
     };
     [protocol, port]
+}
+
+/// Offsets in the IPv4 and IPv6 headers, in bytes.
+const TTL_OFFSET: u32 = 8;
+const CHECKSUM_OFFSET: u32 = 10;
+const HOP_LIMIT_OFFSET: u32 = 7;
+
+fn load_ip_header(to: Register, offset: u32, length: u32) -> Expression {
+    Expression::Payload {
+        to,
+        header: Header::Network,
+        offset,
+        length,
+    }
+}
+
+/// Matches an IPv4 TTL or IPv6 hop limit. The packet must be of this family.
+pub fn has_hop_limit(version: Version, hops: u8, with: Register) -> [Expression; 2] {
+    let offset = match version {
+        Version::V4 => TTL_OFFSET,
+        Version::V6 => HOP_LIMIT_OFFSET,
+    };
+    [load_ip_header(with, offset, 1), equals(with, [hops])]
+}
+
+/// Sets the IPv4 TTL or IPv6 hop limit. The packet must be of this family.
+pub fn set_hop_limit(version: Version, hops: u8, with: Register) -> Vec<Expression> {
+    let write = |offset: u32, length: u32, checksum_offset: Option<u32>| Expression::SetPayload {
+        from: with,
+        header: Header::Network,
+        offset,
+        length,
+        checksum_offset,
+    };
+    match version {
+        // The checksum is updated in 16-bit words, so the protocol number after the TTL is written back too.
+        Version::V4 => vec![
+            load_ip_header(with, TTL_OFFSET, 2),
+            Expression::Bitwise {
+                from: with,
+                to: with,
+                mask: vec![0, u8::MAX],
+                flip: vec![hops, 0],
+            },
+            write(TTL_OFFSET, 2, Some(CHECKSUM_OFFSET)),
+        ],
+        Version::V6 => vec![
+            Expression::Load {
+                to: with,
+                value: vec![hops],
+            },
+            write(HOP_LIMIT_OFFSET, 1, None),
+        ],
+    }
 }

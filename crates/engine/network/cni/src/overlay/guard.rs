@@ -2,6 +2,8 @@
 //!
 //! The kernel decapsulates packets from any sender, which could then reach every pod with a spoofed source address. The
 //! rules match the overlay's port and VNI, so that other VXLAN networks on the host are not affected.
+//!
+//! The same table holds the rules of `node_source`.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -12,6 +14,8 @@ use engenho_nft::{
 };
 use ipnet::IpNet;
 
+use super::node_source;
+use super::plan::VxlanPlan;
 use crate::kernel::VxlanLink;
 use crate::nftables::{FIRST, address_sets, is_in, is_not_in, replace};
 
@@ -20,11 +24,11 @@ const TABLE: &str = "engenho-overlay";
 const VNI_OFFSET: u32 = 8 + 4;
 
 /// Installs the rules for an overlay whose members have the addresses `members`. Blocking.
-pub(crate) fn apply(link: VxlanLink, members: &BTreeSet<IpAddr>, pods: &BTreeSet<IpNet>) -> Result<(), Error> {
+pub(crate) fn apply(tunnel: &VxlanPlan, members: &BTreeSet<IpAddr>, pods: &BTreeSet<IpNet>) -> Result<(), Error> {
     let members: Vec<IpNet> = members.iter().copied().map(IpNet::from).collect();
     let sets = [address_sets("members", &members), address_sets("pods", pods)].concat();
     let drop_if = |version: Version, conditions: &[[Expression; 2]]| {
-        let steps = version.matches(FIRST).into_iter().chain(is_overlay(link));
+        let steps = version.matches(FIRST).into_iter().chain(is_overlay(tunnel.link));
         Rule::new(
             steps
                 .chain(conditions.concat())
@@ -51,7 +55,13 @@ pub(crate) fn apply(link: VxlanLink, members: &BTreeSet<IpAddr>, pods: &BTreeSet
         Chain::base("input", base(Hook::Input), arriving).stamped(),
         Chain::base("forward", base(Hook::Forward), passing).stamped(),
     ];
-    replace(TABLE, sets, chains)
+    let all_sets = [sets.clone(), node_source::sets(tunnel)].concat();
+    let all_chains = [chains.clone(), node_source::chains(tunnel)].concat();
+    // Some kernels refuse to rewrite headers in a user namespace. The filter must not depend on that.
+    replace(TABLE, all_sets, all_chains).or_else(|error| {
+        tracing::debug!(%error, "failed to install the rules that preserve node source addresses");
+        replace(TABLE, sets, chains)
+    })
 }
 
 /// Removes the rules.

@@ -1,6 +1,7 @@
 //! VXLAN overlay and routes to the pods of other nodes. `plan` computes the desired state; this module applies it.
 
 pub(crate) mod guard;
+mod node_source;
 mod nodes;
 mod plan;
 

@@ -37,6 +37,14 @@ pub(crate) struct NodeInfo {
     pub created_s: Option<i64>,
 }
 
+impl NodeInfo {
+    /// Returns the preferred node address in the IP family of `range`.
+    fn address_for(&self, range: IpNet) -> Option<IpAddr> {
+        let same_family = |address: &IpAddr| address.is_ipv4() == range.addr().is_ipv4();
+        self.addresses.iter().copied().find(same_family)
+    }
+}
+
 /// Desired state of this node's pod network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Plan {
@@ -90,6 +98,10 @@ pub(crate) struct VxlanPlan {
     pub gateways: BTreeMap<IpAddr, Mac>,
     /// Gateway for each remote pod CIDR.
     pub routes: BTreeMap<IpNet, IpAddr>,
+    /// This node's addresses that other nodes restore as a source, one per IP family. Empty with encryption.
+    pub own_addresses: Vec<IpAddr>,
+    /// The node address to restore for each remote gateway. Empty with encryption.
+    pub node_addresses: BTreeMap<IpAddr, IpAddr>,
 }
 
 /// Plans the network of the node `options.node`. Returns `None` while that node has no pod CIDR. `peers` is used only
@@ -132,6 +144,11 @@ pub(crate) fn plan(
                 machines: BTreeMap::new(),
                 gateways: BTreeMap::new(),
                 routes: BTreeMap::new(),
+                own_addresses: match options.encryption {
+                    Some(_) => Vec::new(),
+                    None => own.ranges.iter().filter_map(|range| own.address_for(*range)).collect(),
+                },
+                node_addresses: BTreeMap::new(),
             }),
             direct: BTreeMap::new(),
             encrypted: options.encryption.as_ref().map(|_| WireGuardPlan {
@@ -350,6 +367,11 @@ impl Planner<'_> {
             tunnel.machines.insert(mac, *machine);
             tunnel.gateways.insert(via, mac);
             tunnel.routes.insert(range, via);
+            if self.options.encryption.is_none()
+                && let Some(address) = node.address_for(range)
+            {
+                tunnel.node_addresses.insert(via, address);
+            }
         }
         if let Some(encrypted) = &mut self.plan.encrypted {
             encrypted.clear.insert(range);

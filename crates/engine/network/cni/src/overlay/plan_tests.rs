@@ -93,6 +93,23 @@ fn remote_pod_cidrs_are_routed_via_their_gateways() {
 }
 
 #[test]
+fn first_node_address_of_each_family_is_restored_for_vxlan_peers() {
+    let nodes = nodes(&[
+        ("a", "10.244.1.0/24 fd44:1::/64", "192.168.9.1 198.51.100.1 fd99::1"),
+        ("direct", "10.244.2.0/24", "192.168.9.2"),
+        ("dual", "10.244.3.0/24 fd44:3::/64", "fd98::3 172.16.0.3 198.51.100.3"),
+        ("no-ipv6", "10.244.4.0/24 fd44:4::/64", "172.16.0.4"),
+    ]);
+    let machine = machine(&[("eth0", 1500, "192.168.9.1/24 fd99::1/64")]);
+    let tunnel = plan(&options(true), &nodes, &machine).unwrap().tunnel.unwrap();
+    assert_eq!(format!("{:?}", tunnel.own_addresses), "[192.168.9.1, fd99::1]");
+    assert_eq!(
+        format!("{:?}", tunnel.node_addresses),
+        "{10.244.3.1: 172.16.0.3, 10.244.4.1: 172.16.0.4, fd44:3::1: fd98::3}"
+    );
+}
+
+#[test]
 fn node_without_pod_cidr_has_no_plan() {
     let machine = machine(&[]);
     assert_eq!(

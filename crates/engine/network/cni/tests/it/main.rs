@@ -4,9 +4,14 @@
 mod api;
 mod external;
 mod node;
+mod node_source;
 mod nodes;
 mod overlay_guard;
 mod plugin;
 mod pods;
 mod testbed;
 mod wireguard;
+// Shared with the tests of `engenho-proxy`.
+#[allow(dead_code)]
+#[path = "../../../proxy/tests/it/api.rs"]
+mod proxy_api;

@@ -93,7 +93,7 @@ fn private_key(node: &str) -> [u8; 32] {
     [node.as_bytes()[0]; 32]
 }
 
-fn encrypted(node: &str) -> Peer {
+pub fn encrypted(node: &str) -> Peer {
     Peer::Encrypted(EncryptedPeer {
         public_key: PublicKey::from(&StaticSecret::from(private_key(node))).to_bytes(),
         address: None,
@@ -103,7 +103,7 @@ fn encrypted(node: &str) -> Peer {
 }
 
 /// Sets the other node's encryption state in `node`'s keyring.
-fn set_peer(node: &Node, peer: Peer) {
+pub fn set_peer(node: &Node, peer: Peer) {
     let other = if node.options.node == "a" { "b" } else { "a" };
     node.network.set_keyring(Keyring {
         private_key: private_key(&node.options.node),
@@ -120,7 +120,7 @@ fn restart(node: &mut Node, nodes: &Nodes, encryption: Option<Encryption>) {
 }
 
 /// Restarts a node with encryption. A thread replaces the helper process.
-fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
+pub fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     if node.options.node == "a" {
         node.netns.ip("tuntap add engenho-wg mode tun");
     }
@@ -135,7 +135,7 @@ fn turn_on(node: &mut Node, nodes: &Nodes, peer: Peer) {
     set_peer(node, peer);
 }
 
-fn until_shown(netns: &Netns, command: &str, text: &str, is_shown: bool) {
+pub fn until_shown(netns: &Netns, command: &str, text: &str, is_shown: bool) {
     eventually(&format!("`ip {command}` shows {text}: {is_shown}"), || {
         let output = netns.ip(command);
         if output.contains(text) == is_shown {

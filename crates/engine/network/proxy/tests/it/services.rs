@@ -110,7 +110,7 @@ fn external_traffic_policy_local_preserves_the_source_ip() {
     expect(&testbed.client, "203.0.113.2:80", "a 192.0.2.9");
 }
 
-/// With the node's address as the source, replies would bypass the overlay. See docs/adr/0013.
+/// The proxy only masquerades. The pod network restores the node's address: see docs/adr/0013.
 #[test]
 fn request_to_own_node_port_has_the_address_of_the_outgoing_interface() {
     let Some(testbed) = Testbed::new() else { return };
