@@ -163,6 +163,9 @@ fn rows(lists: &[FeatureList]) -> anyhow::Result<String> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::collection::btree_map;
+    use proptest::prelude::*;
+    use proptest::sample::Index;
     use serde_json::{Value, json};
 
     use super::*;
@@ -221,6 +224,65 @@ mod tests {
         ] {
             let error = list(&gates).map(|list| list.minor).unwrap_err();
             assert!(format!("{error:#}").contains(expected), "{error:#}");
+        }
+    }
+
+    /// For each gate and minor version: the stage, the default and whether that is locked.
+    type Model = BTreeMap<String, BTreeMap<u32, (&'static str, bool, bool)>>;
+
+    fn models() -> impl Strategy<Value = Model> {
+        let stage = prop::sample::select(vec!["Alpha", "Beta", "Stable", "Deprecated"]);
+        let specs = btree_map(0_u32..120, (stage, any::<bool>(), any::<bool>()), 1..4);
+        btree_map("G[A-Za-z0-9]{0,8}", specs, 1..5)
+    }
+
+    /// Writes a list in upstream's layout.
+    fn to_yaml(model: &Model) -> String {
+        let mut yaml = String::from("# A comment.\n");
+        for (name, specs) in model {
+            writeln!(yaml, "- name: {name}\n  versionedSpecs:").unwrap();
+            for (minor, (stage, default, locked)) in specs {
+                let stage = stage.replace("Stable", "GA");
+                writeln!(yaml, "  - default: {default}\n    lockToDefault: {locked}").unwrap();
+                writeln!(yaml, "    preRelease: {stage}\n    version: \"1.{minor}\"").unwrap();
+            }
+        }
+        yaml
+    }
+
+    fn to_model(list: FeatureList) -> Model {
+        let mut model = Model::new();
+        for (name, states) in list.gates {
+            let specs = model.entry(name).or_default();
+            for (minor, state) in states {
+                specs.insert(minor, (state.stage, state.default, state.locked));
+            }
+        }
+        model
+    }
+
+    proptest! {
+        #[test]
+        fn lists_round_trip(model in models()) {
+            let read = parse(to_yaml(&model).as_bytes()).unwrap();
+            prop_assert!(model.values().any(|specs| specs.contains_key(&read.minor)));
+            prop_assert!(model.values().flat_map(BTreeMap::keys).all(|minor| *minor <= read.minor));
+            prop_assert_eq!(to_model(read), model);
+        }
+
+        #[test]
+        fn damaged_lists_are_rejected_or_give_valid_rows(model in models(), at in any::<Index>(), byte in any::<u8>()) {
+            let mut yaml = to_yaml(&model).into_bytes();
+            let at = at.index(yaml.len());
+            yaml[at] = byte;
+            if let Ok(read) = parse(&yaml) {
+                let table = rows(&[read]).unwrap();
+                for row in table.lines() {
+                    let (name, _) = row.trim_start().split_once(" [V1_").expect("a row with a state");
+                    prop_assert!(name.starts_with(char::is_uppercase), "{}", row);
+                    prop_assert!(name.chars().all(char::is_alphanumeric), "{}", row);
+                }
+            }
         }
     }
 }
