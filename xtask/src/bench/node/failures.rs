@@ -47,7 +47,7 @@ async fn deletions(testbed: &Testbed, rows: &mut Vec<Row>) -> Result<()> {
     rows.push(Row::single("pod deletion, fork bomb", took_s, "s", Some(30.0)));
 
     // The first sleep leaves time to lower the PID limit.
-    let script = json!(["sh", "-c", "sleep 5; f() { f | f & }; f; sleep 1000"]);
+    let script = json!(["sh", "-c", format!("sleep 5; {FORK_BOMB}")]);
     let cgroup = start(testbed, "shell", "command", script).await?;
     fs::write(cgroup.join("pids.max"), "64")?;
     eventually("the pod nears its PID limit", DEADLINE, async || {
@@ -65,6 +65,10 @@ async fn deletions(testbed: &Testbed, rows: &mut Vec<Row>) -> Result<()> {
     ));
     Ok(())
 }
+
+/// A fork bomb that lasts. A shell exits when a fork fails, so the usual `f() { f | f & }; f` dies out at the PID limit.
+const FORK_BOMB: &str =
+    r#"export BOMB='trap "exec sh -c \"\$BOMB\"" EXIT; while :; do sh -c "$BOMB" & done'; eval "$BOMB""#;
 
 fn pod_path(name: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/pods/{name}")

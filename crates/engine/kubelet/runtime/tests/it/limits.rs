@@ -7,6 +7,10 @@ use engenho_cri::Runtime;
 
 use crate::setup::{Fixture, Pod, until};
 
+/// A fork bomb that lasts. A shell exits when a fork fails, so the usual `f() { f | f & }; f` dies out at the PID limit.
+const FORK_BOMB: &str =
+    r#"export BOMB='trap "exec sh -c \"\$BOMB\"" EXIT; while :; do sh -c "$BOMB" & done'; eval "$BOMB""#;
+
 /// The kubelet normally sets a pod's PID limit; here the test does.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn fork_bomb_pod_can_be_stopped() {
@@ -28,7 +32,7 @@ async fn fork_bomb_pod_can_be_stopped() {
         linux.cgroup_parent.clone_from(&parent)
     })
     .await;
-    let bomb = pod.start(pod.container("bomb", "f() { f | f & }; f; sleep 1000")).await;
+    let bomb = pod.start(pod.container("bomb", FORK_BOMB)).await;
     until("a full group", || async {
         let current = std::fs::read_to_string(format!("{group}/pids.current")).expect("a number");
         (current.trim().parse::<u32>().expect("a number") >= 60).then_some(())
