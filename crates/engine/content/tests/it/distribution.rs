@@ -42,11 +42,11 @@ impl Server {
             return None;
         }
         let dir = tempfile::tempdir().unwrap();
-        // The port stays free unless another process binds it in the meantime.
-        let port = std::net::TcpListener::bind("127.0.0.1:0")
-            .unwrap()
-            .local_addr()
-            .unwrap();
+        // Keeps other tests off the port until the registry, which also sets SO_REUSEADDR, listens on it.
+        let reserved = tokio::net::TcpSocket::new_v4().unwrap();
+        reserved.set_reuseaddr(true).unwrap();
+        reserved.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = reserved.local_addr().unwrap();
         let config = config(dir.path(), &port.to_string());
         let process = Command::new(PROGRAM)
             .arg("serve")

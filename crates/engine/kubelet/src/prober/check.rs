@@ -180,7 +180,10 @@ mod tests {
         let port = listener.local_addr().unwrap().port();
         let timeout = Duration::from_secs(5);
         assert_eq!(connect("127.0.0.1", port, timeout).await, Outcome::Success);
-        drop(listener);
+        // Bound but not listening, so that no other test can take the port.
+        let closed = tokio::net::TcpSocket::new_v4().unwrap();
+        closed.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+        let port = closed.local_addr().unwrap().port();
         let refused = format!("dial tcp 127.0.0.1:{port}: connect: connection refused");
         assert_eq!(connect("127.0.0.1", port, timeout).await, Outcome::Failure(refused));
     }

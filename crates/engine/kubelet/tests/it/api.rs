@@ -90,9 +90,12 @@ impl Api {
     }
 
     /// Creates or replaces an object.
-    pub fn put(&self, kind: &str, mut object: Value) {
+    pub fn put(&self, kind: &str, object: Value) {
+        self.store(&mut self.state.lock(), kind, object);
+    }
+
+    fn store(&self, state: &mut State, kind: &str, mut object: Value) {
         let key = key(&object);
-        let mut state = self.state.lock();
         state.version += 1;
         object["metadata"]["resourceVersion"] = json!(state.version.to_string());
         let had = state.objects.insert((kind.to_owned(), key), object.clone());
@@ -118,9 +121,16 @@ impl Api {
 
     /// Changes an object in place.
     pub fn change(&self, kind: &str, key: &str, how: impl FnOnce(&mut Value)) {
-        let mut object = self.get(kind, key).unwrap();
+        self.update(kind, key, how).unwrap();
+    }
+
+    /// Reads and writes under one lock, so that a test and the kubelet cannot undo each other's writes.
+    fn update(&self, kind: &str, key: &str, how: impl FnOnce(&mut Value)) -> Option<Value> {
+        let mut state = self.state.lock();
+        let mut object = state.objects.get(&(kind.to_owned(), key.to_owned()))?.clone();
         how(&mut object);
-        self.put(kind, object);
+        self.store(&mut state, kind, object.clone());
+        Some(object)
     }
 
     pub fn remove(&self, kind: &str, key: &str) -> Option<Value> {
@@ -166,14 +176,7 @@ impl Api {
                 self.put(kind, object.clone());
                 whole(StatusCode::CREATED, &object)
             }
-            (Method::PATCH, [_, name, ..]) => {
-                let Some(mut object) = self.get(kind, &key(name)) else {
-                    return Ok(found(None));
-                };
-                merge(&mut object, &sent);
-                self.put(kind, object.clone());
-                whole(StatusCode::OK, &object)
-            }
+            (Method::PATCH, [_, name, ..]) => found(self.update(kind, &key(name), |object| merge(object, &sent))),
             (Method::DELETE, [_, name]) => found(self.remove(kind, &key(name))),
             _ => whole(StatusCode::METHOD_NOT_ALLOWED, &failure(405, "method not allowed")),
         })

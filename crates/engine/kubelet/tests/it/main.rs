@@ -295,9 +295,14 @@ async fn kubelet_restart_keeps_containers_running() {
     .await;
     fixture.runtime.exit(&fixture.runtime.running()["job#0"], 0);
     until("the job is done", || fixture.phase("job") == "Succeeded").await;
-    let records = fixture.path("kubelet/agent");
+    // A status is reported before it is checkpointed, so the files may still hold an earlier one.
+    let saved = |name: &str| {
+        let bytes = std::fs::read(fixture.path(&format!("kubelet/agent/uid-{name}.json"))).unwrap_or_default();
+        serde_json::from_slice::<Value>(&bytes).unwrap_or_default()["pod"]["status"].clone()
+    };
+    let is_saved_ready = |name: &str| saved(name)["containerStatuses"][0]["ready"] == true;
     until("all pods are checkpointed", || {
-        std::fs::read_dir(&records).unwrap().count() == 3
+        is_saved_ready("web") && is_saved_ready("task") && saved("job")["phase"] == "Succeeded"
     })
     .await;
     kubelet.stop().await;

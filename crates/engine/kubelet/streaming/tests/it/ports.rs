@@ -5,7 +5,7 @@ use engenho_cri::spdy::{self as frames, Decoder, Encoder, Frame};
 use engenho_streaming::Limits;
 use futures_util::{SinkExt, StreamExt};
 use tokio::io::AsyncWriteExt;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 use tokio_tungstenite::tungstenite::Message;
 
 use crate::commands::websocket;
@@ -31,10 +31,11 @@ pub async fn echo() -> u16 {
     port
 }
 
-/// Returns a port that nothing listens on.
-async fn closed_port() -> u16 {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    listener.local_addr().unwrap().port()
+/// Returns a port that nothing listens on, and the socket that keeps other tests from taking it.
+fn closed_port() -> (u16, TcpSocket) {
+    let socket = TcpSocket::new_v4().unwrap();
+    socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    (socket.local_addr().unwrap().port(), socket)
 }
 
 /// Opens the error and data streams of one connection.
@@ -73,7 +74,7 @@ async fn spdy_forwards_concurrent_connections() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn closed_port_is_reported_on_the_error_stream() {
     let server = Server::start(Limits::default()).await;
-    let port = closed_port().await;
+    let (port, _reserved) = closed_port();
     let (_, mut reader, mut writer) = spdy::connect(&server, "/portForward", PROTOCOL).await;
     let (errors, _) = pair(&mut reader, &mut writer, port, "0").await;
     let (message, _) = in_time("an error", reader.stream(errors)).await;
@@ -126,7 +127,8 @@ async fn spdy_is_tunnelled_over_websocket() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn channels_begin_with_their_port() {
     let server = Server::start(Limits::default()).await;
-    let (port, none) = (echo().await, closed_port().await);
+    let port = echo().await;
+    let (none, _reserved) = closed_port();
     let path = format!("/portForward?port={port}&port={none}");
     let mut socket = websocket(&server, &path, "v4.channel.k8s.io").await;
     socket.send(Message::binary(&b"\0hello"[..])).await.unwrap();

@@ -69,12 +69,11 @@ fn pods_reach_all_nodes_through_the_vxlan_overlay() {
         let left = has_route(&a.netns, "10.244.3.0/24", "") || has_route(&a.netns, "fd44:0:0:3::/64", "");
         if left { Err("there is a route") } else { Ok(()) }
     });
-    assert!(
-        !a.netns
-            .run("bridge fdb show dev engenho-vx")
-            .unwrap()
-            .contains("192.168.9.3")
-    );
+    // FDB entries are deleted after the routes.
+    eventually("the FDB entry of a removed node is deleted", || {
+        let fdb = a.netns.run("bridge fdb show dev engenho-vx").unwrap();
+        if fdb.contains("192.168.9.3") { Err(fdb) } else { Ok(()) }
+    });
     assert_eq!(a.status().problems, [""; 0]);
 
     // Another program deletes the bridge and the VXLAN interface.

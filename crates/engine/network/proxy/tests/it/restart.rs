@@ -28,8 +28,8 @@ fn rules_survive_a_restart_and_an_api_outage() {
     let mut stream = testbed
         .b
         .run(|| TcpStream::connect_timeout(&"10.96.0.1:80".parse().unwrap(), Duration::from_secs(2)).unwrap());
-    let transactions = one.proxy.stats().service_table.transactions;
-    assert!(transactions > 0);
+    // The counter is updated after the rules are in force.
+    crate::netns::eventually(&true, || one.proxy.stats().service_table.transactions > 0);
     one.stop();
     expect(&testbed.b, "10.96.0.1:80", "c 10.1.1.2");
     expect(&testbed.b, "10.1.1.1:80", "none");
