@@ -6,7 +6,8 @@ use anyhow::{Context, ensure};
 use engenho_harness::{Cluster, Load, MemberProcess, StatusReport, prepare};
 
 use crate::support::{
-    RESUME, SETTLED, binary, config_maps, create, gentle, large, require_all, require_no_errors, value,
+    RESUME, SETTLED, binary, config_maps, create, gentle, large, require_all, require_no_errors, until_node_is_ready,
+    value,
 };
 
 const LOADS: &str = "loads";
@@ -49,6 +50,9 @@ async fn a_worker_serves(cluster: &Cluster, status: &StatusReport) -> anyhow::Re
     ensure!(event["type"] == "ADDED", "{event}");
     let anonymous = worker.api_as(engenho_harness::Access::Anonymous)?;
     anonymous.get(&config_maps("")).await?.want(403)?;
+    for member in &cluster.members {
+        until_node_is_ready(&api, &member.name).await?;
+    }
     let nodes = api.get("/api/v1/nodes").await?.want(200)?.json()?;
     ensure!(
         nodes["items"].as_array().map(Vec::len) == Some(9),

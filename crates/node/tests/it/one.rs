@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use anyhow::ensure;
 use engenho_harness::{Access, Cluster};
 
-use crate::support::{READY, binary, config_maps, create, side_by_side, value};
+use crate::support::{READY, binary, config_maps, create, side_by_side, until_node_is_ready, value};
 
 #[test]
 fn single_member_keeps_its_data_across_stop_and_kill() {
@@ -29,7 +29,7 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         for namespace in ["default", "kube-system", "kube-public", "kube-node-lease"] {
             api.get(&format!("/api/v1/namespaces/{namespace}")).await?.want(200)?;
         }
-        api.get("/api/v1/nodes/n1").await?.want(200)?;
+        until_node_is_ready(&api, "n1").await?;
         create(&api, "kept").await?;
         api.get(&config_maps("kept")).await?.want(200)?;
         api.delete(&config_maps("absent")).await?.want(404)?;

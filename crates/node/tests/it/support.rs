@@ -123,6 +123,25 @@ pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
         .context("no data.value")
 }
 
+/// Replaces a file atomically, so that a member that reloads it never sees it empty.
+pub fn replace_file(path: &Path, content: &str) -> std::io::Result<()> {
+    let next = path.with_extension("next");
+    std::fs::write(&next, content)?;
+    std::fs::rename(next, path)
+}
+
+/// Waits until a member's Node exists and is Ready. The leader's controller writes it after the member has joined.
+pub async fn until_node_is_ready(client: &ApiClient, name: &str) -> anyhow::Result<()> {
+    eventually(&format!("the Node {name} is ready"), READY, async || {
+        let node = client.get(&format!("/api/v1/nodes/{name}")).await?.want(200)?.json()?;
+        let conditions = node["status"]["conditions"].as_array().context("no conditions")?;
+        let is_ready = |one: &Value| one["type"] == "Ready" && one["status"] == "True";
+        ensure!(conditions.iter().any(is_ready), "{conditions:?}");
+        Ok(())
+    })
+    .await
+}
+
 /// Mounts a small tmpfs, which is removed together with the test host.
 pub fn little_disk(at: &Path) -> anyhow::Result<()> {
     std::fs::create_dir_all(at)?;

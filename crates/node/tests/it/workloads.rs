@@ -6,7 +6,7 @@ use anyhow::{Context, ensure};
 use engenho_harness::{ApiClient, Cluster, Kubectl, MemberProcess, eventually, prepare};
 use serde_json::{Value, json};
 
-use crate::support::{READY, SETTLED, binary, side_by_side};
+use crate::support::{READY, SETTLED, binary, side_by_side, until_node_is_ready};
 
 /// Maximum time for a change to a few pods in a debug build.
 const SOON: Duration = Duration::from_secs(60);
@@ -138,6 +138,13 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
     session.until("get endpointslices -l kubernetes.io/service-name=web -o jsonpath={.items[0].endpoints[4].conditions.ready}", "true").await?;
     session
         .ok("wait service/web --for=jsonpath={.status.loadBalancer.ingress[0].ip} --timeout=60s")
+        .await?;
+    // A terminating pod could be gone before it is explained.
+    session
+        .until(
+            "get pods -l app=web -o jsonpath={.items[*].metadata.deletionTimestamp}",
+            "",
+        )
         .await?;
     let name = session
         .ok("get pods -l app=web -o jsonpath={.items[0].metadata.name}")
@@ -465,6 +472,10 @@ fn pods_of_a_dead_node_are_replaced() {
         let mut cluster = Cluster::start(binary(), 3).await?;
         let client = cluster.members[0].api()?;
         prepare(&client, "work").await?;
+        // Pods are never moved to a Node that appears later.
+        for member in &cluster.members {
+            until_node_is_ready(&client, &member.name).await?;
+        }
         // Pods that tolerate the no-runtime taint are bound to members without a runtime, and stay Pending.
         let tolerations = json!([
             {"key": "engenho.io/no-runtime", "operator": "Exists"},
@@ -499,8 +510,8 @@ fn pods_of_a_dead_node_are_replaced() {
         .await?;
         let leader = cluster.leader().await?;
         let dead = if leader == "n3" { "n2" } else { "n3" };
-        cluster.member_mut(dead)?.kill().await?;
         let killed = Instant::now();
+        cluster.member_mut(dead)?.kill().await?;
         let client = cluster.clients_without(dead)?.remove(0);
         eventually("the node is not ready", Duration::from_secs(20), async || {
             let node = client.get(&format!("/api/v1/nodes/{dead}")).await?.want(200)?.json()?;

@@ -8,7 +8,7 @@ use engenho_harness::{Access, Cluster, eventually, run_cli};
 use serde_json::{Value, json};
 
 use super::{SOON, until_status, until_warning};
-use crate::support::{binary, side_by_side};
+use crate::support::{binary, replace_file, side_by_side};
 
 const KUBE_DNS: &str = "/api/v1/namespaces/kube-system/services/kube-dns";
 
@@ -86,7 +86,7 @@ fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
         fs::write(&tokens, "\r\n first-token , ana , 1 \r\n")?;
         fs::write(&file, format!("token-auth-file = {tokens:?}\n"))?;
         until_status(&first, "/api", 200).await?;
-        fs::write(&tokens, "second-token")?;
+        replace_file(&tokens, "second-token")?;
         until_warning(member, "tokens.csv", true).await?;
         first.get("/api").await?.want(200)?;
         fs::write(&tokens, "second-token,bo,2")?;
@@ -94,7 +94,7 @@ fn files_are_reloaded_and_an_invalid_one_keeps_the_last_valid_content() {
         first.get("/api").await?.want(401)?;
         until_warning(member, "tokens.csv", false).await?;
 
-        fs::write(&file, "zone = ")?;
+        replace_file(&file, "zone = ")?;
         until_warning(member, "is not valid TOML", true).await?;
         member.signal(rustix::process::Signal::HUP)?;
         second.get("/api").await?.want(200)?;

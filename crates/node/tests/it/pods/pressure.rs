@@ -69,6 +69,13 @@ pub async fn memory(world: &mut World) -> anyhow::Result<()> {
     world.session().apply(&[greedy, modest]).await?;
     world.session().ready("app=greedy", 1).await?;
     world.session().ready("app=modest", 1).await?;
+    // A pod is ready before its script has set the trap and allocated the memory.
+    eventually("greedy holds its memory", SOON, async || {
+        let log = world.session().ok("logs greedy").await?;
+        ensure!(log.contains("holding 64 MiB"), "{log}");
+        Ok(())
+    })
+    .await?;
     let config = world.cluster.root().join("short.yaml");
     std::fs::write(&config, ALWAYS_SHORT)?;
     let usual = restart_with(world, config.display().to_string()).await?;
@@ -78,7 +85,12 @@ pub async fn memory(world: &mut World) -> anyhow::Result<()> {
         let code = &status["containerStatuses"][0]["state"]["terminated"]["exitCode"];
         ensure!(code == 7, "the pod did not get its grace period: {status}");
         let events = "get events --field-selector reason=Evicted --sort-by .firstTimestamp -o name";
-        let events = world.session().ok(events).await?;
+        let events = eventually("the eviction has an Event", SOON, async || {
+            let names = world.session().ok(events).await?;
+            ensure!(names.contains("greedy"), "{names}");
+            Ok(names)
+        })
+        .await?;
         let first = events
             .lines()
             .find(|name| name.contains("greedy") || name.contains("modest"));

@@ -65,7 +65,11 @@ pub async fn kinds(world: &World) -> anyhow::Result<()> {
             "wget -qO- http://{address}:{}/healthz | grep localEndpoints",
             balanced["spec"]["healthCheckNodePort"]
         );
-        session.shell(asker, &health).await?;
+        // The port opens after the rules are in force.
+        eventually("the health check passes", SOON, async || {
+            session.shell(asker, &health).await
+        })
+        .await?;
     }
     ensure!(clients.len() == 1, "the client's address is not kept: {clients:?}");
     session.ok("delete service sticky local near balanced").await.map(drop)
@@ -173,8 +177,13 @@ pub async fn dual_stack(world: &World) -> anyhow::Result<()> {
         .collect();
     for echo in &echo_pods {
         session.until_asked(&echo.name, &wanted, SOON).await?;
-        let named = session.names(&echo.name, "AAAA", &["echo"]).await?;
-        ensure!(named[0].result.as_deref() == Ok(second), "{named:?}");
+        // DNS and the proxy follow the Service independently.
+        eventually("DNS has the second address", SOON, async || {
+            let named = session.names(&echo.name, "AAAA", &["echo"]).await?;
+            ensure!(named[0].result.as_deref() == Ok(second), "{named:?}");
+            Ok(())
+        })
+        .await?;
         session.shell(&echo.name, "grep 1400 /sys/class/net/eth0/mtu").await?;
     }
     Ok(())

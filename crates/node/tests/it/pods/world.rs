@@ -12,7 +12,7 @@ use engenho_harness::{Cluster, Host, Kubectl, NetnsTestbed, eventually};
 use super::containerd::Containerd;
 use super::session::{ProbeResult, Session};
 use super::{SOON, containerd};
-use crate::support::{SETTLED, binary, little_disk, side_by_side};
+use crate::support::{SETTLED, binary, little_disk, side_by_side, until_node_is_ready};
 
 /// Timeout of one part, long enough for a five-minute outage.
 const PART: Duration = Duration::from_secs(420);
@@ -211,8 +211,7 @@ impl World {
             }
         }
         for member in self.cluster.members.iter().filter(|member| member.runtime != "none") {
-            let line = format!("wait --for=condition=Ready node/{} --timeout=60s", member.name);
-            let ready = self.session().ok(&line).await;
+            let ready = until_node_is_ready(&self.cluster.members[0].api()?, &member.name).await;
             ready.with_context(|| format!("{}\n{}", member.name, member.log_tail(30)))?;
         }
         eprintln!(
