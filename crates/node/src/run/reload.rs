@@ -131,6 +131,7 @@ impl Reloader {
                 let is_settled = std::mem::replace(&mut seen[at], now.clone()) == now;
                 let is_retry = matches!(part, WatchedFile::File | WatchedFile::Admission)
                     && errors.contains_key(&part)
+                    && is_settled
                     && polls.is_multiple_of(POLLS_PER_RETRY);
                 if !(is_hangup
                     || is_retry

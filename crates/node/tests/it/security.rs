@@ -36,7 +36,7 @@ fn pod_security_defaults_and_exemptions_apply_and_reload() {
                 "apiVersion": "pod-security.admission.config.k8s.io/v1", "kind": "PodSecurityConfiguration",
                 "defaults": {"enforce": level}, "exemptions": {"namespaces": ["kube-system"]},
             });
-            fs::write(&included, text.to_string())
+            crate::support::replace_file(&included, &text.to_string())
         };
         enforce("baseline")?;
         let text = json!({
