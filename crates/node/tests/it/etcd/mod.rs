@@ -78,11 +78,8 @@ async fn follow(channel: &Channel, events: &mut Vec<mvccpb::Event>) -> anyhow::R
         .watch(asked)
         .await?
         .into_inner();
-    while events
-        .last()
-        .and_then(|last| last.kv.as_ref())
-        .is_none_or(|kv| kv.key != FIRST)
-    {
+    let is_end = |event: &mvccpb::Event| event.kv.as_ref().is_some_and(|kv| kv.key == FIRST);
+    while !events.last().is_some_and(is_end) {
         let answer = tokio::time::timeout(Duration::from_secs(10), answers.message())
             .await??
             .context("the watch ended")?;
@@ -92,7 +89,9 @@ async fn follow(channel: &Channel, events: &mut Vec<mvccpb::Event>) -> anyhow::R
             answer.events.first().is_none_or(is_next),
             "a revision came twice, or in parts"
         );
-        events.extend(answer.events);
+        // A call that its client abandoned can still commit after the end, and arrive in the same response.
+        let count = answer.events.iter().position(is_end).map_or(usize::MAX, |at| at + 1);
+        events.extend(answer.events.into_iter().take(count));
     }
     Ok(())
 }
