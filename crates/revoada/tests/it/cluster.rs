@@ -129,7 +129,9 @@ async fn recovery_from_quorum_loss_fences_the_old_voters() {
 
     // Lose the quorum: two voters die permanently. One voter and one worker remain.
     let mut nodes = vec![first, second, third, fourth];
-    let is_voter = |node: &Node| node.member.membership_view().role(&node.key.member_id()) == Some(Role::Voter);
+    // The other members may not have learned of their promotion yet.
+    let view = nodes[0].member.membership_view();
+    let is_voter = |node: &Node| view.role(&node.key.member_id()) == Some(Role::Voter);
     let survivor = nodes.iter().position(is_voter).unwrap();
     let survivor = nodes.remove(survivor);
     let worker = nodes.iter().position(|node| !is_voter(node)).unwrap();
@@ -259,6 +261,8 @@ async fn another_survivor_follows_into_the_new_epoch() {
     })
     .await;
     nodes[3].put("before").await.unwrap();
+    // The three voters that die are a quorum, so the write can commit before it reaches the survivor.
+    assert_eq!(nodes[3].list().await, ["before"]);
     let (second, survivor) = (nodes.pop().unwrap(), nodes.pop().unwrap());
     futures_util::future::join_all(nodes.into_iter().map(Node::kill)).await;
     wait(&survivor, "the loss is noticed", |status| {

@@ -28,6 +28,8 @@ async fn namespace_is_deleted_with_its_content() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
     namespace(&world, "full").await;
+    let account = "/api/v1/namespaces/full/serviceaccounts/default";
+    until("the default ServiceAccount", || world.get(account)).await;
     let maps = "/api/v1/namespaces/full/configmaps";
     for number in 0..40 {
         world.create(maps, config_map(&format!("m{number}"), &[])).await;

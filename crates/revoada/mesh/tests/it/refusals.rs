@@ -25,6 +25,10 @@ async fn expelled_unknown_and_departed_keys_get_their_refusal_code() {
             .await
             .unwrap_err();
         assert!(matches!(here, MeshError::NotAdmitted { .. }), "{here}");
+        if standing == Standing::Unknown {
+            // The acceptor reports the key after it has closed the connection.
+            eventually("the unknown key", || !b.trust.unknown.lock().is_empty()).await;
+        }
         assert_eq!(b.trust.unknown.lock().contains(&a.id()), standing == Standing::Unknown);
         tokio::join!(a.mesh.shutdown(), b.mesh.shutdown());
     }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engenho_controller_runtime::testing::{World, condition};
+use engenho_controller_runtime::testing::{World, condition, until};
 use serde_json::{Value, json};
 
 use crate::{event, gone, patch, wait_for, wait_until_idle, world};
@@ -97,6 +97,11 @@ async fn orphaned_and_unscheduled_pods_are_collected() {
     let (world, term) = world().await;
     // A Pod on a node that never existed.
     pod(&world, "orphan", "gone").await;
+    // The grace period starts at the first reconcile, so the clock must not advance before that.
+    until("PodGC to find the node missing", || async {
+        (term.health("pod-garbage-collector").succeeded > 0).then_some(())
+    })
+    .await;
     wait_until_idle(&world).await;
     world.clock.0.fetch_add(41_000, Ordering::SeqCst);
     patch(

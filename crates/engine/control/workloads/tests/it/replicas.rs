@@ -1,5 +1,6 @@
 //! Adoption, release and replacement of Pods by ReplicaSets and ReplicationControllers.
 
+use engenho_controller_runtime::testing::until;
 use serde_json::{Value, json};
 
 use crate::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world};
@@ -43,7 +44,7 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     assert_eq!(set["status"]["fullyLabeledReplicas"], 2);
     patch(&world, &path, json!({"spec": {"replicas": 0}})).await;
     wait_with_kubelet(&world, &path, "no Pods", |set| set["status"]["replicas"] == 0).await;
-    assert!(!events(&world, "SuccessfulDelete").await.is_empty());
+    until("the Event", || async { events(&world, "SuccessfulDelete").await.pop() }).await;
     term.stop().await;
 }
 
