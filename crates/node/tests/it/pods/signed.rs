@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use anyhow::ensure;
 use engenho_harness::eventually;
 use engenho_harness::images::{BUSYBOX, ImageBuilder};
 use serde_json::json;
@@ -56,7 +57,14 @@ fn a_node_runs_the_verified_digest_and_gets_its_signatures() {
             session.apply(&[registry::policy(&shell).await?]).await?;
             session.ok(&format!("run app --image {name}")).await?;
             session.ok("wait --for=condition=Ready pod/app --timeout=60s").await?;
-            assert_contains(&session.ok("logs app").await?, "signed");
+            // A pod is ready before its script has printed anything.
+            let log = eventually("the pod has logged a line", SOON, async || {
+                let log = session.ok("logs app").await?;
+                ensure!(!log.is_empty(), "the log is empty");
+                Ok(log)
+            })
+            .await?;
+            assert_contains(&log, "signed");
             eventually("the node has the signatures", SOON, async || {
                 Ok(node.data_dir().join("images/signatures").join(&digest).metadata()?)
             })

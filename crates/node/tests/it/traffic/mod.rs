@@ -92,7 +92,15 @@ async fn create_site(
         (format!("{GATEWAY_API}/httproutes"), route),
     ] {
         object["metadata"]["name"] = "site".into();
-        eventually(&path, SETTLED, async || api.post(&path, &object).await?.want(201)).await?;
+        eventually(&path, SETTLED, async || {
+            let reply = api.post(&path, &object).await?;
+            // An earlier attempt that failed or timed out may have been applied.
+            match reply.status {
+                409 => api.get(&format!("{path}/site")).await?.want(200),
+                _ => reply.want(201),
+            }
+        })
+        .await?;
     }
     Ok(())
 }
