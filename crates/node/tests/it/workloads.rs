@@ -416,6 +416,14 @@ fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
         let killed = Instant::now();
         let client = cluster.clients_without(&leader)?.remove(0);
         let before = pods_of(&client, "").await?.len();
+        // The old leader may have created all other pods already.
+        let late = json!({"metadata": {"name": "late"}, "spec": {"template": {"spec": once}}});
+        eventually("one more Job is created", SOON, async || {
+            let reply = client.post("/apis/batch/v1/namespaces/work/jobs", &late).await?;
+            ensure!(matches!(reply.status, 201 | 409), "{}", reply.text());
+            Ok(())
+        })
+        .await?;
         eventually("the controllers resume", SOON, async || {
             let pods = pods_of(&client, "").await?.len();
             ensure!(pods > before, "still {pods} pods");
@@ -443,6 +451,7 @@ fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
                     .json()?;
                 ensure!(sum["status"]["succeeded"] == RUN_ONCE, "{}", sum["status"]);
                 client.get("/api/v1/namespaces/going").await?.want(404)?;
+                ensure!(pods_of(&client, "job-name=late").await?.len() == 1);
                 Ok(())
             },
         )
@@ -454,12 +463,23 @@ fn new_leader_completes_rollouts_jobs_and_namespace_deletion() {
         let since = created["metadata"]["resourceVersion"]
             .as_str()
             .context("no resourceVersion")?;
-        let path = format!("/api/v1/namespaces/work/pods?watch=1&timeoutSeconds=2&resourceVersion={since}");
+        // A marker ends the count, because a timeout could end the watch in the middle of the history.
+        let name = pods[0]["metadata"]["name"].as_str().context("no name")?;
+        let marker = json!({"metadata": {"annotations": {"marker": "end"}}});
+        client
+            .merge_patch(&format!("/api/v1/namespaces/work/pods/{name}"), &marker)
+            .await?
+            .want(200)?;
+        let path = format!("/api/v1/namespaces/work/pods?watch=1&resourceVersion={since}");
         let (mut changes, mut added) = (client.lines(&path).await?, 0);
-        while let Some(change) = changes.next(SOON).await? {
+        loop {
+            let change = changes.next(SOON).await?.context("the watch ended")?;
+            if change["object"]["metadata"]["annotations"]["marker"] == "end" {
+                break;
+            }
             added += usize::from(change["type"] == "ADDED");
         }
-        ensure!(added == ROLLED_OUT + RUN_ONCE, "{added} pods were created");
+        ensure!(added == ROLLED_OUT + RUN_ONCE + 1, "{added} pods were created");
         let done = pods_of(&client, "job-name=sum").await?;
         ensure!(done.len() == RUN_ONCE, "{} pods of a job of {RUN_ONCE}", done.len());
         cluster.finish().await

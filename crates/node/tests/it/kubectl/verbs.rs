@@ -167,6 +167,16 @@ async fn verbs(kubectl: &Kubectl, member: &engenho_harness::MemberProcess, objec
                  {.metadata.labels.strategic} {.metadata.labels.merge} {.metadata.labels.json}";
     let state = get(state).await?;
     ensure!(state == "after-edit x x x x x", "after all changes: {state}");
+    if object.kind == "Deployment" {
+        // The edited annotation raises the generation. The controller's status write would conflict with `replace`.
+        eventually("the edit is observed", SETTLED, async || {
+            let both = get("jsonpath={.metadata.generation}/{.status.observedGeneration}").await?;
+            let (generation, observed) = both.split_once('/').context("no generations")?;
+            ensure!(generation == observed, "{both}");
+            Ok(())
+        })
+        .await?;
+    }
     let force: &[&str] = match REPLACED_BY_FORCE.contains(&object.kind.as_str()) {
         true => &["replace", "--force", "--grace-period=0"],
         false => &["replace"],
