@@ -111,8 +111,6 @@ fn litewitness_cosigns_and_refuses_a_fork() {
         with_files(&mut cluster, "cp -a n1 copy").await?;
         let (member, file) = (&cluster.members[0], shell.path("chain.json"));
         append_block(&cluster, "none", "1").await?;
-        // The export waits only 3 s for the controller, which has just restarted.
-        until_cosigned(member).await?;
         cli(member, &format!("chain export --out {file}")).await?.ok()?;
         assert_contains(
             &cli(member, &format!("{verify} --bundle {file}")).await?.ok()?,

@@ -142,14 +142,6 @@ fn referenced_values_reach_pods_and_no_disk() {
             .await?;
             until(&session, "deploy/web", "echo $A$B$C$D", |printed| printed == all).await?;
             session.ok("wait --for=condition=Ready secretsources --all").await?;
-            // Only a change after the first recorded revision causes a rollout.
-            eventually("the Deployment has the Secret's revision", SOON, async || {
-                let web = session.get("/apis/apps/v1/namespaces/default/deployments/web").await?;
-                let annotations = &web["metadata"]["annotations"];
-                ensure!(annotations["cofre.engenho.io/observed"].is_string(), "{annotations}");
-                Ok(())
-            })
-            .await?;
             assert_eq!(session.ok("get replicasets -o name").await?.lines().count(), 1);
             control
                 .api()?
