@@ -22,8 +22,8 @@ use crate::reference::{Reference, Version};
 use crate::source::{BlobStream, Source, SourceError};
 use crate::store::records::Image;
 
-/// Other members that may have the content of a pull. Every method must fail quickly, because the registry is tried
-/// next.
+/// Other members that may have the content of a pull. Lookups and transfers must fail quickly, because the registry is
+/// tried next.
 #[async_trait]
 pub trait Peers: Send + Sync {
     /// Resolves a reference to a manifest or index digest among the peers. See [`Images::offer`].
@@ -50,6 +50,10 @@ pub trait Peers: Send + Sync {
     /// Completes when the source of a wanted blob, a [stream](Peers::stream) or a registry, should be chosen again:
     /// another member downloads from the same source and can forward the blob.
     async fn until_too_far_ahead(&self, digest: &Digest);
+
+    /// Waits longer for the peers that timed out after `since`, once all other sources have failed. Returns true if any
+    /// of them responds. Later requests to those get a longer timeout.
+    async fn wait_for_slow_peers(&self, since: Instant) -> bool;
 }
 
 /// Counters of layer bytes by origin, since the store was opened.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs::File;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use foundation::task;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
@@ -54,6 +54,8 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Number of attempts to fetch one manifest, index or config from peers.
 const DOCUMENT_TRIES: usize = 3;
+/// Maximum number of times that a failed pull restarts because a peer that timed out proves to be reachable.
+const RESTARTS_MAX: usize = 2;
 
 /// Progress of a pull or import.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -150,9 +152,22 @@ async fn pull(
     progress: watch::Sender<Progress>,
 ) -> PullResult {
     let name = reference.to_string();
-    let pull = Pull::begin(inner, reference, credentials, progress).await?;
-    let image = pull.run().await?;
-    tracing::info!(name, id = %image.id, bytes = pull.progress.borrow().bytes, "pulled image");
+    let mut restarts = 0;
+    let image = loop {
+        let started = Instant::now();
+        let pull = Pull::begin(inner.clone(), reference.clone(), credentials.clone(), progress.clone()).await?;
+        let error = match pull.run().await {
+            Ok(image) => break image,
+            Err(error) => error,
+        };
+        if restarts == RESTARTS_MAX || !pull.missed_slow_peer(&error, started).await {
+            return Err(error);
+        }
+        tracing::info!(name, %error, "failed to pull image while a member was slow; retrying with a longer timeout");
+        progress.send_replace(Progress::default());
+        restarts += 1;
+    };
+    tracing::info!(name, id = %image.id, bytes = progress.borrow().bytes, "pulled image");
     Ok(image)
 }
 
@@ -269,6 +284,19 @@ impl Pull {
             })
         }));
         matches!(tokio::time::timeout(REGISTRY_HEAD_START, asking).await, Ok(Ok(_)))
+    }
+
+    /// Returns true if the pull failed for lack of a source, and a peer that it skipped after a timeout is reachable.
+    async fn missed_slow_peer(&self, error: &ContentError, started: Instant) -> bool {
+        // A registry may answer with any of these for an imported image.
+        let lacks_source = matches!(
+            error,
+            ContentError::Unavailable { .. } | ContentError::NotFound { .. } | ContentError::Unauthorized { .. }
+        );
+        match &self.peers {
+            Some(peers) if lacks_source => peers.wait_for_slow_peers(started).await,
+            _ => false,
+        }
     }
 
     async fn run(&self) -> PullResult {

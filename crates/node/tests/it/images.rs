@@ -3,12 +3,23 @@
 use anyhow::{Context, ensure};
 use engenho_etcd_wire::etcdserverpb as pb;
 use engenho_harness::images::{TestImage, TestRegistry};
-use engenho_harness::{Cluster, NetnsTestbed, eventually};
+use engenho_harness::{Cluster, MemberProcess, NetnsTestbed, eventually};
+use tokio::task::JoinHandle;
 
 use crate::support::{READY, SETTLED, binary, little_disk, side_by_side};
 
 const NAME: &str = "localhost/tests/noise:1";
 const BYTES: u64 = 24 << 20;
+
+/// Starts a pull, and returns it once the member has `bytes` from peers. Fails at once if the pull ends before that.
+async fn pull_until(member: &MemberProcess, bytes: u64) -> anyhow::Result<JoinHandle<anyhow::Result<()>>> {
+    let mut pull = member.pull(NAME);
+    tokio::select! {
+        reached = member.wait_for_peer_bytes(NAME, bytes) => reached?,
+        ended = &mut pull => anyhow::bail!("the pull on {} ended early: {:?}", member.name, ended?),
+    }
+    Ok(pull)
+}
 
 #[test]
 fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
@@ -28,13 +39,14 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         // The members form a replication chain, and the middle one is killed.
         middle.wait_for_peer_bytes(NAME, 0).await?;
         last.wait_for_peer_bytes(NAME, 0).await?;
-        let interrupted = middle.pull(NAME);
-        middle.wait_for_peer_bytes(NAME, BYTES / 4).await?;
+        let interrupted = pull_until(middle, BYTES / 4).await?;
         // Throttle the source, so that the last member catches up with the middle one even on a slow machine.
         ground.limit("n1", Some(1_000))?;
         let ahead = middle.image_stat(NAME, "bytesFromPeers").await?;
-        let pulled = last.pull(NAME);
-        last.wait_for_peer_bytes(NAME, ahead).await?;
+        let pulled = pull_until(last, ahead).await?;
+        if interrupted.is_finished() {
+            anyhow::bail!("the pull ended before the member was killed: {:?}", interrupted.await?);
+        }
         middle.kill().await?;
         ensure!(
             interrupted.await?.is_err(),
@@ -63,8 +75,7 @@ fn air_gapped_pull_survives_a_killed_peer_and_a_full_disk() {
         middle.ready(READY).await?;
         middle.wait_for_peer_bytes(NAME, 0).await?;
         ground.limit("n1", Some(16_000))?;
-        let refused = middle.pull(NAME);
-        middle.wait_for_peer_bytes(NAME, BYTES / 4).await?;
+        let refused = pull_until(middle, BYTES / 4).await?;
         // Throttle the source, so that the transfer outlasts filling the disk.
         ground.limit("n1", Some(1_000))?;
         let (filler, mut zeros) = (disk.join("filler"), std::io::repeat(0));

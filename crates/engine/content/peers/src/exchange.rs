@@ -39,6 +39,10 @@ const BINARY_DEADLINE: Duration = Duration::from_secs(4);
 /// `SILENT_MAX`.
 const SILENT_DEADLINE: Duration = Duration::from_millis(400);
 const SILENT_MAX: Duration = Duration::from_secs(60);
+/// Longer timeout for a member that a failed pull found slow but reachable, for example behind a congested link. It
+/// applies for `SLOW_MAX`.
+const SLOW_DEADLINE: Duration = Duration::from_secs(10);
+const SLOW_MAX: Duration = Duration::from_secs(60);
 /// Idle timeout of a pooled connection.
 const UNUSED_MAX: Duration = Duration::from_secs(30);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -142,6 +146,10 @@ pub struct Exchange {
     pub(crate) documents: AtomicUsize,
     /// The time since which each unresponsive member has failed to respond.
     silent: Mutex<HashMap<MemberId, Instant>>,
+    /// The time of each member's latest timeout. Unlike in `silent`, a response to another query does not clear it.
+    timed_out: Mutex<HashMap<MemberId, Instant>>,
+    /// The time at which each slow member responded to a probe.
+    slow: Mutex<HashMap<MemberId, Instant>>,
     pub(crate) distrusted: Distrusted,
     pub(crate) connections: Mutex<HashMap<MemberId, (Connection, Instant)>>,
     /// Opened on first use, because it starts its own threads.
@@ -170,6 +178,8 @@ impl Exchange {
             binary: Default::default(),
             documents: AtomicUsize::new(0),
             silent: Mutex::default(),
+            timed_out: Mutex::default(),
+            slow: Mutex::default(),
             connections: Mutex::default(),
             piece_store: Default::default(),
             tasks: TaskTracker::new(),
@@ -308,6 +318,8 @@ impl Exchange {
                 .lock()
                 .retain(|_, (_, used)| used.elapsed() < UNUSED_MAX);
             self.silent.lock().retain(|_, since| since.elapsed() < SILENT_MAX);
+            self.slow.lock().retain(|_, since| since.elapsed() < SLOW_MAX);
+            self.timed_out.lock().retain(|id, _| self.members.is_admitted(id));
             self.events.sweep();
             let sweep = async {
                 let is_wanted = |digest: &Digest| self.wanted.lock().contains_key(digest);
@@ -345,7 +357,10 @@ impl Exchange {
             if without.contains(&peer.id) || self.distrusted.members.lock().contains(&peer.id) {
                 continue;
             }
-            let deadline = if matches!(request, Request::Binary { .. }) {
+            let is_slow = self.is_slow(peer.id);
+            let deadline = if is_slow {
+                SLOW_DEADLINE
+            } else if matches!(request, Request::Binary { .. }) {
                 BINARY_DEADLINE
             } else if self.silent.lock().contains_key(&peer.id) {
                 SILENT_DEADLINE
@@ -359,6 +374,7 @@ impl Exchange {
                     match tokio::time::timeout(deadline, asked)
                         .await
                         .unwrap_or_else(|late| Err(late.into()))
+                        .inspect_err(|error| self.note_timeout(peer.id, error))
                     {
                         Ok(response) => {
                             self.silent.lock().remove(&peer.id);
@@ -370,11 +386,46 @@ impl Exchange {
                     }
                     self.connections.lock().remove(&peer.id);
                 }
+                if is_slow {
+                    self.slow.lock().remove(&peer.id);
+                }
                 self.silent.lock().entry(peer.id).or_insert_with(Instant::now);
                 None
             });
         }
         asking.filter_map(std::future::ready).collect().await
+    }
+
+    /// Probes the members that timed out after `since`, and marks those that respond as slow. Returns true if any does.
+    pub(crate) async fn probe_timed_out(&self, since: Instant) -> bool {
+        let mut peers = self.members.peers();
+        peers.retain(|peer| self.timed_out.lock().get(&peer.id).is_some_and(|at| *at >= since));
+        let probes = FuturesUnordered::new();
+        for peer in peers {
+            probes.push(async move {
+                let request = Request::Blobs {
+                    digests: Vec::new(),
+                    hash: false,
+                };
+                let asked = async { wire::read::<BlobAvailability>(&mut self.open(&peer, &request).await?).await };
+                let has_responded = matches!(tokio::time::timeout(SLOW_DEADLINE, asked).await, Ok(Ok(_)));
+                if has_responded {
+                    self.slow.lock().insert(peer.id, Instant::now());
+                }
+                has_responded
+            });
+        }
+        probes.collect::<Vec<bool>>().await.contains(&true)
+    }
+
+    fn note_timeout(&self, id: MemberId, error: &io::Error) {
+        if error.kind() == io::ErrorKind::TimedOut {
+            self.timed_out.lock().insert(id, Instant::now());
+        }
+    }
+
+    fn is_slow(&self, id: MemberId) -> bool {
+        self.slow.lock().contains_key(&id)
     }
 
     fn is_connected(&self, id: MemberId) -> bool {
@@ -389,7 +440,15 @@ impl Exchange {
             .into_iter()
             .find(|peer| peer.id == id && !self.distrusted.members.lock().contains(&id))
             .ok_or(io::ErrorKind::NotConnected)?;
-        tokio::time::timeout(QUERY_DEADLINE, self.open(&peer, request)).await?
+        let deadline = if self.is_slow(id) {
+            SLOW_DEADLINE
+        } else {
+            QUERY_DEADLINE
+        };
+        tokio::time::timeout(deadline, self.open(&peer, request))
+            .await
+            .unwrap_or_else(|late| Err(late.into()))
+            .inspect_err(|error| self.note_timeout(id, error))
     }
 
     async fn open(&self, peer: &Peer, request: &Request) -> io::Result<RecvStream> {

@@ -68,6 +68,10 @@ impl Peers for Exchange {
         Some(self.named(reference).await?.manifest)
     }
 
+    async fn wait_for_slow_peers(&self, since: std::time::Instant) -> bool {
+        self.probe_timed_out(Instant::from_std(since)).await
+    }
+
     fn want(&self, digest: &Digest) -> Box<dyn Send + Sync> {
         let since_ms = SystemTime::now()
             .duration_since(UNIX_EPOCH)

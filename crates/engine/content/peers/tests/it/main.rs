@@ -459,6 +459,10 @@ impl engenho_content::Peers for Slow {
         std::future::pending().await
     }
 
+    async fn wait_for_slow_peers(&self, _: std::time::Instant) -> bool {
+        false
+    }
+
     fn want(&self, _: &Digest) -> Box<dyn Send + Sync> {
         Box::new(())
     }
@@ -506,8 +510,8 @@ async fn prepare_hashes_large_layers_in_advance() {
     assert_eq!(trees(), 1);
 }
 
-/// Relays datagrams between one member and `to`. After `before_loss` datagrams, drops all for a few probe timeouts.
-async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize) {
+/// Relays datagrams between one member and `to`. After `before_loss` datagrams, drops all for `outage`.
+async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize, outage: Duration) {
     let (mut datagram, mut asker, mut lost_since) = ([0; 2048], to, None);
     for count in 0.. {
         let (bytes, from) = socket.recv_from(&mut datagram).await.unwrap();
@@ -515,11 +519,26 @@ async fn relay(socket: tokio::net::UdpSocket, to: SocketAddr, before_loss: usize
         if from != to {
             asker = from;
         }
-        let is_lost = count >= before_loss
-            && lost_since.get_or_insert_with(std::time::Instant::now).elapsed() < Duration::from_millis(400);
+        let is_lost = count >= before_loss && lost_since.get_or_insert_with(std::time::Instant::now).elapsed() < outage;
         if !is_lost {
             socket.send_to(&datagram[..bytes], next).await.unwrap();
         }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn air_gapped_pull_waits_for_a_holder_that_misses_the_query_timeout() {
+    let world = World::new(2, 1_000).await;
+    let mut roster = std::mem::take(&mut *world.roster.lock());
+    world.pull(0).await;
+    world.close_registry();
+    let socket = tokio::net::UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    let holder = std::mem::replace(&mut roster[0].addresses[0], socket.local_addr().unwrap());
+    *world.roster.lock() = roster;
+    tokio::select! {
+        // The outage outlasts `QUERY_DEADLINE`.
+        () = relay(socket, holder, 0, Duration::from_millis(2_500)) => panic!("the relay stopped"),
+        machine = world.pull(1) => assert_eq!(machine.got(), (world.layer_bytes, 0)),
     }
 }
 
@@ -536,7 +555,8 @@ async fn connection_survives_packet_loss_at_any_point_of_startup() {
             *world.roster.lock() = roster;
             let answered = async { while world.machines[1].exchange.blob_holders(&world.name).await.is_none() {} };
             tokio::select! {
-                () = relay(socket, holder, before_loss) => {}
+                // The outage lasts a few probe timeouts.
+                () = relay(socket, holder, before_loss, Duration::from_millis(400)) => {}
                 answered = tokio::time::timeout(Duration::from_secs(60), answered) => answered.unwrap(),
             }
         }))
