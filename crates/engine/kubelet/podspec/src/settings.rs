@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1;
+use engenho_features::Features;
 
 /// The host's cgroup version. Hybrid mode, with all controllers in v1, counts as `V1`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -65,6 +66,8 @@ pub struct NodeSettings {
     pub kernel: (u32, u32),
     /// Container paths to mask in addition to the defaults, such as a CPU's `thermal_throttle`.
     pub masked_paths: Vec<String>,
+    /// The cluster's Kubernetes version and feature gates.
+    pub features: Features,
 }
 
 impl Default for NodeSettings {
@@ -92,6 +95,7 @@ impl Default for NodeSettings {
             allowed_sysctls: Vec::new(),
             kernel: (5, 4),
             masked_paths: Vec::new(),
+            features: Features::default(),
         }
     }
 }
