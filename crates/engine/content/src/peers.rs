@@ -53,7 +53,9 @@ pub trait Peers: Send + Sync {
 
     /// Waits longer for the peers that timed out after `since`, once all other sources have failed. Returns true if any
     /// of them responds. Later requests to those get a longer timeout.
-    async fn wait_for_slow_peers(&self, since: Instant) -> bool;
+    async fn wait_for_slow_peers(&self, _since: Instant) -> bool {
+        false
+    }
 }
 
 /// Counters of layer bytes by origin, since the store was opened.

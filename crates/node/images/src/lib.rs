@@ -27,7 +27,7 @@ use engenho_member::api::ApiRouter;
 use engenho_peers::{Exchange, Members, Peer, Socket};
 use foundation::task;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
-use revoada::Member;
+use revoada::{Member, PeerState};
 use revoada_core::key::SecretKey;
 use revoada_core::{Class, MemberId};
 use tokio::runtime::Handle;
@@ -45,6 +45,8 @@ const COLLECT_INTERVAL: Duration = Duration::from_secs(60);
 const ENOUGH_FREE_BYTES: u64 = 4 << 30;
 /// Maximum total length of the image names that a member announces through gossip.
 const SUMMARY_BYTES_MAX: usize = 1024;
+/// Time after its last heartbeat for which a member is still tried by a pull that has no other source.
+const SUSPECT_MS: u64 = 30_000;
 
 /// Binds the image sharing socket, and returns it with its address.
 pub fn bind<'a>(
@@ -99,17 +101,28 @@ pub fn addresses(bound: SocketAddr, mesh: SocketAddr, own: &OwnAddresses) -> Vec
 /// The members for image sharing, according to gossip and the chain.
 struct ClusterMembers(Member);
 
-impl Members for ClusterMembers {
-    fn peers(&self) -> Vec<Peer> {
+impl ClusterMembers {
+    fn select(&self, is_wanted: impl Fn(&PeerState) -> bool) -> Vec<Peer> {
         let peer_states = self.0.watch_peer_states().borrow().clone();
-        let alive = peer_states
+        let wanted = peer_states
             .iter()
-            .filter(|(id, peer_state)| **id != self.0.id() && peer_state.liveness.is_alive() && self.is_admitted(id));
-        let peers = alive.map(|(id, peer_state)| Peer {
+            .filter(|(id, peer_state)| **id != self.0.id() && is_wanted(peer_state) && self.is_admitted(id));
+        let peers = wanted.map(|(id, peer_state)| Peer {
             id: *id,
             addresses: NodeAnnouncement::of(&peer_state.announcement).content,
         });
         peers.filter(|peer| !peer.addresses.is_empty()).collect()
+    }
+}
+
+impl Members for ClusterMembers {
+    fn peers(&self) -> Vec<Peer> {
+        self.select(|peer_state| peer_state.liveness.is_alive())
+    }
+
+    fn suspects(&self) -> Vec<Peer> {
+        let since_ms = self.0.now_ms().saturating_sub(SUSPECT_MS);
+        self.select(|peer_state| !peer_state.liveness.is_alive() && peer_state.heartbeat_ms > since_ms)
     }
 
     fn is_admitted(&self, id: &MemberId) -> bool {

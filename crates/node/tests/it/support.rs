@@ -125,9 +125,7 @@ pub async fn value(client: &ApiClient, name: &str) -> anyhow::Result<String> {
 
 /// Replaces a file atomically, so that a member that reloads it never sees it empty.
 pub fn replace_file(path: &Path, content: &str) -> std::io::Result<()> {
-    let next = path.with_extension("next");
-    std::fs::write(&next, content)?;
-    std::fs::rename(next, path)
+    foundation::file::replace_volatile(path, content, 0o644)
 }
 
 /// Waits until a member's Node exists and is Ready. The leader's controller writes it after the member has joined.

@@ -61,6 +61,11 @@ pub trait Members: Send + Sync + 'static {
     /// Returns the other members that are admitted, appear alive, and share content.
     fn peers(&self) -> Vec<Peer>;
 
+    /// Like `peers`, but returns the members whose heartbeats stopped recently. A congested link has that effect too.
+    fn suspects(&self) -> Vec<Peer> {
+        Vec::new()
+    }
+
     /// Returns true if the key currently belongs to an admitted member.
     fn is_admitted(&self, id: &MemberId) -> bool;
     /// Returns true if a member can read every image pull secret anyway. Only such members get the blobs of private
@@ -353,7 +358,7 @@ impl Exchange {
         without: &HashSet<MemberId>,
     ) -> Vec<(MemberId, T)> {
         let asking = FuturesUnordered::new();
-        for peer in self.members.peers() {
+        for peer in self.peers_to_ask() {
             if without.contains(&peer.id) || self.distrusted.members.lock().contains(&peer.id) {
                 continue;
             }
@@ -399,6 +404,7 @@ impl Exchange {
     /// Probes the members that timed out after `since`, and marks those that respond as slow. Returns true if any does.
     pub(crate) async fn probe_timed_out(&self, since: Instant) -> bool {
         let mut peers = self.members.peers();
+        peers.extend(self.members.suspects());
         peers.retain(|peer| self.timed_out.lock().get(&peer.id).is_some_and(|at| *at >= since));
         let probes = FuturesUnordered::new();
         for peer in peers {
@@ -418,6 +424,19 @@ impl Exchange {
         probes.collect::<Vec<bool>>().await.contains(&true)
     }
 
+    /// Returns the live members and the suspects that responded to a probe. The other suspects count as timed out.
+    fn peers_to_ask(&self) -> Vec<Peer> {
+        let mut peers = self.members.peers();
+        for suspect in self.members.suspects() {
+            if !self.is_slow(suspect.id) {
+                self.timed_out.lock().insert(suspect.id, Instant::now());
+            } else if peers.iter().all(|peer| peer.id != suspect.id) {
+                peers.push(suspect);
+            }
+        }
+        peers
+    }
+
     fn note_timeout(&self, id: MemberId, error: &io::Error) {
         if error.kind() == io::ErrorKind::TimedOut {
             self.timed_out.lock().insert(id, Instant::now());
@@ -435,8 +454,7 @@ impl Exchange {
     /// Sends a request to one member, and returns the response stream.
     pub(crate) async fn request(&self, id: MemberId, request: &Request) -> io::Result<RecvStream> {
         let peer = self
-            .members
-            .peers()
+            .peers_to_ask()
             .into_iter()
             .find(|peer| peer.id == id && !self.distrusted.members.lock().contains(&id))
             .ok_or(io::ErrorKind::NotConnected)?;

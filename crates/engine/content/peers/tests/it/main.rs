@@ -26,15 +26,22 @@ type Roster = Arc<Mutex<Vec<Peer>>>;
 /// The members of class `node`, which are not trusted with private images.
 type Nodes = Arc<Mutex<Vec<MemberId>>>;
 
-struct View(MemberId, Roster, Nodes);
+/// The last field has the members whose heartbeats are late.
+struct View(MemberId, Roster, Nodes, Roster);
 
 impl Members for View {
     fn peers(&self) -> Vec<Peer> {
         self.1.lock().iter().filter(|peer| peer.id != self.0).cloned().collect()
     }
 
+    fn suspects(&self) -> Vec<Peer> {
+        self.3.lock().clone()
+    }
+
     fn is_admitted(&self, id: &MemberId) -> bool {
-        self.1.lock().iter().any(|peer| peer.id == *id)
+        [&self.1, &self.3]
+            .iter()
+            .any(|peers| peers.lock().iter().any(|peer| peer.id == *id))
     }
 
     fn is_trusted(&self, id: &MemberId) -> bool {
@@ -66,6 +73,7 @@ struct World {
     machines: Vec<Machine>,
     roster: Roster,
     nodes: Nodes,
+    suspects: Roster,
     registry: TestRegistry,
     image: TestImage,
     name: String,
@@ -75,6 +83,7 @@ struct World {
 impl World {
     async fn new(count: u8, bytes: usize) -> Self {
         let (roster, nodes, mut machines) = (Roster::default(), Nodes::default(), Vec::new());
+        let suspects = Roster::default();
         for number in 1..=count {
             let (key, dir, stop) = (
                 SecretKey::from_bytes(&[number; 32]),
@@ -95,7 +104,7 @@ impl World {
             let exchange = Exchange::new(
                 socket,
                 images.clone(),
-                Arc::new(View(id, roster.clone(), nodes.clone())),
+                Arc::new(View(id, roster.clone(), nodes.clone(), suspects.clone())),
                 stop.clone(),
             );
             tokio::spawn(exchange.clone().run());
@@ -113,6 +122,7 @@ impl World {
             machines,
             roster,
             nodes,
+            suspects,
             registry,
             image,
             name,
@@ -459,10 +469,6 @@ impl engenho_content::Peers for Slow {
         std::future::pending().await
     }
 
-    async fn wait_for_slow_peers(&self, _: std::time::Instant) -> bool {
-        false
-    }
-
     fn want(&self, _: &Digest) -> Box<dyn Send + Sync> {
         Box::new(())
     }
@@ -540,6 +546,16 @@ async fn air_gapped_pull_waits_for_a_holder_that_misses_the_query_timeout() {
         () = relay(socket, holder, 0, Duration::from_millis(2_500)) => panic!("the relay stopped"),
         machine = world.pull(1) => assert_eq!(machine.got(), (world.layer_bytes, 0)),
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn air_gapped_pull_tries_a_holder_whose_heartbeats_are_late() {
+    let world = World::new(2, 1_000).await;
+    world.pull(0).await;
+    world.close_registry();
+    let holder = world.roster.lock().remove(0);
+    world.suspects.lock().push(holder);
+    assert_eq!(world.pull(1).await.got(), (world.layer_bytes, 0));
 }
 
 /// Regression test for the loss probe panic that `window.rs` describes.
