@@ -5,6 +5,7 @@ use std::sync::Arc;
 use engenho_authn::Issuer;
 use engenho_catalog::discovery::ServerAddress;
 use engenho_catalog::version::VersionInfo;
+use engenho_features::Features;
 use engenho_store::StoreClient;
 use revoada_core::env::{Clock, Entropy};
 
@@ -19,6 +20,10 @@ use crate::tokens::TokenAuthenticator;
 /// Settings of the API server.
 #[derive(Debug, Clone)]
 pub struct Options {
+    /// The Kubernetes version to serve, and its feature gates.
+    pub features: Features,
+    /// DNS domain of the cluster's Services, such as `cluster.local`.
+    pub cluster_domain: String,
     /// CIDR of Service cluster IPs, such as `10.96.0.0/16`.
     pub service_cidr: String,
     /// API port of the members, used as the target port of the `kubernetes` Service.
@@ -49,6 +54,8 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Self {
         Self {
+            features: Features::default(),
+            cluster_domain: "cluster.local".into(),
             service_cidr: "10.96.0.0/16".into(),
             advertised_port: 6443,
             addresses: Vec::new(),

@@ -14,6 +14,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use bytes::Bytes;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::Version;
+use engenho_features::Features;
 use engenho_strategy::Strategy;
 use http::{HeaderMap, Method, Request, Response, Uri};
 use hyper::upgrade::OnUpgrade;
@@ -81,6 +82,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Returns the Kubernetes version and the feature gates.
+    pub fn features(&self) -> Features {
+        self.server.features()
+    }
+
     /// Returns the CRD and the requested version, if the resource is a custom resource.
     pub fn custom_version(&self) -> Option<(&CrdVersion, &Version)> {
         let custom = self.served.custom(&self.resource)?;
@@ -89,7 +95,7 @@ impl Context {
 
     /// Returns the strategy of the requested resource, or of one of its subresources.
     pub fn strategy(&self, subresource: &str) -> Strategy<'_> {
-        Strategy::of(&self.resource, subresource)
+        Strategy::of(&self.resource, subresource).with_features(self.features())
     }
 
     /// Returns the current time as an RFC 3339 timestamp in whole seconds.

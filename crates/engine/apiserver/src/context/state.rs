@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use engenho_catalog::Catalog;
+use engenho_features::Features;
 use engenho_sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -101,6 +102,16 @@ impl ServerState {
             customs,
             deps,
         }
+    }
+
+    /// Returns the Kubernetes version and the feature gates.
+    pub fn features(&self) -> Features {
+        self.deps.options.features
+    }
+
+    /// Returns the built-in resources of the served Kubernetes version.
+    pub fn builtin(&self) -> &'static Catalog {
+        Catalog::for_version(self.features().version())
     }
 
     /// Returns the state needed for outgoing requests.

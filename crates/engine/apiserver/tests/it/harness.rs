@@ -9,6 +9,7 @@ use engenho_apiserver::{
     Options, StoreAuthorizer, VersionInfo, bootstrap,
 };
 use engenho_authn::{Issuer, TokenKeys};
+use engenho_features::{Features, KubernetesVersion};
 use engenho_store::testing::SingleNode;
 use engenho_store::{Store, StoreClient, StoreOptions};
 use http::{Request, Response};
@@ -90,6 +91,15 @@ impl World {
         Self::with(Options::default()).await
     }
 
+    /// Starts a server of a Kubernetes version, with its default feature gates.
+    pub async fn at(version: KubernetesVersion) -> Self {
+        Self::with_features(Features::for_version(version)).await
+    }
+
+    pub async fn with_features(features: Features) -> Self {
+        Self::with(options_with(features)).await
+    }
+
     pub async fn with(options: Options) -> Self {
         Self::observed(options, Observers::default()).await
     }
@@ -124,7 +134,7 @@ impl World {
     pub fn server(&self, consensus: Arc<dyn Consensus>) -> ApiServer {
         ApiServer::new(deps(
             StoreClient::new(self.store.clone(), consensus),
-            Options::default(),
+            options_with(self.api.options().features),
         ))
     }
 
@@ -151,6 +161,13 @@ pub fn issuer() -> Issuer {
     static KEYS: OnceLock<TokenKeys> = OnceLock::new();
     let keys = KEYS.get_or_init(|| TokenKeys::generate().expect("keys"));
     Issuer::new(keys.clone(), ISSUER)
+}
+
+pub fn options_with(features: Features) -> Options {
+    Options {
+        features,
+        ..Options::default()
+    }
 }
 
 pub fn deps(store: StoreClient, options: Options) -> Deps {
