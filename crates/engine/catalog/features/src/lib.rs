@@ -6,6 +6,7 @@
 //! The table has upstream's defaults. `verdicts.toml`, next to this crate's manifest, records which gates engenho
 //! implements. Only the tests read it.
 
+pub mod declared;
 mod gate;
 mod table;
 mod version;
