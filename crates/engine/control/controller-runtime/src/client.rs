@@ -6,6 +6,7 @@ use bytes::Bytes;
 use engenho_apiserver::identity::authenticated;
 use engenho_apiserver::{ApiServer, Fence, Identity, body};
 use engenho_authz::{GROUP_MASTERS, service_account_identity};
+use engenho_features::Features;
 use engenho_store::KeyValue;
 use futures_util::future::BoxFuture;
 use http::{HeaderValue, Method, Request, header};
@@ -73,6 +74,11 @@ impl Client {
     /// Returns the API server.
     pub fn api(&self) -> &ApiServer {
         &self.api
+    }
+
+    /// Returns the API server's Kubernetes version and feature gates.
+    pub fn features(&self) -> Features {
+        self.api.features()
     }
 
     /// Creates an object in the collection at `path`.

@@ -10,6 +10,7 @@ use engenho_apiserver::{
     StoreAuthorizer, VersionInfo, body,
 };
 use engenho_authn::{Issuer, TokenKeys};
+use engenho_features::Features;
 use engenho_store::testing::SingleNode;
 use engenho_store::{Store, StoreClient};
 pub use engenho_typed::testing::assert_kept;
@@ -170,6 +171,23 @@ impl World {
 
     /// Creates a cluster that also serves these kinds and plugins.
     pub fn with_extensions(nodes: Vec<MemberInfo>, extensions: engenho_apiserver::extension::Extensions) -> Self {
+        let options = Options {
+            extensions,
+            ..Options::default()
+        };
+        Self::with_options(nodes, options)
+    }
+
+    /// Creates a cluster with this Kubernetes version and these feature gates.
+    pub fn with_features(nodes: Vec<MemberInfo>, features: Features) -> Self {
+        let options = Options {
+            features,
+            ..Options::default()
+        };
+        Self::with_options(nodes, options)
+    }
+
+    fn with_options(nodes: Vec<MemberInfo>, options: Options) -> Self {
         let store = Store::open(engenho_store::StoreOptions::default());
         let consensus = SingleNode::new(store.clone());
         let client = StoreClient::new(store.clone(), consensus.clone());
@@ -198,10 +216,7 @@ impl World {
                 "1970-01-01T00:00:00Z".into(),
                 "rust".into(),
             ),
-            options: Options {
-                extensions,
-                ..Options::default()
-            },
+            options,
         };
         Self {
             consensus,

@@ -1,6 +1,7 @@
 //! Typed API client. It acts as one of upstream's controllers and is fenced by the leader term.
 
 use engenho_apiserver::object;
+use engenho_features::Features;
 use http::Method;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use serde_json::{Value, json};
@@ -67,6 +68,11 @@ impl TypedClient {
     /// Returns the underlying untyped client, for kinds without a Rust type.
     pub fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// Returns the API server's Kubernetes version and feature gates.
+    pub fn features(&self) -> Features {
+        self.client.features()
     }
 
     /// Creates an object in the namespace given by its metadata.

@@ -43,6 +43,7 @@ use tokens::Tokens;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlDeps, ControllerHealth, Manager, ManagerHandle};
+use engenho_features::Features;
 use engenho_lifecycle::Authority;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -52,6 +53,9 @@ use crate::scheduler::Scheduler;
 /// Configuration of the controllers and the scheduler.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
+    /// Kubernetes version and feature gates, which select the controllers to start. They must equal those of the API
+    /// server, which running controllers follow.
+    pub features: Features,
     /// Scheduler configuration.
     pub scheduler: Arc<engenho_scheduler::Config>,
     /// Simulated nodes.
