@@ -81,16 +81,40 @@ impl fmt::Display for Feature {
     }
 }
 
+/// Length of a bit set with one bit for each gate.
+const WORDS: usize = Feature::ALL.len().div_ceil(64);
+
 /// A cluster's Kubernetes version and the feature gates that are on in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Features {
     version: KubernetesVersion,
+    /// The gates that differ from the version's default.
+    switched: [u64; WORDS],
+}
+
+impl Default for Features {
+    /// Returns the defaults of 1.34, the version of a cluster that records none.
+    fn default() -> Features {
+        Features::for_version(KubernetesVersion::V1_34)
+    }
 }
 
 impl Features {
     /// Returns upstream's defaults for a version.
     pub const fn for_version(version: KubernetesVersion) -> Features {
-        Features { version }
+        Features {
+            version,
+            switched: [0; WORDS],
+        }
+    }
+
+    /// Returns these features with one gate set, without any check. Use [`Features::with_gates`] for a user's input.
+    #[must_use]
+    pub fn with(mut self, feature: Feature, enabled: bool) -> Features {
+        if self.enabled(feature) != enabled {
+            self.switched[feature as usize / 64] ^= 1 << (feature as usize % 64);
+        }
+        self
     }
 
     /// Returns the Kubernetes version.
@@ -100,7 +124,8 @@ impl Features {
 
     /// Returns whether a gate is on. A gate that a later version introduces is off.
     pub fn enabled(self, feature: Feature) -> bool {
-        feature.spec(self.version).is_some_and(|spec| spec.default)
+        let is_switched = self.switched[feature as usize / 64] & (1 << (feature as usize % 64)) != 0;
+        feature.spec(self.version).is_some_and(|spec| spec.default) != is_switched
     }
 }
 
@@ -127,6 +152,17 @@ mod tests {
                 expected,
                 "{feature}"
             );
+        }
+    }
+
+    #[test]
+    fn override_changes_only_its_gate() {
+        let defaults = Features::default();
+        for &feature in Feature::ALL {
+            let changed = defaults.with(feature, !defaults.enabled(feature));
+            let differs = |other: &&Feature| changed.enabled(**other) != defaults.enabled(**other);
+            assert!(Feature::ALL.iter().filter(differs).eq([&feature]));
+            assert_eq!(changed.with(feature, defaults.enabled(feature)), defaults);
         }
     }
 

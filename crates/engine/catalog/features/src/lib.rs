@@ -8,9 +8,11 @@
 
 pub mod declared;
 mod gate;
+mod overrides;
 mod table;
 mod version;
 
 pub use gate::{FeatureSpec, Features, Stage};
+pub use overrides::{GateError, GateOverrides};
 pub use table::Feature;
 pub use version::{KubernetesVersion, UnknownVersion};

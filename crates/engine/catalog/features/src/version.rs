@@ -19,7 +19,9 @@ impl KubernetesVersion {
     /// The versions that the generated tables describe, oldest first.
     pub const KNOWN: &'static [Self] = &[Self::V1_34, Self::V1_36];
     /// The versions that a cluster can run, oldest first.
-    pub const SERVED: &'static [Self] = &[Self::V1_34];
+    pub const SERVED: &'static [Self] = &[Self::V1_34, Self::V1_36];
+    /// The version of a new cluster.
+    pub const DEFAULT: Self = Self::V1_34;
 
     const fn new(minor: u32, release: &'static str) -> Self {
         Self { minor, release }
