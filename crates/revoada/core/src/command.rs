@@ -8,7 +8,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::chain::{AccessChange, Genesis, Seal, UpgradeStep};
+use crate::chain::{AccessChange, ApplicationConfig, Genesis, Seal, UpgradeStep};
 use crate::formation::Formation;
 use crate::id::{Hash32, MemberId};
 use crate::role::Role;
@@ -187,6 +187,13 @@ pub enum MeshCommand {
         /// Human-readable reason.
         reason: String,
     },
+    /// Sets or raises the application's version. Requires format level 5.
+    RaiseApplication {
+        /// The new version, with its settings.
+        config: ApplicationConfig,
+        /// Human-readable reason.
+        reason: String,
+    },
 }
 
 /// Serde adapter that encodes a value as its Borsh bytes, because postcard cannot read tagged enums.
@@ -222,6 +229,7 @@ impl MeshCommand {
             MeshCommand::RaiseLevel { .. } => "raise-level",
             MeshCommand::Upgrade { .. } => "upgrade",
             MeshCommand::Access { .. } => "access",
+            MeshCommand::RaiseApplication { .. } => "raise-application",
         }
     }
 }

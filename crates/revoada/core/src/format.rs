@@ -18,10 +18,17 @@ pub const CLASSES: u32 = 3;
 /// First level with blocks for receipts. Every member enforces image policies and resolves secret references.
 pub const RECEIPTS: u32 = 4;
 
+/// First level with blocks for the application's version and settings.
+pub const APPLICATION: u32 = 5;
+
+/// The level that a command raises a cluster to as a side effect. Only an operator's explicit request goes higher, so
+/// that the previous release can still replace this one.
+pub const IMPLICIT_MAX: u32 = RECEIPTS;
+
 /// The levels that this build reads and writes.
 pub const SUPPORTED: Levels = Levels {
     min: FIRST,
-    max: RECEIPTS,
+    max: APPLICATION,
 };
 
 /// An inclusive range of levels. The default is assumed for a member that announces none.

@@ -250,6 +250,7 @@ impl MeshState {
             MeshCommand::AbortTransition { id, .. } => self.abort(stamp, *id),
             MeshCommand::Seal { seal } => self.seal(seal),
             MeshCommand::RaiseLevel { level } => self.raise_level(stamp, *level),
+            MeshCommand::RaiseApplication { config, reason } => self.raise_application(stamp, config, reason),
             MeshCommand::Upgrade { step, reason } => self.upgrade(stamp, step, reason),
             MeshCommand::Access { change, reason } => self.change_access(stamp, change, reason),
             MeshCommand::Recover {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::TokioIo;
-use revoada_core::chain::{Bundle, is_member_name, verify_bundle};
+use revoada_core::chain::{Block, Bundle, is_member_name, verify_bundle};
 use revoada_core::command::MeshCommand;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
@@ -120,6 +120,21 @@ pub async fn join(
     params: &JoinParams,
     clock: &dyn Clock,
 ) -> Result<Joined, JoinError> {
+    join_checked(dialer, key, params, clock, None).await
+}
+
+/// A joining member's check of the cluster's blocks. It returns the reason not to join, if there is one.
+pub type JoinCheck<'a> = &'a (dyn Fn(&[Block]) -> Option<String> + Sync);
+
+/// Like [`join`], but spends no ticket on a cluster that `check` rejects. The check is skipped for a chain that this build
+/// cannot read, so the caller repeats it on the result.
+pub async fn join_checked(
+    dialer: &dyn JoinDialer,
+    key: &SecretKey,
+    params: &JoinParams,
+    clock: &dyn Clock,
+    check: Option<JoinCheck<'_>>,
+) -> Result<Joined, JoinError> {
     let now_ms = clock.unix_ms();
     if now_ms > params.ticket.expires_ms.saturating_add(SKEW_MS_MAX) {
         return Err(JoinError::Expired {
@@ -137,7 +152,7 @@ pub async fn join(
             async move {
                 match tokio::time::timeout(
                     ADDRESS_DEADLINE,
-                    attempt(dialer, key, params, address, secret_lock, now_ms),
+                    attempt(dialer, key, params, address, secret_lock, now_ms, check),
                 )
                 .await
                 {
@@ -180,6 +195,7 @@ async fn attempt(
     address: &str,
     secret_lock: &tokio::sync::Mutex<()>,
     now_ms: u64,
+    check: Option<JoinCheck<'_>>,
 ) -> Result<Joined, JoinError> {
     let silent = |last: String| JoinError::Unreachable {
         tried: vec![address.to_owned()],
@@ -189,6 +205,13 @@ async fn attempt(
     let mut client = client_over(stream).await.map_err(|error| silent(error.to_string()))?;
     if server != params.ticket.issuer {
         prove(&mut client, server, params, address).await?;
+    }
+    if let Some(check) = check
+        && let Ok(proof) = client.prove(pb::ProveRequest {}).await
+        && let Ok(bundle) = Bundle::from_json(&proof.get_ref().bundle_json)
+        && let Some(reason) = check(&bundle.blocks)
+    {
+        return Err(JoinError::Refused { reason });
     }
     let _sending = secret_lock.lock().await;
     let request = pb::JoinRequest {

@@ -60,7 +60,7 @@ pub use admin::AdminError;
 pub use alarms::Alarm;
 pub use departure::Departure;
 pub use file::MEMBER_FILE;
-pub use join::{JoinDialer, JoinError, JoinParams, Joined, RequestedName, join};
+pub use join::{JoinCheck, JoinDialer, JoinError, JoinParams, Joined, RequestedName, join, join_checked};
 pub use propose::ConsensusHandle;
 pub(crate) use reapply::SupersededFiles;
 pub use reapply::{METHOD_SUPERSEDED, RecoveryReport, SUPERSEDED_DIR};

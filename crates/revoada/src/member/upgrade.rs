@@ -1,7 +1,7 @@
-//! Proposals that raise the format level and record the steps of an upgrade.
+//! Proposals that raise the format level or the application's version, and record the steps of an upgrade.
 
 use futures_util::future::BoxFuture;
-use revoada_core::chain::UpgradeStep;
+use revoada_core::chain::{ApplicationConfig, UpgradeStep};
 use revoada_core::command::MeshCommand;
 use revoada_core::{Class, format};
 
@@ -43,7 +43,7 @@ fn support(peer: Option<&PeerState>, level: u32, absent: AbsentMembers) -> Suppo
 }
 
 impl Member {
-    /// Raises the format level to the highest that this build supports, and returns it. Older binaries cannot run in the
+    /// Raises the format level to [`format::IMPLICIT_MAX`], and returns it. Older binaries cannot run in the
     /// cluster afterwards.
     ///
     /// Every member has to be alive and support the level, workers too: they store the chain.
@@ -53,12 +53,17 @@ impl Member {
 
     /// Like [`Member::raise_level`], with a choice of how to treat members that are down.
     pub fn raise_level_with(&self, absent: AbsentMembers) -> BoxFuture<'_, Result<u32, AdminError>> {
-        // Boxed, because the nested futures of its callers would exceed the compiler's depth limit.
-        Box::pin(self.check_and_raise_level(absent))
+        self.raise_level_to(format::IMPLICIT_MAX, absent)
     }
 
-    async fn check_and_raise_level(&self, absent: AbsentMembers) -> Result<u32, AdminError> {
-        let (membership, level) = (self.membership_view(), self.shared.options.levels.max);
+    /// Like [`Member::raise_level_with`], up to `level` or the highest that this build supports.
+    pub fn raise_level_to(&self, level: u32, absent: AbsentMembers) -> BoxFuture<'_, Result<u32, AdminError>> {
+        // Boxed, because the nested futures of its callers would exceed the compiler's depth limit.
+        Box::pin(self.check_and_raise_level(level, absent))
+    }
+
+    async fn check_and_raise_level(&self, level: u32, absent: AbsentMembers) -> Result<u32, AdminError> {
+        let (membership, level) = (self.membership_view(), level.min(self.shared.options.levels.max));
         if membership.state().level() >= level {
             return Ok(membership.state().level());
         }
@@ -128,6 +133,29 @@ impl Member {
         self.shared.admin(MeshCommand::RaiseLevel { level }).await?;
         self.await_view(|membership| membership.state().level() >= level).await;
         Ok(())
+    }
+
+    /// Appends a higher version of the application to the chain. The caller checks that the members support it.
+    pub fn raise_application(
+        &self,
+        config: ApplicationConfig,
+        reason: String,
+    ) -> BoxFuture<'_, Result<(), AdminError>> {
+        Box::pin(async move {
+            self.require_control()?;
+            // Replicas of an older release would stop at the entry.
+            if self.membership_view().state().level() < format::APPLICATION {
+                let message = "the cluster's format level is too low for this: run `engenho upgrade finalize`";
+                return Err(AdminError::Refused(message.to_owned()));
+            }
+            let version = config.version;
+            self.shared
+                .admin(MeshCommand::RaiseApplication { config, reason })
+                .await?;
+            self.await_view(|view| view.state().application().is_some_and(|seen| seen.version >= version))
+                .await;
+            Ok(())
+        })
     }
 
     /// Appends a step of an upgrade to the chain.

@@ -4,6 +4,7 @@ use borsh::{BorshDeserialize, BorshSerialize};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::access::AccessChange;
+use super::application::ApplicationConfig;
 use super::upgrade::UpgradeStep;
 use crate::formation::Formation;
 use crate::id::{ClusterId, Hash32, MemberId};
@@ -105,6 +106,11 @@ pub enum Event {
         /// The requesting member: a control member, or a member that drains itself.
         by: MemberId,
     },
+    /// The application's version was set or raised. Requires format level 5.
+    Application {
+        /// The version and the settings from now on.
+        config: ApplicationConfig,
+    },
 }
 
 impl Serialize for Event {
@@ -171,6 +177,14 @@ impl Genesis {
 }
 
 impl Block {
+    /// Returns the application's configuration, if this block records one.
+    pub fn application(&self) -> Option<&ApplicationConfig> {
+        match &self.event {
+            Event::Application { config } => Some(config),
+            _ => None,
+        }
+    }
+
     /// Returns the canonical bytes. Borsh has exactly one encoding per value.
     pub fn encode(&self) -> Vec<u8> {
         borsh::to_vec(self).expect("encoding to memory cannot fail")

@@ -14,6 +14,9 @@ pub enum ChainError {
     /// An upgrade has no binaries, too many, or a malformed version or architecture.
     #[error("the upgrade has a malformed version or list of binaries")]
     BadUpgrade,
+    /// The application's settings are too large, or not printable ASCII.
+    #[error("the application's settings are too large or malformed")]
+    BadApplication,
     /// The member's class does not allow the event.
     #[error("member {} has the class {class}, and cannot {action}", member.short())]
     WrongClass {

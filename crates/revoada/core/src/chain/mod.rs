@@ -1,6 +1,7 @@
 //! The chain: a log of hash-linked, sealed blocks that records every membership and role change.
 
 mod access;
+mod application;
 mod block;
 mod bundle;
 pub mod checkpoint;
@@ -17,6 +18,7 @@ mod upgrade;
 mod verify;
 
 pub use access::{AccessChange, is_serial};
+pub use application::ApplicationConfig;
 pub use block::{Block, Event, Genesis};
 pub use bundle::{BUNDLE_BLOCKS_MAX, BUNDLE_BYTES_MAX, BUNDLE_FORMAT, Bundle, BundleError, BundleFault};
 pub use checkpoint::{Checkpoint, CheckpointError};

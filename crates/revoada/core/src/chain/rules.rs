@@ -93,7 +93,8 @@ pub(super) fn check_event(state: &ChainState, event: &Event) -> Result<(), Chain
             replaces,
         } => check_transition(state, member, *from, *to, replaces.as_ref()),
         Event::Formation { formation } => check_formation(formation),
-        Event::Level { .. } => Ok(()),
+        Event::Application { config } if !config.is_well_formed() => Err(ChainError::BadApplication),
+        Event::Level { .. } | Event::Application { .. } => Ok(()),
         Event::Upgrade { step } if !step.is_well_formed() => Err(ChainError::BadUpgrade),
         Event::Upgrade { step } => step
             .member()

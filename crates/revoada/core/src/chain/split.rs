@@ -133,6 +133,7 @@ fn admitted_after(before: &[MemberId], event: &Event) -> Vec<MemberId> {
         Event::Transition { .. }
         | Event::Formation { .. }
         | Event::Level { .. }
+        | Event::Application { .. }
         | Event::Upgrade { .. }
         | Event::Access { .. } => {}
     }

@@ -424,7 +424,7 @@ impl ChainState {
                 }
             }
             Event::Formation { formation } => self.formation = *formation,
-            Event::Level { .. } | Event::Upgrade { .. } | Event::Access { .. } => {}
+            Event::Level { .. } | Event::Application { .. } | Event::Upgrade { .. } | Event::Access { .. } => {}
             Event::Recover { survivor, keep, .. } => {
                 let keep: BTreeSet<_> = keep.iter().collect();
                 let fenced: Vec<_> = self.admitted.keys().filter(|id| !keep.contains(id)).copied().collect();

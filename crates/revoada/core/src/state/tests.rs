@@ -546,3 +546,32 @@ fn upgrade_needs_level_2_and_restarts_one_member_at_a_time() {
         .unwrap();
     assert_eq!((rollout.done, rollout.end), (vec![member], Some((true, "test".into()))));
 }
+
+#[test]
+fn application_version_needs_level_5_and_only_rises() {
+    let mut cluster = Cluster::new();
+    let accepts = |cluster: &mut Cluster, version: u32, value: &str| {
+        let settings = [("name".to_owned(), value.to_owned())].into();
+        let command = MeshCommand::RaiseApplication {
+            config: crate::chain::ApplicationConfig { version, settings },
+            reason: "test".to_owned(),
+        };
+        let read = postcard::from_bytes(&postcard::to_extend(&command, Vec::new()).unwrap()).unwrap();
+        cluster.apply(read) == MeshOutcome::Recorded
+    };
+    cluster.ok(MeshCommand::RaiseLevel { level: 4 });
+    assert!(!accepts(&mut cluster, 7, "a"));
+    cluster.ok(MeshCommand::RaiseLevel { level: 5 });
+    for (version, value, expected) in [
+        (7, "a", true),
+        (7, "a", true),
+        (7, "b", false),
+        (6, "a", false),
+        (9, "\n", false),
+        (9, "b", true),
+    ] {
+        assert_eq!(accepts(&mut cluster, version, value), expected, "{version} {value:?}");
+    }
+    let state = MeshState::decode(&cluster.state.encode().unwrap()).unwrap();
+    assert_eq!((state.application().unwrap().version, state.blocks().len()), (9, 4));
+}

@@ -1,7 +1,8 @@
-//! Format level and rolling upgrade state. Both are derived from the blocks, so the stored state keeps its layout.
+//! Format level, application version and rolling upgrade state. All are derived from the blocks, so the stored state
+//! keeps its layout.
 
 use super::{CommandContext, MeshOutcome, MeshRefusal, MeshState};
-use crate::chain::{Block, Build, Event, UpgradeStep};
+use crate::chain::{ApplicationConfig, Block, Build, Event, UpgradeStep};
 use crate::format;
 use crate::id::{Hash32, MemberId};
 
@@ -102,6 +103,11 @@ impl MeshState {
         self.blocks.iter().rev().find_map(level).unwrap_or(format::FIRST)
     }
 
+    /// Returns the application's version and settings, if the chain records them.
+    pub fn application(&self) -> Option<&ApplicationConfig> {
+        self.blocks.iter().rev().find_map(Block::application)
+    }
+
     /// Returns the latest upgrade, if any.
     pub fn rollout(&self) -> Option<Rollout> {
         let mut rollout = self.blocks.iter().rev().find_map(Rollout::begun_by)?;
@@ -116,6 +122,26 @@ impl MeshState {
             self.append(stamp, Event::Level { level }, &reason)?;
         }
         Ok(MeshOutcome::Recorded)
+    }
+
+    pub(super) fn raise_application(
+        &mut self,
+        stamp: CommandContext,
+        config: &ApplicationConfig,
+        reason: &str,
+    ) -> Result<MeshOutcome, MeshRefusal> {
+        let refusal = match self.application() {
+            _ if self.level() < format::APPLICATION => "the cluster's format level has no application version",
+            Some(current) if current == config => return Ok(MeshOutcome::Recorded),
+            Some(current) if current.version >= config.version => "the application's version can only be raised",
+            _ => {
+                self.append(stamp, Event::Application { config: config.clone() }, reason)?;
+                return Ok(MeshOutcome::Recorded);
+            }
+        };
+        Err(MeshRefusal::Chain {
+            message: refusal.to_owned(),
+        })
     }
 
     pub(super) fn upgrade(
