@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
 use engenho_apimachinery::quantity::Quantity;
+use engenho_features::{Feature, Features};
 use serde_json::Value as Json;
 
 use crate::bindings::Bindings;
@@ -25,16 +26,23 @@ const DOMAIN_CHARS_MAX: u64 = 63;
 const ID_CHARS_MAX: u64 = 32;
 const ATTRIBUTE_CHARS_MAX: u64 = 64;
 
-static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
+const MULTIPLE_ALLOCATIONS: &str = "allowMultipleAllocations";
+
+/// Stored selectors keep working if a feature gate is switched off.
+static STORED_ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| environment(true));
+
+fn environment(consumable_capacity: bool) -> Environment {
     let by_domain = |of: Type| Type::map(Type::String, Type::map(Type::String, of));
     let fields = [
         ("driver", Type::String),
         ("attributes", by_domain(Type::Any)),
         ("capacity", by_domain(library_type("Quantity").unwrap_or(Type::Dyn))),
     ];
+    let gated = consumable_capacity.then_some((MULTIPLE_ALLOCATIONS, Type::Bool));
+    let fields = fields.into_iter().chain(gated);
     let device = Type::object("kubernetes.DRADevice", fields.map(|(name, of)| (name.to_owned(), of)));
     Environment::new().with("device", device).with_bind_macro()
-});
+}
 
 /// The value of a device attribute.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -63,6 +71,7 @@ pub struct Device {
     driver: Arc<str>,
     attributes: Domains,
     capacity: Domains,
+    allow_multiple_allocations: bool,
     /// The first malformed attribute or capacity. Every selector fails with it.
     error: Option<SelectorError>,
 }
@@ -74,13 +83,14 @@ impl Device {
             driver: driver.into(),
             attributes: Domains::default(),
             capacity: Domains::default(),
+            allow_multiple_allocations: false,
             error: None,
         }
     }
 
     /// Reads an element of `spec.devices` of a `resource.k8s.io/v1` ResourceSlice.
     pub fn from_json(driver: &str, device: &Json) -> Self {
-        let mut read = Self::new(driver);
+        let mut read = Self::new(driver).with_allow_multiple_allocations(device[MULTIPLE_ALLOCATIONS] == true);
         for (name, fields) in device["attributes"].as_object().into_iter().flatten() {
             let text = |key: &str| fields[key].as_str().map(str::to_owned);
             let attribute = (fields["int"].as_i64().map(Attribute::Int))
@@ -129,6 +139,13 @@ impl Device {
         self
     }
 
+    /// Sets `allowMultipleAllocations`.
+    #[must_use]
+    pub fn with_allow_multiple_allocations(mut self, allow: bool) -> Self {
+        self.allow_multiple_allocations = allow;
+        self
+    }
+
     fn failing(mut self, why: String) -> Self {
         self.error.get_or_insert(SelectorError(why));
         self
@@ -137,6 +154,7 @@ impl Device {
     fn value(&self) -> Value<'static> {
         let fields = [
             ("driver", Value::text(&*self.driver)),
+            (MULTIPLE_ALLOCATIONS, Value::Bool(self.allow_multiple_allocations)),
             ("attributes", Value::Map(Map::OfMaps(Arc::clone(&self.attributes)))),
             ("capacity", Value::Map(Map::OfMaps(Arc::clone(&self.capacity)))),
         ];
@@ -158,12 +176,21 @@ fn insert(domains: &mut Domains, driver: &str, qualified_name: &str, value: Valu
 pub struct Selector(Program);
 
 impl Selector {
-    /// Compiles a new `selectors[].cel.expression`.
+    /// Compiles a new `selectors[].cel.expression`, as Kubernetes 1.34 does.
     ///
     /// # Errors
     /// Fails if the expression does not compile or its result cannot be a bool.
     pub fn compile(expression: &str) -> Result<Self, SelectorError> {
-        Self::checked(compile_new(expression, &ENVIRONMENT))
+        Self::compile_with(expression, Features::default())
+    }
+
+    /// Compiles a new expression with the libraries and fields that a cluster has.
+    ///
+    /// # Errors
+    /// As [`Selector::compile`].
+    pub fn compile_with(expression: &str, features: Features) -> Result<Self, SelectorError> {
+        let environment = environment(features.enabled(Feature::DRAConsumableCapacity));
+        Self::checked(compile_new(expression, &environment.with_features(features)))
     }
 
     /// Compiles a stored expression, accepting everything that earlier releases accepted.
@@ -171,7 +198,7 @@ impl Selector {
     /// # Errors
     /// As [`Selector::compile`].
     pub fn compile_stored(expression: &str) -> Result<Self, SelectorError> {
-        Self::checked(compile(expression, &ENVIRONMENT))
+        Self::checked(compile(expression, &STORED_ENVIRONMENT))
     }
 
     fn checked(compiled: Result<Program, CompileError>) -> Result<Self, SelectorError> {
@@ -220,6 +247,7 @@ fn max_size(path: &[Step<'_>]) -> Option<u64> {
     };
     Some(match path {
         [] => 0,
+        [Step::Name(MULTIPLE_ALLOCATIONS)] => 1,
         [Step::Name("driver")] => DOMAIN_CHARS_MAX,
         [Step::Name(field @ ("attributes" | "capacity")), below @ ..] => match below {
             [] | [Step::Elements] => ENTRIES_MAX,
@@ -315,5 +343,21 @@ mod tests {
         assert!(cost(&nested) > COST_MAX);
         let exceeded = "operation cancelled: actual cost limit exceeded".to_owned();
         assert_eq!(matches(&nested, &gpu()), Err(exceeded));
+    }
+
+    #[test]
+    fn new_selectors_follow_the_version() {
+        let features = Features::for_version(engenho_features::KubernetesVersion::V1_36);
+        let shared = Device::from_json("d", &json!({"allowMultipleAllocations": true}));
+        for expression in [
+            "device.allowMultipleAllocations",
+            "[device.driver, 'e'].sort()[0] == 'd'",
+        ] {
+            assert!(Selector::compile(expression).is_err());
+            assert!(Selector::compile_stored(expression).is_ok());
+            let selector = Selector::compile_with(expression, features).unwrap();
+            assert_eq!(selector.matches(&shared), Ok(true));
+            assert_eq!(selector.matches(&gpu()), Ok(false));
+        }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::Value as Json;
 
 use crate::declarations::library_type;
@@ -36,6 +37,9 @@ pub struct Environment {
     composed: Option<BTreeMap<String, Type>>,
     /// Enables `cel.bind`.
     bind_macro: bool,
+    /// Enables `Object`, `JSONPatch` and `jsonpatch.escapeKey`.
+    pub(crate) patch_types: bool,
+    features: Features,
 }
 
 impl Environment {
@@ -102,6 +106,20 @@ impl Environment {
         self.with_composed()
     }
 
+    /// Sets the cluster's version, which decides the libraries that new expressions may use. The default is 1.34.
+    #[must_use]
+    pub fn with_features(mut self, features: Features) -> Self {
+        self.features = features;
+        self
+    }
+
+    /// Declares `Object`, `JSONPatch` and `jsonpatch.escapeKey`, for the mutations of a MutatingAdmissionPolicy.
+    #[must_use]
+    pub fn with_patch_types(mut self) -> Self {
+        self.patch_types = true;
+        self
+    }
+
     pub(crate) fn with_bind_macro(mut self) -> Self {
         self.bind_macro = true;
         self
@@ -114,7 +132,7 @@ impl Environment {
             bind: self.bind_macro,
             // So that it can be rolled back, upstream opens a library to new expressions one minor version after it
             // adds it. It added this one in 1.34.
-            lists: !is_new,
+            lists: !is_new || self.features.version() >= KubernetesVersion::V1_36,
         }
     }
 

@@ -25,8 +25,8 @@ pub fn compile(expression: &str, environment: &Environment) -> Result<Program, C
     checked(expression, environment, false)
 }
 
-/// Like [`compile`], with all of Kubernetes' checks of literals, and without the list extension (`sort` and others) and
-/// the one-variable `existsOne`.
+/// Like [`compile`], with all of Kubernetes' checks of literals, and without the one-variable `existsOne`. The list
+/// extension (`sort` and others) depends on [`Environment::with_features`].
 ///
 /// # Errors
 /// As [`compile`]; also if a list or map literal mixes `dyn` with another type, a constant format string does not fit
