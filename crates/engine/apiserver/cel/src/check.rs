@@ -5,7 +5,8 @@ use std::sync::Arc;
 use crate::declarations::{FUNCTIONS, Overload, type_named};
 use crate::environment::{Dialect, Environment};
 use crate::error::Issue;
-use crate::expr::{Call, Comprehension, Expr, Kind, Select};
+use crate::expr::{Call, Comprehension, Expr, Initializer, Kind, Select};
+use crate::patch_types;
 use crate::types::{Substitutions, Type, instantiate, more_general};
 use crate::value::Value;
 
@@ -106,12 +107,20 @@ impl Checker<'_> {
         if self.dialect.strict_names() && name == "dyn" {
             return None;
         }
-        type_named(name).map(|of| (Type::Type(Some(Arc::new(of))), true))
+        let named = type_named(name).or_else(|| self.patch_type(name));
+        named.map(|of| (Type::Type(Some(Arc::new(of))), true))
+    }
+
+    fn patch_type(&self, name: &str) -> Option<Type> {
+        (self.environment.patch_types && patch_types::is_type(name)).then(|| Type::opaque(name))
     }
 
     /// Returns the name and the overloads of a function, if the dialect has it.
     fn function(&self, name: &str) -> Option<(&'static String, &'static Vec<Overload>)> {
         if !self.dialect.lists && crate::lists::NAMES.contains(&name) {
+            return None;
+        }
+        if !self.environment.patch_types && name == patch_types::ESCAPE_KEY {
             return None;
         }
         FUNCTIONS.get_key_value(name)
@@ -158,14 +167,7 @@ impl Checker<'_> {
                     None => self.report(at, format!("undeclared reference to '{name}' (in container '')")),
                 }
             }
-            Kind::Struct(name) => {
-                let message = if type_named(name).is_some() {
-                    format!("'{name}' is not a message type")
-                } else {
-                    format!("undeclared reference to '{name}' (in container '')")
-                };
-                self.report(at, message)
-            }
+            Kind::Struct(object) => self.check_initializer(at, object),
             Kind::Select(_) => self.check_select(expr),
             Kind::Call(call) => self.check_call(at, call),
             Kind::List(elements) => {
@@ -194,6 +196,35 @@ impl Checker<'_> {
             }
             Kind::Comprehension(fold) => self.check_fold(fold),
         }
+    }
+
+    fn check_initializer(&mut self, at: usize, object: &mut Initializer) -> Type {
+        let name: Arc<str> = Arc::from(object.name.trim_start_matches('.'));
+        let Some(of) = self.patch_type(&name) else {
+            let message = if type_named(&object.name).is_some() {
+                format!("'{}' is not a message type", object.name)
+            } else {
+                format!("undeclared reference to '{}' (in container '')", object.name)
+            };
+            return self.report(at, message);
+        };
+        for field in &mut object.fields {
+            let found = self.check(&mut field.value);
+            let found = self.element(field.value.at, found, field.optional);
+            let Some(wanted) = patch_types::field_type(&name, &field.name) else {
+                self.report(field.at, format!("undefined field '{}'", field.name));
+                continue;
+            };
+            if !self.found.assign(&wanted, &found) {
+                let message = format!(
+                    "expected type of field '{}' is '{wanted}' but provided type is '{found}'",
+                    field.name
+                );
+                self.report(field.at, message);
+            }
+        }
+        object.name = name;
+        of
     }
 
     /// Returns the type of a list or map element, unwrapping the optional if the element is marked with `?`.
@@ -257,10 +288,13 @@ impl Checker<'_> {
     fn field(&mut self, at: usize, operand: &Type, select: &Select) -> Type {
         match operand {
             Type::Map(_, value) => (**value).clone(),
-            Type::Struct(of) => match of.field(&select.field) {
-                Some(field) => field.clone(),
-                None => self.report(at, format!("undefined field '{}'", select.field)),
-            },
+            Type::Struct(of) => {
+                let declared = match self.patch_type(&of.name) {
+                    Some(_) => patch_types::field_type(&of.name, &select.field),
+                    None => of.field(&select.field).cloned(),
+                };
+                declared.unwrap_or_else(|| self.report(at, format!("undefined field '{}'", select.field)))
+            }
             Type::Param(_) => {
                 self.found.assign(&Type::Dyn, operand);
                 Type::Dyn
@@ -443,7 +477,8 @@ impl Checker<'_> {
                 } = &mut **fold;
                 [range, start, condition, step, result].into_iter().for_each(each);
             }
-            Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) | Kind::Struct(_) => {}
+            Kind::Struct(object) => object.fields.iter_mut().for_each(|field| each(&mut field.value)),
+            Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) => {}
         }
     }
 }

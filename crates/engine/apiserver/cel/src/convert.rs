@@ -28,6 +28,7 @@ fn overflow<'a>(what: &str) -> Result<Value<'a>, EvalError> {
 pub(crate) fn convert<'a>(to: &str, value: &Value<'a>) -> Option<Result<Value<'a>, EvalError>> {
     Some(match (to, value) {
         ("dyn", value) => Ok(value.clone()),
+        ("type", Value::Map(crate::value::Map::Struct(name, _))) => Ok(Value::Type(Arc::clone(name))),
         ("type", value) => Ok(Value::Type(Arc::from(value.type_name()))),
         ("bool", Value::Bool(_)) | ("bytes", Value::Bytes(_)) | ("double", Value::Double(_)) => Ok(value.clone()),
         ("int", Value::Int(_)) | ("uint", Value::Uint(_)) | ("string", Value::String(_)) => Ok(value.clone()),

@@ -101,6 +101,7 @@ lists.range: (int) list(int)
 reverse: list(A).() list(A)
 slice: list(A).(int, int) list(A)
 cel.@mapInsert: (map(A, B), A, B) map(A, B) | (map(A, B), map(A, B)) map(A, B)
+jsonpatch.escapeKey: (string) string
 url: (string) URL
 isURL: (string) bool
 getScheme: URL.() string

@@ -7,8 +7,8 @@ use engenho_apimachinery::quote::go_quoted;
 
 use crate::bindings::{Bindings, CompositedVariable};
 use crate::error::EvalError;
-use crate::expr::{Call, Comprehension, Element, Entry, Expr, Kind, Select};
-use crate::meter::{Budget, LIST_COST, MAP_COST, Meter, call_cost, result_cost};
+use crate::expr::{Call, Comprehension, Element, Entry, Expr, Initializer, Kind, Select};
+use crate::meter::{Budget, LIST_COST, MAP_COST, Meter, STRUCT_COST, call_cost, result_cost};
 use crate::operators;
 use crate::time::Duration;
 use crate::types::Type;
@@ -55,7 +55,8 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             Kind::List(elements) => self.list(elements),
             Kind::Map(entries) => self.map(entries),
             Kind::Comprehension(fold) => self.fold(fold),
-            Kind::Missing | Kind::Struct(_) => Err(EvalError::no_overload()),
+            Kind::Struct(object) => self.initializer(object),
+            Kind::Missing => Err(EvalError::no_overload()),
         }
     }
 
@@ -291,21 +292,25 @@ impl<'a, 'b> Evaluator<'a, 'b> {
             let value = self.eval(&entry.value)?;
             let unusable = || EvalError::failed(format!("unsupported key type: {}", key.type_name()));
             let own = Key::of(&key).ok_or_else(unusable)?;
-            let value = match value {
-                Value::Optional(None) if entry.optional => continue,
-                Value::Optional(Some(of)) if entry.optional => (*of).clone(),
-                other if entry.optional => {
-                    return Err(EvalError::failed(format!(
-                        "cannot initialize optional entry '{}' from non-optional value {}",
-                        shown(&key),
-                        shown(&other)
-                    )));
-                }
-                value => value,
-            };
-            made.insert(own, value);
+            if let Some(value) = entry_value(&key, value, entry.optional)? {
+                made.insert(own, value);
+            }
         }
         Ok(Value::Map(Map::Owned(Arc::new(made))))
+    }
+
+    fn initializer(&mut self, object: &Initializer) -> Result<Value<'a>> {
+        self.meter.charge(STRUCT_COST)?;
+        self.meter.allocate_elements(object.fields.len())?;
+        let mut made = BTreeMap::new();
+        for field in &object.fields {
+            let key = Value::String(Text::Shared(Arc::clone(&field.name)));
+            if let Some(value) = entry_value(&key, self.eval(&field.value)?, field.optional)? {
+                crate::patch_types::check_field(&object.name, &field.name, &value)?;
+                made.insert(Key::String(Arc::clone(&field.name)), value);
+            }
+        }
+        Ok(Value::Map(Map::Struct(Arc::clone(&object.name), Arc::new(made))))
     }
 
     fn fold(&mut self, fold: &Comprehension) -> Result<Value<'a>> {
@@ -471,6 +476,19 @@ impl<'a, 'b> Evaluator<'a, 'b> {
         if let Some(slot) = self.locals.get_mut(accumulator) {
             slot.1 = Ok(value);
         }
+    }
+}
+
+/// Returns the value of a map entry or a field, or `None` if it is marked with `?` and has no value.
+fn entry_value<'a>(key: &Value<'_>, value: Value<'a>, optional: bool) -> Result<Option<Value<'a>>> {
+    match value {
+        value if !optional => Ok(Some(value)),
+        Value::Optional(of) => Ok(of.map(Arc::unwrap_or_clone)),
+        other => Err(EvalError::failed(format!(
+            "cannot initialize optional entry '{}' from non-optional value {}",
+            shown(key),
+            shown(&other)
+        ))),
     }
 }
 

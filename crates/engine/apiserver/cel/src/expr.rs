@@ -29,7 +29,7 @@ pub(crate) enum Kind {
     Call(Box<Call>),
     List(Vec<Element>),
     Map(Vec<Entry>),
-    Struct(Arc<str>),
+    Struct(Box<Initializer>),
     Comprehension(Box<Comprehension>),
 }
 
@@ -64,6 +64,22 @@ pub(crate) struct Element {
 #[derive(Debug, Clone)]
 pub(crate) struct Entry {
     pub(crate) key: Expr,
+    pub(crate) value: Expr,
+    pub(crate) optional: bool,
+}
+
+/// An object initialiser: `Name{field: value}`.
+#[derive(Debug, Clone)]
+pub(crate) struct Initializer {
+    pub(crate) name: Arc<str>,
+    pub(crate) fields: Vec<Field>,
+}
+
+#[derive(Debug, Clone)]
+pub(crate) struct Field {
+    /// Byte offset of the colon.
+    pub(crate) at: usize,
+    pub(crate) name: Arc<str>,
     pub(crate) value: Expr,
     pub(crate) optional: bool,
 }
@@ -126,7 +142,8 @@ impl Expr {
     /// Returns the direct subexpressions.
     pub(crate) fn children(&self) -> Vec<&Expr> {
         match &self.kind {
-            Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) | Kind::Struct(_) => Vec::new(),
+            Kind::Missing | Kind::Literal(_) | Kind::Ident(_) | Kind::TypeName(_) => Vec::new(),
+            Kind::Struct(object) => object.fields.iter().map(|field| &field.value).collect(),
             Kind::Select(select) => vec![&select.operand],
             Kind::Call(call) => call.target.iter().chain(&call.arguments).collect(),
             Kind::List(elements) => elements.iter().map(|element| &element.value).collect(),

@@ -179,6 +179,10 @@ fn on_text<'a>(
             }))
         }
         ("strings.quote", []) => made(&strings::quote(of)),
+        (crate::patch_types::ESCAPE_KEY, []) => {
+            let room = meter.allocate_bytes(of.len().saturating_mul(2));
+            Some(room.map(|()| Value::text(of.replace('~', "~0").replace('/', "~1"))))
+        }
         ("url", []) => Some(match Url::parse(of) {
             Ok(url) => Ok(Value::Url(Arc::new(url))),
             Err(why) => failed(format!("URL parse error during conversion from string: {why}")),

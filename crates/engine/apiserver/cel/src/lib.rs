@@ -1,4 +1,4 @@
-//! CEL (Common Expression Language) type checking, cost estimation and evaluation, as in Kubernetes 1.34. Used by CRD
+//! CEL (Common Expression Language) type checking, cost estimation and evaluation, as in Kubernetes. Used by CRD
 //! validation rules, admission policies, webhook match conditions and DRA [`device`] selectors.
 //!
 //! [`compile`] parses an expression and type-checks it against an [`Environment`]; [`Program::evaluate`] evaluates it
@@ -27,9 +27,11 @@ mod lists;
 mod literals;
 mod macros;
 mod meter;
+pub mod mutation;
 mod net;
 mod operators;
 mod parse;
+mod patch_types;
 mod patterns;
 mod program;
 mod re2;

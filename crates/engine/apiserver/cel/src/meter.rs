@@ -14,6 +14,7 @@ const ELEMENT_BYTES: u64 = 64;
 /// Costs of creating a list and a map, and of an authorization check.
 pub(crate) const LIST_COST: u64 = 10;
 pub(crate) const MAP_COST: u64 = 30;
+pub(crate) const STRUCT_COST: u64 = 40;
 pub(crate) const CHECK_COST: u64 = 350_000;
 
 /// Runtime cost budget that the expressions of one request share.
@@ -142,7 +143,9 @@ pub(crate) fn call_cost(function: &str, arguments: &[Value<'_>], meter: &mut Met
             Some(of) => traversal(of, meter)?,
             None => 0,
         },
-        "url" | "lowerAscii" | "upperAscii" | "substring" | "trim" => traversal_cost(size(0), 1),
+        "url" | "lowerAscii" | "upperAscii" | "substring" | "trim" | "jsonpatch.escapeKey" => {
+            traversal_cost(size(0), 1)
+        }
         "cidr" | "isIP" | "isCIDR" | "quantity" | "isQuantity" | "semver" | "isSemver" => traversal_cost(size(0), 1),
         "ip" if matches!(arguments.first(), Some(Value::Cidr(_))) => 1,
         "ip" => traversal_cost(size(0), 1),

@@ -96,7 +96,7 @@ pub(crate) fn position(values: &[Value<'_>], wanted: &Value<'_>, meter: &mut Met
 }
 
 fn equal_maps(a: &Map<'_>, b: &Map<'_>, meter: &mut Meter) -> Result<bool> {
-    if a.len() != b.len() {
+    if a.len() != b.len() || a.struct_name() != b.struct_name() {
         return Ok(false);
     }
     if let (Map::Json(a, None), Map::Json(b, None)) = (a, b)
@@ -351,7 +351,7 @@ pub(crate) fn insert<'a>(
     meter: &mut Meter,
 ) -> Result<Value<'a>> {
     let mut made = match map {
-        Map::Owned(made) | Map::OfMaps(made) => made,
+        Map::Owned(made) | Map::OfMaps(made) | Map::Struct(_, made) => made,
         Map::Json(..) => {
             meter.allocate_elements(map.len())?;
             let keyed = map.iter().filter_map(|(key, value)| Some((Key::of(&key)?, value)));

@@ -10,7 +10,7 @@ use cel::{Env, ParseErrors};
 
 use crate::environment::Dialect;
 use crate::error::Issue;
-use crate::expr::{Call, Comprehension, Element, Entry, Expr, Kind, Select};
+use crate::expr::{Call, Comprehension, Element, Entry, Expr, Field, Initializer, Kind, Select};
 use crate::types::Type;
 use crate::value::{Text, Value};
 
@@ -177,8 +177,12 @@ impl<'p> AstConverter<'p> {
         )
     }
 
+    fn offset(&self, id: u64) -> usize {
+        self.places.offset_for(id).map_or(0, |(start, _)| start as usize)
+    }
+
     fn expr(&mut self, read: IdedExpr) -> Expr {
-        let at = self.places.offset_for(read.id).map_or(0, |(start, _)| start as usize);
+        let at = self.offset(read.id);
         Expr {
             at,
             kind: self.kind(read.expr),
@@ -225,7 +229,7 @@ impl<'p> AstConverter<'p> {
                         .collect(),
                 )
             }
-            ast::Expr::Struct(object) => Kind::Struct(self.name(object.type_name)),
+            ast::Expr::Struct(object) => self.initializer(object),
             ast::Expr::Comprehension(fold) => Kind::Comprehension(Box::new(Comprehension {
                 range: self.expr(fold.iter_range),
                 variable: self.name(fold.iter_var),
@@ -237,6 +241,22 @@ impl<'p> AstConverter<'p> {
                 result: self.expr(fold.result),
             })),
         }
+    }
+
+    fn initializer(&mut self, object: ast::StructExpr) -> Kind {
+        let mut fields = Vec::new();
+        for entry in object.entries {
+            if let EntryExpr::StructField(field) = entry.expr {
+                fields.push(Field {
+                    at: self.offset(entry.id),
+                    name: self.name(field.field),
+                    value: self.expr(field.value),
+                    optional: field.optional,
+                });
+            }
+        }
+        let name = self.name(object.type_name);
+        Kind::Struct(Box::new(Initializer { name, fields }))
     }
 
     fn call(&mut self, call: ast::CallExpr) -> Kind {

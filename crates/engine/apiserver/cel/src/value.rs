@@ -119,6 +119,8 @@ pub enum Map<'a> {
     Owned(Arc<BTreeMap<Key, Value<'a>>>),
     /// A map of maps, in which looking up a missing key gives an empty map.
     OfMaps(Arc<BTreeMap<Key, Value<'a>>>),
+    /// The type name and the fields of an initialiser such as `Object.spec{replicas: 1}`.
+    Struct(Arc<str>, Arc<BTreeMap<Key, Value<'a>>>),
 }
 
 /// Key of a map that was created during evaluation.
@@ -302,7 +304,7 @@ impl<'a> Map<'a> {
     pub fn len(&self) -> usize {
         match self {
             Self::Json(entries, _) => entries.len(),
-            Self::Owned(entries) | Self::OfMaps(entries) => entries.len(),
+            Self::Owned(entries) | Self::OfMaps(entries) | Self::Struct(_, entries) => entries.len(),
         }
     }
 
@@ -315,11 +317,19 @@ impl<'a> Map<'a> {
     pub fn field(&self, name: &str) -> Option<Value<'a>> {
         match self {
             Self::Json(entries, schema) => crate::json::field(entries, *schema, name),
-            Self::Owned(entries) => entries.get(&Key::String(Arc::from(name))).cloned(),
+            Self::Owned(entries) | Self::Struct(_, entries) => entries.get(&Key::String(Arc::from(name))).cloned(),
             Self::OfMaps(entries) => {
                 let found = entries.get(&Key::String(Arc::from(name))).cloned();
                 found.or_else(|| Some(Value::Map(Self::Owned(Arc::default()))))
             }
+        }
+    }
+
+    /// Returns the type name if an initialiser created the value.
+    pub(crate) fn struct_name(&self) -> Option<&str> {
+        match self {
+            Self::Struct(name, _) => Some(name),
+            _ => None,
         }
     }
 
@@ -360,7 +370,7 @@ impl<'a> Map<'a> {
                 };
                 Box::new(entries.iter().map(entry))
             }
-            Self::Owned(entries) | Self::OfMaps(entries) => {
+            Self::Owned(entries) | Self::OfMaps(entries) | Self::Struct(_, entries) => {
                 Box::new(entries.iter().map(|(key, value)| (key.to_value(), value.clone())))
             }
         }

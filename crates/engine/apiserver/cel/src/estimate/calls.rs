@@ -52,7 +52,7 @@ impl Operands<'_> {
         let regex = || traversal(target.plus(Size::exactly(1))).saturating_mul(scaled(first.max, 0.25));
         let sized = |cost: u64, size: Size| (cost, Some(size));
         let cost = match (&*self.call.function, overload.arguments.as_slice()) {
-            ("url", _) => return sized(traversal(first), first),
+            ("url" | "jsonpatch.escapeKey", _) => return sized(traversal(first), first),
             ("lowerAscii" | "upperAscii" | "substring" | "trim", _) => return sized(traversal(target), target),
             ("replace", _) => return sized(scaled(target.max, 0.2), replaced(target, first, second)),
             ("split", _) => {

@@ -14,7 +14,7 @@ use self::sizes::SchemaNode;
 pub(crate) use self::sizes::Step;
 pub use self::sizes::{max_cardinality, max_elements, min_serialized_bytes};
 use crate::expr::{Call, Comprehension, Expr, Kind, Select};
-use crate::meter::{LIST_COST, MAP_COST};
+use crate::meter::{LIST_COST, MAP_COST, STRUCT_COST};
 use crate::program::Program;
 use crate::types::Type;
 use crate::value::Value;
@@ -249,7 +249,13 @@ impl<'e> Estimator<'e> {
                 });
             }
             Kind::Comprehension(fold) => self.fold(&mut node, fold),
-            Kind::Missing | Kind::Struct(_) => {}
+            Kind::Struct(object) => {
+                for field in &object.fields {
+                    self.member(&mut node, &field.value, &mut None);
+                }
+                node.charge(STRUCT_COST);
+            }
+            Kind::Missing => {}
         }
         node
     }
