@@ -95,6 +95,11 @@ impl Member {
         self.shared.tick(period)
     }
 
+    /// Halts the member because the application cannot go on. `reason` tells the operator what to do.
+    pub fn halt(&self, reason: String) {
+        self.shared.halt(reason);
+    }
+
     /// Halts the member because a task supervised elsewhere has panicked.
     pub fn report_panic(&self, name: &str) {
         self.shared.halt(panicked(name));

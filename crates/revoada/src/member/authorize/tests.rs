@@ -229,6 +229,10 @@ fn nodes_and_witnesses_propose_only_about_themselves() {
                 signature: [0; 64],
             },
             MeshCommand::RaiseLevel { level: 9 },
+            MeshCommand::RaiseApplication {
+                config: Default::default(),
+                reason: String::new(),
+            },
             upgrade(UpgradeStep::Begin {
                 version: "9".into(),
                 builds: Vec::new(),
