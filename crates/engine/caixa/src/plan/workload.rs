@@ -4,6 +4,7 @@ use engenho_apimachinery::guest::{FUEL, WALL_CLOCK};
 use engenho_apimachinery::json::{int, items, text};
 use engenho_catalog::Catalog;
 use engenho_controller_runtime::Readiness;
+use engenho_features::KubernetesVersion;
 use engenho_patch::strategic;
 use serde_json::{Value, json};
 
@@ -97,7 +98,11 @@ pub fn template(caixa: &Caixa) -> Result<Value, String> {
         );
     }
     drop_nulls(&mut template);
-    let schema = Catalog::builtin().schema("", "v1", "Pod").expect("Pod is built in");
+    // The result must not depend on the cluster's version, or raising it would roll out every workload.
+    let newest = KubernetesVersion::KNOWN[KubernetesVersion::KNOWN.len() - 1];
+    let schema = Catalog::for_version(newest)
+        .schema("", "v1", "Pod")
+        .expect("Pod is built in");
     let template = strategic::apply(template, patch, &schema).map_err(|error| error.to_string())?;
     match template["metadata"]["labels"][NAME_LABEL] == name && template["spec"].is_object() {
         true => Ok(template),

@@ -78,7 +78,7 @@ impl Client {
 
     /// Returns the API server's Kubernetes version and feature gates.
     pub fn features(&self) -> Features {
-        self.api.features()
+        self.api.options().features
     }
 
     /// Creates an object in the collection at `path`.

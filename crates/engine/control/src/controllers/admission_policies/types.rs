@@ -21,9 +21,7 @@ pub(super) fn of_kind(catalog: &Catalog, group: &str, version: &str, kind: &str)
         for field in ["apiVersion", "kind"] {
             fields.insert(field.to_owned(), Type::String);
         }
-        let metadata = Catalog::builtin()
-            .schema("", "v1", "Pod")
-            .and_then(|pod| pod.property("metadata"));
+        let metadata = catalog.schema("", "v1", "Pod").and_then(|pod| pod.property("metadata"));
         let metadata = metadata.and_then(|schema| of_schema(schema, &format!("{kind}.metadata"), &mut Vec::new()));
         fields.extend(metadata.map(|of| ("metadata".to_owned(), of)));
     }

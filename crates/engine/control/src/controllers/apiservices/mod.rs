@@ -6,6 +6,7 @@ use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, 
 use std::sync::Arc;
 use std::time::Duration;
 
+use engenho_catalog::Catalog;
 use engenho_store::KeyRange;
 use revoada_core::env::Clock;
 use serde_json::Value;
@@ -40,7 +41,8 @@ impl ApiServices {
 
     async fn register(&self, services: &[Value]) -> Result<(), ControlError> {
         let definitions = self.client.stored(DEFINITIONS)?;
-        for write in plan::registrations(&definitions, services) {
+        let builtin = Catalog::for_version(self.client.features().version());
+        for write in plan::registrations(builtin, &definitions, services) {
             let written = match write {
                 Write::Create(object) => self.client.create(PATH, &object).await.map(drop),
                 Write::Replace(object) => {

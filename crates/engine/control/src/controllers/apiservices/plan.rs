@@ -20,13 +20,13 @@ pub(super) enum Write {
     Delete { name: String, uid: String },
 }
 
-/// Returns the writes that make the auto-registered APIServices match the CRDs.
-pub(super) fn registrations(definitions: &[Value], services: &[Value]) -> Vec<Write> {
+/// Returns the writes that make the auto-registered APIServices match the CRDs, except in `builtin`'s groups.
+pub(super) fn registrations(builtin: &Catalog, definitions: &[Value], services: &[Value]) -> Vec<Write> {
     let mut wanted = BTreeMap::new();
     for definition in definitions {
         let spec = &definition["spec"];
         let group = text(&spec["group"]);
-        if group.is_empty() || Catalog::builtin().group(group).is_some() {
+        if group.is_empty() || builtin.group(group).is_some() {
             continue;
         }
         for version in items(&spec["versions"])
@@ -181,28 +181,32 @@ mod tests {
 
     #[test]
     fn custom_groups_are_registered() {
+        let builtin = Catalog::builtin();
         let definitions = [
             definition("e.org", &[("v1", true), ("v0", false)]),
             definition("apps", &[("v1", true)]),
         ];
-        let made = registrations(&definitions, &[]);
+        let made = registrations(builtin, &definitions, &[]);
         let [Write::Create(made)] = made.as_slice() else {
             panic!("{made:?}")
         };
         assert_eq!(made["metadata"], json!({"name": "v1.e.org", "labels": {LABEL: "true"}}));
         assert_eq!(made["spec"]["groupPriorityMinimum"], 1000);
-        assert_eq!(registrations(&definitions, std::slice::from_ref(made)), []);
+        assert_eq!(registrations(builtin, &definitions, std::slice::from_ref(made)), []);
         let mut changed = made.clone();
         changed["spec"]["versionPriority"] = 7.into();
-        assert_eq!(registrations(&definitions, &[changed]), [Write::Replace(made.clone())]);
+        assert_eq!(
+            registrations(builtin, &definitions, &[changed]),
+            [Write::Replace(made.clone())]
+        );
         let gone = Write::Delete {
             name: "v1.e.org".into(),
             uid: String::new(),
         };
-        assert_eq!(registrations(&[], std::slice::from_ref(made)), [gone]);
+        assert_eq!(registrations(builtin, &[], std::slice::from_ref(made)), [gone]);
         let mut own = made.clone();
         own["metadata"]["labels"] = json!({});
-        assert_eq!(registrations(&[], &[own]), []);
+        assert_eq!(registrations(builtin, &[], &[own]), []);
     }
 
     #[test]

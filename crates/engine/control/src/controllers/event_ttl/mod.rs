@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_catalog::Catalog;
 use engenho_store::{Compare, KeyRange, Op, RangeRequest, StoreClient, Txn};
 use revoada_core::env::Clock;
 
@@ -40,7 +39,8 @@ struct Expiry {
 
 impl EventTtl {
     pub fn new(deps: &ControlDeps) -> Self {
-        let events = Catalog::builtin().resource("", "v1", "events");
+        let catalog = deps.api.catalog();
+        let events = catalog.resource("", "v1", "events");
         Self {
             store: deps.store.clone(),
             clock: deps.clock.clone(),

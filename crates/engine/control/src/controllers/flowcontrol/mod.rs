@@ -90,7 +90,8 @@ impl Controller for FlowControl {
                 errors.extend(self.update_status(schema, condition).await.err());
             }
         }
-        let changes = plan::ensure(&json!({ plan::SCHEMAS: schemas, plan::LEVELS: levels }));
+        let kubernetes = self.producer.features().version();
+        let changes = plan::ensure(kubernetes, &json!({ plan::SCHEMAS: schemas, plan::LEVELS: levels }));
         let mut next = Requeue::OnChange;
         if !changes.is_empty() {
             let due_ms = self.ensured_ms.saturating_add(ENSURE_EVERY_MS);

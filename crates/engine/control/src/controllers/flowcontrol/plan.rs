@@ -1,6 +1,7 @@
 //! Desired state of the mandatory and suggested APF configuration objects.
 
 use engenho_catalog::boot;
+use engenho_features::KubernetesVersion;
 use engenho_flowcontrol::{CATCH_ALL, EXEMPT};
 use serde_json::{Value, json};
 
@@ -25,8 +26,8 @@ pub(super) enum Change {
 
 /// Returns the writes for default objects that are missing or modified. `stored` maps each resource's plural name to
 /// its stored objects.
-pub(super) fn ensure(stored: &Value) -> Vec<Change> {
-    let shipped = boot::objects().filter_map(|object| {
+pub(super) fn ensure(kubernetes: KubernetesVersion, stored: &Value) -> Vec<Change> {
+    let shipped = boot::objects_for_version(kubernetes).filter_map(|object| {
         let plural = match object["kind"].as_str() {
             Some("FlowSchema") => SCHEMAS,
             Some("PriorityLevelConfiguration") => LEVELS,
@@ -118,7 +119,7 @@ mod tests {
     fn shipped() -> Value {
         let none = json!({SCHEMAS: [], LEVELS: []});
         let mut stored = none.clone();
-        for change in ensure(&none) {
+        for change in ensure(KubernetesVersion::V1_34, &none) {
             let Change::Create { plural, object } = change else {
                 panic!("expected only creates")
             };
@@ -140,7 +141,7 @@ mod tests {
     fn default_objects_need_no_writes() {
         let stored = shipped();
         assert!(stored[LEVELS].as_array().expect("a list").len() >= 8);
-        assert_eq!(ensure(&stored), []);
+        assert_eq!(ensure(KubernetesVersion::V1_34, &stored), []);
     }
 
     #[test]
@@ -159,7 +160,7 @@ mod tests {
         change(&mut stored, LEVELS, EXEMPT, |level| {
             level["spec"]["exempt"]["nominalConcurrencyShares"] = 3.into()
         });
-        let changes = ensure(&stored);
+        let changes = ensure(KubernetesVersion::V1_34, &stored);
         let names: Vec<&str> = changes
             .iter()
             .map(|change| match change {
