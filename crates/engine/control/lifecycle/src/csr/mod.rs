@@ -201,7 +201,7 @@ impl Reconciler for Cleaner {
         let Some(request) = request else {
             return Ok(Requeue::OnChange);
         };
-        let Some(at) = plan::expires_at(&request) else {
+        let Some(at) = plan::expires_at(&request, self.objects.features().version()) else {
             return Ok(Requeue::OnChange);
         };
         let now = self.context.now_unix_ms();

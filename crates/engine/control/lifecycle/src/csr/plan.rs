@@ -1,6 +1,7 @@
 //! Rules for approving, signing and deleting CertificateSigningRequests.
 
 use engenho_controller_runtime::times;
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::certificates::v1::{CertificateSigningRequest, CertificateSigningRequestCondition};
 use serde_json::{Value, json};
 use x509_parser::pem::parse_x509_pem;
@@ -10,7 +11,7 @@ use super::request::{KUBELET_CLIENT, ParsedCsr, certificate, conditions, has};
 const HOUR_MS: u64 = 3_600_000;
 /// Retention of issued, denied and failed CSRs in milliseconds.
 const SETTLED_MS: u64 = HOUR_MS;
-/// Retention of pending CSRs in milliseconds.
+/// Retention of pending CSRs, and of approved ones that no signer issues, in milliseconds.
 const PENDING_MS: u64 = 24 * HOUR_MS;
 /// Default and maximum certificate lifetime in seconds.
 const LIFETIME_S: i64 = 8760 * 3600;
@@ -119,20 +120,21 @@ pub(super) fn validity(asked_s: Option<i32>, now_s: i64) -> (i64, i64) {
 }
 
 /// Returns the time at which to delete a CSR in Unix milliseconds, or `None` if that is not determined yet.
-pub(super) fn expires_at(request: &CertificateSigningRequest) -> Option<u64> {
+pub(super) fn expires_at(request: &CertificateSigningRequest, kubernetes: KubernetesVersion) -> Option<u64> {
     if conditions(request).is_empty() {
         let created = request.metadata.creation_timestamp.as_ref()?;
         return Some(times::unix_ms(created) + PENDING_MS);
     }
     let certificate = certificate(request);
     let of_condition = |condition: &CertificateSigningRequestCondition| {
-        let is_settled = match condition.type_.as_str() {
-            "Denied" | "Failed" => true,
-            "Approved" => certificate.is_some(),
-            _ => false,
+        let retention_ms = match condition.type_.as_str() {
+            "Denied" | "Failed" => SETTLED_MS,
+            "Approved" if certificate.is_some() => SETTLED_MS,
+            "Approved" if kubernetes >= KubernetesVersion::V1_36 => PENDING_MS,
+            _ => return None,
         };
-        let updated = condition.last_update_time.as_ref().filter(|_| is_settled)?;
-        Some(times::unix_ms(updated) + SETTLED_MS)
+        let updated = condition.last_update_time.as_ref()?;
+        Some(times::unix_ms(updated) + retention_ms)
     };
     let settled = conditions(request).iter().filter_map(of_condition).min();
     let expired = certificate
@@ -154,15 +156,16 @@ mod tests {
 
     #[test]
     fn csr_retention_depends_on_its_state() {
-        let of = |conditions: Value, certificate: Value| {
+        let in_version = |kubernetes: KubernetesVersion, conditions: Value, certificate: Value| {
             let request = json!({
                 "metadata": {"name": "a", "creationTimestamp": "2023-11-14T00:00:00Z"},
                 "spec": {"request": "", "signerName": "a/b"},
                 "status": {"conditions": conditions, "certificate": certificate},
             });
             let request: CertificateSigningRequest = from_value(request).expect("a request");
-            expires_at(&request).map(times::text)
+            expires_at(&request, kubernetes).map(times::text)
         };
+        let of = |conditions: Value, certificate: Value| in_version(KubernetesVersion::V1_34, conditions, certificate);
         let condition =
             |type_: &str| json!([{"type": type_, "status": "True", "lastUpdateTime": "2023-11-14T05:00:00Z"}]);
         let at = |text: &str| Some(text.to_owned());
@@ -170,6 +173,8 @@ mod tests {
         assert_eq!(of(condition("Denied"), Value::Null), at("2023-11-14T06:00:00Z"));
         assert_eq!(of(condition("Failed"), Value::Null), at("2023-11-14T06:00:00Z"));
         assert_eq!(of(condition("Approved"), Value::Null), None);
+        let unissued = in_version(KubernetesVersion::V1_36, condition("Approved"), Value::Null);
+        assert_eq!(unissued, at("2023-11-15T05:00:00Z"));
         assert_eq!(of(condition("Approved"), json!("eA==")), at("2023-11-14T06:00:00Z"));
     }
 
