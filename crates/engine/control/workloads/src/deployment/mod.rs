@@ -131,6 +131,7 @@ impl Reconciler for Deployments {
                 let pods = cache.owned::<Pod>(set.metadata.uid.as_deref().unwrap_or_default());
                 pods.iter().any(|pod| !pods::is_finished(pod))
             },
+            features: self.control.objects.features(),
             now_unix_ms: self.context.now_unix_ms(),
         });
         for write in plan.writes {

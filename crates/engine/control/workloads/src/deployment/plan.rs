@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 
 use engenho_controller_runtime::controller_reference;
+use engenho_features::Features;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentSpec, DeploymentStatus, ReplicaSet, ReplicaSetSpec};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
@@ -28,6 +29,7 @@ pub(super) struct View<'v> {
     pub sets: Vec<Arc<ReplicaSet>>,
     /// Returns whether a ReplicaSet has running or terminating Pods.
     pub has_pods: &'v dyn Fn(&ReplicaSet) -> bool,
+    pub features: Features,
     pub now_unix_ms: u64,
 }
 
@@ -132,6 +134,7 @@ pub(super) struct Rollout<'v> {
     pub gone: Vec<Arc<ReplicaSet>>,
     pub conditions: Conditions,
     pub revision: Option<i64>,
+    pub features: Features,
     pub now_unix_ms: u64,
 }
 
@@ -157,6 +160,7 @@ impl<'v> Rollout<'v> {
             gone: Vec::new(),
             conditions: Conditions::new(conditions, view.now_unix_ms),
             revision: None,
+            features: view.features,
             now_unix_ms: view.now_unix_ms,
         }
     }

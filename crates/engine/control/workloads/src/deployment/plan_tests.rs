@@ -2,6 +2,7 @@
 
 use engenho_controller_runtime::testing::{assert_kept, samples, sent};
 use engenho_controller_runtime::times;
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::super::conditions::DONE;
@@ -61,6 +62,7 @@ fn decide(deployment: &Deployment, sets: Vec<Arc<ReplicaSet>>, now_s: u64) -> Pl
         deployment,
         sets,
         has_pods: &|set| set.status.as_ref().unwrap().replicas > 0,
+        features: Features::default(),
         now_unix_ms: now_s * 1000,
     })
 }
@@ -257,5 +259,31 @@ fn writes_keep_fields_of_every_known_version() {
             "status.updatedReplicas",
         ];
         assert_kept(&json, &sent(&plan.deployment.unwrap()), &owned);
+    }
+}
+
+#[test]
+fn terminating_replicas_are_summed_if_all_are_known() {
+    // The observed generation and the terminating replicas of two ReplicaSets.
+    for (kubernetes, reported, expected) in [
+        (KubernetesVersion::V1_34, [(1, Some(2)), (1, Some(3))], None),
+        (KubernetesVersion::V1_36, [(1, Some(2)), (1, Some(3))], Some(5)),
+        (KubernetesVersion::V1_36, [(1, Some(0)), (0, None)], Some(0)),
+        (KubernetesVersion::V1_36, [(1, Some(2)), (1, None)], None),
+    ] {
+        let mut sets = sets("a 1/1/1, b 1/1/1", 2);
+        for (set, (generation, count)) in sets.iter_mut().zip(reported) {
+            let status = Arc::make_mut(set).status.as_mut().unwrap();
+            (status.observed_generation, status.terminating_replicas) = (Some(generation), count);
+        }
+        let planned = plan(View {
+            deployment: &deployment("b", 2, json!({})),
+            sets,
+            has_pods: &|_| true,
+            features: Features::for_version(kubernetes),
+            now_unix_ms: 0,
+        });
+        let status = planned.deployment.unwrap().status.unwrap();
+        assert_eq!(status.terminating_replicas, expected, "{reported:?}");
     }
 }

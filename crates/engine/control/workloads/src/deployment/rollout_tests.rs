@@ -104,6 +104,7 @@ impl World {
             deployment: &self.deployment,
             sets: self.sets.values().cloned().map(Arc::new).collect(),
             has_pods: &|_| false,
+            features: Features::default(),
             now_unix_ms: self.now_s * 1000,
         });
         for write in plan.writes {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_features::Feature;
 use k8s_openapi::api::apps::v1::{Deployment, DeploymentStatus, ReplicaSet};
 
 use super::annotations;
@@ -33,8 +34,20 @@ impl Rollout<'_> {
                 .as_ref()
                 .and_then(|status| status.collision_count),
             conditions: None,
-            terminating_replicas: None,
+            terminating_replicas: self.terminating(),
         }
+    }
+
+    /// Returns `terminatingReplicas`. It is unknown while a ReplicaSet that was reconciled before does not report it.
+    fn terminating(&self) -> Option<i32> {
+        if !self.features.enabled(Feature::DeploymentReplicaSetTerminatingReplicas) {
+            return None;
+        }
+        let mut statuses = self.rows.iter().filter_map(|row| row.set.status.as_ref());
+        statuses.try_fold(0_i32, |sum, status| match status.terminating_replicas {
+            Some(count) => Some(sum.saturating_add(count)),
+            None => (status.observed_generation.unwrap_or(0) == 0).then_some(sum),
+        })
     }
 
     /// Updates the `Progressing` condition.

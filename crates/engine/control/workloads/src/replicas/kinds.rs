@@ -13,6 +13,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 pub(crate) trait Replicated: Kind {
     /// Upstream's name of the kind's controller.
     const CONTROLLER: &'static str;
+    /// Whether the kind has `status.terminatingReplicas`.
+    const HAS_TERMINATING: bool;
 
     /// Converts the object to a ReplicaSet.
     fn as_set(&self) -> Cow<'_, ReplicaSet>;
@@ -23,6 +25,7 @@ pub(crate) trait Replicated: Kind {
 
 impl Replicated for ReplicaSet {
     const CONTROLLER: &'static str = "replicaset-controller";
+    const HAS_TERMINATING: bool = true;
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Borrowed(self)
@@ -38,6 +41,7 @@ impl Replicated for ReplicaSet {
 
 impl Replicated for ReplicationController {
     const CONTROLLER: &'static str = "replication-controller";
+    const HAS_TERMINATING: bool = false;
 
     fn as_set(&self) -> Cow<'_, ReplicaSet> {
         Cow::Owned(ReplicaSet {

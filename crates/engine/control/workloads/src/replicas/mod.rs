@@ -15,6 +15,7 @@ use engenho_apimachinery::selects;
 use engenho_controller_runtime::{
     ControlError, ControllerContext, Key, Reconciler, Requeue, Watches, controller_of, controller_reference,
 };
+use engenho_features::Feature;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::Pod;
 
@@ -35,15 +36,22 @@ pub(crate) struct Replicas<T> {
     context: ControllerContext,
     control: PodControl,
     summaries: Arc<Summaries>,
+    /// The terminating Pods that have not finished, if the status reports them.
+    terminating: Option<Arc<Summaries>>,
     kind: std::marker::PhantomData<fn() -> T>,
 }
 
 impl<T: Replicated> Replicas<T> {
     pub fn new(context: &ControllerContext) -> Self {
+        let control = PodControl::new(context, T::CONTROLLER, T::CONTROLLER);
+        let features = control.objects.features();
+        let reports_terminating =
+            T::HAS_TERMINATING && features.enabled(Feature::DeploymentReplicaSetTerminatingReplicas);
         Self {
             context: context.clone(),
-            control: PodControl::new(context, T::CONTROLLER, T::CONTROLLER),
+            control,
             summaries: Arc::default(),
+            terminating: reports_terminating.then(Arc::default),
             kind: std::marker::PhantomData,
         }
     }
@@ -67,6 +75,18 @@ impl<T: Replicated> Replicas<T> {
                 .iter()
                 .any(|pod| pods::is_active(pod) && matches_selector(set, pod));
         (!needs_pods).then_some(active)
+    }
+
+    /// Counts the terminating Pods, if the status reports them.
+    fn count_terminating(&self, set: &ReplicaSet) -> Option<usize> {
+        let selector = &set.spec.as_ref()?.selector;
+        let owned = self.terminating.as_ref()?.of(set.metadata.uid.as_deref()?);
+        Some(
+            owned
+                .iter()
+                .filter(|pod| selects!(selector, Some(&*pod.labels)))
+                .count(),
+        )
     }
 
     /// Counts the active Pods on each node, across all ReplicaSets with the same owner.
@@ -94,6 +114,10 @@ pub(crate) fn summarize(pods: &[Arc<Pod>]) -> Vec<Summary> {
     pods.iter().map(|pod| Summary::of(pod)).collect()
 }
 
+fn is_still_terminating(pod: &Pod) -> bool {
+    pods::is_terminating(pod) && !pods::is_finished(pod)
+}
+
 fn matches_selector(set: &ReplicaSet, pod: &Pod) -> bool {
     let selector = set.spec.as_ref().map(|spec| &spec.selector);
     selector.is_some_and(|selector| selects!(selector, pod.metadata.labels.as_ref()))
@@ -116,9 +140,14 @@ impl<T: Replicated> Reconciler for Replicas<T> {
             }
             queue.add_after(change.key.clone(), wait);
         });
+        // Before the active Pods, so that a reconcile finds a deleted Pod in at least one of the two.
+        if let Some(terminating) = self.terminating.clone() {
+            on.cache()
+                .subscribe::<Pod>(move |change, _| terminating.apply(T::KIND, is_still_terminating, change));
+        }
         let summaries = Arc::clone(&self.summaries);
         on.cache()
-            .subscribe::<Pod>(move |change, _| summaries.apply(T::KIND, change));
+            .subscribe::<Pod>(move |change, _| summaries.apply(T::KIND, pods::is_active, change));
         debounce::pods_of::<T>(on, |owner| replicas(&owner.as_set()));
         on.watches::<Pod>(|change, cache| {
             adoption::adopters::<Pod, T>(change, cache, |owner, pod| matches_selector(&owner.as_set(), pod))
@@ -137,6 +166,7 @@ impl<T: Replicated> Reconciler for Replicas<T> {
                 (summarize(&pods), pods)
             }
         };
+        let mut terminating = self.count_terminating(&set);
         let now = self.context.now_unix_ms();
         let step = if set.metadata.deletion_timestamp.is_some() {
             plan::Step::Idle
@@ -157,11 +187,15 @@ impl<T: Replicated> Reconciler for Replicas<T> {
                 let gone = rank::victims(&mut pods, count, &neighbours, plan::min_ready_s(&set), now);
                 active = summarize(&pods);
                 let failed = self.control.delete(&*owner, &gone).await;
+                if failed.is_none() {
+                    terminating = terminating.map(|before| before + gone.len());
+                }
                 failure = failed.map(|error| ("FailedDelete", error));
             }
         }
         let replica_failure = failure.as_ref().map(|(reason, error)| (*reason, event_message(error)));
-        let status = plan::status(&set, &active, replica_failure, now);
+        let mut status = plan::status(&set, &active, replica_failure, now);
+        status.terminating_replicas = terminating.and_then(|count| i32::try_from(count).ok());
         if set.status.as_ref() != Some(&status) {
             self.control.objects.replace_status(&owner.with_status(status)).await?;
         }

@@ -1,4 +1,4 @@
-//! Summaries of each ReplicaSet's active Pods, so that scaling up and updating the status decode no Pod.
+//! Summaries of each ReplicaSet's Pods, so that scaling up and updating the status decode no Pod.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,11 +7,11 @@ use engenho_controller_runtime::{Change, Key, controller_of};
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 
-use crate::pods::{self, Readiness};
+use crate::pods::Readiness;
 
 type Labels = BTreeMap<String, String>;
 
-/// The fields of an active Pod that its ReplicaSet's status depends on.
+/// The fields of a Pod that its ReplicaSet's status depends on.
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
     /// Shared between Pods with equal labels.
@@ -35,13 +35,13 @@ impl Summary {
     }
 }
 
-/// The active Pods of each controlling owner, by the owner's UID.
+/// The active or the terminating Pods of each controlling owner, by the owner's UID.
 #[derive(Default)]
 pub(super) struct Summaries(Mutex<BTreeMap<String, BTreeMap<Key, Summary>>>);
 
 impl Summaries {
-    /// Applies a change. Only owners of this kind are kept.
-    pub fn apply(&self, kind: &str, change: &Change<Pod>) {
+    /// Applies a change. Only Pods that satisfy `is_kept` and have an owner of this kind are kept.
+    pub fn apply(&self, kind: &str, is_kept: fn(&Pod) -> bool, change: &Change<Pod>) {
         let mut owners = self.0.lock();
         if let Some(owner) = change.before.as_ref().and_then(|pod| controller_of(&pod.metadata))
             && let Some(owned) = owners.get_mut(&owner.uid)
@@ -51,7 +51,7 @@ impl Summaries {
                 owners.remove(&owner.uid);
             }
         }
-        if let Some(pod) = change.after.as_ref().filter(|pod| pods::is_active(pod))
+        if let Some(pod) = change.after.as_ref().filter(|pod| is_kept(pod))
             && let Some(owner) = controller_of(&pod.metadata).filter(|owner| owner.kind == kind)
         {
             let owned = owners.entry(owner.uid.clone()).or_default();
@@ -76,6 +76,7 @@ mod tests {
     use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 
     use super::*;
+    use crate::pods;
 
     fn pod(owner: &str, phase: &str, ready_s: Option<u64>) -> Option<Arc<Pod>> {
         let mut pod = pods::samples::pod("a", "n", phase, ready_s);
@@ -92,7 +93,7 @@ mod tests {
         let (summaries, mut before) = (Summaries::default(), None);
         let mut change = |after: Option<Arc<Pod>>| {
             let (key, before) = (Key::new("ns", "a"), std::mem::replace(&mut before, after.clone()));
-            summaries.apply("", &Change { key, before, after });
+            summaries.apply("", pods::is_active, &Change { key, before, after });
             ["x", "y"].map(|uid| summaries.of(uid).first().map(|summary| summary.readiness))
         };
         let ready = Some(Readiness::Ready(Some(5_000)));

@@ -8,6 +8,7 @@ mod statefulsets;
 use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
@@ -18,7 +19,12 @@ const NOW: &str = "2023-11-14T22:13:20Z";
 
 /// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
-    let world = World::new(Vec::new());
+    world_with(Features::default()).await
+}
+
+/// Like [`world`], with these features.
+async fn world_with(features: Features) -> (World, Term) {
+    let world = World::with_features(Vec::new(), features);
     engenho_apiserver::bootstrap(&world.api, None)
         .await
         .expect("bootstrap succeeds");

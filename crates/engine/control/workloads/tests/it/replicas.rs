@@ -1,9 +1,10 @@
 //! Adoption, release and replacement of Pods by ReplicaSets and ReplicationControllers.
 
 use engenho_controller_runtime::testing::until;
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
-use crate::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world};
+use crate::{PODS, events, list, name, patch, pods, template, wait_with_kubelet, world, world_with};
 
 fn owner(pod: &Value) -> &Value {
     &pod["metadata"]["ownerReferences"][0]["name"]
@@ -42,6 +43,7 @@ async fn a_replicaset_adopts_releases_and_shrinks() {
     })
     .await;
     assert_eq!(set["status"]["fullyLabeledReplicas"], 2);
+    assert!(set["status"]["terminatingReplicas"].is_null());
     patch(&world, &path, json!({"spec": {"replicas": 0}})).await;
     wait_with_kubelet(&world, &path, "no Pods", |set| set["status"]["replicas"] == 0).await;
     until("the Event", || async { events(&world, "SuccessfulDelete").await.pop() }).await;
@@ -68,5 +70,34 @@ async fn a_replicationcontroller_keeps_its_pods() {
     wait_with_kubelet(&world, &path, "another Pod", |web| web["status"]["readyReplicas"] == 2).await;
     let again = |all: &[Value]| all.len() == 2 && all.iter().all(|pod| name(pod) != name(&first));
     pods(&world, "the first Pod to be replaced", again).await;
+    term.stop().await;
+}
+
+#[tokio::test]
+async fn terminating_pods_are_reported_until_they_finish_or_go() {
+    let (world, term) = world_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    let mut bound = template("web:1");
+    bound["spec"]["nodeName"] = json!("n1");
+    let spec = json!({"replicas": 2, "selector": {"matchLabels": {"app": "web"}}, "template": bound});
+    let sets = "/apis/apps/v1/namespaces/ns/replicasets";
+    world
+        .create(sets, json!({"metadata": {"name": "web"}, "spec": spec}))
+        .await;
+    let (world, path) = (&world, &format!("{sets}/web"));
+    let counts = |active: i32, terminating: i32| {
+        until("the replica counts", move || async move {
+            let set = world.get(path).await?;
+            (set["status"]["replicas"] == active && set["status"]["terminatingReplicas"] == terminating).then_some(())
+        })
+    };
+    counts(2, 0).await;
+    patch(world, path, json!({"spec": {"replicas": 0}})).await;
+    counts(0, 2).await;
+    let all = list(world, PODS).await;
+    let failed = json!({"status": {"phase": "Failed"}});
+    patch(world, &format!("{PODS}/{}/status", name(&all[0])), failed).await;
+    counts(0, 1).await;
+    pods(world, "the Pods to go", <[Value]>::is_empty).await;
+    counts(0, 0).await;
     term.stop().await;
 }
