@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
+use engenho_features::Features;
 use k8s_openapi::api::batch::v1::{Job, JobStatus};
 use k8s_openapi::api::core::v1::Pod;
 use proptest::prelude::*;
@@ -150,7 +151,7 @@ impl World {
             deleted_failures: &[],
             now: self.now,
         });
-        let (step, status_plan) = (plan::step(&tally), settle(&tally));
+        let (step, status_plan) = (plan::step(&tally), settle(&tally, Features::default()));
         if let Some(event) = meanwhile {
             self.happen(event);
         }

@@ -208,7 +208,7 @@ impl JobController {
             Step::Wait(pause) => wait = Some(wait.map_or(pause, |wait| wait.min(pause))),
             Step::None => {}
         }
-        let status_plan = status::settle(&tally);
+        let status_plan = status::settle(&tally, self.objects.features());
         if status_plan.is_nothing() {
             return Ok(Round::Idle(wait));
         }

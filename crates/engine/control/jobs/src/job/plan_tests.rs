@@ -1,5 +1,6 @@
 //! Table tests of Job planning.
 
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::super::state::View;
@@ -42,6 +43,10 @@ fn pod(text: &str) -> Arc<Pod> {
 }
 
 fn look(spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {
+    look_with(Features::default(), spec, status, pods)
+}
+
+fn look_with(features: Features, spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {
     let mut spec = spec;
     spec["template"] = json!({"spec": {"containers": []}});
     let job = json!({"metadata": {"name": "j", "namespace": "ns", "uid": "j"}, "spec": spec, "status": status});
@@ -53,7 +58,7 @@ fn look(spec: Value, status: Value, pods: &[&str]) -> (Step, StatusPlan) {
         deleted_failures: &[],
         now: NOW,
     });
-    (step(&tally), settle(&tally))
+    (step(&tally), settle(&tally, features))
 }
 
 fn named(pods: &[Arc<Pod>]) -> String {
@@ -325,4 +330,23 @@ fn resumed_job_resets_its_start_time() {
     let status = status_plan.status.unwrap();
     assert_eq!(status.start_time, Some(engenho_controller_runtime::times::typed(NOW)));
     assert_eq!(status_plan.events[0].reason, "Resumed");
+}
+
+#[test]
+fn suspending_clears_the_start_time_from_1_36() {
+    for (kubernetes, is_kept) in [(KubernetesVersion::V1_34, true), (KubernetesVersion::V1_36, false)] {
+        let spec = json!({"completions": 1, "parallelism": 1, "suspend": true});
+        let started = json!({"startTime": "1970-01-01T00:00:00Z"});
+        let (_, status_plan) = look_with(Features::for_version(kubernetes), spec, started, &[]);
+        assert_eq!(status_plan.status.unwrap().start_time.is_some(), is_kept);
+    }
+}
+
+#[test]
+fn job_that_finishes_while_suspended_gets_a_start_time() {
+    let features = Features::for_version(KubernetesVersion::V1_36);
+    let spec = json!({"completions": 1, "parallelism": 1, "backoffLimit": 0, "suspend": true});
+    let (_, status_plan) = look_with(features, spec, json!({"failed": 1}), &[]);
+    assert_eq!(status_plan.events[0].reason, "BackoffLimitExceeded");
+    assert!(status_plan.status.unwrap().start_time.is_some());
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
+use engenho_features::{Feature, Features};
 use k8s_openapi::api::batch::v1::{JobCondition, JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
 
@@ -36,7 +37,8 @@ impl StatusPlan {
 }
 
 /// Computes the status update. Called when no Pods need to be created or scaled down.
-pub(crate) fn settle(tally: &JobState<'_>) -> StatusPlan {
+pub(crate) fn settle(tally: &JobState<'_>, features: Features) -> StatusPlan {
+    let clears_start = features.enabled(Feature::MutableSchedulingDirectivesForSuspendedJobs);
     let mut status = tally.status.clone();
     let mut events = Vec::new();
     if status.start_time.is_none() && !is_suspended(&tally.spec) {
@@ -62,10 +64,16 @@ pub(crate) fn settle(tally: &JobState<'_>) -> StatusPlan {
             let uncounted = status.uncounted_terminated_pods.as_ref();
             let is_counted = uncounted.is_none_or(|pods| is_none(&pods.succeeded) && is_none(&pods.failed));
             if is_counted && release.is_empty() && end.is_empty() && tally.terminating == 0 {
+                // A Job can finish while it is suspended, and validation then requires a start time.
+                if clears_start && status.start_time.is_none() && tally.completions() != Some(0) {
+                    status.start_time = Some(times::typed(tally.view.now));
+                }
                 finish(tally, ending, &mut status, &mut events);
             }
         }
-        None if tally.view.job.metadata.deletion_timestamp.is_none() => suspend(tally, &mut status, &mut events),
+        None if tally.view.job.metadata.deletion_timestamp.is_none() => {
+            suspend(tally, clears_start, &mut status, &mut events)
+        }
         None => {}
     }
     StatusPlan {
@@ -168,12 +176,16 @@ fn finish(tally: &JobState<'_>, ending: &Outcome, status: &mut JobStatus, events
     events.push(PlannedEvent::normal("Completed", "Job completed"));
 }
 
-/// Updates the `Suspended` condition. Resuming resets `startTime`, and with it the active deadline.
-fn suspend(tally: &JobState<'_>, status: &mut JobStatus, events: &mut Vec<PlannedEvent>) {
+/// Updates the `Suspended` condition. Resuming resets `startTime`, and with it the active deadline. With
+/// `clears_start`, suspending removes it.
+fn suspend(tally: &JobState<'_>, clears_start: bool, status: &mut JobStatus, events: &mut Vec<PlannedEvent>) {
     let now = tally.view.now;
     if is_suspended(&tally.spec) {
         if set_condition(status, ("Suspended", "True", "JobSuspended", "Job suspended"), now) {
             events.push(PlannedEvent::normal("Suspended", "Job suspended"));
+            if clears_start {
+                status.start_time = None;
+            }
         }
     } else if condition(status, "Suspended").is_some()
         && set_condition(status, ("Suspended", "False", "JobResumed", "Job resumed"), now)

@@ -1,5 +1,6 @@
 //! Job lifecycle and Pod counting, including across a leader change.
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::*;
@@ -230,5 +231,24 @@ async fn highly_parallel_job_needs_few_status_writes() {
     // updates.
     let of_job = writes.saturating_sub(4 * PODS_COUNT as u64);
     assert!(of_job < 60, "{of_job} writes beside those of Pods");
+    term.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn resumed_job_uses_the_template_that_changed_while_it_was_suspended() {
+    let (world, term) = world_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    let path = format!("{JOBS}/moved");
+    world.create(JOBS, job("moved", json!({}))).await;
+    wait_for(&world, &path, "a start", |job| job["status"]["startTime"].is_string()).await;
+    patch(&world, &path, json!({"spec": {"suspend": true}})).await;
+    wait_for(&world, &path, "suspension", |job| job["status"]["startTime"].is_null()).await;
+    let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": "2"}}});
+    let changed = json!({"nodeSelector": {"disk": "ssd"}, "containers": [container]});
+    patch(&world, &path, json!({"spec": {"template": {"spec": changed}}})).await;
+    patch(&world, &path, json!({"spec": {"suspend": false}})).await;
+    let names = pods(&world, "Pending", 1).await;
+    let pod = world.get(&format!("{PODS}/{}", names[0])).await.unwrap();
+    assert_eq!(pod["spec"]["nodeSelector"]["disk"], "ssd");
+    assert_eq!(pod["spec"]["containers"][0]["resources"]["requests"]["cpu"], "2");
     term.stop().await;
 }

@@ -8,6 +8,7 @@ mod jobs;
 use std::time::{Duration, Instant};
 
 use engenho_controller_runtime::testing::{Term, World, until};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
@@ -15,7 +16,12 @@ const JOBS: &str = "/apis/batch/v1/namespaces/ns/jobs";
 
 /// Bootstraps a cluster with the namespace `ns`, and starts the controllers.
 async fn world() -> (World, Term) {
-    let world = World::new(Vec::new());
+    world_with(Features::default()).await
+}
+
+/// Like [`world`], with these features.
+async fn world_with(features: Features) -> (World, Term) {
+    let world = World::with_features(Vec::new(), features);
     engenho_apiserver::bootstrap(&world.api, None)
         .await
         .expect("bootstrap succeeds");
