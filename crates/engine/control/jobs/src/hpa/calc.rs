@@ -42,7 +42,7 @@ impl Tolerance {
     pub fn of(behavior: Option<&HorizontalPodAutoscalerBehavior>) -> Self {
         let given = |rules: Option<&k8s_openapi::api::autoscaling::v2::HPAScalingRules>| {
             let amount = Quantity::parse(&rules?.tolerance.as_ref()?.0).ok()?;
-            Some(amount.milli_value() as f64 / 1000.0)
+            Some(amount.approximate())
         };
         Self {
             down: given(behavior.and_then(|behavior| behavior.scale_down.as_ref())).unwrap_or(TOLERANCE),

@@ -156,6 +156,7 @@ impl HpaController {
             current: scale.wanted(),
             existing: scale.current(),
             pods: &pods,
+            features: self.objects.features(),
             now: self.context.now_unix_ms(),
         };
         let mut known = self.known.lock();

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_controller_runtime::times;
+use engenho_features::Features;
 use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition, HorizontalPodAutoscalerSpec,
     HorizontalPodAutoscalerStatus, MetricStatus,
@@ -23,6 +24,7 @@ pub(crate) struct View<'a> {
     pub existing: i32,
     /// The target's Pods.
     pub pods: &'a [Arc<Pod>],
+    pub features: Features,
     /// Milliseconds since the Unix epoch.
     pub now: u64,
 }

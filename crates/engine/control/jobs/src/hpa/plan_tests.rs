@@ -1,5 +1,6 @@
 //! Table tests of HPA decisions.
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::super::calc::PodMetric;
@@ -43,6 +44,7 @@ fn look(metrics: Value, current: i32, samples: Vec<Result<Sample, String>>) -> D
         current,
         existing: current,
         pods: &pods,
+        features: Features::default(),
         now: NOW,
     };
     decide(view, Input::Samples(samples), &mut History::default())
@@ -115,4 +117,28 @@ fn status_reports_current_metrics_and_rescales() {
     );
     rescaled(&mut status, 5, Some("no"), NOW);
     assert_eq!(status.desired_replicas, 4);
+}
+
+#[test]
+fn configured_tolerance_applies_from_1_36_and_is_not_rounded() {
+    let target = json!({"type": "AverageValue", "averageValue": "10"});
+    let autoscaler = json!({"metadata": {"name": "h"}, "spec": {
+        "maxReplicas": 8, "scaleTargetRef": {"kind": "Deployment", "name": "d"},
+        "behavior": {"scaleUp": {"tolerance": "500u"}},
+        "metrics": [{"type": "External", "external": {"metric": {"name": "queue"}, "target": target}}],
+    }});
+    let autoscaler: HorizontalPodAutoscaler = serde_json::from_value(autoscaler).unwrap();
+    let metric = &autoscaler.spec.metrics.as_ref().unwrap()[0];
+    for (kubernetes, expected) in [(KubernetesVersion::V1_34, 1), (KubernetesVersion::V1_36, 2)] {
+        let view = View {
+            autoscaler: &autoscaler,
+            current: 1,
+            existing: 1,
+            pods: &[],
+            features: Features::for_version(kubernetes),
+            now: NOW,
+        };
+        let proposal = propose(view, &autoscaler.spec, metric, Ok(Sample::One(10_008)));
+        assert_eq!(proposal.ok().map(|proposal| proposal.replicas), Some(expected));
+    }
 }

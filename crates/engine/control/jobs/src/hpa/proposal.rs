@@ -1,6 +1,7 @@
 //! Replica proposal and `currentMetrics` entry for each type of HPA metric source.
 
 use engenho_apimachinery::quantity::canonical;
+use engenho_features::Feature;
 use k8s_openapi::api::autoscaling::v2::{
     ContainerResourceMetricSource, ContainerResourceMetricStatus, ExternalMetricSource, ExternalMetricStatus,
     HorizontalPodAutoscalerSpec, MetricIdentifier, MetricSpec, MetricStatus, MetricTarget, MetricValueStatus,
@@ -74,10 +75,11 @@ pub(crate) fn propose(
     metric: &MetricSpec,
     sample: Sampled,
 ) -> Result<Proposal, MetricFailure> {
+    let is_configurable = view.features.enabled(Feature::HPAConfigurableTolerance);
     let calc_input = CalcInput {
         pods: view.pods,
         current: view.current,
-        tolerance: Tolerance::of(spec.behavior.as_ref()),
+        tolerance: Tolerance::of(spec.behavior.as_ref().filter(|_| is_configurable)),
         now: view.now,
     };
     let namespace = view.autoscaler.metadata.namespace.as_deref().unwrap_or_default();
