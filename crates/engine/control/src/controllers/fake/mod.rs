@@ -69,7 +69,7 @@ impl Reconciler for Nodes {
         let written = match self.context.cache.get::<Node>(key) {
             None => {
                 self.objects
-                    .create(&plan::node(number, self.context.now_unix_ms()))
+                    .create(&plan::node(number, self.objects.features(), self.context.now_unix_ms()))
                     .await
             }
             Some(node) => match plan::ready(&node) {

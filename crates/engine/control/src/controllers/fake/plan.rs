@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use engenho_controller_runtime::times;
+use engenho_features::{Features, declared};
 use k8s_openapi::api::core::v1::{
     ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStatus, HostIP, Node, NodeAddress,
     NodeCondition, NodeSpec, NodeStatus, NodeSystemInfo, Pod, PodCondition, PodIP, PodStatus, Taint,
@@ -47,7 +48,8 @@ pub(super) fn is_ours(pod: &Pod) -> bool {
 }
 
 /// Builds a Node with 32 CPUs and 256 GiB of memory.
-pub(super) fn node(number: u32, now_unix_ms: u64) -> Node {
+pub(super) fn node(number: u32, features: Features, now_unix_ms: u64) -> Node {
+    let declared: Vec<String> = declared::of_node(features).into_iter().map(str::to_owned).collect();
     let name = name(number);
     let now = times::typed(now_unix_ms);
     let quantities = [
@@ -92,6 +94,7 @@ pub(super) fn node(number: u32, now_unix_ms: u64) -> Node {
         status: Some(NodeStatus {
             capacity: Some(capacity.clone()),
             allocatable: Some(capacity),
+            declared_features: (!declared.is_empty()).then_some(declared),
             addresses: Some(vec![
                 address("InternalIP", Ipv4Addr::from(0x6480_0000 | number).to_string()),
                 address("Hostname", name),

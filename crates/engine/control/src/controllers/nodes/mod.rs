@@ -80,7 +80,12 @@ impl Nodes {
     async fn sync_node(&self, member_info: &MemberInfo, existing: Option<&Value>) -> Result<(), ControlError> {
         let mut current = existing.cloned();
         for _ in 0..WRITES_MAX {
-            let write = plan::next_write(current.as_ref(), member_info, self.clock.unix_ms());
+            let write = plan::next_write(
+                current.as_ref(),
+                member_info,
+                self.client.features(),
+                self.clock.unix_ms(),
+            );
             let path = format!("{PATH}/{}", segment(&member_info.name));
             current = Some(match write {
                 None => return Ok(()),

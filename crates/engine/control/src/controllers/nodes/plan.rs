@@ -7,6 +7,7 @@
 use engenho_controller_runtime::MemberInfo;
 use std::collections::BTreeMap;
 
+use engenho_features::Features;
 use revoada_core::Class;
 use serde_json::{Value, json};
 
@@ -71,7 +72,12 @@ pub(super) fn departed<'v>(existing: &'v [Value], members: &[MemberInfo]) -> Vec
 }
 
 /// Returns the next write to a member's Node, or `None` if the Node is up to date.
-pub(super) fn next_write(existing: Option<&Value>, member_info: &MemberInfo, now_unix_ms: u64) -> Option<Write> {
+pub(super) fn next_write(
+    existing: Option<&Value>,
+    member_info: &MemberInfo,
+    features: Features,
+    now_unix_ms: u64,
+) -> Option<Write> {
     let Some(node) = existing else {
         let mut node = json!({
             "kind": "Node",
@@ -80,7 +86,7 @@ pub(super) fn next_write(existing: Option<&Value>, member_info: &MemberInfo, now
             "spec": {},
             "status": {},
         });
-        status::merge(&mut node, member_info, now_unix_ms);
+        status::merge(&mut node, member_info, features, now_unix_ms);
         merge(&mut node, member_info, now_unix_ms);
         return Some(Write::Create(node));
     };
@@ -89,7 +95,7 @@ pub(super) fn next_write(existing: Option<&Value>, member_info: &MemberInfo, now
     }
     // Status first, because clients wait for the condition.
     let mut new = node.clone();
-    status::merge(&mut new, member_info, now_unix_ms);
+    status::merge(&mut new, member_info, features, now_unix_ms);
     if new != *node {
         return Some(Write::Status(new));
     }

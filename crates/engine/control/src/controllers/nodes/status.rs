@@ -5,6 +5,7 @@
 
 use engenho_apimachinery::quantity::canonical;
 use engenho_controller_runtime::{MemberInfo, NodeReport, times};
+use engenho_features::{Feature, Features, declared};
 use serde_json::{Map, Value, json};
 
 /// `containerRuntimeVersion` of a member without a container runtime.
@@ -13,11 +14,14 @@ const NO_RUNTIME: &str = "none://";
 const KUBELET_READY: &str = "KubeletReady";
 
 /// Updates the status fields that the controller manages.
-pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, now_unix_ms: u64) {
+pub(super) fn merge(node: &mut Value, member_info: &MemberInfo, features: Features, now_unix_ms: u64) {
     if !node["status"].is_object() {
         node["status"] = Value::Object(Map::new());
     }
     let status = &mut node["status"];
+    if features.enabled(Feature::NodeDeclaredFeatures) {
+        declared_features(status, features);
+    }
     if let Some(report) = &member_info.report {
         addresses(status, report, &member_info.name);
         resources(status, report);
@@ -49,6 +53,16 @@ fn is_restarting(status: &Value, report: &NodeReport) -> bool {
     report.agent.as_ref().is_some_and(|agent| agent.is_starting)
         && status["nodeInfo"]["bootID"] == report.machine.boot_id
         && conditions.any(|c| c["type"] == "Ready" && c["reason"] == KUBELET_READY)
+}
+
+/// Updates `declaredFeatures`. They need no report, because every member runs with the cluster's features.
+fn declared_features(status: &mut Value, features: Features) {
+    let names = declared::of_node(features);
+    if !names.is_empty() {
+        status["declaredFeatures"] = json!(names);
+    } else if let Some(fields) = status.as_object_mut() {
+        fields.remove("declaredFeatures");
+    }
 }
 
 fn addresses(status: &mut Value, report: &NodeReport, name: &str) {
