@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use engenho_controller_runtime::{controller_of, controller_reference};
+use engenho_features::KubernetesVersion;
 use engenho_scheduler::resource_claims::{self, ClaimName};
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimConsumerReference, ResourceClaimTemplate};
@@ -74,7 +75,16 @@ pub(super) fn need<'a>(pod: &Pod, entry: &'a PodResourceClaim, owned: &'a [Arc<R
 }
 
 /// Returns the claim to create for the pod's entry `entry`.
-pub(super) fn generate(pod: &Pod, entry: &str, template: &ResourceClaimTemplate) -> ResourceClaim {
+pub(super) fn generate(
+    pod: &Pod,
+    entry: &str,
+    template: &ResourceClaimTemplate,
+    kubernetes: KubernetesVersion,
+) -> ResourceClaim {
+    let mut owner = controller_reference(pod);
+    if kubernetes >= KubernetesVersion::V1_36 {
+        owner.block_owner_deletion = None;
+    }
     let given = template.spec.metadata.clone().unwrap_or_default();
     let mut annotations = given.annotations.unwrap_or_default();
     annotations.insert(ENTRY_ANNOTATION.to_owned(), entry.to_owned());
@@ -82,7 +92,7 @@ pub(super) fn generate(pod: &Pod, entry: &str, template: &ResourceClaimTemplate)
         metadata: ObjectMeta {
             generate_name: Some(name_prefix(pod.metadata.name.as_deref().unwrap_or_default(), entry)),
             namespace: pod.metadata.namespace.clone(),
-            owner_references: Some(vec![controller_reference(pod)]),
+            owner_references: Some(vec![owner]),
             annotations: Some(annotations),
             labels: given.labels,
             ..ObjectMeta::default()

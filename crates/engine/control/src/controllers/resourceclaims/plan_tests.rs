@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use engenho_features::KubernetesVersion;
 use engenho_scheduler::resource_claims::{self, ClaimName, FINALIZER};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::{ResourceClaim, ResourceClaimTemplate};
@@ -38,7 +39,10 @@ fn generated_claim_copies_the_template_and_is_owned_by_the_pod() {
     let given = json!({"labels": {"a": "b"}, "annotations": {"c": "d"}});
     let template = json!({"metadata": {"name": "t"}, "spec": {"metadata": given, "spec": spec}});
     let template: ResourceClaimTemplate = serde_json::from_value(template).unwrap();
-    let made = json!(plan::generate(&pod("p", "", false, json!({})), "gpu", &template));
+    let owner = pod("p", "", false, json!({}));
+    let newer = json!(plan::generate(&owner, "gpu", &template, KubernetesVersion::V1_36));
+    assert!(newer["metadata"]["ownerReferences"][0]["blockOwnerDeletion"].is_null());
+    let made = json!(plan::generate(&owner, "gpu", &template, KubernetesVersion::V1_34));
     assert_eq!(made["spec"], spec);
     assert_eq!(
         made["metadata"],

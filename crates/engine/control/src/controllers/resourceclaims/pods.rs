@@ -94,7 +94,8 @@ impl PodClaims {
                         warn(entry, format!("resource claim template \"{name}\": {missing}"));
                         continue;
                     };
-                    match self.objects.create(&plan::generate(pod, &entry.name, &template)).await {
+                    let wanted = plan::generate(pod, &entry.name, &template, self.objects.features().version());
+                    match self.objects.create(&wanted).await {
                         Ok(claim) => claim.metadata.name,
                         Err(error) if error.is_namespace_terminating() => break,
                         Err(error) => {

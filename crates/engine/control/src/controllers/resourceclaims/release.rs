@@ -72,10 +72,11 @@ fn claims_of_ended(change: &Change<Pod>, cache: &Cache) -> Vec<Key> {
         .map(|pod| &pod.metadata.uid);
     let mut keys = Vec::new();
     for pod in change.states() {
-        if resource_claims::entries(pod).is_empty() || running == Some(&pod.metadata.uid) {
+        if running == Some(&pod.metadata.uid) {
             continue;
         }
         keys.extend(resource_claims::names(pod).map(|name| Key::new(&change.key.namespace, name)));
+        // This includes the claim that the scheduler creates for extended resources, which is not in the pod's spec.
         let owned = cache.owned::<ResourceClaim>(pod.metadata.uid.as_deref().unwrap_or_default());
         keys.extend(owned.iter().map(|claim| Key::of(&**claim)));
     }
