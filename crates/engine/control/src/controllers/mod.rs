@@ -8,6 +8,7 @@ mod bootstrap;
 mod clusterroles;
 mod compaction;
 mod crds;
+mod device_taints;
 mod event_ttl;
 mod fake;
 mod flowcontrol;
@@ -28,6 +29,7 @@ use bootstrap::Bootstrap;
 use clusterroles::ClusterRoles;
 use compaction::Compaction;
 use crds::Crds;
+use device_taints::DeviceTaintEviction;
 use event_ttl::EventTtl;
 pub use fake::FakeNodes;
 use flowcontrol::FlowControl;
@@ -43,7 +45,7 @@ use tokens::Tokens;
 use std::sync::Arc;
 
 use engenho_controller_runtime::{ControlDeps, ControllerHealth, Manager, ManagerHandle};
-use engenho_features::Features;
+use engenho_features::{Feature, Features};
 use engenho_lifecycle::Authority;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -183,6 +185,10 @@ impl Controllers {
                 engenho_volumes::add_local_path(manager);
             }
             resourceclaims::add(manager);
+            if settings.features.enabled(Feature::DRADeviceTaints) {
+                let eviction = DeviceTaintEviction::new(manager.context());
+                manager.add_reconciler(eviction);
+            }
         }
         if let Some(add) = &settings.extension.0 {
             add(manager);

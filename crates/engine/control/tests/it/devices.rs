@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_control::{Controllers, Settings};
+use engenho_features::{Features, KubernetesVersion};
 use futures_util::future::join_all;
 use revoada_core::Role;
 use serde_json::{Value, json};
@@ -14,12 +15,20 @@ const CLAIMS: &str = "/apis/resource.k8s.io/v1/namespaces/dra/resourceclaims";
 const PODS: &str = "/api/v1/namespaces/dra/pods";
 
 fn start(world: &World, term: u64) -> Term {
-    world.run(term, |manager| drop(Controllers::add(manager, &Settings::default())))
+    let settings = Settings {
+        features: world.api.options().features,
+        ..Settings::default()
+    };
+    world.run(term, |manager| drop(Controllers::add(manager, &settings)))
 }
 
 /// Nodes `n1` and `n2`, the namespace `dra` and the class `gpu`.
 async fn cluster() -> (World, Term) {
-    let world = World::new(vec![member(1, Role::Voter), member(2, Role::Worker)]);
+    cluster_with(Features::default()).await
+}
+
+async fn cluster_with(features: Features) -> (World, Term) {
+    let world = World::with_features(vec![member(1, Role::Voter), member(2, Role::Worker)], features);
     let running = start(&world, 1);
     world.settled(&running).await;
     world
@@ -240,5 +249,49 @@ async fn shared_claim_is_allocated_once_and_released_with_its_last_pod() {
     world.create(CLAIMS, object("ResourceClaim", "broken", broken)).await;
     world.create(PODS, pod("broken", "resourceClaimName", "broken")).await;
     pending(&world, "broken", "SchedulerError", "CEL runtime error").await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn no_execute_taint_evicts_the_pod_that_uses_the_device() {
+    let (world, running) = cluster_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    publish(&world, "n1").await;
+    world.create(CLAIMS, object("ResourceClaim", "c", one_gpu())).await;
+    let mut user = pod("user", "resourceClaimName", "c");
+    user["spec"]["terminationGracePeriodSeconds"] = json!(30);
+    world.create(PODS, user).await;
+    scheduled(&world, "user").await;
+
+    let taint = json!({"key": "gpu.test/broken", "effect": "NoExecute", "timeAdded": "2023-01-01T00:00:00Z"});
+    let tainted = json!({"spec": {"devices": [{"name": "d", "taints": [taint]}]}});
+    let (code, answer) = world
+        .send("PATCH", &format!("{GROUP}/resourceslices/n1"), tainted)
+        .await;
+    assert_eq!(code, 200, "{answer}");
+    let is_deleted = |pod: &Value| pod["metadata"]["deletionTimestamp"].is_string();
+    let evicted = wait(&world, "the eviction", &format!("{PODS}/user"), is_deleted).await;
+    assert_eq!(
+        condition(&evicted, "DisruptionTarget")["reason"],
+        "DeletionByDeviceTaintManager"
+    );
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn extended_resource_claim_is_deleted_when_its_pod_finishes() {
+    let (world, running) = cluster_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    let spec = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]});
+    let owner = world
+        .create(PODS, json!({"metadata": {"name": "p"}, "spec": spec}))
+        .await;
+    let mut claim = object("ResourceClaim", "c", one_gpu());
+    claim["metadata"]["annotations"] = json!({"resource.kubernetes.io/extended-resource-claim": "true"});
+    claim["metadata"]["ownerReferences"] =
+        json!([{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": owner["metadata"]["uid"], "controller": true}]);
+    world.create(CLAIMS, claim).await;
+    world.settled(&running).await;
+    let done = json!({"status": {"phase": "Succeeded"}});
+    assert_eq!(world.send("PATCH", &format!("{PODS}/p/status"), done).await.0, 200);
+    gone(&world, &format!("{CLAIMS}/c")).await;
     running.stop().await;
 }
