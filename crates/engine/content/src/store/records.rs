@@ -86,6 +86,12 @@ impl Image {
         *known = origin.max(*known);
     }
 
+    /// Returns true if an operator imported the image on this member under a short or fully qualified reference.
+    pub fn is_imported_as(&self, reference: &str) -> bool {
+        let parsed = reference.parse::<Reference>();
+        parsed.is_ok_and(|reference| self.origins.get(&reference.to_string()) == Some(&Origin::Import))
+    }
+
     /// Returns true if a registry resolved every reference of the image.
     pub(crate) fn is_from_registry(&self) -> bool {
         let mut references = self.names.iter().chain(&self.digests);

@@ -1,11 +1,13 @@
-//! Image garbage collection (image GC): removes unused images when the image file system fills up.
+//! Image garbage collection (image GC): removes unused images when the image file system fills up, or they expire.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
+use engenho_features::Feature;
 
 use super::gc_policy::{ImageGcPolicy, ImageRecord, excess, plan, update_records};
+use super::verifier::Verifier;
 use crate::events::{Kind, Recorder};
 use crate::node_state::NodeState;
 use crate::pod_cache::PodCache;
@@ -18,12 +20,13 @@ pub(crate) struct ImageGc {
     pub pod_cache: Arc<PodCache>,
     pub recorder: Recorder,
     pub policy: ImageGcPolicy,
+    pub verifier: Option<Arc<Verifier>>,
     /// Usage records by image ID. The lock also serialises removals.
     pub records: tokio::sync::Mutex<BTreeMap<String, ImageRecord>>,
 }
 
 impl ImageGc {
-    /// Removes unused images if disk usage is above the high threshold.
+    /// Removes expired images, and other unused images if disk usage is above the high threshold.
     pub async fn collect(&self) {
         self.run(false).await;
     }
@@ -42,6 +45,10 @@ impl ImageGc {
         ) else {
             return;
         };
+        // Only the periodic runs prune, because they never overlap.
+        if !removes_all && let Some(verifier) = &self.verifier {
+            verifier.prune(&images).await;
+        }
         for image in &mut images {
             // Older versions of containerd do not pin the sandbox (pause) image.
             image.pinned |= image.repo_tags.iter().any(|tag| tag.contains("/pause:"));
@@ -59,13 +66,21 @@ impl ImageGc {
         let to_free = match space {
             _ if removes_all => u64::MAX,
             Some(space) => excess(space.capacity, space.available, &self.policy),
-            None => return,
+            None => 0,
         };
         // Plan all candidates, because the runtime may refuse to remove some.
-        let planned = plan(&images, &used, &records, u64::MAX, self.policy.age_ms_min, now_ms);
+        let mut planned = plan(&images, &used, &records, u64::MAX, self.policy.age_ms_min, now_ms);
+        let has_age_max = self.node.settings().features.enabled(Feature::ImageMaximumGCAge);
+        let age_ms_max = self.policy.age_ms_max.filter(|_| has_age_max);
+        let expired: BTreeSet<String> = records
+            .iter()
+            .filter(|(_, record)| record.is_expired(age_ms_max, now_ms))
+            .map(|(id, _)| id.clone())
+            .collect();
+        planned.sort_by_key(|image| !expired.contains(&image.id));
         let mut freed = 0_u64;
         for image in planned {
-            if freed >= to_free {
+            if freed >= to_free && !expired.contains(&image.id) {
                 break;
             }
             let spec = v1::ImageSpec {

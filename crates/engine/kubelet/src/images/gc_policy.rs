@@ -11,6 +11,13 @@ pub(crate) struct ImageRecord {
     pub used_ms: u64,
 }
 
+impl ImageRecord {
+    /// Returns true if the image has been unused for longer than `age_ms_max`.
+    pub fn is_expired(self, age_ms_max: Option<u64>, now_ms: u64) -> bool {
+        age_ms_max.is_some_and(|most| now_ms.saturating_sub(self.first_ms.max(self.used_ms)) > most)
+    }
+}
+
 /// Disk usage thresholds for image garbage collection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ImageGcPolicy {
@@ -20,6 +27,8 @@ pub struct ImageGcPolicy {
     pub low_percent: u64,
     /// Minimum age of an image before it can be removed (`imageMinimumGCAge`), in milliseconds.
     pub age_ms_min: u64,
+    /// Time after which an unused image is removed at any disk usage (`imageMaximumGCAge`), in milliseconds.
+    pub age_ms_max: Option<u64>,
 }
 
 impl Default for ImageGcPolicy {
@@ -29,6 +38,7 @@ impl Default for ImageGcPolicy {
             high_percent: 85,
             low_percent: 80,
             age_ms_min: 120_000,
+            age_ms_max: None,
         }
     }
 }
@@ -162,5 +172,14 @@ mod tests {
             used_ms: 5,
         };
         assert_eq!(records, [("b".to_owned(), kept)].into());
+    }
+
+    #[test]
+    fn maximum_age_counts_from_the_last_use_or_the_detection() {
+        for (first_ms, used_ms, expected) in [(10, 0, true), (10, 39, true), (10, 40, false), (50, 0, false)] {
+            let record = ImageRecord { first_ms, used_ms };
+            assert_eq!(record.is_expired(Some(60), 100), expected);
+            assert!(!record.is_expired(None, 100));
+        }
     }
 }

@@ -6,6 +6,9 @@ pub(crate) mod gc_policy;
 pub(crate) mod keyring;
 mod name;
 pub(crate) mod providers;
+mod pull_records;
+pub(crate) mod verification;
+pub(crate) mod verifier;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -13,7 +16,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_apimachinery::duration::format_truncated;
-use engenho_cri::{Runtime, RuntimeError, v1};
+use engenho_cri::{IMPORTED_ANNOTATION, Runtime, RuntimeError, v1};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Shared, WeakShared};
 use k8s_openapi::api::core::v1::{Pod, Secret};
@@ -21,6 +24,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
 use self::keyring::Keyring;
+use self::pull_records::PullSecret;
+use self::verifier::{RecordedPull, Verifier};
 use crate::backoff::Backoff;
 use crate::clock;
 use crate::events::{Kind, Recorder};
@@ -68,6 +73,8 @@ type PullKey = (String, String, Vec<(String, String)>);
 pub(crate) struct ImageManager {
     runtime: Arc<dyn Runtime>,
     keyring: Keyring,
+    /// `None` if KubeletEnsureSecretPulledImages is off.
+    verifier: Option<Arc<Verifier>>,
     recorder: Recorder,
     permits: Arc<Semaphore>,
     /// Pulls in progress. A pull is cancelled when its last waiter is dropped.
@@ -90,6 +97,7 @@ impl ImageManager {
         Self {
             runtime,
             keyring: Keyring::new(config, Vec::new()),
+            verifier: None,
             recorder,
             permits: Arc::new(Semaphore::new(parallel.max(1))),
             pulling: Mutex::default(),
@@ -101,6 +109,11 @@ impl ImageManager {
     pub fn with_providers(self, providers: Vec<providers::CredentialProvider>) -> Self {
         let keyring = Keyring::new(self.keyring.config, providers);
         Self { keyring, ..self }
+    }
+
+    /// Makes pods prove their access to cached images.
+    pub fn with_verifier(self, verifier: Option<Arc<Verifier>>) -> Self {
+        Self { verifier, ..self }
     }
 
     /// Resets the image pull back-off of a pod.
@@ -120,7 +133,7 @@ impl ImageManager {
     }
 
     /// Ensures that an image is present, according to the pull policy. `secrets` yields the pod's image pull secrets,
-    /// and is awaited only if a pull is needed.
+    /// and is awaited only if credentials are needed.
     pub async fn ensure(
         &self,
         request: &ImageRequest<'_>,
@@ -133,29 +146,17 @@ impl ImageManager {
                 return Err(self.missing(request, "InspectFailed", "InvalidImageName", message));
             }
         };
-        let spec = v1::ImageSpec {
+        let mut spec = v1::ImageSpec {
             image: named.image.clone(),
             annotations: request.pod.metadata.annotations.clone().unwrap_or_default(),
             user_specified_image: request.image.to_owned(),
             runtime_handler: request.handler.to_owned(),
         };
+        // A runtime may echo these annotations in the image status.
+        spec.annotations.remove(IMPORTED_ANNOTATION);
         if request.policy != Some("Always") {
             match self.runtime.image_status(&spec).await {
-                Ok(Some(image)) => {
-                    let message = format!("Container image {:?} already present on machine", request.image);
-                    self.record_event(request, Kind::Normal, "Pulled", message);
-                    return Ok(LocalImage {
-                        reference: image.id.clone(),
-                        image,
-                    });
-                }
-                Ok(None) if request.policy == Some("Never") => {
-                    let message = format!(
-                        "Container image {:?} is not present with pull policy of Never",
-                        request.image
-                    );
-                    return Err(self.missing(request, "ErrImageNeverPull", "ErrImageNeverPull", message));
-                }
+                Ok(Some(image)) => return Box::pin(self.use_cached(request, &named, spec, image, secrets)).await,
                 Ok(None) => {}
                 Err(error) => {
                     let message = format!("Failed to inspect image {:?}: {error}", request.image);
@@ -166,6 +167,36 @@ impl ImageManager {
         self.pull(request, &named, spec, secrets).await
     }
 
+    /// Returns a cached image if the pod may use it. Otherwise the pod has to pull it, which checks its credentials.
+    async fn use_cached(
+        &self,
+        request: &ImageRequest<'_>,
+        named: &name::ImageName,
+        spec: v1::ImageSpec,
+        image: v1::Image,
+        secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,
+    ) -> Result<LocalImage, ImageError> {
+        let mut message = format!("Container image {:?} already present on machine", request.image);
+        if let Some(verifier) = &self.verifier {
+            if !verifier.admits_all(named, &image) {
+                let secrets = secrets.await;
+                if !verifier
+                    .admits(named, &image.id, &PullSecret::all(&secrets, named))
+                    .await
+                {
+                    return self.pull(request, named, spec, std::future::ready(secrets)).await;
+                }
+            }
+            message.push_str(" and can be accessed by the pod");
+        }
+        self.record_event(request, Kind::Normal, "Pulled", message);
+        Ok(LocalImage {
+            reference: image.id.clone(),
+            image,
+        })
+    }
+
+    /// Pulls an image, unless the pull policy or the back-off forbids it.
     async fn pull(
         &self,
         request: &ImageRequest<'_>,
@@ -173,6 +204,13 @@ impl ImageManager {
         spec: v1::ImageSpec,
         secrets: impl Future<Output = Vec<Arc<Secret>>> + Send,
     ) -> Result<LocalImage, ImageError> {
+        if request.policy == Some("Never") {
+            let message = format!(
+                "Container image {:?} is not present with pull policy of Never",
+                request.image
+            );
+            return Err(self.missing(request, "ErrImageNeverPull", "ErrImageNeverPull", message));
+        }
         let uid = request.pod.metadata.uid.as_deref().unwrap_or_default();
         let key = format!("{uid}_{}", named.image);
         let held = self.failed.lock().problems.get(&key).cloned();
@@ -247,7 +285,12 @@ impl ImageManager {
                 Some(pulling) => pulling,
                 None => {
                     let (runtime, permits) = (self.runtime.clone(), self.permits.clone());
-                    let pulling = pull(runtime, permits, spec, auths, request.sandbox.clone())
+                    let recorded = self.verifier.clone().map(|verifier| RecordedPull {
+                        verifier,
+                        repository: named.qualified(),
+                        secrets: PullSecret::all(secrets, named),
+                    });
+                    let pulling = pull(runtime, permits, spec, auths, request.sandbox.clone(), recorded)
                         .boxed()
                         .shared();
                     if let Some(weak) = pulling.downgrade() {
@@ -308,6 +351,7 @@ async fn pull(
     spec: v1::ImageSpec,
     auths: Vec<v1::AuthConfig>,
     sandbox: v1::PodSandboxConfig,
+    recorded: Option<RecordedPull>,
 ) -> PullResult {
     // The semaphore is never closed.
     let _permit = permits.acquire().await.ok();
@@ -318,7 +362,11 @@ async fn pull(
     }
     let mut last = RuntimeError::Failed("no image pull was attempted".to_owned());
     for auth in auths {
-        match runtime.pull_image(spec.clone(), auth, Some(sandbox.clone())).await {
+        let pulled = match &recorded {
+            Some(recorded) => recorded.attempt(&runtime, &spec, auth, &sandbox).await,
+            None => runtime.pull_image(spec.clone(), auth, Some(sandbox.clone())).await,
+        };
+        match pulled {
             Ok(reference) => return Ok((reference, began.elapsed())),
             Err(error) => last = error,
         }

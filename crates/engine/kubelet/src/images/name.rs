@@ -13,6 +13,13 @@ pub(super) struct ImageName {
     pub repository: String,
 }
 
+impl ImageName {
+    /// Returns the repository with its registry, such as `docker.io/library/busybox`.
+    pub fn qualified(&self) -> String {
+        format!("{}/{}", self.registry, self.repository)
+    }
+}
+
 /// Parses an image reference.
 ///
 /// # Errors

@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use engenho_features::Feature;
 use engenho_podspec::NodeSettings;
 use http::Response;
 use serde_json::{Value, json};
@@ -31,7 +32,7 @@ pub(super) fn handle(settings: &NodeSettings, tuning: &Tuning) -> Result<Respons
     let grace_period = soft().map(|(signal, soft)| named(signal, format!("{}s", soft.grace_period_ms / 1000)));
     let soft = soft().map(|(signal, soft)| named(signal, written(soft.value)));
     let pods = settings.capacity.get("pods").map(|pods| pods.value());
-    response::json(&json!({"kubeletconfig": {
+    let mut config = json!({
         "kind": "KubeletConfiguration",
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "clusterDomain": settings.cluster_domain,
@@ -54,9 +55,18 @@ pub(super) fn handle(settings: &NodeSettings, tuning: &Tuning) -> Result<Respons
         "imageGCHighThresholdPercent": tuning.images.high_percent,
         "imageGCLowThresholdPercent": tuning.images.low_percent,
         "imageMinimumGCAge": format!("{}s", tuning.images.age_ms_min / 1000),
+        "imageMaximumGCAge": format!("{}s", tuning.images.age_ms_max.unwrap_or(0) / 1000),
         "containerLogMaxSize": tuning.logs.bytes_max.to_string(),
         "containerLogMaxFiles": tuning.logs.files_max,
         "maxParallelImagePulls": tuning.parallel_pulls,
         "serializeImagePulls": tuning.parallel_pulls == 1,
-    }}))
+    });
+    if settings.features.enabled(Feature::KubeletEnsureSecretPulledImages) {
+        let policy = &tuning.pull_verification;
+        config["imagePullCredentialsVerificationPolicy"] = json!(policy.name());
+        if !policy.allowlist().is_empty() {
+            config["preloadedImagesVerificationAllowlist"] = json!(policy.allowlist());
+        }
+    }
+    response::json(&json!({"kubeletconfig": config}))
 }
