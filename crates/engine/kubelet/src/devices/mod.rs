@@ -18,7 +18,7 @@ use std::time::Duration;
 use engenho_cri::v1;
 use engenho_podspec::Devices as CriDevices;
 use foundation::{file, task};
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, ResourceStatus};
 use parking_lot::Mutex;
 use tokio::net::UnixListener;
 use tokio::sync::watch;
@@ -274,6 +274,11 @@ impl DeviceManager {
         let pool = self.pool.lock();
         let own = pool.held(uid).and_then(|held| held.get(container));
         own.cloned().unwrap_or_default()
+    }
+
+    /// Returns the health of a container's devices, for `allocatedResourcesStatus`.
+    pub fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
+        self.pool.lock().health(uid, container)
     }
 
     /// Calls PreStartContainer on the plugins that require it.

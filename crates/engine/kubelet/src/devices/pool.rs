@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_podspec::is_sidecar;
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
 
 use super::error::DeviceError;
@@ -117,6 +117,7 @@ impl DevicePool {
         let inits = inits.map(|container| (container, !is_sidecar(container)));
         let all = inits.chain(spec.containers.iter().map(|container| (container, false)));
         all.flat_map(|(container, is_reusable)| self.requests_of(container, is_reusable))
+            .filter(|request| !is_served_by_dra(pod, request))
             .collect()
     }
 
@@ -172,10 +173,44 @@ impl DevicePool {
         self.held.get(uid)
     }
 
+    /// Returns the health of a container's devices. As upstream, one that its plugin does not list counts as healthy.
+    pub fn health(&self, uid: &str, container: &str) -> Vec<ResourceStatus> {
+        let status = |allocation: &Allocation| {
+            let devices = self.devices.get(&allocation.resource);
+            let resources = allocation.ids.iter().map(|id| {
+                let health = match devices.and_then(|devices| devices.get(id)) {
+                    Some(false) => "Unhealthy",
+                    _ => "Healthy",
+                };
+                ResourceHealth {
+                    health: Some(health.to_owned()),
+                    message: None,
+                    resource_id: id.clone(),
+                }
+            });
+            ResourceStatus {
+                name: allocation.resource.clone(),
+                resources: Some(resources.collect()),
+            }
+        };
+        let own = self.held(uid).and_then(|held| held.get(container));
+        own.into_iter().flatten().map(status).collect()
+    }
+
     /// Releases a pod's allocations.
     pub fn release(&mut self, uid: &str) {
         self.held.remove(uid);
     }
+}
+
+/// Returns true if the scheduler allocated DRA devices for a request (DRAExtendedResource).
+fn is_served_by_dra(pod: &Pod, request: &DeviceRequest) -> bool {
+    let claim = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.extended_resource_claim_status.as_ref());
+    let mut mappings = claim.into_iter().flat_map(|claim| &claim.request_mappings);
+    mappings.any(|mapping| mapping.container_name == request.container && mapping.resource_name == request.resource)
 }
 
 /// Picks `count` devices: first those in `must`, then free ones in `preferred`, then any free ones.
@@ -295,5 +330,21 @@ mod tests {
                 Err(_) => prop_assert!(must.union(&free).count() < count),
             }
         }
+    }
+
+    #[test]
+    fn allocated_devices_report_their_health() {
+        let mut pool = DevicePool::default();
+        pool.set("a.io/gpu", [("0".to_owned(), true), ("1".to_owned(), false)].into());
+        let allocation = Allocation {
+            resource: "a.io/gpu".to_owned(),
+            ids: ["0", "1"].map(str::to_owned).into(),
+            needs: ContainerAllocateResponse::default(),
+        };
+        pool.hold("p1", [("main".to_owned(), vec![allocation])].into());
+        let devices = pool.health("p1", "main").remove(0).resources.unwrap();
+        let health: Vec<String> = devices.into_iter().filter_map(|device| device.health).collect();
+        assert_eq!(health, ["Healthy", "Unhealthy"]);
+        assert!(pool.health("p1", "other").is_empty());
     }
 }

@@ -2,16 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Pod, ResourceClaim as ContainerClaim};
+use k8s_openapi::api::core::v1::{
+    Container, Pod, PodExtendedResourceClaimStatus, ResourceClaim as ContainerClaim, ResourceHealth, ResourceStatus,
+};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde::{Deserialize, Serialize};
 
 use super::error::DraError;
+use super::health::Health;
 use super::v1;
 use crate::pod_resources_v1::{CdiDevice, ClaimResource, DynamicResource};
 
 /// Stands for all drivers in [`Claims::count_by_driver`].
 const ANY_DRIVER: &str = "<any>";
+/// Alias of the claim that the scheduler creates for extended resources. No entry of a pod spec can have this name.
+const EXTENDED_RESOURCES: &str = "<extended>";
 
 /// Namespace and name of a ResourceClaim.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -61,7 +66,38 @@ pub(super) fn references(pod: &Pod) -> Result<Vec<Reference>, DraError> {
             is_generated: entry.resource_claim_name.is_none(),
         }));
     }
+    references.extend(extended_resources(pod).map(|status| Reference {
+        alias: EXTENDED_RESOURCES.to_owned(),
+        key: ClaimKey {
+            namespace: namespace.to_owned(),
+            name: status.resource_claim_name.clone(),
+        },
+        is_generated: false,
+    }));
     Ok(references)
+}
+
+/// The API server accepts this status only with DRAExtendedResource.
+fn extended_resources(pod: &Pod) -> Option<&PodExtendedResourceClaimStatus> {
+    pod.status.as_ref()?.extended_resource_claim_status.as_ref()
+}
+
+/// Returns a container's `resources.claims`, and the requests that stand for its extended resources.
+pub(super) fn of_container(pod: &Pod, container: &Container) -> Vec<ContainerClaim> {
+    let mut wanted = container
+        .resources
+        .as_ref()
+        .and_then(|all| all.claims.clone())
+        .unwrap_or_default();
+    let mappings = extended_resources(pod)
+        .into_iter()
+        .flat_map(|status| &status.request_mappings);
+    let own = mappings.filter(|mapping| mapping.container_name == container.name);
+    wanted.extend(own.map(|mapping| ContainerClaim {
+        name: EXTENDED_RESOURCES.to_owned(),
+        request: Some(mapping.request_name.clone()),
+    }));
+    wanted
 }
 
 /// A claim that a pod is allowed to use.
@@ -143,6 +179,8 @@ struct Device {
     pool: String,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     name: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    share_id: Option<String>,
 }
 
 impl Claim {
@@ -240,6 +278,7 @@ impl Claims {
                 cdi_ids: device.cdi_device_ids,
                 pool: device.pool_name,
                 name: device.device_name,
+                share_id: device.share_id,
             });
             claim.devices.insert(driver.to_owned(), Some(devices.collect()));
             claim.prepared.insert(driver.to_owned());
@@ -252,17 +291,52 @@ impl Claims {
         claims.peek().is_some() && claims.all(|claim| claim.devices.values().all(Option::is_some))
     }
 
+    /// Returns the devices for one entry of a container's `resources.claims`, with their drivers.
+    fn devices<'a>(&'a self, pod: &'a str, wanted: &ContainerClaim) -> Vec<(&'a str, &'a Device)> {
+        let request = wanted.request.as_ref().filter(|request| !request.is_empty());
+        self.of_pod(pod)
+            .filter(|claim| claim.pods[pod].contains(&wanted.name))
+            .flat_map(|claim| &claim.devices)
+            .flat_map(|(driver, devices)| devices.iter().flatten().map(move |device| (driver.as_str(), device)))
+            .filter(|(_, device)| device.requests.is_empty() || request.is_none_or(|one| device.requests.contains(one)))
+            .collect()
+    }
+
+    /// Returns the status of an entry of `resources.claims`. `health` looks a device up by driver, pool and name.
+    pub fn status(
+        &self,
+        pod: &str,
+        wanted: &ContainerClaim,
+        health: impl Fn(&str, &str, &str) -> Health,
+    ) -> Option<ResourceStatus> {
+        let mut resources: Vec<ResourceHealth> = Vec::new();
+        for (driver, device) in self.devices(pod, wanted) {
+            let cdi_id = device.cdi_ids.first().cloned();
+            let resource_id = cdi_id.unwrap_or_else(|| format!("{driver}/{}/{}", device.pool, device.name));
+            if resources.iter().all(|known| known.resource_id != resource_id) {
+                let Health { status, message } = health(driver, &device.pool, &device.name);
+                resources.push(ResourceHealth {
+                    health: Some(status.to_owned()),
+                    message,
+                    resource_id,
+                });
+            }
+        }
+        let name = match text(&wanted.request) {
+            "" => format!("claim:{}", wanted.name),
+            request => format!("claim:{}/{request}", wanted.name),
+        };
+        (!resources.is_empty()).then_some(ResourceStatus {
+            name,
+            resources: Some(resources),
+        })
+    }
+
     /// Returns the CDI device IDs for a container's `resources.claims`, without duplicates.
     pub fn cdi_devices(&self, pod: &str, wanted: &[ContainerClaim]) -> Vec<String> {
         let mut ids = Vec::new();
-        for ContainerClaim { name, request } in wanted {
-            let request = request.as_ref().filter(|request| !request.is_empty());
-            let devices = self
-                .of_pod(pod)
-                .filter(|claim| claim.pods[pod].contains(name))
-                .flat_map(|claim| claim.devices.values().flatten().flatten())
-                .filter(|device| device.requests.is_empty() || request.is_none_or(|one| device.requests.contains(one)));
-            for id in devices.flat_map(|device| &device.cdi_ids) {
+        for (_, device) in wanted.iter().flat_map(|one| self.devices(pod, one)) {
+            for id in &device.cdi_ids {
                 if !ids.contains(id) {
                     ids.push(id.clone());
                 }
@@ -279,6 +353,7 @@ impl Claims {
             driver_name: driver.clone(),
             pool_name: device.pool.clone(),
             device_name: device.name.clone(),
+            share_id: device.share_id.clone(),
         };
         let of_claim = |claim: &Claim| DynamicResource {
             claim_name: claim.key.name.clone(),
@@ -478,5 +553,55 @@ mod tests {
         );
         assert!(ids(json!([{"name": "other"}])).is_empty());
         assert_eq!(calls(claims.to_prepare("p1")), ["gpu:c1"]);
+    }
+
+    #[test]
+    fn extended_resources_get_the_devices_of_their_mapped_requests() {
+        let pod: Pod = serde_json::from_value(json!({"metadata": {}, "status": {"extendedResourceClaimStatus": {
+            "resourceClaimName": "e",
+            "requestMappings": [{"containerName": "main", "resourceName": "example.com/gpu", "requestName": "r1"}],
+        }}}))
+        .unwrap();
+        let mut extended = claim_use("e", "c1", &["gpu"]);
+        extended.reference = references(&pod).unwrap().remove(0);
+        assert_eq!(extended.reference.key.name, "e");
+        let mut claims = Claims::default();
+        claims.add_pod("p1", vec![extended]).unwrap();
+        prepare(&mut claims, "gpu", "c1", &[(&["r0"], "x=0"), (&["r1"], "x=1")]);
+        let ids = |name: &str| {
+            let container = Container {
+                name: name.to_owned(),
+                ..Container::default()
+            };
+            claims.cdi_devices("p1", &of_container(&pod, &container))
+        };
+        assert_eq!(ids("main"), ["x=1"]);
+        assert!(ids("other").is_empty());
+    }
+
+    #[test]
+    fn shares_of_a_device_keep_their_ids_and_have_one_health() {
+        let mut claims = Claims::default();
+        claims.add_pod("p1", vec![claim_use("a", "c1", &["gpu"])]).unwrap();
+        let shares = ["s0", "s1"].map(|id| v1::Device {
+            pool_name: "p".to_owned(),
+            device_name: "d".to_owned(),
+            share_id: Some(id.to_owned()),
+            ..Default::default()
+        });
+        let result = v1::NodePrepareResourceResponse {
+            devices: shares.into(),
+            error: String::new(),
+        };
+        claims.set_prepared("gpu", [("c1".to_owned(), result)].into());
+        let wanted = ContainerClaim {
+            name: "a".to_owned(),
+            request: Some("r".to_owned()),
+        };
+        let status = claims.status("p1", &wanted, |_, _, _| Health::UNKNOWN);
+        let expected = json!({"name": "claim:a/r", "resources": [{"resourceID": "gpu/p/d", "health": "Unknown"}]});
+        assert_eq!(json!(status), expected);
+        let listed = claims.resources("p1", &[wanted]);
+        assert_eq!(listed[0].claim_resources[1].share_id.as_deref(), Some("s1"));
     }
 }

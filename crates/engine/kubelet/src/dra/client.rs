@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use engenho_mounts::PluginInfo;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::error::DraError;
 use super::metrics::Metrics;
-use super::{v1, v1beta1};
+use super::v1alpha1::dra_resource_health_client::DraResourceHealthClient;
+use super::{v1, v1alpha1, v1beta1};
 
 /// Upstream's timeout for both calls.
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
@@ -118,6 +119,15 @@ impl Client {
         };
         let results = self.finish(METHOD, metrics, call).await?.claims;
         check_results(METHOD, &claims, &results, |result| &result.error)
+    }
+
+    /// Calls NodeWatchResources. There is no timeout, because a driver may respond only with its first report.
+    pub async fn watch_health(&self) -> Result<Streaming<v1alpha1::NodeWatchResourcesResponse>, Status> {
+        let mut client = DraResourceHealthClient::new(self.channel.clone());
+        let response = client
+            .node_watch_resources(v1alpha1::NodeWatchResourcesRequest {})
+            .await?;
+        Ok(response.into_inner())
     }
 
     /// Awaits a call with the timeout, and records its duration.

@@ -8,6 +8,7 @@ mod checkpoint;
 mod claims;
 mod client;
 mod error;
+mod health;
 mod metrics;
 mod plugins;
 mod slices;
@@ -17,9 +18,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use engenho_features::{Feature, Features};
 use engenho_sync::{KeyGuard, KeyedMutex};
 use foundation::task;
-use k8s_openapi::api::core::v1::{Container, Node, Pod};
+use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceStatus};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use kube::api::Api;
 use tokio::sync::watch;
@@ -45,6 +47,12 @@ mod v1beta1 {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
 }
 
+/// Messages and client of the device health service.
+mod v1alpha1 {
+    #![allow(dead_code, missing_docs, clippy::all, clippy::pedantic)]
+    tonic::include_proto!("v1alpha1");
+}
+
 /// Timeout of one request to the API server.
 const API_TIMEOUT: Duration = Duration::from_secs(10);
 /// A driver's ResourceSlices are deleted when it has been unreachable this long: enough for a restart of its pod.
@@ -53,6 +61,7 @@ const WIPE_DELAY: Duration = Duration::from_secs(30);
 /// Dependencies of [`Dra`].
 pub(crate) struct DraOptions<'a> {
     pub client: kube::Client,
+    pub features: Features,
     /// The kubelet's root directory.
     pub dir: &'a Path,
     pub node: watch::Receiver<Option<Arc<Node>>>,
@@ -64,6 +73,7 @@ pub(crate) struct DraOptions<'a> {
 /// The kubelet's DRA manager.
 pub(crate) struct Dra {
     client: kube::Client,
+    features: Features,
     plugins: Arc<Plugins>,
     checkpoint: Arc<Checkpoint>,
     /// Per-claim mutexes, held across driver calls so that a claim is never prepared and unprepared at once.
@@ -85,7 +95,8 @@ impl Dra {
         } = options;
         let metrics = Metrics::register(options.registry)?;
         let wiper = SliceWiper::new(client.clone(), options.node);
-        let plugins = Plugins::new(wiper.clone(), WIPE_DELAY, tasks.clone(), stop.clone());
+        let watches_health = options.features.enabled(Feature::ResourceHealthStatus);
+        let plugins = Plugins::new(wiper.clone(), WIPE_DELAY, watches_health, tasks.clone(), stop.clone());
         let wipe = async move { wiper.wipe(None).await };
         task::isolated(
             "initial ResourceSlice wipe",
@@ -96,6 +107,7 @@ impl Dra {
         metrics.set_in_use(&checkpoint.claims().count_by_driver());
         Ok(Arc::new(Self {
             client,
+            features: options.features,
             plugins,
             checkpoint,
             locks: KeyedMutex::default(),
@@ -170,20 +182,38 @@ impl Dra {
     /// # Errors
     /// The pod's claims were not prepared, and cannot be now.
     pub async fn cdi_devices(self: &Arc<Self>, pod: &Pod, container: &Container) -> Result<Vec<String>, DraError> {
-        let resources = container.resources.as_ref();
-        let wanted = resources.and_then(|all| all.claims.as_deref()).unwrap_or_default();
+        let wanted = claims::of_container(pod, container);
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         // The sandbox can be older than the checkpoint, if that was lost or the sandbox is from a release without DRA.
         if !wanted.is_empty() && !self.checkpoint.claims().has_devices(uid) {
             self.prepare(pod).await?;
         }
-        Ok(self.checkpoint.claims().cdi_devices(uid, wanted))
+        Ok(self.checkpoint.claims().cdi_devices(uid, &wanted))
     }
 
     /// Returns the claims that a container references, with their devices.
     pub fn resources(&self, pod_uid: &str, container: &Container) -> Vec<crate::pod_resources_v1::DynamicResource> {
         let wanted = container.resources.as_ref().and_then(|all| all.claims.as_deref());
         self.checkpoint.claims().resources(pod_uid, wanted.unwrap_or_default())
+    }
+
+    /// Returns the health of the devices of a container's claims, for `allocatedResourcesStatus`.
+    pub fn health(&self, pod_uid: &str, container: &Container) -> Vec<ResourceStatus> {
+        let has_messages = self.features.enabled(Feature::ResourceHealthStatusMessage);
+        let lookup = |driver: &str, pool: &str, device: &str| {
+            let mut health = self.plugins.health(driver, pool, device);
+            health.message = health.message.filter(|_| has_messages);
+            health
+        };
+        let wanted = container.resources.iter().flat_map(|all| all.claims.iter().flatten());
+        wanted
+            .filter_map(|one| self.checkpoint.claims().status(pod_uid, one, lookup))
+            .collect()
+    }
+
+    /// Waits until the health of a device has changed. Supports one caller.
+    pub async fn health_changed(&self) {
+        self.plugins.health_changed.notified().await;
     }
 
     /// Releases the claims of a stopped pod, and unprepares those that no other pod uses. Needs no API server.

@@ -14,16 +14,21 @@ use http_body_util::Empty;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use tokio::net::UnixStream;
+use tokio::sync::Notify;
+use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::client::Client;
 use super::error::DraError;
+use super::health::{Health, HealthReports};
 use super::slices::SliceWiper;
 
 /// Longest driver name that the API accepts.
 const NAME_BYTES_MAX: usize = 63;
 const RECONNECT_DELAY: Duration = Duration::from_secs(1);
+/// Delay before a health stream is opened again.
+const HEALTH_RETRY: Duration = Duration::from_secs(5);
 
 struct Instance {
     /// The registration socket.
@@ -31,7 +36,9 @@ struct Instance {
     info: PluginInfo,
     client: Client,
     is_connected: bool,
+    health: HealthReports,
     _monitor: DropGuard,
+    _health_watch: Option<DropGuard>,
 }
 
 #[derive(Default)]
@@ -47,17 +54,28 @@ pub(super) struct Plugins {
     state: Mutex<State>,
     wiper: SliceWiper,
     wipe_delay: Duration,
+    watches_health: bool,
+    /// Notified when the health of a device changes.
+    pub health_changed: Notify,
     tasks: TaskTracker,
     stop: CancellationToken,
 }
 
 impl Plugins {
-    pub fn new(wiper: SliceWiper, wipe_delay: Duration, tasks: TaskTracker, stop: CancellationToken) -> Arc<Self> {
+    pub fn new(
+        wiper: SliceWiper,
+        wipe_delay: Duration,
+        watches_health: bool,
+        tasks: TaskTracker,
+        stop: CancellationToken,
+    ) -> Arc<Self> {
         Arc::new_cyclic(|this| Self {
             this: this.clone(),
             state: Mutex::default(),
             wiper,
             wipe_delay,
+            watches_health,
+            health_changed: Notify::new(),
             tasks,
             stop,
         })
@@ -70,6 +88,70 @@ impl Plugins {
         chosen.ok_or_else(|| DraError::Unregistered {
             driver: driver.to_owned(),
         })
+    }
+
+    /// Returns the health of a device, from the driver's newest instance that reports it.
+    pub fn health(&self, driver: &str, pool: &str, device: &str) -> Health {
+        let state = self.state.lock();
+        let mut instances = state
+            .instances
+            .iter()
+            .rev()
+            .filter(|instance| instance.info.name == driver);
+        instances
+            .find_map(|instance| instance.health.get(pool, device))
+            .unwrap_or(Health::UNKNOWN)
+    }
+
+    /// Follows the health stream of an instance. While there is none, the health of its devices is unknown.
+    async fn watch_health(self: Arc<Self>, socket: PathBuf, client: Client, cancel: CancellationToken) {
+        loop {
+            if let Err(error) = self.read_health(&socket, &client, &cancel).await {
+                tracing::debug!(socket = %socket.display(), %error, "failed to watch the device health of a DRA plugin");
+            }
+            self.change_health(&socket, &cancel, HealthReports::clear);
+            tokio::time::sleep(HEALTH_RETRY).await;
+        }
+    }
+
+    async fn read_health(
+        &self,
+        socket: &Path,
+        client: &Client,
+        cancel: &CancellationToken,
+    ) -> Result<(), tonic::Status> {
+        let mut stream = client.watch_health().await?;
+        let mut expiry: Option<Instant> = None;
+        loop {
+            let received = match expiry {
+                Some(expiry) => tokio::time::timeout_at(expiry, stream.message()).await.ok(),
+                None => Some(stream.message().await),
+            };
+            let devices = match received.transpose()? {
+                Some(Some(response)) => response.devices,
+                Some(None) => return Ok(()),
+                None => Vec::new(),
+            };
+            expiry = self.change_health(socket, cancel, |health| health.update(devices, Instant::now()));
+        }
+    }
+
+    /// Changes the health reports of an instance, and returns the time at which the next one expires.
+    fn change_health(
+        &self,
+        socket: &Path,
+        cancel: &CancellationToken,
+        change: impl FnOnce(&mut HealthReports) -> bool,
+    ) -> Option<Instant> {
+        let mut state = self.state.lock();
+        let instance = state
+            .instances
+            .iter_mut()
+            .find(|instance| instance.socket == socket && !cancel.is_cancelled())?;
+        if change(&mut instance.health) {
+            self.health_changed.notify_one();
+        }
+        instance.health.next_expiry()
     }
 
     /// Schedules or cancels the wiping of a driver's slices. A pending wipe keeps its deadline.
@@ -172,11 +254,18 @@ impl PluginHandler for Plugins {
             ));
         }
         tracing::info!(driver, endpoint = %endpoint.display(), "registered a DRA plugin");
+        let health_watch = self.watches_health.then(|| {
+            self.spawn("DRA device health watch", |this, cancel| {
+                this.watch_health(socket.to_owned(), client.clone(), cancel)
+            })
+        });
         state.instances.push(Instance {
             socket: socket.to_owned(),
             info,
             client,
             is_connected: false,
+            health: HealthReports::default(),
+            _health_watch: health_watch,
             _monitor: self.spawn("DRA plugin monitor", |this, cancel| {
                 this.monitor(socket.to_owned(), endpoint, cancel)
             }),
@@ -190,6 +279,7 @@ impl PluginHandler for Plugins {
         if let Some(index) = state.instances.iter().position(|instance| instance.socket == socket) {
             let driver = state.instances.remove(index).info.name;
             tracing::info!(driver, socket = %socket.display(), "deregistered a DRA plugin");
+            self.health_changed.notify_one();
             self.sync_wipe(&mut state, &driver);
         }
     }
@@ -232,7 +322,7 @@ mod tests {
                 watch::channel(Some(Arc::new(node))).1,
             );
             Self {
-                plugins: Plugins::new(wiper, wipe_delay, TaskTracker::new(), CancellationToken::new()),
+                plugins: Plugins::new(wiper, wipe_delay, false, TaskTracker::new(), CancellationToken::new()),
                 requests,
                 dir: tempfile::tempdir().unwrap(),
             }
