@@ -70,7 +70,8 @@ impl From<kube::Error> for VolumeError {
 pub struct VolumeFailure {
     /// Volume name in the pod spec.
     pub volume: String,
-    /// Event reason: `FailedMount`, `FailedAttachVolume` or `FailedMapVolume`.
+    /// Event reason: `FailedMount`, `FailedAttachVolume` or `FailedMapVolume`. See also
+    /// [`VolumeFailure::rejects_pod`].
     pub reason: &'static str,
     /// Event message.
     pub message: String,
@@ -79,10 +80,27 @@ pub struct VolumeFailure {
 /// Event reasons.
 pub(crate) const FAILED_MOUNT: &str = "FailedMount";
 pub(crate) const FAILED_MAP: &str = "FailedMapVolume";
+/// The step and the reason of a failure to attach beyond the node's limit.
+pub(crate) const ATTACH_LIMIT: &str = "VolumeAttachmentLimitExceeded";
 
 impl VolumeFailure {
+    /// Returns true if the pod must fail with this reason and message, because the node cannot attach more volumes.
+    pub fn rejects_pod(&self) -> bool {
+        self.reason == ATTACH_LIMIT
+    }
+
     /// Creates the failure of a setup step, such as `MountVolume.SetUp`.
     pub(crate) fn of_step(volume: &str, step: &str, spec_name: &str, error: &VolumeError) -> Self {
+        if step == ATTACH_LIMIT {
+            return Self {
+                volume: volume.to_owned(),
+                reason: ATTACH_LIMIT,
+                message: format!(
+                    "Node has reached its volume attachment limit, rejecting pod. unmounted volumes=[{volume}], \
+                     unattached volumes=[{volume}], failed to process volumes=[]: context deadline exceeded"
+                ),
+            };
+        }
         let reason = if step.starts_with("MapVolume") {
             FAILED_MAP
         } else {

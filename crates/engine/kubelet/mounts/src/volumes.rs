@@ -93,6 +93,12 @@ impl Volumes {
         inner.tasks.wait().await;
     }
 
+    /// Updates the CSINode's attach limits for drivers that set `nodeAllocatableUpdatePeriodSeconds`. Runs until the
+    /// future is dropped.
+    pub async fn update_attach_limits(self) {
+        self.inner.csi.update_attach_limits().await;
+    }
+
     /// Sets up all volumes that a pod's containers use. Ready volumes are skipped, so repeated calls are cheap. Call it
     /// whenever the pod changes: downward API files may expose its labels, and ephemeral containers may use more
     /// volumes. After the first success, file sources and tokens are refreshed in the background.

@@ -8,6 +8,7 @@ mod capability;
 pub(crate) mod data;
 mod driver;
 mod in_use;
+mod limits;
 mod mount;
 pub(crate) mod names;
 mod node;

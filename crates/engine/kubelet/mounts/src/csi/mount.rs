@@ -18,6 +18,8 @@ use tokio_util::sync::CancellationToken;
 use super::data::VolumeData;
 use super::driver::{Driver, NodeCapability};
 use super::in_use::InUse;
+use super::limits::{AttachLimits, update_period};
+use super::node::CsiNodePublisher;
 use super::registry::Drivers;
 use super::v1::{
     CapacityRange, NodeExpandVolumeRequest, NodeGetVolumeStatsRequest, NodePublishVolumeRequest,
@@ -26,6 +28,7 @@ use super::v1::{
 use super::{capability, names};
 use crate::api::with_timeout;
 use crate::blocking::blocking;
+use crate::error::ATTACH_LIMIT;
 use crate::layout::{CSI, Layout};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 use crate::plan::{CsiVolume, Owners};
@@ -121,10 +124,14 @@ impl Csi {
         // Keeps the volume in use until staging takes over.
         let _wanted = needs_attachment.then(|| self.in_use.want(&names::unique(&volume.driver, &volume.handle)));
         let context = match needs_attachment {
-            true => self
-                .wait_for_attachment(volume, request.stop)
-                .await
-                .map_err(failed(steps.wait))?,
+            true => match self.wait_for_attachment(volume, request.stop).await {
+                Ok(context) => context,
+                Err(error) => {
+                    let is_over_limit = Box::pin(self.exceeds_attach_limit(request, &driver_spec)).await;
+                    let step = if is_over_limit { ATTACH_LIMIT } else { steps.wait };
+                    return Err(StepError { step, error });
+                }
+            },
             false => BTreeMap::new(),
         };
         let cancelled = |step| StepError {
@@ -139,6 +146,27 @@ impl Csi {
             () = request.stop.cancelled() => Err(cancelled(steps.set_up)),
             path = self.publish(request, &driver, &driver_spec, &context, staging) => path.map_err(failed(steps.set_up)),
         }
+    }
+
+    fn attach_limits(&self) -> AttachLimits<'_> {
+        AttachLimits {
+            drivers: &self.drivers,
+            publisher: CsiNodePublisher {
+                client: self.client.clone(),
+                node_name: self.node_name.clone(),
+            },
+        }
+    }
+
+    /// Keeps the attach limits in the CSINode current. Never returns.
+    pub async fn update_attach_limits(&self) {
+        self.attach_limits().run(&self.infos).await;
+    }
+
+    async fn exceeds_attach_limit(&self, request: &Request<'_>, driver_spec: &CSIDriverSpec) -> bool {
+        let limits = self.attach_limits();
+        let checking = request.stop.run_until_cancelled(limits.is_exceeded_by(request.volume));
+        update_period(driver_spec).is_some() && checking.await == Some(true)
     }
 
     /// Waits until a volume is attached, and returns the publish context from its VolumeAttachment.
@@ -285,8 +313,8 @@ impl Csi {
         if driver_spec.pod_info_on_mount == Some(true) {
             attributes.extend(pod_attributes(request.pod, volume.is_ephemeral));
         }
-        attributes.extend(self.token_attributes(request.pod, driver_spec).await?);
-        let publish = NodePublishVolumeRequest {
+        let tokens = self.token_attributes(request.pod, driver_spec).await?;
+        let mut publish = NodePublishVolumeRequest {
             volume_id: volume.handle.clone(),
             publish_context: context.clone(),
             staging_target_path: staging.as_deref().map(text).transpose()?.unwrap_or_default(),
@@ -298,6 +326,7 @@ impl Csi {
                 .await?,
             volume_context: attributes,
         };
+        token_destination(&mut publish, driver_spec).extend(tokens);
         driver.publish(publish).await?;
         let takes_group = capability::takes_group(volume, driver_spec.fs_group_policy.as_deref());
         let ownership = request.owners.ownership(volume.is_read_only);
@@ -322,7 +351,7 @@ impl Csi {
         }
     }
 
-    /// Returns the service account tokens that the driver requests, as one volume context entry.
+    /// Returns the service account tokens that the driver requests, as one map entry.
     async fn token_attributes(
         &self,
         pod: &Pod,
@@ -429,6 +458,17 @@ fn attached(attachment: VolumeAttachment) -> Result<Option<BTreeMap<String, Stri
     }
 }
 
+/// Returns the map that carries service account tokens. Drivers keep `secrets` out of their logs.
+fn token_destination<'r>(
+    request: &'r mut NodePublishVolumeRequest,
+    driver_spec: &CSIDriverSpec,
+) -> &'r mut BTreeMap<String, String> {
+    match driver_spec.service_account_token_in_secrets {
+        Some(true) => &mut request.secrets,
+        _ => &mut request.volume_context,
+    }
+}
+
 fn check_lifecycle(volume: &CsiVolume, driver_spec: &CSIDriverSpec) -> Result<(), VolumeError> {
     let wanted = VolumeData::lifecycle(volume.is_ephemeral);
     let persistent_only = vec![VolumeData::lifecycle(false).to_owned()];
@@ -502,5 +542,18 @@ mod tests {
         assert_eq!(attached(done).unwrap().unwrap()["a"], "b");
         let refused = attachment(json!({"status": {"attached": false, "attachError": {"message": "no"}}}));
         assert_eq!(attached(refused).unwrap_err().to_string(), "no");
+    }
+
+    #[test]
+    fn tokens_are_secrets_only_if_the_driver_asks() {
+        for (in_secrets, expected) in [(None, (0, 1)), (Some(false), (0, 1)), (Some(true), (1, 0))] {
+            let spec = CSIDriverSpec {
+                service_account_token_in_secrets: in_secrets,
+                ..CSIDriverSpec::default()
+            };
+            let mut request = NodePublishVolumeRequest::default();
+            token_destination(&mut request, &spec).insert("tokens".to_owned(), "{}".to_owned());
+            assert_eq!((request.secrets.len(), request.volume_context.len()), expected);
+        }
     }
 }

@@ -55,6 +55,16 @@ impl CsiNodePublisher {
         .await
     }
 
+    /// Updates the attach limit of a driver, if it is still published.
+    pub async fn set_limit(&self, driver: &str, info: &NodeGetInfoResponse) -> Result<(), VolumeError> {
+        let limit = entry(driver, info).allocatable;
+        self.change(|drivers| {
+            let own = drivers.iter_mut().find(|own| own.name == driver);
+            own.is_some_and(|own| std::mem::replace(&mut own.allocatable, limit.clone()) != limit)
+        })
+        .await
+    }
+
     /// Removes a driver from the CSINode and the Node's annotation.
     pub async fn remove(&self, driver: &str) -> Result<(), VolumeError> {
         self.change(|drivers| {

@@ -38,6 +38,10 @@ pub(crate) struct Drivers {
 }
 
 impl Drivers {
+    pub fn names(&self) -> Vec<String> {
+        self.by_name.read().keys().cloned().collect()
+    }
+
     /// Returns a registered driver.
     ///
     /// # Errors

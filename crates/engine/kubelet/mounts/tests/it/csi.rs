@@ -178,3 +178,24 @@ fn block_volume_is_published_as_a_device() {
         world.end().await;
     });
 }
+
+#[test]
+fn attach_limit_is_updated_periodically() {
+    isolated(async {
+        let (world, _driver) = world("Filesystem").await;
+        let path = format!("/apis/storage.k8s.io/v1/csidrivers/{NAME}");
+        let mut about = world.api.get(&path).unwrap();
+        about["spec"]["nodeAllocatableUpdatePeriodSeconds"] = json!(1);
+        world.api.put(&path, about);
+        let mut node = world.api.get(CSI_NODE).unwrap();
+        node["spec"]["drivers"][0]["allocatable"]["count"] = json!(1);
+        world.api.put(CSI_NODE, node);
+        let updating = tokio::spawn(world.volumes.clone().update_attach_limits());
+        until("the driver's limit", || {
+            world.api.get(CSI_NODE).unwrap()["spec"]["drivers"][0]["allocatable"]["count"] == 7
+        })
+        .await;
+        updating.abort();
+        world.end().await;
+    });
+}
