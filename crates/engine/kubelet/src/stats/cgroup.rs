@@ -108,6 +108,17 @@ impl CgroupStats {
     }
 }
 
+/// Returns the cgroup of a container. With systemd's driver its name has a prefix and a suffix.
+pub(crate) fn container_cgroup(cgroups: &Cgroups, group: &str, id: &str) -> String {
+    let entries = std::fs::read_dir(cgroups.folder("pids", group))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
+    let found = names.find(|name| name.contains(id) && !name.contains("conmon"));
+    format!("{group}/{}", found.as_deref().unwrap_or(id))
+}
+
 fn number(text: &str) -> Option<f64> {
     text.trim().parse().ok()
 }

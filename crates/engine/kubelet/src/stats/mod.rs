@@ -2,6 +2,7 @@
 
 pub(crate) mod cgroup;
 mod node;
+pub(crate) mod pressure;
 mod provider;
 mod summary;
 

@@ -1,5 +1,6 @@
 //! `/metrics/cadvisor`: usage of the node, pods and containers, under cAdvisor's names and labels.
 
+use engenho_features::Feature;
 use engenho_podspec::CgroupVersion;
 use engenho_podspec::cgroups::pod_cgroup;
 use prometheus::proto::MetricFamily;
@@ -11,7 +12,8 @@ use crate::clock;
 use crate::handle::KubeletHandle;
 use crate::pod_view::PodView;
 use crate::server::uid_of;
-use crate::stats::cgroup::CgroupStats;
+use crate::stats::cgroup::{CgroupStats, container_cgroup};
+use crate::stats::pressure::Psi;
 use crate::stats::{PodStats, Summary};
 
 /// Returns all metric families. Blocks on file reads.
@@ -21,6 +23,7 @@ pub(super) fn gather(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFa
         families: Families::default(),
         cgroups: &kubelet.server.cgroups,
         version: settings.cgroup_version,
+        has_psi: settings.features.enabled(Feature::KubeletPSI),
     };
     for (metric, resource) in [
         (("machine_cpu_cores", "Number of logical CPU cores"), "cpu"),
@@ -37,6 +40,7 @@ pub(super) fn gather(kubelet: &KubeletHandle, summary: &Summary) -> Vec<MetricFa
         &labels("/", "", "", "", "", ""),
         (node.cpu.as_ref(), node.memory.as_ref()),
     );
+    all.pressure(&labels("/", "", "", "", "", ""), "/");
     let views = kubelet.pods();
     for stats in &summary.pods {
         if let Some(view) = views.iter().find(|view| uid_of(&view.pod) == stats.pod_ref.uid) {
@@ -68,6 +72,7 @@ struct Collector<'a> {
     families: Families,
     cgroups: &'a Cgroups,
     version: CgroupVersion,
+    has_psi: bool,
 }
 
 impl Collector<'_> {
@@ -85,7 +90,7 @@ impl Collector<'_> {
             let Some(run) = view.containers.iter().find(|run| run.name == container.name) else {
                 continue;
             };
-            let id = self.child(group, &run.id);
+            let id = container_cgroup(self.cgroups, group, &run.id);
             pid = pid.or_else(|| self.first_process(&id));
             let wanted = crate::pods::container(&view.pod, &run.name);
             let image = wanted.and_then(|container| container.image.clone()).unwrap_or_default();
@@ -109,15 +114,51 @@ impl Collector<'_> {
         }
     }
 
-    /// Returns the cgroup of a container. With systemd's driver its name has a prefix and a suffix.
-    fn child(&self, group: &str, id: &str) -> String {
-        let entries = std::fs::read_dir(self.cgroups.folder("pids", group))
-            .into_iter()
-            .flatten()
-            .flatten();
-        let mut names = entries.filter_map(|entry| entry.file_name().into_string().ok());
-        let found = names.find(|name| name.contains(id) && !name.contains("conmon"));
-        format!("{group}/{}", found.as_deref().unwrap_or(id))
+    /// Adds pressure stall information.
+    fn pressure(&mut self, labels: Labels<'_>, group: &str) {
+        if !self.has_psi {
+            return;
+        }
+        for (resource, full, some) in [
+            (
+                "cpu",
+                (
+                    "container_pressure_cpu_stalled_seconds_total",
+                    "Time in which all tasks waited for CPU",
+                ),
+                (
+                    "container_pressure_cpu_waiting_seconds_total",
+                    "Time in which some task waited for CPU",
+                ),
+            ),
+            (
+                "memory",
+                (
+                    "container_pressure_memory_stalled_seconds_total",
+                    "Time in which all tasks waited for memory",
+                ),
+                (
+                    "container_pressure_memory_waiting_seconds_total",
+                    "Time in which some task waited for memory",
+                ),
+            ),
+            (
+                "io",
+                (
+                    "container_pressure_io_stalled_seconds_total",
+                    "Time in which all tasks waited for I/O",
+                ),
+                (
+                    "container_pressure_io_waiting_seconds_total",
+                    "Time in which some task waited for I/O",
+                ),
+            ),
+        ] {
+            if let Some(psi) = Psi::read(self.cgroups, group, resource) {
+                self.families.add(full, labels, Some(psi.full.total as f64 / 1e6), None);
+                self.families.add(some, labels, Some(psi.some.total as f64 / 1e6), None);
+            }
+        }
     }
 
     fn first_process(&self, group: &str) -> Option<i32> {
@@ -172,6 +213,7 @@ impl Collector<'_> {
     }
 
     fn cgroup(&mut self, labels: Labels<'_>, group: &str) {
+        self.pressure(labels, group);
         let stats = CgroupStats::read(self.cgroups, self.version, group);
         #[rustfmt::skip]
         let samples = [

@@ -3,7 +3,11 @@
 mod cadvisor;
 mod family;
 mod kubelet;
+mod pressure;
 
+use std::sync::Arc;
+
+use engenho_features::Feature;
 use http::{Response, StatusCode};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use prometheus::TextEncoder;
@@ -25,7 +29,7 @@ pub(super) async fn summary(kubelet: &KubeletHandle, query: &str) -> Result<Resp
     let summary = kubelet.statistics().await;
     let mut pairs = form_urlencoded::parse(query.as_bytes());
     if !pairs.any(|(name, value)| name == "only_cpu_and_memory" && value == "true") {
-        return json(&*summary);
+        return with_pressure(kubelet, summary, &["cpu", "memory", "io"]).await;
     }
     let mut cpu_and_memory = Summary::clone(&summary);
     let node = &mut cpu_and_memory.node;
@@ -37,7 +41,20 @@ pub(super) async fn summary(kubelet: &KubeletHandle, query: &str) -> Result<Resp
             (container.rootfs, container.logs) = (None, None);
         }
     }
-    json(&cpu_and_memory)
+    with_pressure(kubelet, Arc::new(cpu_and_memory), &["cpu", "memory"]).await
+}
+
+async fn with_pressure(
+    kubelet: &KubeletHandle,
+    summary: Arc<Summary>,
+    resources: &'static [&'static str],
+) -> Result<Response<Body>, RequestError> {
+    if !kubelet.settings().features.enabled(Feature::KubeletPSI) {
+        return json(&*summary);
+    }
+    let kubelet = kubelet.clone();
+    let added = tokio::task::spawn_blocking(move || pressure::add_to(&summary, &kubelet, resources)).await;
+    json(&added.map_err(|error| RequestError::internal(error.to_string()))?)
 }
 
 impl Inner {
