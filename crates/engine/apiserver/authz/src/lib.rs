@@ -31,7 +31,7 @@ pub use aggregate::{AggregateError, Aggregated, aggregate};
 pub use attributes::{Attributes, Decision, Identity, Verdict};
 pub use authn::{CertificateError, TokenFileError, TokenTable, identity_from_certificate, service_account_identity};
 pub use graph::NodeGraph;
-pub use node::{NODE_RULES_UNKNOWN, authorize_node, node_name};
+pub use node::{NODE_RULES_UNKNOWN, authorize_node, authorize_node_for_version, node_name};
 pub use policy::{Policy, SkippedObject};
 pub use privilege::{EscalationError, RbacWrite, rbac_escalation_allowed, rbac_escalation_question};
 pub use review::{NonResourceRule, ResourceRule, RuleReview};

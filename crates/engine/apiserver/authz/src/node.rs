@@ -8,6 +8,8 @@ use std::sync::OnceLock;
 use engenho_apimachinery::quote::go_quoted;
 use engenho_apimachinery::selector::FieldSelector;
 use engenho_catalog::boot;
+use engenho_catalog::embedded::{IMPLIED, PerVersion, VERSIONS, slot};
+use engenho_features::KubernetesVersion;
 
 use crate::attributes::{Attributes, Decision, Identity};
 use crate::graph::Vertex;
@@ -36,10 +38,10 @@ pub fn node_name(identity: &Identity) -> Option<&str> {
 }
 
 /// Returns the rules of the `system:node` ClusterRole, which apply to every node.
-fn node_rules() -> &'static [PolicyRule] {
-    static RULES: OnceLock<Vec<PolicyRule>> = OnceLock::new();
-    RULES.get_or_init(|| {
-        boot::objects()
+fn node_rules(kubernetes: KubernetesVersion) -> &'static [PolicyRule] {
+    static RULES: PerVersion<OnceLock<Vec<PolicyRule>>> = [const { OnceLock::new() }; VERSIONS];
+    RULES[slot(kubernetes)].get_or_init(|| {
+        boot::objects_for_version(kubernetes)
             .find(|o| o["kind"] == "ClusterRole" && o["metadata"]["name"] == "system:node")
             .and_then(|role| objects::read::<RoleObject>(&role).ok())
             .map(|role| role.rules)
@@ -54,6 +56,15 @@ fn no(reason: impl Into<String>) -> Decision {
 /// Authorizes a node's request. Returns no opinion for other users. `related` queries the graph for the requesting
 /// node.
 pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision {
+    authorize_node_for_version(IMPLIED, attributes, related)
+}
+
+/// Like [`authorize_node`], with the rules of the given Kubernetes version instead of 1.34's.
+pub fn authorize_node_for_version(
+    kubernetes: KubernetesVersion,
+    attributes: &Attributes,
+    related: Related<'_>,
+) -> Decision {
     let Some(node) = node_name(&attributes.identity) else {
         return no("");
     };
@@ -85,7 +96,7 @@ pub fn authorize_node(attributes: &Attributes, related: Related<'_>) -> Decision
             _ => {}
         }
     }
-    if node_rules().iter().any(|rule| rule.allows(attributes)) {
+    if node_rules(kubernetes).iter().any(|rule| rule.allows(attributes)) {
         Decision::allow("")
     } else {
         no("")

@@ -7,6 +7,7 @@ use engenho_catalog::catalog::version_order;
 use engenho_catalog::resource::{CustomSchema, Published, SchemaSource};
 use engenho_catalog::schema::Dialect;
 use engenho_catalog::{GroupVersionKind, Node, Resource, Str, Subresource, Verb, VerbSet, schema};
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -107,6 +108,8 @@ pub struct Version {
     pub deprecation: Option<String>,
     /// The structural schema as JSON, and compiled. Many kinds never have an object, so it is compiled on first use.
     schema: Option<(Box<str>, OnceLock<Schema>)>,
+    /// The Kubernetes version whose formats the schema enforces.
+    kubernetes: KubernetesVersion,
     /// True if the status subresource is enabled.
     pub has_status: bool,
     /// The scale subresource.
@@ -125,6 +128,14 @@ impl Definition {
     /// # Errors
     /// Fails if the CRD cannot be served yet.
     pub fn compile(crd: &Value) -> Result<Definition, CompileError> {
+        Self::compile_for_version(crd, KubernetesVersion::V1_34)
+    }
+
+    /// Like [`Definition::compile`], with the validation of the given Kubernetes version instead of 1.34's.
+    ///
+    /// # Errors
+    /// Fails if the CRD cannot be served yet.
+    pub fn compile_for_version(crd: &Value, kubernetes: KubernetesVersion) -> Result<Definition, CompileError> {
         let name = text(&crd["metadata"]["name"]).to_owned();
         let spec = &crd["spec"];
         let accepted = Names::read(&crd["status"]["acceptedNames"]);
@@ -146,7 +157,10 @@ impl Definition {
             uid: text(&crd["metadata"]["uid"]).to_owned(),
             group: text(&spec["group"]).to_owned(),
             namespaced: text(&spec["scope"]) == "Namespaced",
-            versions: listed.iter().map(|version| Version::compile(crd, version)).collect(),
+            versions: listed
+                .iter()
+                .map(|version| Version::compile(crd, version, kubernetes))
+                .collect(),
             storage,
             established: conditions::is_true(crd, "Established"),
             terminating: conditions::is_true(crd, "Terminating"),
@@ -306,7 +320,7 @@ fn whole_numbers(value: &mut Value) {
 }
 
 impl Version {
-    fn compile(crd: &Value, version: &Value) -> Version {
+    fn compile(crd: &Value, version: &Value, kubernetes: KubernetesVersion) -> Version {
         let spec = &crd["spec"];
         let schema = &version["schema"]["openAPIV3Schema"];
         let selectable = items(&version["selectableFields"]).iter().filter_map(|field| {
@@ -319,6 +333,7 @@ impl Version {
             served: flag(&version["served"]),
             deprecation: flag(&version["deprecated"]).then(|| deprecation(spec, version)),
             schema: schema.is_object().then(|| (schema.to_string().into(), OnceLock::new())),
+            kubernetes,
             has_status: version["subresources"]["status"].is_object(),
             scale: Scale::read(&version["subresources"]["scale"]),
             columns: table::columns(version),
@@ -330,7 +345,9 @@ impl Version {
     /// Returns the structural schema.
     pub fn schema(&self) -> Option<&Schema> {
         let (json, compiled) = self.schema.as_ref()?;
-        Some(compiled.get_or_init(|| Schema::compile(&serde_json::from_str(json).unwrap_or_default())))
+        Some(compiled.get_or_init(|| {
+            Schema::compile_for_version(&serde_json::from_str(json).unwrap_or_default(), self.kubernetes)
+        }))
     }
 
     /// Decodes a request body: prunes unknown fields and nulls that are neither nullable nor defaulted. Returns the

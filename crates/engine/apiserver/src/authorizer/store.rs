@@ -6,9 +6,10 @@ use async_trait::async_trait;
 use engenho_authz::union::RulesUnion;
 use engenho_authz::{
     Attributes, Decision, EscalationError, GROUP_MASTERS, Identity, NODE_RULES_UNKNOWN, NonResourceRule, Policy,
-    RbacWrite, ResourceRule, RuleReview, Union, Verdict, aggregate, authorize_node, node_name, rbac_escalation_allowed,
-    rbac_escalation_question,
+    RbacWrite, ResourceRule, RuleReview, Union, Verdict, aggregate, authorize_node_for_version, node_name,
+    rbac_escalation_allowed, rbac_escalation_question,
 };
+use engenho_features::Features;
 use engenho_store::{KeyRange, RangeRequest, Store};
 use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
@@ -29,6 +30,7 @@ pub struct StoreAuthorizer {
     state: Mutex<State>,
     nodes: NodeGraphCache,
     chain: Arc<AuthorizerChain>,
+    features: Features,
 }
 
 #[derive(Default)]
@@ -63,7 +65,14 @@ impl StoreAuthorizer {
             state: Mutex::default(),
             nodes: NodeGraphCache::default(),
             chain,
+            features: Features::default(),
         }
+    }
+
+    /// Sets the Kubernetes version of the Node authorizer's rules. The default is 1.34.
+    #[must_use]
+    pub fn with_features(self, features: Features) -> Self {
+        Self { features, ..self }
     }
 
     /// Returns the RBAC policy as of the local replica's latest revision.
@@ -138,7 +147,7 @@ impl StoreAuthorizer {
             let current = match &link.kind {
                 Kind::Node => {
                     let node = node_name(&attributes.identity).unwrap_or_default();
-                    authorize_node(attributes, &|from, namespace, name| {
+                    authorize_node_for_version(self.features.version(), attributes, &|from, namespace, name| {
                         self.nodes.leads(&self.store, node, from, namespace, name)
                     })
                 }

@@ -21,12 +21,16 @@ use crate::strategy::{convert, fields, services};
 const MANAGER: &str = "kube-apiserver";
 /// Maximum number of objects per transaction, below etcd's limit.
 const OBJECTS_MAX: usize = 100;
+/// Maximum number of attempts to reconcile an object that others write at the same time.
+const RESTORE_ATTEMPTS_MAX: usize = 3;
 
 /// Creates the missing bootstrap objects, reconciles the default roles and bindings, and returns the number of objects
 /// written. Call it on the leader with its term as `fence`, so that a deposed leader's call writes nothing.
+///
+/// Reconciliation only adds rules and subjects, so a server of an older version does not undo that of a newer one.
 pub fn bootstrap(api: &ApiServer, fence: Option<u64>) -> BoxFuture<'_, Result<usize, Status>> {
     Box::pin(async move {
-        let objects = boot::objects()
+        let objects = boot::objects_for_version(api.options().features.version())
             .chain([token_tracking(api)])
             .chain((!api.options().without_metrics_api).then(roles::metrics_reader))
             .chain(roles::of_other_controllers())
@@ -116,13 +120,31 @@ async fn restore(
     fence: Option<u64>,
 ) -> Result<bool, Status> {
     let storage = api.storage();
+    for _ in 0..RESTORE_ATTEMPTS_MAX {
+        if let Some(written) = try_restore(api, resource, key, expected, fence).await? {
+            return Ok(written);
+        }
+        storage.linearize().await.map_err(|e| storage.read_status(&e))?;
+    }
+    Err(Status::unavailable(&format!("too many conflicting changes to {key}")))
+}
+
+/// Makes one attempt of [`restore`]. Returns `None` after a conflict.
+async fn try_restore(
+    api: &ApiServer,
+    resource: &Resource,
+    key: &str,
+    expected: &Value,
+    fence: Option<u64>,
+) -> Result<Option<bool>, Status> {
+    let storage = api.storage();
     let Some(stored) = storage.get(key)? else {
-        return Ok(false);
+        return Ok(Some(false));
     };
     let existing: Value = parse_stored(&stored.bytes)?;
     let mut extras = TxnExtras::default();
     let written = match reconcile(expected, &existing) {
-        None => return Ok(false),
+        None => return Ok(Some(false)),
         Some(Reconciled::Update(object)) => {
             let now = times::seconds(api.inner.deps.clock.unix_ms());
             let object = fields::update(resource, "", Some(&existing), object, MANAGER, &now);
@@ -143,7 +165,7 @@ async fn restore(
     if written {
         tracing::info!(key, "reconciled default RBAC object");
     }
-    Ok(written)
+    Ok(written.then_some(true))
 }
 
 /// Sets the uid and the timestamps of a new object.

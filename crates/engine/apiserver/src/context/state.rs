@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use engenho_catalog::Catalog;
 use engenho_features::Features;
+use engenho_protobuf::Codec;
 use engenho_sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
@@ -63,7 +64,11 @@ pub(crate) struct ServerState {
 
 impl ServerState {
     /// Creates the state with empty caches.
-    pub fn new(deps: Deps, loopback: Loopback) -> Self {
+    pub fn new(mut deps: Deps, loopback: Loopback) -> Self {
+        let version = deps.options.features.version();
+        if deps.version.minor.parse::<u32>() != Ok(version.minor()) {
+            deps.version = deps.version.for_version(version);
+        }
         let timeout = Duration::from_millis(deps.options.consensus_timeout_ms);
         let storage = Storage::new(
             deps.store.clone(),
@@ -73,6 +78,7 @@ impl ServerState {
         );
         let metrics = Metrics::default();
         let customs = Arc::new(CustomResources::new(
+            version,
             deps.outbound.is_some() && !deps.options.without_metrics_api,
             &deps.options.extensions.kinds,
         ));
@@ -93,7 +99,7 @@ impl ServerState {
             write_locks: KeyedMutex::default(),
             policies: Policies::default(),
             webhooks: Webhooks::default(),
-            aggregator: Aggregator::default(),
+            aggregator: Aggregator::new(Catalog::for_version(version)),
             usages: UsageCache::default(),
             indexes: Indexes::default(),
             encodings: Encodings::default(),
@@ -114,6 +120,11 @@ impl ServerState {
         Catalog::for_version(self.features().version())
     }
 
+    /// Returns the protobuf codec of the served Kubernetes version.
+    pub fn protobuf(&self) -> Codec {
+        Codec::for_version(self.features().version())
+    }
+
     /// Returns the state needed for outgoing requests.
     pub fn egress(&self) -> Egress<'_> {
         Egress {
@@ -121,6 +132,8 @@ impl ServerState {
             storage: &self.storage,
             entropy: &*self.deps.entropy,
             drain: &self.drain,
+            catalog: self.builtin(),
+            cluster_domain: &self.deps.options.cluster_domain,
         }
     }
 

@@ -78,8 +78,8 @@ impl RemoteApiService {
 }
 
 /// Cache of the remote APIServices. After a change, the next request reloads it from the local replica.
-#[derive(Default)]
 pub(crate) struct Aggregator {
+    builtin: &'static Catalog,
     state: Mutex<State>,
 }
 
@@ -96,6 +96,14 @@ impl fmt::Debug for Aggregator {
 }
 
 impl Aggregator {
+    /// Creates an empty cache.
+    pub fn new(builtin: &'static Catalog) -> Self {
+        Self {
+            builtin,
+            state: Mutex::default(),
+        }
+    }
+
     /// Returns the APIService that serves a path, if it is a remote one.
     pub fn remote(&self, storage: &Storage, path: &str) -> Result<Option<Arc<RemoteApiService>>, Status> {
         if !path.starts_with("/apis/") && !path.starts_with("/openapi/v3/apis/") {
@@ -115,7 +123,7 @@ impl Aggregator {
             for kv in &found.kvs {
                 let object = parse_stored(&storage.open(kv)?.bytes)?;
                 let remote = RemoteApiService::read(&object);
-                let own = |of: &RemoteApiService| of.group.is_empty() || Catalog::builtin().group(&of.group).is_some();
+                let own = |of: &RemoteApiService| of.group.is_empty() || self.builtin.group(&of.group).is_some();
                 if let Some(remote) = remote.filter(|remote| !own(remote)) {
                     all.insert((remote.group.clone(), remote.version.clone()), Arc::new(remote));
                 }

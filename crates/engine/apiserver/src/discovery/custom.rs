@@ -9,6 +9,7 @@ use engenho_apimachinery::json::text;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::conversion::{self, ReviewVersion};
 use engenho_crd::{Definition, Version};
+use engenho_features::KubernetesVersion;
 use engenho_store::{KeyRange, KeyValue, RangeRequest, Store};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -118,11 +119,12 @@ impl ServedApis {
     /// Combines the built-in resources with those of the CRDs. A CRD never replaces a built-in resource, but it does
     /// replace `metrics.k8s.io`, which is served if `has_usage`. Unchanged OpenAPI documents are reused from `before`.
     fn of<'a>(
+        kubernetes: KubernetesVersion,
         definitions: impl IntoIterator<Item = &'a Compiled>,
         has_usage: bool,
         before: Option<&ServedApis>,
     ) -> ServedApis {
-        let builtin = Catalog::builtin();
+        let builtin = Catalog::for_version(kubernetes);
         let mut catalog = builtin.clone();
         let mut customs = BTreeMap::new();
         for compiled in definitions {
@@ -198,6 +200,7 @@ impl ServedApis {
 
 /// Cache of the served APIs. CRDs are compiled on first use, and again before the next request after one changes.
 pub(crate) struct CustomResources {
+    kubernetes: KubernetesVersion,
     has_usage: bool,
     state: Mutex<State>,
 }
@@ -224,14 +227,14 @@ struct Compiled {
 }
 
 impl Compiled {
-    fn of(kv: &KeyValue) -> Self {
+    fn of(kv: &KeyValue, kubernetes: KubernetesVersion) -> Self {
         let crd: Value = serde_json::from_slice(&kv.value).unwrap_or_default();
         let form = format!("{}{}", crd["spec"], crd["status"]["acceptedNames"]);
         Self {
             revision: kv.mod_revision,
             deleted: object::is_terminating(&crd),
             // A CRD is not served until its names are accepted.
-            definition: Definition::compile(&crd).ok().map(Arc::new),
+            definition: Definition::compile_for_version(&crd, kubernetes).ok().map(Arc::new),
             form: blake3::hash(form.as_bytes()),
             bundled: None,
         }
@@ -250,7 +253,7 @@ impl Compiled {
 
 impl CustomResources {
     /// Creates an empty cache. `has_usage` enables the built-in `metrics.k8s.io`.
-    pub fn new(has_usage: bool, kinds: &[&str]) -> Self {
+    pub fn new(kubernetes: KubernetesVersion, has_usage: bool, kinds: &[&str]) -> Self {
         let bundled = kinds
             .iter()
             .copied()
@@ -258,6 +261,7 @@ impl CustomResources {
             .map(Compiled::bundled)
             .collect();
         Self {
+            kubernetes,
             has_usage,
             state: Mutex::new(State {
                 bundled,
@@ -272,29 +276,30 @@ impl CustomResources {
         let unchanged = state.change_detector.is_unchanged(store);
         match state.served.as_ref().filter(|_| unchanged) {
             Some(served) => served.clone(),
-            None => compile(&mut state, self.has_usage, store),
+            None => compile(&mut state, self.kubernetes, self.has_usage, store),
         }
     }
 }
 
-fn compile(state: &mut State, has_usage: bool, store: &Arc<Store>) -> Arc<ServedApis> {
+fn compile(state: &mut State, kubernetes: KubernetesVersion, has_usage: bool, store: &Arc<Store>) -> Arc<ServedApis> {
     let read = match store.range(&RangeRequest::new(KeyRange::prefix(PREFIX))) {
         Ok(read) => read,
         Err(error) => {
             tracing::error!(%error, "failed to list CRDs; keeping the previously served resources");
             return state
                 .served
-                .get_or_insert_with(|| Arc::new(ServedApis::of([], has_usage, None)))
+                .get_or_insert_with(|| Arc::new(ServedApis::of(kubernetes, [], has_usage, None)))
                 .clone();
         }
     };
     let mut before = std::mem::take(&mut state.compiled);
     for kv in &read.kvs {
         let known = before.remove(&kv.key).filter(|of| of.revision == kv.mod_revision);
-        let compiled = known.unwrap_or_else(|| Compiled::of(kv));
+        let compiled = known.unwrap_or_else(|| Compiled::of(kv, kubernetes));
         state.compiled.insert(kv.key.clone(), compiled);
     }
     let served = Arc::new(ServedApis::of(
+        kubernetes,
         state.compiled.values().chain(&state.bundled),
         has_usage,
         state.served.as_deref(),

@@ -52,7 +52,7 @@ impl Audit {
 
     /// Records the response. The event of a long-running request is completed when its body ends.
     pub async fn finish(mut self, scope: &Scope<'_>, response: &mut Response<Body>) {
-        record_outcome(&self.event, response).await;
+        record_outcome(scope, &self.event, response).await;
         if scope.is_long_running {
             self.event.started();
             let ended = CompletionGuard::of(Arc::clone(&self.event));
@@ -67,7 +67,7 @@ impl Audit {
 
 /// Records the response in the audit event. A buffered body is decoded if the audit level includes response bodies or
 /// if it may be a Status. Proxied responses are never decoded.
-async fn record_outcome(audited: &AuditContext, response: &mut Response<Body>) {
+async fn record_outcome(scope: &Scope<'_>, audited: &AuditContext, response: &mut Response<Body>) {
     let code = response.status().as_u16();
     if response.extensions().get::<ProxiedResponse>().is_some() {
         return audited.outcome(code, None);
@@ -92,7 +92,7 @@ async fn record_outcome(audited: &AuditContext, response: &mut Response<Body>) {
     let value: Option<Value> = match kind.and_then(|kind| kind.split(';').next()) {
         Some("application/json") => serde_json::from_slice(&bytes).ok(),
         Some("application/yaml") => engenho_yaml::decode(&bytes).ok().map(|read| read.value),
-        Some("application/vnd.kubernetes.protobuf") => engenho_protobuf::decode(&bytes, None).ok(),
+        Some("application/vnd.kubernetes.protobuf") => scope.server.protobuf().decode(&bytes, None).ok(),
         _ => None,
     };
     *response.body_mut() = body::full(bytes);

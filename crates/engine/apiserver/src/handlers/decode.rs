@@ -33,17 +33,18 @@ pub(crate) async fn body(context: &Context, options: &WriteOptions) -> Result<Va
     };
     strategy::default(context, &mut object);
     context.audit_object(&object);
-    if object["metadata"]["managedFields"].is_null() && resets_managers(&bytes, format, &expected) {
+    if object["metadata"]["managedFields"].is_null() && resets_managers(context, &bytes, format, &expected) {
         fields::mark_reset(&mut object);
     }
     Ok(object)
 }
 
 /// Returns whether the body has an empty `managedFields`. Only bodies that name the field are parsed again.
-fn resets_managers(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> bool {
+fn resets_managers(context: &Context, bytes: &Bytes, format: Format, expected: &Expected<'_>) -> bool {
     format != Format::Protobuf
         && str::from_utf8(bytes).is_ok_and(|text| text.contains("managedFields"))
-        && codec::parse(bytes, format, expected).is_ok_and(|parsed| fields::asks_for_reset(&parsed.value))
+        && codec::parse(bytes, format, expected, &context.catalog)
+            .is_ok_and(|parsed| fields::asks_for_reset(&parsed.value))
 }
 
 /// Reads and decodes a body whose kind is not the resource's own, such as a Binding or a Scale.

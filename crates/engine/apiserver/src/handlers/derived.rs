@@ -75,7 +75,12 @@ pub(super) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         }),
         _ => table::shape_list(context, &objects, metadata)?,
     };
-    Ok(respond::value(StatusCode::OK, &list, &context.output))
+    Ok(respond::value(
+        StatusCode::OK,
+        &list,
+        &context.output,
+        context.server.protobuf(),
+    ))
 }
 
 impl View {

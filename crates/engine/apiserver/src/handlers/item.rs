@@ -68,7 +68,8 @@ impl Item {
         if let Some(cached) = self.version.as_ref().and_then(|version| cache.get(version)) {
             return Some(cached);
         }
-        let message = engenho_protobuf::transcode(&resource.api_version(), &resource.kind, &self.bytes)?;
+        let codec = context.server.protobuf();
+        let message = codec.transcode(&resource.api_version(), &resource.kind, &self.bytes)?;
         let message = Bytes::copy_from_slice(&message);
         if let Some(version) = &self.version {
             cache.insert(version, message.clone());

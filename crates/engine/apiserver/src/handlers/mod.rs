@@ -98,7 +98,7 @@ async fn handle_resource(authorized: Authorized<'_>, request: Request<Body>) -> 
     let (server, info) = (authorized.server, authorized.info);
     let (served, found) = find(server, info).await;
     let Some(resource) = found.filter(|resource| !unserved::wrong_scope(resource, info)) else {
-        return unserved::unknown(info);
+        return unserved::unknown(server, info);
     };
     check_scope(&resource, info)?;
     let endpoint = Endpoint::of(&resource, &info.subresource);
@@ -200,7 +200,7 @@ async fn find(server: &ServerState, info: &RequestInfo) -> (Arc<ServedApis>, Opt
         (served, found)
     };
     let (served, found) = look();
-    if found.is_some() || unserved::is_builtin(&info.group) || server.storage.linearize().await.is_err() {
+    if found.is_some() || unserved::is_builtin(server, &info.group) || server.storage.linearize().await.is_err() {
         return (served, found);
     }
     look()

@@ -52,7 +52,7 @@ pub(crate) async fn handle(
                 shape: negotiate::Shape::Object,
                 pretty: true,
             };
-            Ok(respond::value(StatusCode::OK, &version, &output))
+            Ok(respond::value(StatusCode::OK, &version, &output, server.protobuf()))
         }
         ["openapi", "v2"] => {
             let names = [
@@ -180,7 +180,7 @@ async fn discover(
         _ => None,
     };
     let document = match parts {
-        ["apis"] if !remotes.is_empty() => document.and_then(|own| aggregate::groups(&remotes, &own)),
+        ["apis"] if !remotes.is_empty() => document.and_then(|own| aggregate::groups(server.builtin(), &remotes, &own)),
         ["apis", group] if of_others(group) => aggregate::group(&remotes, group, document.as_ref()),
         _ => document,
     };
@@ -200,7 +200,7 @@ async fn discover(
                 shape: negotiate::Shape::Object,
                 pretty: false,
             };
-            Ok(respond::value(StatusCode::OK, &value, &output))
+            Ok(respond::value(StatusCode::OK, &value, &output, server.protobuf()))
         }
     }
 }

@@ -17,7 +17,12 @@ impl Context {
     /// Responds with one object in the negotiated shape.
     pub(super) fn object(&self, code: StatusCode, object: &Value) -> Result<Response<Body>, Status> {
         let shaped = table::shape_object(self, object)?;
-        Ok(respond::value(code, shaped.as_ref().unwrap_or(object), &self.output))
+        Ok(respond::value(
+            code,
+            shaped.as_ref().unwrap_or(object),
+            &self.output,
+            self.server.protobuf(),
+        ))
     }
 
     /// Responds with the result of a create or an update.
@@ -53,12 +58,17 @@ impl Context {
     /// Responds with a Scale in the negotiated shape.
     pub(super) fn scale(&self, code: StatusCode, scale: &Value) -> Result<Response<Body>, Status> {
         let shaped = table::shape_scale(self, scale)?;
-        Ok(respond::value(code, shaped.as_ref().unwrap_or(scale), &self.output))
+        Ok(respond::value(
+            code,
+            shaped.as_ref().unwrap_or(scale),
+            &self.output,
+            self.server.protobuf(),
+        ))
     }
 
     /// Responds with a value as it is, never as a Table. Used for other kinds, such as a Status.
     pub(super) fn plain(&self, code: StatusCode, object: &Value) -> Response<Body> {
-        respond::value(code, object, &self.output)
+        respond::value(code, object, &self.output, self.server.protobuf())
     }
 
     /// Responds with the 201 Status of a binding or an eviction.

@@ -1,5 +1,6 @@
 //! Create-only resources that are never stored: SubjectAccessReview, TokenReview, the other reviews, and `bindings`.
 
+use engenho_validation::Validator;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 
@@ -117,7 +118,8 @@ async fn evaluate(context: &Context, kind: Review, review: &Value) -> Result<Val
 /// Validates a review. As upstream, the 422 names no kind.
 fn check(context: &Context, review: &Value) -> Result<(), Status> {
     let resource = &context.resource;
-    let errors = engenho_validation::create(&resource.group, &resource.version, &resource.plural, review);
+    let validator = Validator::new(context.features());
+    let errors = validator.create(&resource.group, &resource.version, &resource.plural, review);
     if errors.is_empty() {
         return Ok(());
     }

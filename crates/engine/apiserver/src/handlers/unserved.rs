@@ -1,17 +1,17 @@
 //! Error responses for unknown or ambiguous paths, and for verbs that custom resources do not support.
 
-use engenho_catalog::{Catalog, Resource};
+use engenho_catalog::Resource;
 use http::Response;
 
-use crate::context::Context;
+use crate::context::{Context, ServerState};
 use crate::handlers::nonresource::not_found;
 use crate::protocol::body::Body;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
 
 /// Returns the 404 for an unknown resource: a Status in built-in groups, and plain text in others.
-pub(crate) fn unknown(info: &RequestInfo) -> Result<Response<Body>, Status> {
-    if is_builtin(&info.group) {
+pub(crate) fn unknown(server: &ServerState, info: &RequestInfo) -> Result<Response<Body>, Status> {
+    if is_builtin(server, &info.group) {
         Err(Status::no_such_resource())
     } else {
         Ok(not_found())
@@ -46,8 +46,8 @@ pub(crate) fn check_name(name: &str) -> Result<(), Status> {
 }
 
 /// Returns whether an API group is built in.
-pub(crate) fn is_builtin(group: &str) -> bool {
-    Catalog::builtin().group(group).is_some()
+pub(crate) fn is_builtin(server: &ServerState, group: &str) -> bool {
+    server.builtin().group(group).is_some()
 }
 
 /// Returns whether the path's scope does not fit the resource. A namespaced resource can only be listed and watched

@@ -18,6 +18,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use engenho_catalog::Catalog;
 use http::{Request, Response};
 use revoada_core::env::Entropy;
 use tokio_util::sync::CancellationToken;
@@ -108,6 +109,10 @@ pub(crate) struct Egress<'a> {
     pub entropy: &'a dyn Entropy,
     /// Ends upgraded connections at shutdown.
     pub drain: &'a CancellationToken,
+    /// The built-in resources.
+    pub catalog: &'a Catalog,
+    /// DNS domain of the cluster's Services.
+    pub cluster_domain: &'a str,
 }
 
 /// A request whose response is buffered in memory.

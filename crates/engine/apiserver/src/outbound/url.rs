@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engenho_catalog::Catalog;
 use http::{HeaderValue, Request, Response, Uri, header};
 
 use super::services::{self, ServiceRef};
@@ -23,8 +22,11 @@ pub fn check_base(url: &str) -> Result<(), &'static str> {
     }
 }
 
-fn service(host: &str, port: u16) -> Option<ServiceRef<'_>> {
-    let host = host.strip_suffix(".cluster.local").unwrap_or(host);
+fn service<'a>(host: &'a str, port: u16, cluster_domain: &str) -> Option<ServiceRef<'a>> {
+    let host = host
+        .strip_suffix(cluster_domain)
+        .and_then(|rest| rest.strip_suffix('.'))
+        .unwrap_or(host);
     let (name, namespace) = host.strip_suffix(".svc")?.split_once('.')?;
     Some(ServiceRef { namespace, name, port })
 }
@@ -45,8 +47,8 @@ pub(crate) async fn fetch(
         uri.scheme_str() == Some("http"),
     );
     let port = uri.port_u16().unwrap_or(if is_plain { 80 } else { 443 });
-    let (host, port) = match service(name, port) {
-        Some(service) => services::resolve(egress.storage, Catalog::builtin(), egress.entropy, &service)
+    let (host, port) = match service(name, port, egress.cluster_domain) {
+        Some(service) => services::resolve(egress.storage, egress.catalog, egress.entropy, &service)
             .map_err(|status| status.message)?,
         None => (name.to_owned(), port),
     };
@@ -81,10 +83,12 @@ mod tests {
 
     #[test]
     fn service_names_are_recognised() {
-        let parsed = |host| service(host, 1).map(|service| (service.namespace, service.name));
+        let parsed = |host| service(host, 1, "cluster.local").map(|service| (service.namespace, service.name));
         assert_eq!(parsed("vault.infra.svc"), Some(("infra", "vault")));
         assert_eq!(parsed("vault.infra.svc.cluster.local"), Some(("infra", "vault")));
         assert_eq!(parsed("vault.svc.example.org"), None);
+        assert!(service("vault.infra.svc.corp.test", 1, "corp.test").is_some());
+        assert!(service("vault.infra.svc.cluster.local", 1, "corp.test").is_none());
     }
 
     #[test]

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use engenho_apimachinery::json::text;
-use engenho_catalog::Catalog;
 use http::{Request, StatusCode, header};
 use serde_json::Value;
 
@@ -124,7 +123,7 @@ impl WebhookClient {
                     name,
                     port: *port,
                 };
-                let found = services::resolve(egress.storage, Catalog::builtin(), egress.entropy, &of);
+                let found = services::resolve(egress.storage, egress.catalog, egress.entropy, &of);
                 let (host, port) = found.map_err(|status| status.message)?;
                 Ok(Destination {
                     host,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use engenho_catalog::{Catalog, Resource};
 use engenho_crd::{Definition, Version};
 use engenho_patch::{decode, prune, round_trip, typecheck};
-use engenho_protobuf::DecodeError;
+use engenho_protobuf::{Codec, DecodeError};
 use http::HeaderMap;
 use serde_json::Value;
 
@@ -93,11 +93,14 @@ fn no_json(error: &decode::DecodeError) -> String {
 }
 
 /// Parses a body without checking its kind.
-pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>) -> Result<Parsed, String> {
+pub fn parse(bytes: &Bytes, format: Format, expected: &Expected<'_>, catalog: &Catalog) -> Result<Parsed, String> {
     match format {
         Format::Protobuf => {
             let default = expected.api_version();
-            let value = engenho_protobuf::decode(bytes, Some((&default, expected.kind))).map_err(|e| e.to_string())?;
+            let codec = Codec::for_version(catalog.kubernetes_version());
+            let value = codec
+                .decode(bytes, Some((&default, expected.kind)))
+                .map_err(|e| e.to_string())?;
             Ok(Parsed {
                 value,
                 strict_errors: Vec::new(),
@@ -143,10 +146,10 @@ pub fn decode_object(
             }
         }
         (_, Format::Protobuf) => Parsed {
-            value: decode_protobuf(bytes, expected)?,
+            value: decode_protobuf(bytes, expected, catalog)?,
             strict_errors: Vec::new(),
         },
-        _ => parse(bytes, format, expected).map_err(unreadable)?,
+        _ => parse(bytes, format, expected, catalog).map_err(unreadable)?,
     };
     let mut value = parsed.value;
     if value.is_null() {
@@ -202,7 +205,7 @@ pub fn decode_custom(
                 strict_errors: duplicates.into_iter().chain(decoded.strict_errors).collect(),
             })
         }),
-        Format::Protobuf => parse(bytes, format, expected),
+        Format::Protobuf => parse(bytes, format, expected, catalog),
     };
     let parsed = parsed.map_err(|error| {
         Status::bad_request(format!(
@@ -238,9 +241,10 @@ pub fn decode_custom(
 }
 
 /// Decodes a protobuf body, with upstream's error messages.
-fn decode_protobuf(bytes: &Bytes, expected: &Expected<'_>) -> Result<Value, Status> {
+fn decode_protobuf(bytes: &Bytes, expected: &Expected<'_>, catalog: &Catalog) -> Result<Value, Status> {
     let (api_version, kind) = (expected.api_version(), expected.kind);
-    engenho_protobuf::decode(bytes, Some((&api_version, kind))).map_err(|error| {
+    let codec = Codec::for_version(catalog.kubernetes_version());
+    codec.decode(bytes, Some((&api_version, kind))).map_err(|error| {
         Status::bad_request(match &error {
             DecodeError::NoMagic => {
                 let mut head: String = bytes.iter().take(30).map(|byte| format!("{byte:02x}")).collect();

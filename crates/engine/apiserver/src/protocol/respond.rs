@@ -1,6 +1,7 @@
 //! Encoding of responses as JSON, YAML, protobuf or plain text, and `Warning` headers.
 
 use bytes::Bytes;
+use engenho_protobuf::Codec;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use serde_json::Value;
 
@@ -40,10 +41,10 @@ fn encode(value: &Value, output: &Output) -> Bytes {
 }
 
 /// Builds a response from a value, in the negotiated media type.
-pub fn value(code: StatusCode, value: &Value, output: &Output) -> Response<Body> {
+pub fn value(code: StatusCode, value: &Value, output: &Output, codec: Codec) -> Response<Body> {
     let mut media = output.media;
     if media == Media::Protobuf {
-        match engenho_protobuf::encode(value) {
+        match codec.encode(value) {
             Ok(encoded) => return bytes(code, media.content_type(), encoded),
             // Clients decode by the response's `Content-Type`, so they can still read it.
             Err(error) => {
@@ -100,6 +101,7 @@ pub(crate) fn error(status: &Status, media: Media) -> Response<Body> {
             let text = engenho_yaml::encode(&status.to_value());
             status.response_with(text.into(), Media::Yaml.content_type())
         }
+        // An error has the same encoding in all Kubernetes versions.
         Media::Protobuf => match engenho_protobuf::encode(&status.to_value()) {
             Ok(bytes) => status.response_with(bytes.into(), media.content_type()),
             Err(_) => status.clone().into_response(),

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use engenho_sync::KeyGuard;
+use engenho_validation::Validator;
+use engenho_warnings::Warner;
 use serde_json::Value;
 
 use super::validate::meta;
@@ -141,7 +143,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
     errors.extend(meta::validate(object, resource));
-    errors.extend(engenho_validation::create(
+    errors.extend(Validator::new(context.features()).create(
         &resource.group,
         &resource.version,
         &resource.plural,
@@ -160,7 +162,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     let warnings = if resource.is_custom() {
         engenho_warnings::custom_resource(object, None)
     } else {
-        engenho_warnings::create(group, version, plural, object)
+        Warner::new(context.features()).create(group, version, plural, object)
     };
     context.warn_all(warnings);
     extras.and(admission.validate(object, None).await?);

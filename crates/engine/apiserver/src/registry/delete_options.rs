@@ -1,5 +1,6 @@
 //! DeleteOptions: decoding, validation and preconditions.
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use crate::base::object;
@@ -48,11 +49,20 @@ impl DeleteOptions {
                 "application/vnd.kubernetes.protobuf" => Format::Protobuf,
                 _ => Format::Json,
             };
-            body = codec::parse(&bytes, format, &EXPECTED).map_err(Status::untyped)?.value;
+            let undecodable = |message: String| {
+                if context.features().version() >= KubernetesVersion::V1_36 {
+                    Status::bad_request(message)
+                } else {
+                    Status::untyped(message)
+                }
+            };
+            body = codec::parse(&bytes, format, &EXPECTED, &context.catalog)
+                .map_err(undecodable)?
+                .value;
             context.audit_object(&body);
             if let Some(kind) = body["kind"].as_str().filter(|k| !k.is_empty() && *k != "DeleteOptions") {
                 let version = body["apiVersion"].as_str().unwrap_or("v1");
-                return Err(Status::untyped(format!(
+                return Err(undecodable(format!(
                     "no kind {kind:?} is registered for version {version:?} in scheme \"k8s.io/apimachinery/pkg/apis/meta/internalversion/scheme/register.go:27\""
                 )));
             }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use engenho_validation::Validator;
+use engenho_warnings::Warner;
 use http::StatusCode;
 use serde_json::Value;
 
@@ -231,13 +233,14 @@ fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Res
     let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
     let mut errors = meta::validate_update(new, old, resource);
     errors.extend(validate_against_namespace(context, plan.subresource, new, Some(old))?);
+    let validator = Validator::new(context.features());
     errors.extend(match (plan.input, plan.subresource) {
         (Input::Scale | Input::Admitted, _) => Vec::new(),
         (_, "") => {
             let [new, old] = [new, old].map(|object| context.strategy("").for_validation(object));
-            engenho_validation::update(group, version, plural, &new, &old)
+            validator.update(group, version, plural, &new, &old)
         }
-        (_, subresource) => engenho_validation::update_subresource(group, version, plural, subresource, new, old),
+        (_, subresource) => validator.update_subresource(group, version, plural, subresource, new, old),
     });
     if let Some((custom, version)) = context.custom_version() {
         let found = match plan.subresource {
@@ -257,10 +260,11 @@ fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Res
 fn warnings(context: &Context, subresource: &str, new: &Value, old: &Value) -> Vec<String> {
     let resource = &context.resource;
     let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
+    let warner = Warner::new(context.features());
     match subresource {
         _ if resource.is_custom() => engenho_warnings::custom_resource(new, Some(old)),
-        "" => engenho_warnings::update(group, version, plural, new, old),
-        subresource => engenho_warnings::update_subresource(group, version, plural, subresource, new, old),
+        "" => warner.update(group, version, plural, new, old),
+        subresource => warner.update_subresource(group, version, plural, subresource, new, old),
     }
 }
 

@@ -2,6 +2,7 @@
 
 use engenho_catalog::{Resource, Schema};
 use engenho_crd::Definition;
+use engenho_features::Features;
 use engenho_patch::managed::{ApplyError, Conversion, FieldManager};
 use engenho_strategy::Strategy;
 use serde_json::Value;
@@ -14,6 +15,7 @@ use crate::protocol::status::{Cause, Status};
 pub(crate) struct Kind<'a> {
     resource: &'a Resource,
     definition: Option<&'a Definition>,
+    features: Features,
 }
 
 impl<'a> From<&'a Context> for Kind<'a> {
@@ -21,15 +23,18 @@ impl<'a> From<&'a Context> for Kind<'a> {
         Self {
             resource: &context.resource,
             definition: context.custom_version().map(|(custom, _)| &*custom.definition),
+            features: context.features(),
         }
     }
 }
 
+/// For the server's own writes. No feature gate changes the reset fields of the kinds that it writes.
 impl<'a> From<&'a Resource> for Kind<'a> {
     fn from(resource: &'a Resource) -> Self {
         Self {
             resource,
             definition: None,
+            features: Features::default(),
         }
     }
 }
@@ -50,14 +55,20 @@ impl<'a> Conversion<Schema<'a>> for Versions<'a> {
 
 /// Runs `work` with the field manager of a resource or subresource; `None` if the kind has no schema.
 fn with_manager<T>(
-    Kind { resource, definition }: Kind<'_>,
+    Kind {
+        resource,
+        definition,
+        features,
+    }: Kind<'_>,
     subresource: &str,
     work: impl FnOnce(&FieldManager<'_, Schema<'_>>) -> T,
 ) -> Option<T> {
     let schema = resource.schema()?;
     let (api_version, reset) = (
         resource.api_version(),
-        Strategy::of(resource, subresource).reset_fields(),
+        Strategy::of(resource, subresource)
+            .with_features(features)
+            .reset_fields(),
     );
     let mut manager = FieldManager::new(schema, &api_version, &resource.kind)
         .subresource(subresource)

@@ -174,7 +174,7 @@ pub fn deps(store: StoreClient, options: Options) -> Deps {
     Deps {
         clock: Arc::new(Fixed),
         entropy: Arc::new(Counting::default()),
-        authorizer: Arc::new(StoreAuthorizer::new(store.store.clone())),
+        authorizer: Arc::new(StoreAuthorizer::new(store.store.clone()).with_features(options.features)),
         store,
         heartbeats: Arc::new(OneNode),
         encryption: EncryptionPolicy::secrets(Arc::new(Flip)),

@@ -186,4 +186,19 @@ mod tests {
             assert!(all.names().is_sorted());
         }
     }
+
+    /// Custom resources decode their metadata without a version.
+    #[test]
+    fn object_meta_is_the_same_in_all_versions() {
+        for name in ["ObjectMeta", "OwnerReference", "ManagedFieldsEntry"] {
+            let source = |of: &Definitions| {
+                let index = of.find(&format!("io.k8s.apimachinery.pkg.apis.meta.v1.{name}"));
+                let entry = of.entry(index.unwrap()).unwrap();
+                (entry.text, entry.zeros)
+            };
+            for known in KubernetesVersion::KNOWN {
+                assert_eq!(source(for_version(*known)), source(builtin()), "{known}");
+            }
+        }
+    }
 }

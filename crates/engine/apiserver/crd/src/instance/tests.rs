@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::rules::walk;
@@ -9,6 +10,10 @@ use super::{RuleResults, create, update, update_status};
 use crate::Definition;
 
 fn definition(properties: Value) -> Definition {
+    definition_at(properties, KubernetesVersion::V1_34)
+}
+
+fn definition_at(properties: Value, kubernetes: KubernetesVersion) -> Definition {
     let names = json!({"plural": "kettles", "singular": "kettle", "kind": "Kettle", "listKind": "KettleList"});
     let schema = json!({"type": "object", "properties": properties});
     let version = json!({"name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": schema},
@@ -17,7 +22,7 @@ fn definition(properties: Value) -> Definition {
     let crd = json!({"metadata": {"name": "kettles.kitchen.example.org"},
         "spec": {"group": "kitchen.example.org", "scope": "Namespaced", "names": names, "versions": [version]},
         "status": {"acceptedNames": names}});
-    Definition::compile(&crd).unwrap()
+    Definition::compile_for_version(&crd, kubernetes).unwrap()
 }
 
 fn kettle(spec: Value) -> Value {
@@ -445,4 +450,40 @@ fn rules_stop_at_cost_limit_and_budget() {
     assert!(found[0].ends_with(
         "Invalid value: \"array\": validation failed due to running out of cost budget, no further validation rules will be run"
     ));
+}
+
+#[test]
+fn numeric_and_name_formats_are_enforced_from_1_36() {
+    for (kind, format, good, bad, message) in [
+        (
+            "integer",
+            "int32",
+            json!(i32::MIN),
+            json!(1_i64 << 31),
+            "Checked value must be of type integer with format int32 in spec",
+        ),
+        (
+            "number",
+            "float",
+            json!(1.5),
+            json!(1e39),
+            "Checked value must be of type number with format float in spec",
+        ),
+        (
+            "string",
+            "k8s-short-name",
+            json!("a-b"),
+            json!("a.b"),
+            "spec in body must be of type k8s-short-name",
+        ),
+    ] {
+        let errors = |kubernetes, value: &Value| {
+            let definition = definition_at(json!({"spec": {"type": kind, "format": format}}), kubernetes);
+            let found = shown(create(&definition, &definition.versions[0], &kettle(value.clone())));
+            found.iter().filter(|error| error.contains(message)).count()
+        };
+        assert_eq!(errors(KubernetesVersion::V1_34, &bad), 0, "{format}");
+        assert_eq!(errors(KubernetesVersion::V1_36, &good), 0, "{format}");
+        assert_eq!(errors(KubernetesVersion::V1_36, &bad), 1, "{format}");
+    }
 }

@@ -11,7 +11,7 @@ use serde_json::{Number, Value};
 use super::correlate::Correlated;
 use super::violation::{Kind, ValidationResult};
 use crate::go;
-use crate::schema::{Additional, Range, Schema, is_known_format};
+use crate::schema::{Additional, Range, Schema, is_numeric_format};
 
 /// Work limit for validating one object, in values visited, with surcharges for long paths, enums and patterns. This is
 /// a few times what the largest object needs, and takes a second or two.
@@ -101,7 +101,7 @@ fn check_value(
         Value::String(text) => {
             string(schema, text, path, work, &mut outcome);
             outcome.matches += 1;
-            if let Some(format) = schema.format.as_deref().filter(|format| is_known_format(format)) {
+            if let Some(format) = schema.format.as_deref().filter(|format| !is_numeric_format(format)) {
                 if !schema_formats::holds(format, text) {
                     wrong_type(path, format, text, &mut outcome);
                 }
@@ -109,6 +109,9 @@ fn check_value(
             }
         }
         Value::Number(number) => {
+            if schema.checks_width {
+                in_width(schema, number, path, &mut outcome);
+            }
             in_range(&schema.range, number, path, &mut outcome);
             outcome.matches += 2;
         }
@@ -234,6 +237,27 @@ fn string(schema: &Schema, value: &str, path: &str, work: &WorkBudget, outcome: 
     };
     let text = format!("{path} in body should match '{wanted}'");
     outcome.add(path, text, Kind::Invalid(value.into()));
+}
+
+/// Checks that a number can be converted to the schema's type and format.
+fn in_width(schema: &Schema, number: &Number, path: &str, outcome: &mut ValidationResult) {
+    let [kind] = schema.types.as_slice() else { return };
+    let float = number.as_f64().unwrap_or_default();
+    let is_int64 = number.is_i64() || (float.fract() == 0.0 && float.abs() < i64::MAX as f64);
+    let fits = match (kind.as_str(), schema.format.as_deref()) {
+        ("integer", Some("int32")) => is_int64 && i32::try_from(float as i64).is_ok(),
+        ("integer", _) => is_int64,
+        ("number", Some("float")) => (float as f32).is_finite(),
+        _ => true,
+    };
+    if fits {
+        return;
+    }
+    let text = match &schema.format {
+        Some(format) => format!("Checked value must be of type {kind} with format {format} in {path}"),
+        None => format!("Checked value must be of type {kind} (default format) in {path}"),
+    };
+    outcome.add(path, text, Kind::Combined);
 }
 
 fn in_range(range: &Range, number: &Number, path: &str, outcome: &mut ValidationResult) {

@@ -26,7 +26,7 @@ pub(super) enum Kind {
     Type(Value),
     /// Any other invalid value.
     Invalid(Value),
-    /// `allOf`, `anyOf`, `oneOf` or `not` failed. Reported without a field path.
+    /// `allOf`, `anyOf`, `oneOf` or `not` failed, or a number does not fit its format. Reported without a field path.
     Combined,
 }
 

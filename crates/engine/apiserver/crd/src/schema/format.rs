@@ -1,6 +1,7 @@
 //! String formats that CRD validation supports (upstream's `strfmt`).
 
 use engenho_apimachinery::json::text;
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use super::DEPTH_MAX;
@@ -41,6 +42,24 @@ fn normalised(name: &str) -> String {
 /// Returns whether values of a format are validated.
 pub fn is_known(name: &str) -> bool {
     KNOWN.contains(&normalised(name).as_str())
+}
+
+/// Returns whether a format describes the width of a number.
+pub(crate) fn is_numeric(name: &str) -> bool {
+    matches!(name, "int32" | "int64" | "float" | "double")
+}
+
+/// Returns whether a Kubernetes version validates a format on a node with these types.
+pub(super) fn is_enforced(name: &str, types: &[String], kubernetes: KubernetesVersion) -> bool {
+    if kubernetes < KubernetesVersion::V1_36 {
+        return is_known(name);
+    }
+    match types {
+        [only] if only == "integer" => matches!(name, "int32" | "int64"),
+        [only] if only == "number" => matches!(name, "float" | "double"),
+        [only] if only != "string" => false,
+        _ => is_known(name) || matches!(normalised(name).as_str(), "k8sshortname" | "k8slongname"),
+    }
 }
 
 /// Returns the unrecognised string formats in a schema, in document order. Creating the CRD warns about them.

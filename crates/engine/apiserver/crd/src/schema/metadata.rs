@@ -8,7 +8,7 @@ use serde_json::{Map, Value};
 use super::{Additional, Schema};
 use crate::go;
 
-/// Returns the built-in ObjectMeta schema.
+/// Returns the built-in ObjectMeta schema. A test of the catalog checks that all Kubernetes versions have the same.
 fn object_meta() -> Option<CatalogSchema<'static>> {
     Catalog::builtin().schema("", "v1", "Pod")?.property("metadata")
 }

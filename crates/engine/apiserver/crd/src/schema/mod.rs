@@ -10,12 +10,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use engenho_apimachinery::json::{flag, items, text, texts};
+use engenho_features::KubernetesVersion;
 use engenho_validation::rules::Rules;
 use serde_json::Value;
 
 #[allow(deprecated)]
 pub use crate::compat::Unknown;
 pub use defaults::apply as default;
+pub(crate) use format::is_numeric as is_numeric_format;
 pub use format::{is_known as is_known_format, unrecognized_formats};
 pub(crate) use metadata::{coerce, decode as decode_metadata};
 pub use pattern::Pattern;
@@ -117,6 +119,8 @@ pub struct Schema {
     pub types: Vec<String>,
     /// `format`, if it is one that is validated. Unknown formats are ignored.
     pub format: Option<String>,
+    /// True if a number must fit the type and format, as an `int32` must fit 32 bits.
+    pub checks_width: bool,
     /// `nullable`
     pub nullable: bool,
     /// `default`, with unknown fields pruned.
@@ -164,7 +168,13 @@ pub struct Schema {
 impl Schema {
     /// Compiles `openAPIV3Schema`. Malformed parts are ignored, because the CRD was validated on write.
     pub fn compile(schema: &Value) -> Schema {
+        Self::compile_for_version(schema, KubernetesVersion::V1_34)
+    }
+
+    /// Like [`Schema::compile`], with the formats of the given Kubernetes version instead of 1.34's.
+    pub fn compile_for_version(schema: &Value, kubernetes: KubernetesVersion) -> Schema {
         let mut compiled = Compiler {
+            kubernetes,
             whole: schema,
             root: None,
         }
@@ -227,6 +237,7 @@ impl<'a> TypeSource<'a> {
 }
 
 struct Compiler<'a> {
+    kubernetes: KubernetesVersion,
     whole: &'a Value,
     /// Copy of the whole schema that all rule sets share. Created for the first one.
     root: Option<Arc<Value>>,
@@ -272,12 +283,13 @@ impl Compiler<'_> {
             let site = site.below(&["properties", name]);
             properties.insert(name.clone(), self.below(inner, site, depth));
         }
+        let format = schema["format"]
+            .as_str()
+            .filter(|name| format::is_enforced(name, &types, self.kubernetes));
         let mut node = Schema {
             types,
-            format: schema["format"]
-                .as_str()
-                .filter(|name| is_known_format(name))
-                .map(str::to_owned),
+            format: format.map(str::to_owned),
+            checks_width: self.kubernetes >= KubernetesVersion::V1_36,
             nullable: flag(&schema["nullable"]),
             default: schema.get("default").filter(|default| !default.is_null()).cloned(),
             allowed: items(&schema["enum"]).to_vec(),

@@ -21,18 +21,18 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 
 /// Inserts the aggregated groups into the local list, ordered by priority.
 fn merge(
+    builtin: &Catalog,
     remotes: &RemoteApiServices,
     own: &mut Vec<Value>,
     name_of: fn(&Value) -> &str,
     make: impl Fn(&str, Option<&mut Value>) -> Option<Value>,
 ) {
-    let catalog = Catalog::builtin();
     for (priority, name) in remotes.groups() {
         let have = own.iter_mut().find(|group| name_of(group) == name);
         let Some(made) = make(name, have) else { continue };
         let after = |group: &Value| {
             let other = name_of(group);
-            if catalog.group(other).is_some() {
+            if builtin.group(other).is_some() {
                 return false;
             }
             let rank = remotes
@@ -71,10 +71,11 @@ fn group_of(remotes: &RemoteApiServices, name: &str, own: Option<&mut Value>) ->
 }
 
 /// Returns `/apis` with the aggregated groups added.
-pub(crate) fn groups(remotes: &RemoteApiServices, own: &Bytes) -> Option<Bytes> {
+pub(crate) fn groups(builtin: &Catalog, remotes: &RemoteApiServices, own: &Bytes) -> Option<Bytes> {
     let mut list: Value = serde_json::from_slice(own).ok()?;
     let groups = list["groups"].as_array_mut()?;
     merge(
+        builtin,
         remotes,
         groups,
         |group| text(&group["name"]),
@@ -121,6 +122,7 @@ pub(crate) async fn groups_aggregated(server: &ServerState, remotes: &RemoteApiS
         }
     };
     merge(
+        server.builtin(),
         remotes,
         list["items"].as_array_mut()?,
         |group| text(&group["metadata"]["name"]),
@@ -306,7 +308,8 @@ mod tests {
         let own = json!({"groups": [{"name": "apps"}, {"name": "b.example"}, {"name": "m.example",
             "versions": [{"groupVersion": "m.example/v1", "version": "v1"}]}]});
         let list: Value =
-            serde_json::from_slice(&groups(&remotes, &own.to_string().into()).expect("a list")).expect("JSON");
+            serde_json::from_slice(&groups(Catalog::builtin(), &remotes, &own.to_string().into()).expect("a list"))
+                .expect("JSON");
         let names: Vec<&str> = items(&list["groups"])
             .iter()
             .map(|group| text(&group["name"]))

@@ -6,7 +6,7 @@ mod rewrite;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use engenho_catalog::{Catalog, Subresource};
+use engenho_catalog::Subresource;
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Uri, header};
 use http_body::Frame;
@@ -234,7 +234,7 @@ pub(crate) fn kubelet(context: &Context, node: &str) -> Result<Destination, Stat
 
 /// Reads a Node from the local replica.
 pub(crate) fn stored_node(server: &ServerState, name: &str) -> Result<Value, Status> {
-    let stored = match Catalog::builtin().resource("", "v1", "nodes") {
+    let stored = match server.builtin().resource("", "v1", "nodes") {
         Some(nodes) => server.storage.get(&nodes.storage_key("", name))?,
         None => None,
     };

@@ -131,13 +131,23 @@ async fn all(context: &Context) -> Result<Response<Body>, Status> {
         }),
         _ => table::shape_list(context, &objects, json!({}))?,
     };
-    Ok(respond::value(StatusCode::OK, &list, &context.output))
+    Ok(respond::value(
+        StatusCode::OK,
+        &list,
+        &context.output,
+        context.server.protobuf(),
+    ))
 }
 
 fn tabulate(context: &Context, version: &str, measured: Vec<Measured>) -> Result<Response<Body>, Status> {
     let rows = measured.into_iter().map(|measured| (measured.object, measured.cells));
     let table = table::of_cells(context, version, metrics::columns(), rows)?;
-    Ok(respond::value(StatusCode::OK, &table, &context.output))
+    Ok(respond::value(
+        StatusCode::OK,
+        &table,
+        &context.output,
+        context.server.protobuf(),
+    ))
 }
 
 /// Returns the measured resource: `nodes` or `pods` of the core group.

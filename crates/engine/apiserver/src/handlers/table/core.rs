@@ -1,6 +1,7 @@
 //! Table printers of the core group.
 
 use engenho_apimachinery::json::count;
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use super::format::{access_modes, containers, labels, limited, or_none, or_unset, texts};
@@ -49,6 +50,9 @@ pub(super) fn secret(row: &Row<'_>) -> Vec<Value> {
 }
 
 pub(super) fn service_account(row: &Row<'_>) -> Vec<Value> {
+    if row.kubernetes >= KubernetesVersion::V1_36 {
+        return vec![row.name(), row.age()];
+    }
     vec![row.name(), count(row.at("secrets")).into(), row.age()]
 }
 
@@ -116,6 +120,11 @@ pub(super) fn node(row: &Row<'_>) -> Vec<Value> {
         "" => "<unknown>".into(),
         text => Value::from(text),
     };
+    let mut kernel: Value = info("kernelVersion");
+    let architecture = row.text("status.nodeInfo.architecture");
+    if row.kubernetes >= KubernetesVersion::V1_36 && !architecture.is_empty() {
+        kernel = format!("{} ({architecture})", kernel.as_str().unwrap_or_default()).into();
+    }
     vec![
         row.name(),
         status.into(),
@@ -125,7 +134,7 @@ pub(super) fn node(row: &Row<'_>) -> Vec<Value> {
         address("InternalIP"),
         address("ExternalIP"),
         info("osImage"),
-        info("kernelVersion"),
+        kernel,
         info("containerRuntimeVersion"),
     ]
 }

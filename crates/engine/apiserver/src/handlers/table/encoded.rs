@@ -1,7 +1,7 @@
 //! Table rows of built-in kinds as JSON text. The cells are cached, and the row's object is a slice of the stored one.
 
 use bytes::Bytes;
-use engenho_catalog::table::{Column, columns};
+use engenho_catalog::table::{Column, columns_for_version};
 use serde_json::Value;
 
 use super::{Include, Row, age, column, include, is_pod, pod};
@@ -32,7 +32,12 @@ impl<'a> RowEncoder<'a> {
             context,
             version,
             include: include(context)?,
-            columns: columns(&resource.group, &resource.version, &resource.plural),
+            columns: columns_for_version(
+                context.features().version(),
+                &resource.group,
+                &resource.version,
+                &resource.plural,
+            ),
             pod_fields: is_pod(resource).then(|| Projection::of(pod::FIELDS)),
             now_ms: context.server.deps.clock.unix_ms(),
         })
@@ -81,7 +86,7 @@ impl<'a> RowEncoder<'a> {
             Some(fields) => fields.decode(&short).map_err(undecodable)?,
             None => parse_stored(&short)?,
         };
-        let row = Row::new(&object, self.now_ms);
+        let row = Row::new(&object, self.now_ms, self.context.features().version());
         let cells = row.cells(&self.context.resource, &self.columns);
         let created_ms = times::parse(object::creation_timestamp(&object)).filter(|_| row.has_age.get());
         let (mut json, mut age) = (br#"{"cells":["#.to_vec(), None);

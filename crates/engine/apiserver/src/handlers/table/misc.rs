@@ -63,6 +63,7 @@ pub(super) fn webhook_configuration(row: &Row<'_>) -> Vec<Value> {
     vec![row.name(), count(row.at("webhooks")).into(), row.age()]
 }
 
+/// Prints a validating or a mutating policy. Each has only one of the two lists.
 pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
     let (version, kind) = (row.text("spec.paramKind.apiVersion"), row.text("spec.paramKind.kind"));
     let shown = if kind.is_empty() {
@@ -72,7 +73,7 @@ pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
     };
     vec![
         row.name(),
-        count(row.at("spec.validations")).into(),
+        (count(row.at("spec.validations")) + count(row.at("spec.mutations"))).into(),
         or_unset(&shown),
         row.age(),
     ]

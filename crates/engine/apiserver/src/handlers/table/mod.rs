@@ -19,8 +19,9 @@ use std::cell::Cell;
 
 use engenho_apimachinery::json::at;
 use engenho_catalog::declarations::{self, Declared};
-use engenho_catalog::table::{Column, columns};
+use engenho_catalog::table::{Column, columns_for_version};
 use engenho_catalog::{Resource, declared};
+use engenho_features::KubernetesVersion;
 use serde_json::{Map, Value, json};
 
 use crate::base::object;
@@ -32,6 +33,8 @@ use crate::protocol::status::Status;
 pub(crate) struct Row<'a> {
     /// The object.
     pub object: &'a Value,
+    /// The served Kubernetes version.
+    pub kubernetes: KubernetesVersion,
     /// Current time in Unix milliseconds.
     now_ms: u64,
     /// Counts the cells that depend on the current time.
@@ -41,9 +44,10 @@ pub(crate) struct Row<'a> {
 }
 
 impl<'a> Row<'a> {
-    fn new(object: &'a Value, now_ms: u64) -> Self {
+    fn new(object: &'a Value, now_ms: u64, kubernetes: KubernetesVersion) -> Self {
         Self {
             object,
+            kubernetes,
             now_ms,
             relative_times: Cell::new(0),
             has_age: Cell::new(false),
@@ -252,9 +256,10 @@ fn table(
     let resource = &context.resource;
     let now_ms = context.server.deps.clock.unix_ms();
     let custom = context.custom_version().map(|(_, version)| version);
+    let kubernetes = context.features().version();
     let columns = match custom {
         Some(_) => Vec::new(),
-        None => columns(&resource.group, &resource.version, &resource.plural),
+        None => columns_for_version(kubernetes, &resource.group, &resource.version, &resource.plural),
     };
     let mut rows = Vec::with_capacity(objects.len());
     for object in objects {
@@ -263,7 +268,7 @@ fn table(
         if !bookmark {
             let cells = match custom {
                 Some(version) => engenho_crd::table::cells(&version.columns, object, &|time| age::read(time, now_ms)),
-                None => Row::new(object, now_ms).cells(resource, &columns),
+                None => Row::new(object, now_ms, kubernetes).cells(resource, &columns),
             };
             out.insert("cells".into(), cells.into());
             if is_pod(resource)
@@ -315,8 +320,9 @@ mod tests {
     #[test]
     fn every_kind_that_is_listed_has_a_printer() {
         for ((group, version, plural), printer) in declarations::iter(PRINTERS) {
-            let resource = engenho_catalog::Catalog::builtin()
-                .resource(group, version, plural)
+            let resource = KubernetesVersion::KNOWN
+                .iter()
+                .find_map(|known| engenho_catalog::Catalog::for_version(*known).resource(group, version, plural))
                 .unwrap();
             let is_listed = resource.verbs.contains(engenho_catalog::Verb::List);
             assert_eq!(printer.is_some(), is_listed, "{group}/{version} {plural}");
@@ -328,7 +334,7 @@ mod tests {
     fn printers_read_the_age_once() {
         let object = json!({"metadata": {"name": "a"}});
         for ((_, _, plural), printer) in declarations::iter(PRINTERS) {
-            let row = Row::new(&object, 0);
+            let row = Row::new(&object, 0, KubernetesVersion::V1_34);
             if let Some(printer) = printer.filter(|_| *plural != "events") {
                 assert!(printer(&row).contains(&json!("a")), "{plural}");
                 assert_eq!(row.relative_times.get(), usize::from(row.has_age.get()), "{plural}");
@@ -349,9 +355,32 @@ mod tests {
             (misc::event_v1, json!({"eventTime": time})),
         ];
         for (printer, object) in cases {
-            let row = Row::new(&object, 0);
+            let row = Row::new(&object, 0, KubernetesVersion::V1_34);
             printer(&row);
             assert_eq!(row.relative_times.get(), 2, "{object}");
+        }
+    }
+
+    #[test]
+    fn cells_follow_the_kubernetes_version() {
+        let ended = |reason: &str, code: i32| json!({"state": {"terminated": {"reason": reason, "exitCode": code}}});
+        let object = json!({
+            "metadata": {"name": "a", "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+            "status": {
+                "nodeInfo": {"kernelVersion": "6.1", "architecture": "arm64"},
+                "containerStatuses": [ended("Completed", 0), ended("Error", 1)],
+            },
+        });
+        let cases: [(Printer, usize, Value); 4] = [
+            (core::service_account, 1, json!([0, "<unknown>"])),
+            (core::node, 8, json!(["6.1", "6.1 (arm64)"])),
+            (networking::ingress_class, 0, json!(["a", "a (default)"])),
+            (pod::cells, 2, json!(["Completed", "Error"])),
+        ];
+        for (printer, index, expected) in cases {
+            let versions = [KubernetesVersion::V1_34, KubernetesVersion::V1_36];
+            let cells = versions.map(|version| printer(&Row::new(&object, 0, version)).remove(index));
+            assert_eq!(json!(cells), expected);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Table printers of `networking.k8s.io` and EndpointSlices.
 
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use super::Row;
@@ -13,12 +14,13 @@ pub(super) fn ingress_class(row: &Row<'_>) -> Vec<Value> {
         (kind, "") => format!("{kind}/{}", text("name")),
         (kind, group) => format!("{kind}.{group}/{}", text("name")),
     };
-    vec![
-        row.name(),
-        row.text("spec.controller").into(),
-        or_none(&shown),
-        row.age(),
-    ]
+    let is_default = row.at("metadata.annotations")["ingressclass.kubernetes.io/is-default-class"] == "true";
+    let name = if is_default && row.kubernetes >= KubernetesVersion::V1_36 {
+        format!("{} (default)", row.text("metadata.name")).into()
+    } else {
+        row.name()
+    };
+    vec![name, row.text("spec.controller").into(), or_none(&shown), row.age()]
 }
 
 pub(super) fn network_policy(row: &Row<'_>) -> Vec<Value> {

@@ -1,6 +1,7 @@
 //! Table printer of Pods. The STATUS column of `kubectl get pods` combines the phase, container states and reasons.
 
 use engenho_apimachinery::json::{at, items};
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::Row;
@@ -109,6 +110,7 @@ pub fn cells(row: &Row<'_>) -> Vec<Value> {
     if !initialising || is_true(status, "Initialized") {
         restarts = sidecar_restarts;
         let mut running = false;
+        let mut failure = None;
         for container in list(status, "containerStatuses").rev() {
             restarts += note_restart(container);
             let state = &container["state"];
@@ -126,14 +128,18 @@ pub fn cells(row: &Row<'_>) -> Vec<Value> {
                 running = true;
                 ready += 1;
             }
-        }
-        if shown == "Completed" && running {
-            shown = if is_true(status, "Ready") {
-                "Running"
-            } else {
-                "NotReady"
+            if waiting.is_empty() && terminated["exitCode"].as_i64().is_some_and(|code| code != 0) {
+                failure = Some(shown.clone());
             }
-            .into();
+        }
+        if shown == "Completed" {
+            if running && is_true(status, "Ready") {
+                shown = "Running".into();
+            } else if let Some(failure) = failure.filter(|_| row.kubernetes >= KubernetesVersion::V1_36) {
+                shown = failure;
+            } else if running {
+                shown = "NotReady".into();
+            }
         }
     }
     if !row.text("metadata.deletionTimestamp").is_empty() {

@@ -91,7 +91,7 @@ pub(crate) async fn handle(context: &Context) -> Result<Response<Body>, Status> 
         }
         _ => table::shape_list(context, &values, meta)?,
     };
-    Ok(respond::value(StatusCode::OK, &list, output))
+    Ok(respond::value(StatusCode::OK, &list, output, context.server.protobuf()))
 }
 
 /// Returns the key range to read or watch: a single key if the selector names one object.

@@ -446,7 +446,7 @@ impl Watch {
 
     fn push_line(&mut self, kind: &str, value: &Value) {
         if self.context.output.media == Media::Protobuf {
-            match engenho_protobuf::encode_watch_event(kind, value) {
+            match self.context.server.protobuf().encode_watch_event(kind, value) {
                 Ok(frame) => self.send(&[&frame]),
                 // The client relists, and a list can fall back to JSON.
                 Err(error) => {

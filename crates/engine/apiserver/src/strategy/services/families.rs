@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use engenho_features::Features;
+use engenho_validation::Validator;
 use serde_json::{Value, json};
 
 use super::fields::{has_selector, is_headless, kind, list, set};
@@ -47,7 +49,12 @@ fn reduced(new: &[&str], old: &[&str]) -> bool {
 
 /// Defaults and validates `ipFamilyPolicy` and `ipFamilies`. `cluster` lists the families of the service CIDRs, the
 /// primary first.
-pub(super) fn complete(new: &mut Value, old: Option<&Value>, cluster: &[&'static str]) -> Result<(), Vec<FieldError>> {
+pub(super) fn complete(
+    features: Features,
+    new: &mut Value,
+    old: Option<&Value>,
+    cluster: &[&'static str],
+) -> Result<(), Vec<FieldError>> {
     if kind(new) == "ExternalName" || stays_as_it_is(new, old) {
         return Ok(());
     }
@@ -57,7 +64,7 @@ pub(super) fn complete(new: &mut Value, old: Option<&Value>, cluster: &[&'static
         let default = given.unwrap_or(if free { REQUIRE } else { SINGLE }).to_owned();
         set(new, "ipFamilyPolicy", default);
     }
-    let related = engenho_validation::service_addresses(new);
+    let related = Validator::new(features).service_addresses(new);
     if !related.is_empty() {
         return Err(related);
     }
@@ -153,7 +160,7 @@ mod tests {
 
     fn completed(spec: Value, cluster: &[&'static str]) -> Result<Value, Vec<String>> {
         let mut service = json!({ "spec": spec });
-        complete(&mut service, None, cluster).map_err(|errors| {
+        complete(Features::default(), &mut service, None, cluster).map_err(|errors| {
             errors
                 .iter()
                 .map(|e| format!("{}: {}", e.field, e.message))
@@ -204,13 +211,13 @@ mod tests {
             "clusterIP": "10.0.0.1", "clusterIPs": ["10.0.0.1", "fd00::1"]}});
         let mut new = old.clone();
         new["spec"]["ipFamilyPolicy"] = SINGLE.into();
-        complete(&mut new, Some(&old), &["IPv4", "IPv6"]).unwrap();
+        complete(Features::default(), &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap();
         assert_eq!(new["spec"]["clusterIPs"], json!(["10.0.0.1"]));
         assert_eq!(new["spec"]["ipFamilies"], json!(["IPv4"]));
         let mut new = old.clone();
         new["spec"]["ipFamilyPolicy"] = REQUIRE.into();
         new["spec"]["ipFamilies"] = json!(["IPv4"]);
-        let errors = complete(&mut new, Some(&old), &["IPv4", "IPv6"]).unwrap_err();
+        let errors = complete(Features::default(), &mut new, Some(&old), &["IPv4", "IPv6"]).unwrap_err();
         assert!(errors[0].message.contains("to release the secondary IP family"));
     }
 }

@@ -8,6 +8,7 @@ mod fields;
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_catalog::Catalog;
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::Hooks;
@@ -210,7 +211,7 @@ pub(crate) async fn claim_all(server: &ServerState, fence: Option<u64>) -> Resul
 
 fn complete_families(context: &Context, new: &mut Value, old: Option<&Value>) -> Result<(), Status> {
     let cluster = families_of(&configured_ranges(&context.server));
-    families::complete(new, old, &cluster).map_err(|errors| invalid(context, new, &errors))
+    families::complete(context.features(), new, old, &cluster).map_err(|errors| invalid(context, new, &errors))
 }
 
 /// Allocates one cluster IP per IP family: the requested one, or else a free one.
@@ -233,7 +234,7 @@ fn allocate_addresses(context: &Context, allocator: &mut Allocator<'_>, service:
                 claim_address(context, allocator, service, ip)?;
                 ip.clone()
             }
-            None => any_address(allocator, family)?,
+            None => any_address(context, allocator, service, family)?,
         });
     }
     set_addresses(service, &addresses);
@@ -259,8 +260,19 @@ fn claim_address(context: &Context, allocator: &mut Allocator<'_>, service: &Val
     })
 }
 
-fn any_address(allocator: &mut Allocator<'_>, family: &str) -> Result<String, Status> {
-    let failed = |error| Status::internal(format!("failed to allocate a serviceIP: {error}"));
+fn any_address(
+    context: &Context,
+    allocator: &mut Allocator<'_>,
+    service: &Value,
+    family: &str,
+) -> Result<String, Status> {
+    let failed = |error| {
+        if context.features().version() < KubernetesVersion::V1_36 {
+            return Status::internal(format!("failed to allocate a serviceIP: {error}"));
+        }
+        let name = object::name(service);
+        Status::internal(format!("failed to allocate a serviceIP for Service {name:?}: {error}"))
+    };
     allocator.any_address(family)?.map_err(failed)
 }
 
@@ -294,7 +306,7 @@ fn update_addresses(
             Some(ip) => claim_address(context, allocator, new, &ip)?,
             None => {
                 addresses.truncate(1);
-                addresses.push(any_address(allocator, &second)?);
+                addresses.push(any_address(context, allocator, new, &second)?);
             }
         }
         set_addresses(new, &addresses);

@@ -30,12 +30,13 @@ pub(super) async fn list(context: &Context, page: &Page) -> Result<Option<Segmen
         (Media::Json, Shape::MetadataList(version)) => Some(metadata_json(page, version).await?),
         (Media::Protobuf, Shape::Object) => {
             let (api_version, kind) = (context.resource.api_version(), context.list_kind());
-            protobuf(&api_version, &kind, page, |item| item.protobuf(context)).await
+            protobuf(context, &api_version, &kind, page, |item| item.protobuf(context)).await
         }
         (Media::Protobuf, Shape::MetadataList(version)) => {
             let api_version = format!("meta.k8s.io/{version}");
-            let message = |item: &Item| engenho_protobuf::transcode(&api_version, METADATA_KIND, &item.bytes);
-            protobuf(&api_version, METADATA_LIST_KIND, page, |item| {
+            let codec = context.server.protobuf();
+            let message = |item: &Item| codec.transcode(&api_version, METADATA_KIND, &item.bytes);
+            protobuf(context, &api_version, METADATA_LIST_KIND, page, |item| {
                 message(item).map(Bytes::from)
             })
             .await
@@ -112,6 +113,7 @@ async fn metadata_json(page: &Page, version: &str) -> Result<Segments, Status> {
 
 /// Returns `None` if an item has no protobuf encoding.
 async fn protobuf(
+    context: &Context,
     api_version: &str,
     kind: &str,
     page: &Page,
@@ -123,7 +125,8 @@ async fn protobuf(
         consume_budget().await;
     }
     let mut body = Segments::default();
-    let framed = engenho_protobuf::frame_list(api_version, kind, &list_meta(page), messages, |part| match part {
+    let codec = context.server.protobuf();
+    let framed = codec.frame_list(api_version, kind, &list_meta(page), messages, |part| match part {
         ListPart::Framing(bytes) => body.write(bytes),
         ListPart::Item(message) => body.share(message),
     });
