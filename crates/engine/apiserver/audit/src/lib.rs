@@ -6,5 +6,5 @@ mod compat;
 mod event;
 mod policy;
 
-pub use event::{Event, ObjectReference, ResponseStatus, UserInfo, without_managed_fields};
+pub use event::{AuthenticationMetadata, Event, ObjectReference, ResponseStatus, UserInfo, without_managed_fields};
 pub use policy::{AuditConfig, Level, Policy, PolicyError, Stage};

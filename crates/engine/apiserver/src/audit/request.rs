@@ -4,7 +4,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use engenho_audit::{
-    AuditConfig, Event, Level, ObjectReference, ResponseStatus, Stage, UserInfo, without_managed_fields,
+    AuditConfig, AuthenticationMetadata, Event, Level, ObjectReference, ResponseStatus, Stage, UserInfo,
+    without_managed_fields,
 };
 use engenho_authz::{Attributes, Identity};
 use http::{HeaderMap, HeaderName, Request, Uri, header};
@@ -120,9 +121,13 @@ impl AuditContext {
             .or_insert_with(|| value.to_owned());
     }
 
-    /// Records the impersonated user.
-    pub fn impersonated(&self, user: &Identity) {
-        self.event.lock().impersonated_user = Some(UserInfo::from(user));
+    /// Records the impersonated user, and the verb that allowed a constrained impersonation.
+    pub fn impersonated(&self, user: &Identity, constraint: Option<String>) {
+        let mut event = self.event.lock();
+        event.impersonated_user = Some(UserInfo::from(user));
+        event.authentication_metadata = constraint.map(|verb| AuthenticationMetadata {
+            impersonation_constraint: verb,
+        });
     }
 
     /// Records the request object.

@@ -5,6 +5,7 @@ mod metrics;
 mod node_graph;
 mod review;
 mod store;
+pub(crate) mod users;
 mod webhook;
 
 use async_trait::async_trait;

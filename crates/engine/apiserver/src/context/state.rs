@@ -10,6 +10,7 @@ use engenho_protobuf::Codec;
 use engenho_sync::KeyedMutex;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
+use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
@@ -17,6 +18,7 @@ use super::deps::Deps;
 use super::usage::UsageCache;
 use crate::admission_config::policies::Policies;
 use crate::admission_config::webhooks::Webhooks;
+use crate::base::ttl_cache::TtlCache;
 use crate::cache::encodings::Encodings;
 use crate::cache::index::Indexes;
 use crate::discovery::aggregated::Aggregator;
@@ -26,6 +28,9 @@ use crate::metrics::Metrics;
 use crate::outbound::Egress;
 use crate::protocol::body::Body;
 use crate::storage::Storage;
+
+/// Maximum number of users whose impersonation mode is remembered.
+const IMPERSONATORS_MAX: usize = 10_000;
 
 /// The entry point of the filter chain.
 type Loopback = for<'a> fn(&'a Arc<ServerState>, Request<Body>) -> BoxFuture<'a, Response<Body>>;
@@ -55,6 +60,10 @@ pub(crate) struct ServerState {
     pub indexes: Indexes,
     /// Cached encodings of stored objects.
     pub encodings: Encodings,
+    /// The impersonation mode that last succeeded, by the hash of the requester's name. Entries do not expire.
+    pub impersonation_modes: Mutex<TtlCache<&'static str>>,
+    /// Time at which this server was created.
+    pub start_unix_ms: u64,
     /// One bit for each startup health check that has passed.
     pub started: AtomicU64,
     /// Sends a request through this server's own filter chain, like upstream's loopback client.
@@ -103,6 +112,8 @@ impl ServerState {
             usages: UsageCache::default(),
             indexes: Indexes::default(),
             encodings: Encodings::default(),
+            impersonation_modes: Mutex::new(TtlCache::new(IMPERSONATORS_MAX)),
+            start_unix_ms: deps.clock.unix_ms(),
             started: AtomicU64::new(0),
             loopback,
             customs,

@@ -7,12 +7,13 @@ use http::{Response, StatusCode};
 use tokio::time::Instant;
 
 use crate::audit::AuditContext;
-use crate::authorizer::{Attributes, Identity};
+use crate::authorizer::Identity;
 use crate::context::ServerState;
 use crate::protocol::body::Body;
+use crate::protocol::forbidden::refusal;
 use crate::protocol::request::RequestInfo;
 use crate::protocol::respond;
-use crate::protocol::status::{GroupResource, Status};
+use crate::protocol::status::Status;
 
 /// Rejection of a request by the authorization filter.
 pub(crate) enum Refused {
@@ -66,36 +67,4 @@ fn undecided(info: &RequestInfo, error: &str) -> Response<Body> {
     let text = format!("Internal Server Error: {:?}: {error}\n", info.path);
     let text = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
     respond::text(StatusCode::INTERNAL_SERVER_ERROR, text)
-}
-
-/// Returns the 403 Forbidden, with upstream's message.
-pub(crate) fn refusal(a: &Attributes, reason: &str) -> Status {
-    let user = &a.identity.user;
-    if !a.resource_request {
-        return Status::forbidden_path(user, &a.verb, &a.path, reason);
-    }
-    let mut resource = a.resource.clone();
-    if !a.subresource.is_empty() {
-        resource = format!("{resource}/{}", a.subresource);
-    }
-    let mut text = format!(
-        "User {user:?} cannot {} resource {resource:?} in API group {:?}",
-        a.verb, a.group
-    );
-    if a.namespace.is_empty() {
-        text.push_str(" at the cluster scope");
-    } else {
-        text.push_str(&format!(" in the namespace {:?}", a.namespace));
-    }
-    if !reason.is_empty() {
-        text.push_str(&format!(": {reason}"));
-    }
-    Status::forbidden(
-        GroupResource {
-            group: &a.group,
-            resource: &a.resource,
-        },
-        &a.name,
-        &text,
-    )
 }

@@ -1,12 +1,17 @@
 //! Impersonation filter: authorizes and applies the `Impersonate-User`, `-Group`, `-Uid` and `-Extra-*` headers.
 
+mod constrained;
+mod plan;
+
+use engenho_features::Feature;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::percent_decode_str;
 
+use crate::audit::AuditContext;
 use crate::authorizer::{Attributes, Identity};
 use crate::context::ServerState;
-use crate::filters::authorization;
-use crate::protocol::identity::{AUTHENTICATED, UNAUTHENTICATED};
+use crate::protocol::forbidden;
+use crate::protocol::request::RequestInfo;
 use crate::protocol::status::Status;
 
 const USER: HeaderName = HeaderName::from_static("impersonate-user");
@@ -25,9 +30,12 @@ fn utf8(value: &HeaderValue) -> Result<String, Status> {
 /// Returns the effective user of the request and removes the impersonation headers.
 pub(crate) async fn apply(
     server: &ServerState,
+    info: &RequestInfo,
     identity: Identity,
     headers: &mut HeaderMap,
+    audited: Option<&AuditContext>,
 ) -> Result<Identity, Status> {
+    let is_constrained = server.features().enabled(Feature::ConstrainedImpersonation);
     let text = |name: &HeaderName| headers.get(name).map_or_else(|| Ok(String::new()), utf8);
     let (user, uid) = (text(&USER)?, text(&UID)?);
     let groups: Vec<String> = headers.get_all(&GROUP).iter().map(utf8).collect::<Result<_, _>>()?;
@@ -41,7 +49,12 @@ pub(crate) async fn apply(
         let Some(key) = name.as_str().strip_prefix(EXTRA_PREFIX) else {
             continue;
         };
-        let key = percent_decode_str(key).decode_utf8_lossy().to_lowercase();
+        let key = percent_decode_str(key).decode_utf8_lossy();
+        let key = if is_constrained {
+            key.into_owned()
+        } else {
+            key.to_lowercase()
+        };
         let values = target.extra.entry(key).or_default();
         values.push(utf8(value)?);
     }
@@ -49,6 +62,9 @@ pub(crate) async fn apply(
         return Ok(identity);
     }
     if target.user.is_empty() {
+        if is_constrained {
+            return Err(plan::missing_user(&target));
+        }
         return Err(Status::internal(
             "requested impersonation without a user: Impersonate-User must be set",
         ));
@@ -61,21 +77,19 @@ pub(crate) async fn apply(
     for name in names {
         headers.remove(name);
     }
-    permit(server, &identity, &target).await?;
-    if target.groups.is_empty()
-        && let Some((namespace, _)) = service_account(&target.user)
-    {
-        target.groups = vec![
-            "system:serviceaccounts".into(),
-            format!("system:serviceaccounts:{namespace}"),
-        ];
-    }
-    if target.user == crate::protocol::identity::ANONYMOUS {
-        if !target.in_group(UNAUTHENTICATED) {
-            target.groups.push(UNAUTHENTICATED.into());
-        }
-    } else if !target.in_group(AUTHENTICATED) && !target.in_group(UNAUTHENTICATED) {
-        target.groups.push(AUTHENTICATED.into());
+    let constraint = if is_constrained {
+        let request = info.attributes(&identity);
+        let mode = Box::pin(constrained::permit(server, &request, &target)).await?;
+        mode.complete(&mut target);
+        mode.constraint()
+    } else {
+        permit(server, &identity, &target).await?;
+        let namespace = service_account(&target.user).map(|(namespace, _)| namespace.to_owned());
+        plan::add_implied_groups(&mut target, namespace);
+        None
+    };
+    if let Some(audited) = audited.filter(|_| is_constrained || target != identity) {
+        audited.impersonated(&target, constraint);
     }
     Ok(target)
 }
@@ -121,7 +135,7 @@ async fn permit(server: &ServerState, user: &Identity, target: &Identity) -> Res
         let decision = server.deps.authorizer.authorize(attributes).await;
         // Impersonation fails closed on any authorizer error.
         if !decision.allowed() || decision.error.is_some() {
-            return Err(authorization::refusal(attributes, &decision.reason));
+            return Err(forbidden::refusal(attributes, &decision.reason));
         }
     }
     Ok(())

@@ -180,10 +180,8 @@ impl Chain<'_> {
     ) -> Result<Response<Body>, Status> {
         let (scope, audited) = (self.scope, self.audited);
         let (server, info) = (scope.server, &scope.info);
-        let user = impersonation::apply(server, authenticated.clone(), request.headers_mut()).await?;
-        if let Some(audited) = audited.filter(|_| user != authenticated) {
-            audited.impersonated(&user);
-        }
+        let event: Option<&AuditContext> = audited.map(Arc::as_ref);
+        let user = impersonation::apply(server, info, authenticated, request.headers_mut(), event).await?;
         let limits = flow_control::limits(info, &request);
         // Released when the handler returns, which for a watch is when its stream begins.
         let _seats = match flow_control::enter(scope, &user, limits, timeout, stats).await {

@@ -4,6 +4,7 @@
 
 mod families;
 mod flow;
+mod impersonation;
 mod listener;
 
 use std::time::Duration;
@@ -129,6 +130,10 @@ pub struct Metrics {
     pub(crate) outages: parking_lot::Mutex<std::collections::BTreeMap<String, (String, u64)>>,
     /// API Priority and Fairness metrics.
     pub(crate) flow: FlowMetrics,
+    /// Constrained impersonation metrics.
+    pub(crate) impersonation: impersonation::ImpersonationMetrics,
+    /// Exec, attach and port-forward requests, by subresource and proxy type.
+    pub(crate) streams: IntCounterVec,
     /// Requests by audit level.
     pub(crate) audit_levels: IntCounterVec,
 }
@@ -268,6 +273,12 @@ impl Default for Metrics {
             ),
             outages: parking_lot::Mutex::default(),
             flow: FlowMetrics::new(&builder),
+            impersonation: impersonation::ImpersonationMetrics::new(&builder),
+            streams: builder.counters(
+                "apiserver_websocket_streaming_requests_total",
+                "Number of exec, attach and port-forward requests that were passed to a kubelet",
+                &["subresource", "proxy_type"],
+            ),
             audit_levels: builder.counters(
                 "apiserver_audit_level_total",
                 "Number of requests, by audit level",

@@ -2,6 +2,7 @@
 
 pub mod body;
 pub(crate) mod codec;
+pub(crate) mod forbidden;
 pub mod identity;
 pub(crate) mod negotiate;
 pub(crate) mod options;

@@ -204,7 +204,11 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
     keep(new, old, "generation");
     strategy::prepare_for_update(context, plan.subresource, new, old);
     keep_system_fields(context, new, old);
-    validate_canonical(context, plan, new, old)?;
+    let denied = match plan.subresource {
+        "" => Vec::new(),
+        _ => hooks.authorize_fields(context, new, old).await,
+    };
+    validate_canonical(context, plan, new, old, &denied)?;
     hooks.authorize_write(context, plan.name, new, Some(old)).await?;
     context.warn_all(warnings(context, plan.subresource, new, old));
     if is_admitted_here {
@@ -217,22 +221,29 @@ async fn prepare(context: &Context, plan: &Plan<'_>, new: &mut Value, old: &Valu
 /// Validates an update. Admission, or the release that stored `old`, may have omitted empty structures or defaults,
 /// which would look like changes of immutable fields. An update is therefore rejected only if it is also invalid in
 /// canonical form.
-fn validate_canonical(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Result<(), Status> {
-    let Err(refusal) = validate(context, plan, new, old) else {
+fn validate_canonical(
+    context: &Context,
+    plan: &Plan<'_>,
+    new: &Value,
+    old: &Value,
+    denied: &[FieldError],
+) -> Result<(), Status> {
+    let Err(refusal) = validate(context, plan, new, old, denied) else {
         return Ok(());
     };
     if context.resource.is_custom() {
         return Err(refusal);
     }
     let [new, old] = [new, old].map(|object| context.strategy("").reencoded(object));
-    validate(context, plan, &new, &old).map_err(|_| refusal)
+    validate(context, plan, &new, &old, denied).map_err(|_| refusal)
 }
 
-fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value) -> Result<(), Status> {
+fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value, denied: &[FieldError]) -> Result<(), Status> {
     let resource = &context.resource;
     let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
     let mut errors = meta::validate_update(new, old, resource);
     errors.extend(validate_against_namespace(context, plan.subresource, new, Some(old))?);
+    errors.extend_from_slice(denied);
     let validator = Validator::new(context.features());
     errors.extend(match (plan.input, plan.subresource) {
         (Input::Scale | Input::Admitted, _) => Vec::new(),

@@ -3,6 +3,7 @@
 //! The pure rules of each kind and subresource are in [`engenho_strategy`]. Generic code goes through these two and
 //! never compares resource names.
 
+mod claims;
 pub(crate) mod convert;
 pub(crate) mod custom;
 pub(crate) mod fields;
@@ -20,7 +21,7 @@ use serde_json::Value;
 
 use crate::base::object;
 use crate::context::Context;
-use crate::protocol::status::Status;
+use crate::protocol::status::{FieldError, Status};
 use crate::storage::TxnExtras;
 
 /// The side effects and store-dependent checks of a kind. Every method does nothing by default.
@@ -44,6 +45,11 @@ pub(crate) trait Hooks: Sync {
     /// Allocates and releases cluster resources for an update of the main resource.
     fn begin_update(&self, _context: &Context, _new: &mut Value, _old: &Value) -> Result<TxnExtras, Status> {
         Ok(TxnExtras::default())
+    }
+
+    /// Returns an error for each field that the user may not change through a subresource. They count as validation errors.
+    async fn authorize_fields(&self, _context: &Context, _new: &Value, _old: &Value) -> Vec<FieldError> {
+        Vec::new()
     }
 
     /// Checks that the user may write this valid object.

@@ -5,6 +5,7 @@ mod plan;
 mod websocket;
 
 use engenho_catalog::Subresource;
+use engenho_features::Feature;
 use http::{Request, Response, StatusCode};
 use serde_json::Value;
 
@@ -25,6 +26,8 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
     let is_log = !subresource.connect;
     if is_log {
         plan::validate_log_options(&info.path_name, &info.query)?;
+    } else {
+        authorize_create(context).await?;
     }
     // As upstream, look the pod up before admission. Without quorum, use the local state: logs matter most during an
     // outage.
@@ -52,6 +55,10 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         return Err(Status::bad_request(message));
     };
     let to = proxy::kubelet(context, node)?;
+    if !is_log && context.features().enabled(Feature::ExtendWebSocketsToKubelet) {
+        let labels = [info.subresource.as_str(), "proxied_to_kubelet"];
+        server.metrics.streams.with_label_values(&labels).inc();
+    }
     let permit = server.watches.clone().try_acquire_owned();
     let permit = permit.map_err(|_| Status::too_many_requests())?;
     let mut request = context.take_request();
@@ -84,6 +91,22 @@ pub(crate) async fn handle(context: &Context, subresource: &Subresource) -> Resu
         Some(handshake) => handshake.accept(response.into_body(), server.drain.clone()),
         None => response,
     })
+}
+
+/// Requires the verb `create`. A WebSocket handshake is a GET, so the filter chain has only checked `get`.
+async fn authorize_create(context: &Context) -> Result<(), Status> {
+    let gate = Feature::AuthorizePodWebsocketUpgradeCreatePermission;
+    if context.info.verb == "create" || !context.features().enabled(gate) {
+        return Ok(());
+    }
+    let mut attributes = context.info.attributes(&context.identity);
+    attributes.verb = "create".into();
+    let decision = context.server.deps.authorizer.authorize(&attributes).await;
+    match &decision.error {
+        Some(error) => Err(Status::untyped(error.as_str())),
+        None if decision.allowed() => Ok(()),
+        None => Err(Status::forbidden(context.gr(), &attributes.name, &decision.reason)),
+    }
 }
 
 /// Converts a kubelet's error response for a log request to a Status.
