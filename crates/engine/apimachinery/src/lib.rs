@@ -16,3 +16,4 @@ pub mod quote;
 pub mod secret_references;
 pub mod selector;
 pub mod time;
+pub mod zpages;

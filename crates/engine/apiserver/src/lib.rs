@@ -96,4 +96,6 @@ pub use storage::encryption::{EncryptionError, EncryptionPolicy, Encryptor};
 pub use storage::quota::StoreQuota;
 pub use storage::retry::Attempt;
 pub use storage::{encryption, retry};
-pub use tokens::{BearerToken, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens};
+pub use tokens::{
+    BearerToken, JwksFetches, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens,
+};

@@ -1,11 +1,12 @@
 //! `/metrics`: gathers the metrics of all parts of the server.
 
+use engenho_features::Feature;
 use engenho_store::{KeyRange, RangeRequest};
 use http::{Response, StatusCode};
 use prometheus::proto::MetricFamily;
 
 use crate::context::ServerState;
-use crate::metrics::{Family, Kind};
+use crate::metrics::{Family, Kind, hash_label};
 use crate::protocol::body::Body;
 use crate::protocol::respond;
 
@@ -20,6 +21,7 @@ pub(super) fn handle(server: &ServerState) -> Response<Body> {
     }
     families.extend(server.deps.authorizer.metrics());
     families.extend(server.flowcontrol.families());
+    families.extend(key_sets(server));
     families.extend(stored(server));
     families.extend(build_info(server));
     families.extend(api_services(server));
@@ -45,6 +47,47 @@ pub(super) fn slis(server: &ServerState) -> Response<Body> {
         CONTENT_TYPE,
         bytes::Bytes::from(text.unwrap_or_default()),
     )
+}
+
+/// Returns the JWKS metrics of the JWT authenticators. The server's identity is its advertised address.
+fn key_sets(server: &ServerState) -> Vec<MetricFamily> {
+    if !server
+        .features()
+        .enabled(Feature::StructuredAuthenticationConfigurationJWKSMetrics)
+    {
+        return Vec::new();
+    }
+    let mut times = Family::new(
+        Kind::Gauge,
+        "apiserver_authentication_jwt_authenticator_jwks_fetch_last_timestamp_seconds",
+        "Unix time of the last JWKS fetch, by issuer and result",
+    );
+    let mut hashes = Family::new(
+        Kind::Gauge,
+        "apiserver_authentication_jwt_authenticator_jwks_fetch_last_key_set_info",
+        "Always 1, with the hash of an issuer's last fetched JWKS as a label",
+    );
+    let address = server.deps.options.addresses.first();
+    let id = address
+        .map(|own| hash_label(own.server_address.as_bytes()))
+        .unwrap_or_default();
+    for fetches in server
+        .deps
+        .further_tokens
+        .iter()
+        .flat_map(|tokens| tokens.jwks_fetches())
+    {
+        let issuer = hash_label(fetches.issuer.as_bytes());
+        let (id, issuer) = (("apiserver_id_hash", id.as_str()), ("jwt_issuer_hash", issuer.as_str()));
+        if let Some((unix_ms, hash)) = fetches.success {
+            times.value(&[id, issuer, ("result", "success")], unix_ms as f64 / 1000.0);
+            hashes.value(&[id, issuer, ("hash", hash.as_str())], 1.0);
+        }
+        if let Some(unix_ms) = fetches.failure_unix_ms {
+            times.value(&[id, issuer, ("result", "failure")], unix_ms as f64 / 1000.0);
+        }
+    }
+    [times, hashes].into_iter().filter_map(Family::done).collect()
 }
 
 /// Returns the availability of APIServices. An outage is counted when a scrape sees it.

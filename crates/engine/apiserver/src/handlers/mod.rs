@@ -24,6 +24,7 @@ mod token_request;
 mod token_review;
 mod unserved;
 mod verbs;
+mod zpages;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use engenho_catalog::discovery::{self, AggregatedRoot, AggregatedVersion};
+use engenho_features::{Feature, Features};
 use engenho_protobuf::{OPENAPI_V2_MEDIA_TYPE, OPENAPI_V3_MEDIA_TYPE};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, header};
 use serde_json::{Value, json};
 
 use crate::context::ServerState;
 use crate::discovery::documents::Document;
-use crate::handlers::{aggregate, health, openid};
+use crate::handlers::{aggregate, health, openid, zpages};
 use crate::protocol::body::{self, Body};
 use crate::protocol::negotiate::{self, Media};
 use crate::protocol::request::RequestInfo;
@@ -36,6 +37,8 @@ pub(crate) async fn handle(
             openid::handle(server, path, method, headers).unwrap_or_else(|| Ok(not_found()))
         }
         ["healthz" | "livez" | "readyz", ..] => Ok(health::handle(server, path, &info.query).unwrap_or_else(not_found)),
+        ["flagz"] if server.features().enabled(Feature::ComponentFlagz) => Ok(zpages::flagz(server, headers)),
+        ["statusz"] if server.features().enabled(Feature::ComponentStatusz) => Ok(zpages::statusz(server, headers)),
         ["metrics", "slis"] => Ok(super::metrics::slis(server)),
         ["metrics"] => Ok(super::metrics::handle(server)),
         ["debug", "api_priority_and_fairness", name] => {
@@ -154,7 +157,7 @@ async fn discover(
     }
     only_get(method)?;
     if let ["api"] | ["apis"] = parts
-        && let Some(version) = aggregated(headers)
+        && let Some(version) = aggregated(headers, server.features())?
     {
         let root = if parts[0] == "api" {
             AggregatedRoot::Core
@@ -206,20 +209,30 @@ async fn discover(
 }
 
 /// Returns the version of aggregated discovery, if the client prefers it to the legacy documents.
-fn aggregated(headers: &HeaderMap) -> Option<AggregatedVersion> {
+fn aggregated(headers: &HeaderMap, features: Features) -> Result<Option<AggregatedVersion>, Status> {
     let accept = negotiate::accept(headers);
-    for clause in negotiate::clauses(&accept) {
-        if clause.media != "application/json" {
-            continue;
-        }
+    let clauses = negotiate::clauses(&accept);
+    let mut removed = 0;
+    for clause in clauses.iter().filter(|clause| clause.media == JSON) {
         match (clause.param("as"), clause.param("g"), clause.param("v")) {
-            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") => return Some(AggregatedVersion::V2),
-            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2beta1") => return Some(AggregatedVersion::V2Beta1),
-            ("", _, _) => return None,
+            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2") => return Ok(Some(AggregatedVersion::V2)),
+            ("APIGroupDiscoveryList", "apidiscovery.k8s.io", "v2beta1") => {
+                if !features.enabled(Feature::AggregatedDiscoveryRemoveBetaType) {
+                    return Ok(Some(AggregatedVersion::V2Beta1));
+                }
+                removed += 1;
+            }
+            ("", _, _) => return Ok(None),
             _ => {}
         }
     }
-    None
+    if removed > 0 && removed == clauses.len() {
+        return Err(Status::not_acceptable_text(format!(
+            "only the following media types are accepted: {}",
+            negotiate::OBJECT_TYPES
+        )));
+    }
+    Ok(None)
 }
 
 /// Builds a response with an ETag, or a 304 if `If-None-Match` matches.
@@ -291,6 +304,14 @@ fn paths(server: &ServerState) -> Bytes {
     ]
     .map(str::to_owned)
     .into();
+    for (path, gate) in [
+        ("/flagz", Feature::ComponentFlagz),
+        ("/statusz", Feature::ComponentStatusz),
+    ] {
+        if server.features().enabled(gate) {
+            paths.push(path.to_owned());
+        }
+    }
     if server.deps.issuer.is_some() {
         paths.extend([openid::CONFIGURATION, openid::KEYS].map(str::to_owned));
     }

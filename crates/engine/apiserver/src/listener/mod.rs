@@ -12,6 +12,7 @@ mod io;
 mod revocation;
 mod serve;
 mod tls;
+mod unauthenticated;
 mod websocket;
 
 use std::convert::Infallible;
@@ -24,7 +25,7 @@ use std::time::Duration;
 
 use foundation::task;
 use futures_util::future::BoxFuture;
-use http::{Request, Response, header};
+use http::{Request, Response, StatusCode, header};
 use http_body_util::BodyExt as _;
 use revoada_core::env::Clock;
 use rustls::server::ResolvesServerCert;
@@ -44,6 +45,7 @@ pub use tls::{ClientRoots, PeerCertificate, RootsError, server_config};
 use self::authenticate::{Authenticated, Requester};
 use self::connections::Connections;
 use self::revocation::Revocable;
+use self::unauthenticated::Http2Guard;
 use crate::audit;
 use crate::context::observers::Observers;
 use crate::handlers::proxy::passes_through;
@@ -268,10 +270,12 @@ impl Listener {
             None => (Box::new(stream), false),
         };
         let peer = chain.map(|chain| Arc::new(PeerCertificate::new(chain).revoked_if(is_revoked)));
+        let guard = Arc::new(Http2Guard::new(&stop, self.options.serve.streams_max));
         let service = PeerService {
             listener: self.clone(),
             peer,
             address: Peer(address),
+            guard: http2.then(|| Arc::clone(&guard)),
         };
         let protocol = if http2 {
             serve::Protocol::Http2
@@ -285,7 +289,8 @@ impl Listener {
             tower::util::BoxCloneService::new(service),
             protocol,
             options,
-            stop,
+            guard.stop.clone(),
+            guard.go_away.clone(),
         )
         .await
         {
@@ -327,19 +332,36 @@ impl Listener {
             if let Some(outcome) = outcome {
                 self.deps.observers.listener.attempted(outcome, begun.elapsed());
             }
+            let guard = request.extensions_mut().remove::<Arc<Http2Guard>>();
+            let unauthenticated = || {
+                if let Some(guard) = &guard {
+                    guard.unauthenticated(&*self.deps.router);
+                }
+            };
             let Authenticated { requester, warning } = match authenticated {
                 Ok(authenticated) => authenticated,
                 Err(status) => {
-                    if status.code == 401
-                        && let Some(log) = &self.deps.observers.audit
-                    {
-                        audit::refused(log, &self.deps.clock, &request, &attempted);
+                    if status.code == 401 {
+                        unauthenticated();
+                        if let Some(log) = &self.deps.observers.audit {
+                            audit::refused(log, &self.deps.clock, &request, &attempted);
+                        }
                     }
                     return status.into_response();
                 }
             };
+            if let Requester::User(user) = &requester
+                && (user.user == identity::ANONYMOUS || user.in_group(identity::UNAUTHENTICATED))
+            {
+                unauthenticated();
+            }
+            let is_unverified = matches!(requester, Requester::Token(_));
             let takes_gzip = gzip::is_accepted(&request);
             let mut response = dispatch::dispatch(&*self.deps.router, request, requester).await;
+            // The replica verifies such a token, so only the response tells the result.
+            if is_unverified && response.status() == StatusCode::UNAUTHORIZED {
+                unauthenticated();
+            }
             if let Some(warning) = warning {
                 respond::add_warning(response.headers_mut(), "-", warning);
             }
@@ -370,6 +392,7 @@ struct PeerService {
     listener: Listener,
     peer: Option<Arc<PeerCertificate>>,
     address: Peer,
+    guard: Option<Arc<Http2Guard>>,
 }
 
 impl Service<Request<Body>> for PeerService {
@@ -383,6 +406,9 @@ impl Service<Request<Body>> for PeerService {
 
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         request.extensions_mut().insert(self.address);
+        if let Some(guard) = &self.guard {
+            request.extensions_mut().insert(Arc::clone(guard));
+        }
         let this = self.clone();
         Box::pin(async move { Ok(this.listener.handle(request, this.peer.as_deref()).await) })
     }

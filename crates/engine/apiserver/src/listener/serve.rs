@@ -75,6 +75,7 @@ where
         Protocol::Unknown,
         options.clone(),
         stop,
+        CancellationToken::new(),
     )
 }
 
@@ -120,15 +121,17 @@ impl Service<Request<hyper::body::Incoming>> for Boxing {
     }
 }
 
+/// Serves a connection. After `go_away`, it takes no new requests, but open ones have no time limit.
 pub(super) fn serve(
     stream: Box<dyn Connection>,
     service: AnyService,
     protocol: Protocol,
     options: ServeOptions,
     stop: CancellationToken,
+    go_away: CancellationToken,
 ) -> Serving {
     let bounds = options.clone();
-    let speak = move |stream| speak(stream, Boxing(service), protocol, options, stop);
+    let speak = move |stream| speak(stream, Boxing(service), protocol, options, stop, go_away);
     match protocol {
         Protocol::Http2 => serve_corked(stream, &bounds, speak),
         // No coalescing: an HTTP/1 upgrade hands the stream to another task.
@@ -142,6 +145,7 @@ fn speak(
     protocol: Protocol,
     options: ServeOptions,
     stop: CancellationToken,
+    go_away: CancellationToken,
 ) -> Serving {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder
@@ -165,17 +169,25 @@ fn speak(
         Protocol::Unknown => builder,
     };
     let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(service));
-    until(connection.into_owned(), stop, options.drain_timeout)
+    until(connection.into_owned(), stop, go_away, options.drain_timeout)
 }
 
 fn until<C: GracefulConnection<Error: Send> + Send + 'static>(
     connection: C,
     stop: CancellationToken,
+    go_away: CancellationToken,
     drain_timeout: Duration,
 ) -> BoxFuture<'static, Result<(), C::Error>> {
     Box::pin(async move {
         let mut connection = std::pin::pin!(connection);
-        if let Some(ended) = stop.run_until_cancelled(connection.as_mut()).await {
+        let serving = async {
+            if let Some(ended) = go_away.run_until_cancelled(connection.as_mut()).await {
+                return ended;
+            }
+            connection.as_mut().graceful_shutdown();
+            connection.as_mut().await
+        };
+        if let Some(ended) = stop.run_until_cancelled(serving).await {
             return ended;
         }
         connection.as_mut().graceful_shutdown();

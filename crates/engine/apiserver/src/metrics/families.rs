@@ -1,6 +1,12 @@
 //! Builder of Prometheus metric families that are computed at scrape time.
 
 use prometheus::proto::{Bucket, Counter, Gauge, Histogram, LabelPair, Metric, MetricFamily, MetricType};
+use sha2::{Digest, Sha256};
+
+/// Returns the value of a label that holds a hash.
+pub(crate) fn hash_label(data: &[u8]) -> String {
+    format!("sha256:{}", data_encoding::HEXLOWER.encode(&Sha256::digest(data)))
+}
 
 /// Prometheus metric type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -17,7 +17,7 @@ use prometheus::{
     Encoder, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry, TextEncoder,
 };
 
-pub(crate) use families::{Family, Kind};
+pub(crate) use families::{Family, Kind, hash_label};
 pub(crate) use flow::{FlowMetrics, families as flow_families};
 pub(crate) use listener::AuthnResult;
 pub use listener::ListenerMetrics;

@@ -36,6 +36,22 @@ pub trait TokenAuthenticator: Send + Sync + 'static {
     /// Returns the token's user, within a bounded time. A result without audiences is valid for the API server's
     /// audiences.
     async fn authenticate(&self, token: &str, audiences: &[String]) -> Result<Accepted, TokenError>;
+
+    /// Returns the JWKS fetches of the OIDC providers behind this authenticator, for `/metrics`.
+    fn jwks_fetches(&self) -> Vec<JwksFetches> {
+        Vec::new()
+    }
+}
+
+/// The latest fetches of one OIDC provider's JWKS.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct JwksFetches {
+    /// URL of the issuer.
+    pub issuer: String,
+    /// Time of the last successful fetch in Unix milliseconds, and the key set's hash as `sha256:HEX`.
+    pub success: Option<(u64, String)>,
+    /// Time of the last failed fetch.
+    pub failure_unix_ms: Option<u64>,
 }
 
 /// Request extension with a bearer token that the API server has yet to authenticate.

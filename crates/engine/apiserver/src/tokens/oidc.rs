@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::Value;
 
-use super::{TokenAuthenticator, TokenError};
+use super::{JwksFetches, TokenAuthenticator, TokenError};
+use crate::metrics::hash_label;
 use crate::outbound::endpoint::destination;
 use crate::outbound::{Call, Outbound, Roots, call};
 
@@ -34,6 +35,10 @@ struct KeyCache {
     attempted_ms: Option<u64>,
     /// Time of the last successful fetch.
     fetched_ms: u64,
+    /// Hash of the last fetched JWKS.
+    hash: Option<String>,
+    /// Time of the last failed fetch.
+    failed_ms: Option<u64>,
 }
 
 /// Authenticates the ID tokens of one OIDC provider.
@@ -79,11 +84,13 @@ impl OidcTokens {
         let mut cache = self.cache.lock();
         cache.attempted_ms = Some(self.clock.unix_ms());
         match found {
-            Ok(keys) => {
+            Ok((keys, hash)) => {
+                cache.hash = Some(hash);
                 cache.keys = Some(Arc::new(keys));
                 cache.fetched_ms = self.clock.unix_ms();
             }
             Err(error) => {
+                cache.failed_ms = Some(self.clock.unix_ms());
                 let provider = &self.authenticator.provider.url;
                 tracing::warn!(provider, error, "failed to fetch JWKS of OIDC provider");
             }
@@ -102,7 +109,8 @@ impl OidcTokens {
         (cache.keys.clone(), (cache.keys.is_none() || force || is_old) && rested)
     }
 
-    async fn fetch(&self) -> Result<Jwks, String> {
+    /// Returns the JWKS and its hash.
+    async fn fetch(&self) -> Result<(Jwks, String), String> {
         let provider = &self.authenticator.provider;
         let body = self.get(&provider.configuration_url()).await?;
         let body: Value = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
@@ -116,7 +124,8 @@ impl OidcTokens {
             .as_str()
             .ok_or("the OIDC discovery document has no jwks_uri")?;
         let keys = self.get(uri).await?;
-        Jwks::parse(&keys).map_err(|error| error.to_string())
+        let parsed = Jwks::parse(&keys).map_err(|error| error.to_string())?;
+        Ok((parsed, hash_label(&keys)))
     }
 
     async fn get(&self, url: &str) -> Result<Bytes, String> {
@@ -167,5 +176,14 @@ impl TokenAuthenticator for OidcTokens {
         Err(invalid(
             "oidc: verify token: failed to verify signature: failed to verify id token signature",
         ))
+    }
+
+    fn jwks_fetches(&self) -> Vec<JwksFetches> {
+        let cache = self.cache.lock();
+        vec![JwksFetches {
+            issuer: self.authenticator.provider.url.clone(),
+            success: cache.hash.clone().map(|hash| (cache.fetched_ms, hash)),
+            failure_unix_ms: cache.failed_ms,
+        }]
     }
 }
