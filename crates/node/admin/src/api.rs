@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::keys::{KeysRequest, KeysStatus};
+use super::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
 
 /// The output of `engenho status -o json`: the state of the cluster and of this member. Scripts rely on its fields.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -48,6 +49,18 @@ pub struct FullStatus {
     /// State of pod traffic encryption; `None` if no member has it on.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pod_encryption: Option<PodEncryption>,
+}
+
+/// The response to a status request: the fields of [`FullStatus`], and `kubernetes`.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StatusReply {
+    /// The state of the cluster and of this member.
+    #[serde(flatten)]
+    pub status: FullStatus,
+    /// `None` from older releases.
+    #[serde(skip_serializing_if = "Option::is_none", default)]
+    pub kubernetes: Option<KubernetesStatus>,
 }
 
 /// Names of the members that run pods, grouped by their `--pod-encryption`.
@@ -314,4 +327,17 @@ pub trait AdminApi: Send + Sync + 'static {
 
     /// Starts or stops an upgrade, or raises the format level.
     async fn upgrade(&self, request: UpgradeRequest) -> Result<(), Failure>;
+
+    /// Returns the cluster's Kubernetes version and settings.
+    fn kubernetes(&self) -> Option<KubernetesStatus> {
+        None
+    }
+
+    /// Raises the cluster's Kubernetes version, or lists the changes that this would make.
+    async fn upgrade_kubernetes(&self, _request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
+        Err(Failure {
+            kind: FailureKind::Refused,
+            message: "this member cannot upgrade Kubernetes".to_owned(),
+        })
+    }
 }

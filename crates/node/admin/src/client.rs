@@ -19,10 +19,11 @@ use tokio::net::UnixStream;
 use super::access::{AccessLists, AccessReply, AccessRequest};
 use super::api::{
     BinaryRow, Failure, FullStatus, ImageEvent, ImagePeers, ImageRequest, ImageRow, KubeconfigRequest, RecoverReply,
-    RoleRequest, SnapshotRequest, TicketReply, TicketRequest, UpgradeRequest,
+    RoleRequest, SnapshotRequest, StatusReply, TicketReply, TicketRequest, UpgradeRequest,
 };
 use super::caller;
 use super::keys::{KeysRequest, KeysStatus};
+use super::kubernetes::{KubernetesRequest, KubernetesUpgrade};
 use super::remote::{self, KubeContext};
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, RESPONSE_BYTES_MAX, RecoverBody, RoleBody};
@@ -230,6 +231,11 @@ impl Client {
 
     /// See [`super::api::AdminApi::status`].
     pub fn status(&self) -> LocalBoxFuture<'_, Result<FullStatus, ClientError>> {
+        Box::pin(async move { self.get(wire::STATUS).await })
+    }
+
+    /// Like [`Self::status`], with the cluster's Kubernetes version.
+    pub fn status_reply(&self) -> LocalBoxFuture<'_, Result<StatusReply, ClientError>> {
         Box::pin(async move { self.get(wire::STATUS).await })
     }
 
@@ -453,6 +459,18 @@ impl Client {
     pub fn upgrade<'a>(&'a self, request: &'a UpgradeRequest) -> LocalBoxFuture<'a, Result<(), ClientError>> {
         Box::pin(async move {
             let answer = self.call(Method::POST, wire::UPGRADE, self.encode(request)?, wire::FILE_DEADLINE);
+            self.decode(&answer.await?)
+        })
+    }
+
+    /// See [`super::api::AdminApi::upgrade_kubernetes`].
+    pub fn upgrade_kubernetes<'a>(
+        &'a self,
+        request: &'a KubernetesRequest,
+    ) -> LocalBoxFuture<'a, Result<KubernetesUpgrade, ClientError>> {
+        Box::pin(async move {
+            let body = self.encode(request)?;
+            let answer = self.call(Method::POST, wire::UPGRADE_KUBERNETES, body, wire::FILE_DEADLINE);
             self.decode(&answer.await?)
         })
     }

@@ -8,6 +8,7 @@ pub mod api;
 mod caller;
 mod client;
 pub mod keys;
+pub mod kubernetes;
 pub mod remote;
 mod server;
 mod socket;

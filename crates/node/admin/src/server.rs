@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::api::{AdminApi, Failure, FailureKind, ImageRequest};
+use super::api::{AdminApi, Failure, FailureKind, ImageRequest, StatusReply};
 use super::caller;
 use super::socket::{SOCKET_NAME, ShortPath};
 use super::wire::{self, ExpelBody, ExplainBody, KubeconfigBody, REQUEST_BYTES_MAX, RecoverBody, RoleBody};
@@ -202,7 +202,7 @@ async fn respond(request: Request<Incoming>, uid: u32, api: Arc<dyn AdminApi>) -
             return read(&body).map(|request| stream_events(api.as_ref(), request));
         }
         let deadline = match path {
-            wire::SNAPSHOTS | wire::UPGRADE => wire::FILE_DEADLINE,
+            wire::SNAPSHOTS | wire::UPGRADE | wire::UPGRADE_KUBERNETES => wire::FILE_DEADLINE,
             _ => REQUEST_DEADLINE,
         };
         let routed = route(&head.method, path, &body, api.as_ref());
@@ -281,7 +281,10 @@ fn write<T: Serialize>(value: &T) -> Result<Bytes, Failure> {
 
 pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn AdminApi) -> Result<Bytes, Failure> {
     match (method.as_str(), path) {
-        ("GET", wire::STATUS) => write(&api.status().await),
+        ("GET", wire::STATUS) => write(&StatusReply {
+            status: api.status().await,
+            kubernetes: api.kubernetes(),
+        }),
         ("POST", wire::EXPLAIN) => {
             let ExplainBody { pod } = read(body)?;
             write(&api.explain(&pod).await?)
@@ -331,6 +334,7 @@ pub(crate) async fn route(method: &Method, path: &str, body: &[u8], api: &dyn Ad
         }
         ("POST", wire::SNAPSHOTS) => write(&api.snapshot(read(body)?).await?),
         ("POST", wire::UPGRADE) => write(&api.upgrade(read(body)?).await?),
+        ("POST", wire::UPGRADE_KUBERNETES) => write(&api.upgrade_kubernetes(read(body)?).await?),
         _ => Err(usage(format!(
             "this member does not support {method} {path}: use engenho {}, the version that the member runs",
             env!("CARGO_PKG_VERSION")

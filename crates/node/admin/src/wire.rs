@@ -10,7 +10,7 @@ pub const REQUEST_BYTES_MAX: usize = 64 * 1024;
 /// Maximum size of a response that the client reads: the size of a whole chain.
 pub const RESPONSE_BYTES_MAX: usize = BUNDLE_BYTES_MAX;
 
-/// `GET`: [`super::api::FullStatus`].
+/// `GET`: [`super::api::StatusReply`].
 pub const STATUS: &str = "/v1/status";
 /// `POST` [`ExplainBody`]: a list of nodes with verdicts.
 pub const EXPLAIN: &str = "/v1/explain";
@@ -59,6 +59,8 @@ pub const RECOVERY: &str = "/v1/recovery";
 pub const SNAPSHOTS: &str = "/v1/snapshots";
 /// `POST` [`super::api::UpgradeRequest`].
 pub const UPGRADE: &str = "/v1/upgrade";
+/// `POST` [`super::kubernetes::KubernetesRequest`]: [`super::kubernetes::KubernetesUpgrade`].
+pub const UPGRADE_KUBERNETES: &str = "/v1/upgrade/kubernetes";
 
 /// Timeout of a request that writes a large file.
 pub const FILE_DEADLINE: std::time::Duration = std::time::Duration::from_secs(3600);

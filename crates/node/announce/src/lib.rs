@@ -73,6 +73,19 @@ pub struct NodeAnnouncement {
     /// The ports in use on a host that runs pods. `None` from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ports: Option<crate::ports::PortReport>,
+    /// The member's Kubernetes versions. `None` from older releases, which serve only 1.34.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<KubernetesReport>,
+}
+
+/// A member's Kubernetes versions, as minor version numbers.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct KubernetesReport {
+    /// The versions that its binary serves.
+    pub supported: Vec<u32>,
+    /// The version of its API server, or the cluster's if it has none.
+    pub running: u32,
 }
 
 /// A member's abilities and settings for gateways and virtual IPs.
@@ -143,6 +156,9 @@ pub struct KubeletReport {
     /// Full names and sizes in bytes of the largest images in the member's store.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub images: Vec<(String, u64)>,
+    /// The Kubernetes minor version that the kubelet runs. `None` before it has started, and from older releases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<u32>,
 }
 
 impl NodeAnnouncement {

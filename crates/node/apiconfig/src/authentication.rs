@@ -84,11 +84,18 @@ pub struct Authentication {
     pub anonymous: watch::Sender<Anonymous>,
     outbound: Arc<dyn Outbound>,
     is_hardened: bool,
+    /// The issuer of service account tokens, which is also the API's audience.
+    issuer: String,
 }
 
 impl Authentication {
     /// Loads all authentication files.
     pub fn read(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>) -> Result<Self> {
+        Self::read_for_issuer(files, outbound, ISSUER)
+    }
+
+    /// Like [`Self::read`], for a cluster with this service account issuer.
+    pub fn read_for_issuer(files: &AuthenticationFiles, outbound: &Arc<dyn Outbound>, issuer: &str) -> Result<Self> {
         let all = Self {
             tokens: Arc::default(),
             providers: Arc::default(),
@@ -97,6 +104,7 @@ impl Authentication {
             anonymous: watch::Sender::new(Anonymous::Everywhere),
             outbound: Arc::clone(outbound),
             is_hardened: files.is_hardened,
+            issuer: issuer.to_owned(),
         };
         all.load_providers(files)?;
         all.load_webhook(files)?;
@@ -124,7 +132,8 @@ impl Authentication {
                 file::load_error("authentication configuration", path, "--authentication-config", &error)
             };
             let text = file::read_text(path).map_err(failed)?;
-            let parsed = (!file::is_blank(&text)).then(|| AuthenticationConfig::parse(&text, &[ISSUER.to_owned()]));
+            let parsed = (!file::is_blank(&text))
+                .then(|| AuthenticationConfig::parse(&text, std::slice::from_ref(&self.issuer)));
             parsed.transpose().map_err(|error| failed(error.into()))
         };
         let parsed = files.config.as_ref().map(read).transpose()?.flatten();
@@ -155,7 +164,7 @@ impl Authentication {
             };
             let webhook = WebhookTokens::new(
                 settings,
-                vec![ISSUER.to_owned()],
+                vec![self.issuer.clone()],
                 Arc::clone(&self.outbound),
                 Arc::new(OsClock),
             );

@@ -9,6 +9,7 @@ use engenho_member::keys::ClusterKeys;
 use engenho_member::os::OsClock;
 use engenho_snapshot::{Input, LostWrites, Manifest};
 use engenho_store::Store;
+use revoada::MembershipView;
 use revoada::backup::StateSnapshot;
 use revoada_core::env::Clock;
 use revoada_core::key::SecretKey;
@@ -158,21 +159,26 @@ pub fn inspect(path: &Path, passphrase: &Passphrase) -> Result<Manifest> {
 
 /// Like [`inspect`], with several passphrases. Also returns true if it took another one than the first.
 pub fn inspect_with(path: &Path, passphrases: &Passphrases) -> Result<(Manifest, bool)> {
+    inspect_with_view(path, passphrases).map(|(manifest, is_other, _)| (manifest, is_other))
+}
+
+/// Like [`inspect_with`], and also returns the snapshot's membership view, which has its Kubernetes version.
+pub fn inspect_with_view(path: &Path, passphrases: &Passphrases) -> Result<(Manifest, bool, MembershipView)> {
     let mut opened = open(path, passphrases)?;
-    verify_state(&mut opened.state, path)?;
-    Ok((opened.manifest, opened.passphrase > 0))
+    let view = verify_state(&mut opened.state, path)?;
+    Ok((opened.manifest, opened.passphrase > 0, view))
 }
 
 /// Like [`inspect`], for the output of `age --decrypt`. `path` names it in errors.
 pub fn inspect_plaintext(mut input: impl BufRead, path: &Path) -> Result<Manifest> {
     let manifest = read_manifest(&mut input, path)?;
     parse::<Secrets>(path, &read_line(&mut input, path)?)?;
-    verify_state(&mut input, path).map(|()| manifest)
+    verify_state(&mut input, path).map(|_| manifest)
 }
 
-fn verify_state(state: &mut dyn Read, path: &Path) -> Result<()> {
-    let read = revoada::backup::exported_view(state).and_then(|_| io::copy(state, &mut io::sink()));
-    read.map(drop).map_err(|error| damaged(path, &error))
+fn verify_state(state: &mut dyn Read, path: &Path) -> Result<MembershipView> {
+    let read = revoada::backup::exported_view(state).and_then(|view| io::copy(state, &mut io::sink()).map(|_| view));
+    read.map_err(|error| damaged(path, &error))
 }
 
 pub(super) fn damaged(path: &Path, error: &io::Error) -> anyhow::Error {

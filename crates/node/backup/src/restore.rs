@@ -13,6 +13,7 @@ use engenho_host::identity;
 use engenho_host::paths::{ADDON_EPOCH_FILE, ADDON_HASHES_FILE, ADDONS_DIR};
 use engenho_member::keys::{KeyStore, PREVIOUS_PASSPHRASES_FILE, SNAPSHOT_PASSPHRASE_FILE};
 use engenho_member::os::OsClock;
+use engenho_member::settings::ClusterSettings;
 use foundation::file::{PRIVATE, sync_directory};
 use futures_util::future::LocalBoxFuture;
 use revoada::{MEMBER_FILE, MemberTrust, MembershipView};
@@ -158,6 +159,8 @@ impl<'a> Restore<'a> {
             }
             imported => imported.with_context(cannot_write)?,
         };
+        ClusterSettings::of(&view)
+            .map_err(|error| refused(format!("failed to restore {}: {error}", self.path.display())))?;
         identity::store_key(dir, &key)?;
         KeyStore::open(dir, me)?.save(secrets.cluster_keys)?;
         if !secrets.peers.is_empty() {

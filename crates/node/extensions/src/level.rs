@@ -28,7 +28,7 @@ impl Admitter for RequiredLevel {
             }
             write.warn(format!(
                 "this raises the cluster's format level to {}, which older versions of engenho cannot run",
-                format::SUPPORTED.max
+                format::IMPLICIT_MAX
             ));
         }
         Ok(TxnExtras::default())

@@ -85,6 +85,7 @@ pub fn describe_event(event: &Event, names: &ChainNames) -> String {
         }
         Event::Formation { formation } => format!("formation: {}", formation_words(formation)),
         Event::Level { level } => format!("format level {level}"),
+        Event::Application { config } => format!("Kubernetes 1.{}", config.version),
         Event::Upgrade { step } => match step {
             UpgradeStep::Begin { version, builds } => {
                 let builds: Vec<_> = builds

@@ -3,6 +3,7 @@
 
 mod encryption;
 mod forwarded;
+mod heartbeats;
 mod streaming;
 mod uploads;
 
@@ -18,11 +19,12 @@ use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::retry::take_unclear;
 use engenho_apiserver::stale_read::{allow_stale, take_behind};
 use engenho_apiserver::{
-    ApiServer, Attempt, Body, Deps, Heartbeat, Heartbeats, Observers, Options, RemoteApi, RemoteError, Router, Status,
-    StoreQuota, Target, TokenAuthenticator, VersionInfo, passes_through,
+    ApiServer, Attempt, Body, Deps, Observers, Options, RemoteApi, RemoteError, Router, Status, StoreQuota, Target,
+    TokenAuthenticator, VersionInfo, passes_through,
 };
 use engenho_catalog::discovery::ServerAddress;
 use engenho_control::{ControllerHealth, Controllers};
+use engenho_features::Features;
 use engenho_store::{Store, StoreClient, StoreOptions};
 use foundation::task;
 use http::{HeaderName, Method, Request, Response, header};
@@ -32,16 +34,17 @@ use parking_lot::{Mutex, RwLock};
 use revoada::{ApplicationFactory, Member, ReplicaPhase};
 use revoada_core::MemberId;
 use revoada_core::consensus::Application;
-use revoada_core::view::Liveness;
 use revoada_mesh::StreamClass;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub use self::forwarded::{NodeServices, ResponseEncoder, serve_forwarded};
+pub use self::heartbeats::GossipHeartbeats;
 pub use self::streaming::session;
-use super::etcd;
 use super::keys::{KeyStore, LoadedKeys};
 use super::proxy_certificates::ProxyCertificates;
+use super::settings::{ClusterSettings, minor_version};
+use super::{etcd, kubernetes};
 
 #[allow(deprecated)]
 pub use crate::compat::{Coding, Gate, Local, Node, Shared};
@@ -139,6 +142,8 @@ pub struct LocalApi {
     server: RwLock<Option<Servers>>,
     /// The running controllers, while this member is the leader.
     controllers: RwLock<Option<Controllers>>,
+    /// The features of the latest API server.
+    pub(super) features: watch::Sender<Features>,
 }
 
 impl LocalApi {
@@ -165,42 +170,14 @@ impl LocalApi {
         self.server.read().as_ref().map(|servers| servers.api.clone())
     }
 
+    /// Returns the Kubernetes minor version of the local API server, if it is running.
+    pub fn minor_version(&self) -> Option<u32> {
+        self.server().map(|server| server.options().features.version().minor())
+    }
+
     /// Returns the local etcd service, if the API server is running.
     pub(super) fn etcd(&self) -> Option<etcd::Service> {
         self.server.read().as_ref().map(|servers| servers.etcd.0.clone())
-    }
-}
-
-/// Source of node Lease heartbeats, derived from gossip.
-pub struct GossipHeartbeats(pub Member);
-
-impl Heartbeats for GossipHeartbeats {
-    fn heartbeats(&self) -> Vec<Heartbeat> {
-        let member = &self.0;
-        let (now_ms, unix_ms) = (member.now_ms(), member.clock().unix_ms());
-        let peer_states = member.watch_peer_states().borrow().clone();
-        let view = member.membership_view();
-        let unix = |at_ms: u64| unix_ms.saturating_sub(now_ms.saturating_sub(at_ms));
-        view.chain()
-            .admitted()
-            .iter()
-            .filter(|(_, admitted)| !admitted.witness)
-            .filter_map(|(id, admitted)| {
-                let peer_state = peer_states.get(id)?;
-                let since_ms = match peer_state.liveness {
-                    Liveness::Alive { since_ms } | Liveness::Suspect { since_ms } => since_ms,
-                    Liveness::Dead { .. } | Liveness::Unknown => peer_state.heartbeat_ms,
-                };
-                Some(Heartbeat {
-                    node: admitted.name.clone(),
-                    holder: admitted.name.clone(),
-                    acquire_unix_ms: unix(since_ms),
-                    renew_unix_ms: unix(peer_state.heartbeat_ms),
-                    duration_s: 40,
-                    serves: view.role(id).is_some_and(|role| role.is_replica()),
-                })
-            })
-            .collect()
     }
 }
 
@@ -218,7 +195,7 @@ pub struct ApiServerConfig {
     /// The authorizer chain.
     pub authorizers: Arc<AuthorizerChain>,
     /// Cluster-wide defaults and exemptions of Pod Security admission.
-    pub pod_security: Option<tokio::sync::watch::Receiver<Arc<engenho_apiserver::pod_security::Config>>>,
+    pub pod_security: Option<watch::Receiver<Arc<engenho_apiserver::pod_security::Config>>>,
     /// Egress dialer for webhooks and aggregated API servers.
     pub outbound: Option<Arc<dyn Outbound>>,
     /// Metrics and the audit log.
@@ -237,7 +214,8 @@ pub struct ApiServerConfig {
     pub encrypted_resources: Vec<String>,
 }
 
-/// Starts the local API server when the replica is ready, and drains it when the replica closes. Runs until `stop`.
+/// Starts the local API server when the replica is ready, replaces it when the cluster's Kubernetes version changes,
+/// and drains it when the replica closes. Runs until `stop`.
 pub async fn run_local(
     member: Member,
     stores: Arc<Stores>,
@@ -273,8 +251,9 @@ pub async fn run_local(
             servers.api.drain();
             tracing::info!("stopped the local API server because the replica closed");
         }
+        let minor = minor_version(&member.membership_view());
         if serve
-            && local.server().is_none()
+            && local.minor_version() != Some(minor)
             && let Err(error) = open(&member, &stores, &key_store, &local, &config, &quota, opening).await
         {
             tracing::error!(error = %format!("{error:#}"), "failed to start the local API server");
@@ -286,6 +265,7 @@ pub async fn run_local(
         tokio::select! {
             changed = phase.changed() => if changed.is_err() { break },
             changed = leadership.changed() => if changed.is_err() { break },
+            () = kubernetes::changed_from(&member, minor) => {}
             () = member.tick(Duration::from_millis(if local.server().is_some() { 1_000 } else { 400 })) => {}
             () = stop.cancelled() => break,
         }
@@ -333,7 +313,8 @@ async fn open(
         return Ok(());
     };
     let Some(store) = stores.current() else { return Ok(()) };
-    let mut deps = deps(member, Arc::clone(&store), key_store, &opened, config.clone());
+    let cluster = ClusterSettings::of(&member.membership_view())?;
+    let mut deps = deps(member, Arc::clone(&store), key_store, &opened, &cluster, config.clone());
     deps.options.store_quota = quota.clone();
     deps.options.halted = Some(member.watch_halted());
     let server = ApiServer::new(deps);
@@ -342,8 +323,19 @@ async fn open(
     if !is_bootstrapped(&server) && member.watch_leadership().borrow().is_none() {
         return Ok(());
     }
+    let mut slot = local.server.write();
+    local.features.send_replace(cluster.features);
+    if let Some(servers) = slot.as_mut().filter(|servers| Arc::ptr_eq(&servers.store, &store)) {
+        // Requests in flight finish on the old server. Watches end, and resume on the new one.
+        std::mem::replace(&mut servers.api, server).drain();
+        tracing::info!(version = %cluster.features.version(), "replaced the API server for a new Kubernetes version");
+        return Ok(());
+    }
+    if let Some(closed) = slot.take() {
+        closed.api.drain();
+    }
     let etcd = etcd::Service::start(member, Arc::clone(&store), config.etcd.clone());
-    *local.server.write() = Some(Servers {
+    *slot = Some(Servers {
         api: server,
         etcd,
         store,
@@ -357,6 +349,7 @@ fn deps(
     store: Arc<Store>,
     key_store: &Arc<KeyStore>,
     opened: &LoadedKeys,
+    cluster: &ClusterSettings,
     config: ApiServerConfig,
 ) -> Deps {
     let names = member.clone();
@@ -369,13 +362,15 @@ fn deps(
         encryption: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
         tokens: Some(config.tokens),
-        issuer: key_store.issuer(),
+        issuer: key_store.issuer(&cluster.issuer),
         further_tokens: config.further_tokens,
         outbound: config.outbound,
         proxy_certificate: Some(Arc::new(ProxyCertificates::new(Arc::clone(key_store), &member.clock()))),
-        version: config.version,
+        version: config.version.for_version(cluster.features.version()),
         observers: config.observers,
         options: Options {
+            features: cluster.features,
+            cluster_domain: cluster.domain.clone(),
             service_cidr: opened.stored.info.service_cidr.clone(),
             advertised_port: config.address.port(),
             without_metrics_api: config.without_metrics_api,

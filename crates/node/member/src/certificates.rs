@@ -23,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 use super::announce::OwnAddresses;
 use super::keys::{KeyStore, replicas};
 use super::os::OsClock;
+use super::settings::ClusterSettings;
 
 /// Mesh RPC with which a member that lacks the CA key has a replica sign its certificate signing request (CSR).
 pub const METHOD_SIGN: &str = "sign";
@@ -117,7 +118,7 @@ impl Certificates {
     }
 
     /// Returns the subject alternative names (SANs) of the serving certificate.
-    fn names(&self) -> Result<ServingNames> {
+    fn names(&self, member: &Member) -> Result<ServingNames> {
         let info = self
             .key_store
             .info()
@@ -125,7 +126,8 @@ impl Certificates {
             .clone()
             .context("the cluster's Service CIDR is not known yet")?;
         let service = first_service_address(&info.service_cidr)?;
-        let mut names = ServingNames::api_server("cluster.local", &[service])?;
+        let domain = ClusterSettings::of(&member.membership_view())?.domain;
+        let mut names = ServingNames::api_server(&domain, &[service])?;
         names.add_host(&self.name)?;
         let own = self.reached_at.lock().0.clone();
         for host in &own.hosts {
@@ -146,7 +148,7 @@ impl Certificates {
         lifetime: Duration,
     ) -> Result<IssuedCertificate> {
         let names = match usage {
-            Usage::Serving => self.names()?,
+            Usage::Serving => self.names(member)?,
             Usage::Client => ServingNames::new(),
         };
         if let Some(opened) = self.key_store.keys() {
@@ -212,7 +214,7 @@ impl Certificates {
             // API server.
             true => ClusterCa::generate(&self.name, now_ms)?.issue_serving(
                 &self.name,
-                &self.names()?,
+                &self.names(member)?,
                 self.lifetime,
                 now_ms,
             )?,
@@ -362,7 +364,7 @@ impl Certificates {
     /// or was issued for another class or by another CA. Names can be missing because a replica signs only those that
     /// it has received through gossip.
     pub fn is_outdated(&self, member: &Member) -> bool {
-        let (now_ms, names) = (OsClock.unix_ms(), self.names().unwrap_or_default());
+        let (now_ms, names) = (OsClock.unix_ms(), self.names(member).unwrap_or_default());
         let info = self.key_store.info().borrow().clone();
         let is_old = |bundle: &str| {
             info.as_ref()
@@ -471,7 +473,8 @@ pub fn answer_sign(key_store: &KeyStore, member: &Member, peer: MemberId, payloa
 /// Returns the SANs that `peer` may request: the `kubernetes` Service's, its member name, and the names and addresses
 /// that it announced or is connected from.
 pub(super) fn allowed_names(service_cidr: &str, member: &Member, peer: MemberId, name: &str) -> Result<ServingNames> {
-    let mut names = ServingNames::api_server("cluster.local", &[first_service_address(service_cidr)?])?;
+    let domain = ClusterSettings::of(&member.membership_view())?.domain;
+    let mut names = ServingNames::api_server(&domain, &[first_service_address(service_cidr)?])?;
     names.add_host(name)?;
     let peer_states = member.watch_peer_states().borrow().clone();
     if let Some(peer_state) = peer_states.get(&peer) {

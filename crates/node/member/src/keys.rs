@@ -36,7 +36,7 @@ pub const SNAPSHOT_PASSPHRASE_FILE: &str = "snapshot.passphrase";
 /// File with the earlier passphrases of automatic snapshots, one on each line and newest first.
 pub const PREVIOUS_PASSPHRASES_FILE: &str = "snapshot.passphrase.previous";
 
-/// Issuer (`iss`) of service account tokens: the URL at which pods reach the API.
+/// Default issuer (`iss`) of service account tokens: the URL at which pods reach the API.
 pub const ISSUER: &str = "https://kubernetes.default.svc";
 
 /// The cluster's keys in their stored and wire form. Secret.

@@ -7,6 +7,7 @@ use engenho_control::{
     Authority, AuthorityError, Capacity, ControlDeps, Controllers, KubeletHealth, Machine, MemberInfo, Members,
     NodeReport, NodeTaint, NodeVersions, PortUser, Settings, UsedPort,
 };
+use engenho_features::Features;
 use engenho_store::StoreClient;
 use foundation::task;
 use parking_lot::Mutex;
@@ -20,6 +21,7 @@ use tokio_util::task::TaskTracker;
 use super::announce::NodeAnnouncement;
 use super::api::{LocalApi, Stores, member_name};
 use super::keys::{ClusterInfo, KeyStore};
+use super::settings::served;
 
 /// Interval at which a leader checks whether its local API server has started.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -40,7 +42,7 @@ pub async fn run(
     local: Arc<LocalApi>,
     stores: Arc<Stores>,
     key_store: Arc<KeyStore>,
-    settings: Settings,
+    mut settings: Settings,
     stop: CancellationToken,
 ) {
     let (mut leadership, mut keys) = (member.watch_leadership(), key_store.info());
@@ -56,6 +58,8 @@ pub async fn run(
         };
         let info = keys.borrow_and_update().clone().filter(is_readable);
         if let (Some(term), Some(api), Some(store), Some(info)) = (term, local.server(), stores.current(), info) {
+            settings.features = api.options().features;
+            let mut features = local.features.subscribe();
             let ending = stop.child_token();
             let tasks = TaskTracker::new();
             let facts = Arc::new(MemberNodes::new(member.clone(), settings.node_monitor_grace_period));
@@ -88,6 +92,8 @@ pub async fn run(
                 _ = leadership.wait_for(|now| *now != Some(term)) => {}
                 // Restart the controllers with the new trust bundles.
                 _ = keys.changed() => {}
+                // Restart them on the API server of a new Kubernetes version.
+                _ = features.wait_for(|now| *now != settings.features) => {}
                 () = ending.cancelled() => {}
             }
             local.set_controllers(None);
@@ -316,6 +322,9 @@ fn report(peer_state: &PeerState) -> Option<NodeReport> {
         return None;
     }
     let extra = NodeAnnouncement::of(announcement);
+    let of_kubelet = extra.agent.as_ref().and_then(|agent| agent.kubernetes);
+    let minor = of_kubelet.or(extra.kubernetes.map(|report| report.running));
+    let kubernetes = minor.and_then(served).unwrap_or(Features::default().version());
     Some(NodeReport {
         internal_addresses: extra.ips,
         api: announcement
@@ -346,7 +355,7 @@ fn report(peer_state: &PeerState) -> Option<NodeReport> {
             boot_id: extra.boot_id,
         },
         versions: NodeVersions {
-            kubelet: format!("{}+engenho{}", super::KUBERNETES_VERSION, announcement.version),
+            kubelet: format!("{}+engenho{}", kubernetes.release(), announcement.version),
             runtime: extra.agent.as_ref().map(|agent| match agent.runtime.as_str() {
                 "" => "unknown://".to_owned(),
                 version => version.to_owned(),

@@ -10,12 +10,14 @@ pub mod certificates;
 mod compat;
 pub mod etcd;
 pub mod keys;
+pub mod kubernetes;
 mod leader;
 pub mod os;
 pub mod passthrough;
 mod proxy_certificates;
 pub mod revocation;
 pub mod rotation;
+pub mod settings;
 pub mod tls;
 
 use std::sync::Arc;
@@ -33,8 +35,8 @@ use self::keys::KeyStore;
 #[allow(deprecated)]
 pub use self::compat::material;
 
-/// The Kubernetes version that the API server reports.
-pub const KUBERNETES_VERSION: &str = KubernetesVersion::V1_34.release();
+/// The Kubernetes version of a new cluster. [`settings::ClusterSettings`] has that of a running one.
+pub const KUBERNETES_VERSION: &str = KubernetesVersion::DEFAULT.release();
 
 /// Spawns the control plane's tasks, which run until `stop`: the API server of this member's replica, the handler of
 /// requests that other members forward, and the controllers while this member is the leader.

@@ -41,6 +41,7 @@ use engenho_member::announce::KubeletReport;
 use engenho_member::api::ApiRouter;
 use engenho_member::certificates::Certificates;
 use engenho_member::keys::ClusterInfo;
+use engenho_member::kubernetes;
 use engenho_member::revocation::ChainRevocations;
 use futures_util::future::BoxFuture;
 use revoada::Member;
@@ -59,8 +60,6 @@ pub use self::ports::{PortDeps, reserve_ports};
 pub use self::reset::reset;
 pub use self::slot::{KubeletHandles, KubeletSlot};
 
-/// The cluster's DNS domain.
-const CLUSTER_DOMAIN: &str = "cluster.local";
 /// Delay before a restart after a failure.
 const RETRY: Duration = Duration::from_secs(10);
 /// Timeout for the components to stop.
@@ -125,6 +124,7 @@ pub fn run(deps: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()>
                         () = Box::pin(node_status::report_status(&deps, &running)) => {}
                         () = tokens::renew_pod_tokens(&running.handle, deps.revocations.info.clone()) => {}
                         _ = changes.changed() => tracing::info!("host addresses or resources changed; restarting the kubelet, pods keep running"),
+                        () = version_changed(&deps, &running) => tracing::info!("the Kubernetes version changed; restarting the kubelet, pods keep running"),
                         () = stop.cancelled() => {}
                     }
                     deps.slot.set(None);
@@ -141,6 +141,13 @@ pub fn run(deps: KubeletDeps, stop: CancellationToken) -> BoxFuture<'static, ()>
             stop.run_until_cancelled(tokio::time::sleep(RETRY)).await;
         }
     })
+}
+
+/// Completes once the API servers have another Kubernetes version than the kubelet.
+async fn version_changed(deps: &KubeletDeps, running: &RunningKubelet) {
+    let minor = running.handle.settings().features.version().minor();
+    kubernetes::changed_from(&deps.member, minor).await;
+    kubernetes::wait_for_api_servers(&deps.member).await;
 }
 
 fn fail(deps: &KubeletDeps, error: &anyhow::Error) {

@@ -12,8 +12,9 @@ use engenho_engine::cri::v1::CgroupDriver;
 use engenho_engine::kubelet::Signal;
 use engenho_engine::pki::first_service_address;
 use engenho_engine::podspec::{CgroupVersion, NodeSettings, allocatable, parse_resolv_conf};
+use engenho_member::settings::ClusterSettings;
 
-use super::{CLUSTER_DOMAIN, KubeletDeps};
+use super::KubeletDeps;
 
 /// The host's resolver configuration.
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -62,7 +63,7 @@ fn milli(amount: u64) -> Quantity {
 }
 
 /// Returns the kubelet's node settings.
-pub fn settings(deps: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
+pub fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_address: IpAddr) -> NodeSettings {
     let (extra, config) = (&deps.announcer.extra(), &deps.kubelet);
     let pages = huge_pages();
     let mut capacity = Amounts::from([
@@ -101,7 +102,8 @@ pub fn settings(deps: &KubeletDeps, dns_address: IpAddr) -> NodeSettings {
         pod_pids_max: Some(config.pod_pids_max.unwrap_or_else(default_pod_pids_max)),
         huge_page_sizes: pages.iter().map(|(size, _)| *size).collect(),
         limits_swap: is_v2 || Path::new("/sys/fs/cgroup/memory/memory.memsw.limit_in_bytes").exists(),
-        cluster_domain: CLUSTER_DOMAIN.to_owned(),
+        cluster_domain: cluster.domain.clone(),
+        features: cluster.features,
         cluster_dns: vec![dns_address],
         host_dns: Some(host_dns()),
         log_root: deps.paths.logs.clone(),

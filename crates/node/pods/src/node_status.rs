@@ -37,8 +37,8 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
     loop {
         let now = facts.borrow_and_update().clone();
         is_starting &= now.not_ready.is_some();
-        announce(deps, report(&now, is_starting, port, deps.content.summary()));
         let settings = kubelet.settings();
+        announce(deps, report(&now, &settings, is_starting, port, deps.content.summary()));
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
         let seen = seen.unwrap_or_default();
@@ -84,7 +84,13 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
     }
 }
 
-fn report(facts: &NodeStatusReport, starting: bool, port: u16, images: Vec<(String, u64)>) -> KubeletReport {
+fn report(
+    facts: &NodeStatusReport,
+    settings: &NodeSettings,
+    starting: bool,
+    port: u16,
+    images: Vec<(String, u64)>,
+) -> KubeletReport {
     KubeletReport {
         not_ready: facts.not_ready.clone(),
         starting,
@@ -94,6 +100,7 @@ fn report(facts: &NodeStatusReport, starting: bool, port: u16, images: Vec<(Stri
         runtime: facts.runtime_version.clone(),
         port,
         images,
+        kubernetes: Some(settings.features.version().minor()),
     }
 }
 

@@ -16,6 +16,7 @@ use engenho_engine::network::{Encryption, Network};
 use engenho_engine::proxy::{NodePorts, Proxy, ProxyOptions};
 use engenho_engine::runtime::{Embedded, EmbeddedOptions};
 use engenho_host::runtime::{KUBELET_PORT, Runtime};
+use engenho_member::settings::ClusterSettings;
 use engenho_member::tls;
 use foundation::task;
 use revoada::Member;
@@ -36,6 +37,7 @@ const RUNTIME_RETRY: Duration = Duration::from_secs(1);
 /// Starts all components, which run until `stop`. After an error, `stop` ends those that have started.
 pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Result<RunningKubelet> {
     let program = std::env::current_exe().context("failed to find the path of the engenho binary")?;
+    let cluster = ClusterSettings::of(&deps.member.membership_view())?;
     let dns_address = node_settings::dns_address(&deps.info.service_cidr)?;
     let served_dns = (!deps.network.without_dns).then_some(dns_address);
     let external = prepare_host(deps)?;
@@ -50,11 +52,11 @@ pub(super) async fn start(deps: &KubeletDeps, stop: &CancellationToken) -> Resul
         .bind_service_addresses(served_dns.as_slice())
         .await
         .with_context(|| format!("failed to assign the cluster DNS address {dns_address}"))?;
-    let dns = start_dns(deps, served_dns, &reader, stop).await;
+    let dns = start_dns(deps, &cluster.domain, served_dns, &reader, stop).await;
     let dns = dns.context("failed to set up the cluster DNS")?;
     let proxy = start_proxy(deps, served_dns, reader, client.clone(), stop)?;
 
-    let mut settings = node_settings::settings(deps, dns_address);
+    let mut settings = node_settings::settings(deps, &cluster, dns_address);
     let (runtime, embedded): (Arc<dyn PodRuntime>, _) = match &deps.runtime {
         Runtime::None => bail!("this member has no container runtime"),
         Runtime::Cri(socket) => {
@@ -167,13 +169,14 @@ fn spawn_follower<F: Future<Output = ()> + Send + 'static>(
 /// Starts the DNS server. If this node serves no DNS, it only stops the stand-in of an earlier run.
 async fn start_dns(
     deps: &KubeletDeps,
+    domain: &str,
     served_dns: Option<IpAddr>,
     reader: &kube::Client,
     stop: &CancellationToken,
 ) -> Result<Option<(Dns, dns::StandInTask)>> {
     let dir = deps.paths.dns();
     match served_dns {
-        Some(address) => dns::start(&dir, address, reader.clone(), stop).await.map(Some),
+        Some(address) => dns::start(&dir, address, domain, reader.clone(), stop).await.map(Some),
         None => StandIn::dismiss(&dir).await.map(|()| None).map_err(Into::into),
     }
 }

@@ -10,6 +10,7 @@ use engenho_backup::{Passphrase, SnapshotConfig};
 use revoada_core::format;
 
 use super::OutputFlag;
+use super::cluster_flags::ClusterFlags;
 use super::values::Seconds;
 use crate::output::CommandError;
 
@@ -171,6 +172,24 @@ pub enum UpgradeCommand {
         #[command(flatten)]
         output: OutputFlag,
     },
+    /// Raise the cluster's Kubernetes version; it cannot be lowered afterwards
+    #[command(after_help = "Examples:\n  \
+        engenho upgrade kubernetes 1.36 --dry-run\n  \
+        engenho upgrade kubernetes 1.36 --yes\n\n\
+        Run it on a voter or standby, which saves a snapshot first. Pods keep running.")]
+    Kubernetes {
+        /// New Kubernetes version, such as 1.36
+        #[arg(value_name = "VERSION")]
+        new_version: String,
+        /// Only check the members, and list the changes for this cluster's objects
+        #[arg(long)]
+        dry_run: bool,
+        /// Do not ask for confirmation
+        #[arg(short, long)]
+        yes: bool,
+        #[command(flatten)]
+        output: OutputFlag,
+    },
 }
 
 /// A duration, or `off`.
@@ -219,6 +238,9 @@ pub struct LifecycleFlags {
     /// Format level of a new cluster; 1 lets members of engenho 0.1.0 join; used only when the cluster is created
     #[arg(long, value_name = "LEVEL", default_value_t = format::SUPPORTED.max, value_parser = format_level())]
     pub format_level: u32,
+
+    #[command(flatten)]
+    pub cluster: ClusterFlags,
 }
 
 impl LifecycleFlags {

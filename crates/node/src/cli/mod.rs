@@ -7,6 +7,7 @@
 mod access;
 mod caixa;
 mod chain;
+mod cluster_flags;
 mod config_file;
 mod data_flags;
 mod effective;
@@ -335,6 +336,7 @@ pub enum Command {
     #[command(after_help = "Examples:\n  \
         engenho upgrade ./engenho-new\n  \
         engenho upgrade ./engenho-amd64 ./engenho-arm64 --yes\n  \
+        engenho upgrade kubernetes 1.36 --dry-run\n  \
         engenho upgrade status\n\n\
         The upgrade continues if this command is interrupted.")]
     Upgrade(UpgradeArgs),

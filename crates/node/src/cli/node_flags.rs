@@ -354,6 +354,7 @@ impl NodeFlags {
     /// configuration.
     pub fn into_config(self, mode: Mode, data_dir: &Path) -> Result<RunConfig, CommandError> {
         check_ranges(&self.pod_cidr, &self.service_cidr)?;
+        self.lifecycle.cluster.check()?;
         let clash = match self.metrics.0 {
             Some(metrics) if metrics.port() != 0 => metrics.port() == self.api.port() && overlap(metrics, self.api),
             _ => false,
@@ -458,7 +459,7 @@ impl NodeFlags {
                 without_load_balancer: self.disable.contains(&Component::LoadBalancer),
                 without_dns: self.disable.contains(&Component::Dns),
                 without_local_path: self.disable.contains(&Component::LocalPath),
-                extension: Default::default(),
+                ..Settings::default()
             },
             without_metrics_api: self.disable.contains(&Component::MetricsApi),
             is_hardened: self.profile == Profile::Hardened,

@@ -17,7 +17,7 @@ const ID_DIGITS: usize = 10;
 /// Prints a notice on standard error if the format level was raised, which locks out older binaries.
 pub fn note_level(was_raised: bool) {
     if was_raised {
-        let level = revoada_core::format::SUPPORTED.max;
+        let level = revoada_core::format::IMPLICIT_MAX;
         let _ = writeln!(
             std::io::stderr(),
             "raised the cluster's format level to {level}: older releases can no longer run in this cluster"

@@ -31,6 +31,7 @@ mod target;
 mod ticket;
 mod ui;
 mod upgrade;
+mod upgrade_kubernetes;
 mod volume;
 
 use std::future::Future;
@@ -117,11 +118,17 @@ fn version(args: &VersionArgs) -> Result<(), CommandError> {
         Output::Json => {
             let mut version = json!(release);
             version["runtimeHandlers"] = engenho_engine::runtime::guest::handlers().collect();
+            let served = engenho_engine::features::KubernetesVersion::SERVED.iter();
+            version["kubernetesVersions"] = served.map(ToString::to_string).collect();
             print_json(&version)
         }
         _ => print(&format!(
-            "engenho {} (Kubernetes {}), commit {:.7}, format {}",
-            release.version, release.kubernetes, release.commit, release.format_levels
+            "engenho {} (Kubernetes {}), commit {:.7}, format {}, serves Kubernetes {}",
+            release.version,
+            release.kubernetes,
+            release.commit,
+            release.format_levels,
+            engenho_member::settings::served_versions()
         )),
     }
 }

@@ -3,12 +3,13 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use engenho_admin::api::FullStatus;
+use engenho_admin::api::StatusReply;
 use engenho_admin::{Client, Target};
+use serde_json::{Value, json};
 
 use super::{now_ms, print_json, unencodable};
 use crate::cli::{Output, StatusArgs};
-use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table};
+use crate::output::{CommandError, changes, print, print_screen, rfc3339, status_json, status_table_with};
 
 /// Polling interval of `--watch`.
 const PERIOD: Duration = Duration::from_millis(500);
@@ -17,11 +18,11 @@ const PERIOD: Duration = Duration::from_millis(500);
 pub async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandError> {
     let client = Client::open(target).await?;
     let form = args.output.output;
-    let first = client.status().await?;
+    let first = client.status_reply().await?;
     if !args.watch {
         return match form {
-            Output::Json => print_json(&status_json(&first).map_err(|error| unencodable(&error))?),
-            _ => print(&status_table(&first, form == Output::Wide, now_ms())),
+            Output::Json => print_json(&as_json(&first)?),
+            _ => print(&as_table(&first, form == Output::Wide)),
         };
     }
     match form {
@@ -32,10 +33,10 @@ pub async fn status(args: StatusArgs, target: &Target) -> Result<(), CommandErro
 }
 
 /// Prints one JSON document per line whenever the status changes.
-async fn watch_json(client: &Client, mut status: FullStatus) -> Result<(), CommandError> {
+async fn watch_json(client: &Client, mut status: StatusReply) -> Result<(), CommandError> {
     let mut last = String::new();
     loop {
-        let value = status_json(&status).map_err(|error| unencodable(&error))?;
+        let value = as_json(&status)?;
         let line = value.to_string();
         if line != last {
             print(&line)?;
@@ -46,11 +47,11 @@ async fn watch_json(client: &Client, mut status: FullStatus) -> Result<(), Comma
 }
 
 /// Prints the table, then one line per change.
-async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
-    print(&status_table(&status, wide, now_ms()))?;
+async fn watch_lines(client: &Client, mut status: StatusReply, wide: bool) -> Result<(), CommandError> {
+    print(&as_table(&status, wide))?;
     loop {
         let after = next(client).await?;
-        for line in changes(&status, &after) {
+        for line in changes(&status.status, &after.status) {
             print(&format!("{} {line}", rfc3339(now_ms())))?;
         }
         status = after;
@@ -58,14 +59,26 @@ async fn watch_lines(client: &Client, mut status: FullStatus, wide: bool) -> Res
 }
 
 /// Redraws the table on the terminal at each poll.
-async fn watch_screen(client: &Client, mut status: FullStatus, wide: bool) -> Result<(), CommandError> {
+async fn watch_screen(client: &Client, mut status: StatusReply, wide: bool) -> Result<(), CommandError> {
     loop {
-        print_screen(&status_table(&status, wide, now_ms()))?;
+        print_screen(&as_table(&status, wide))?;
         status = next(client).await?;
     }
 }
 
-async fn next(client: &Client) -> Result<FullStatus, CommandError> {
+async fn next(client: &Client) -> Result<StatusReply, CommandError> {
     tokio::time::sleep(PERIOD).await;
-    Ok(client.status().await?)
+    Ok(client.status_reply().await?)
+}
+
+fn as_table(reply: &StatusReply, wide: bool) -> String {
+    status_table_with(&reply.status, reply.kubernetes.as_ref(), wide, now_ms())
+}
+
+fn as_json(reply: &StatusReply) -> Result<Value, CommandError> {
+    let mut value = status_json(&reply.status).map_err(|error| unencodable(&error))?;
+    if let Some(kubernetes) = &reply.kubernetes {
+        value["kubernetes"] = json!(kubernetes);
+    }
+    Ok(value)
 }

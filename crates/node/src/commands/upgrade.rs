@@ -7,7 +7,7 @@ use engenho_admin::api::{FullStatus, UpgradeRequest};
 use engenho_admin::{Client, Target};
 use serde_json::json;
 
-use super::{confirm, print_json};
+use super::{confirm, print_json, upgrade_kubernetes};
 use crate::cli::{Output, UpgradeArgs, UpgradeCommand};
 use crate::output::{CommandError, clean, print, table, upgrade_words};
 
@@ -22,6 +22,12 @@ pub async fn upgrade(args: UpgradeArgs, target: &Target) -> Result<(), CommandEr
     let output = match args.command {
         None => return roll_out(&client, args).await,
         Some(UpgradeCommand::Status(output)) => output,
+        Some(UpgradeCommand::Kubernetes {
+            new_version,
+            dry_run,
+            yes,
+            output,
+        }) => return upgrade_kubernetes::run(&client, new_version, dry_run, yes, output.output).await,
         Some(UpgradeCommand::Abort(output)) => {
             client.upgrade(&UpgradeRequest::Abort).await?;
             output

@@ -87,7 +87,7 @@ pub fn show_block(bundle: &Bundle, block: &Block) -> String {
         | Event::Leave { member }
         | Event::Expel { member } => vec![*member],
         Event::Transition { member, replaces, .. } => std::iter::once(*member).chain(*replaces).collect(),
-        Event::Formation { .. } | Event::Level { .. } => vec![],
+        Event::Formation { .. } | Event::Level { .. } | Event::Application { .. } => vec![],
         Event::Upgrade { step } => step.member().into_iter().collect(),
         Event::Recover { keep, .. } => keep.clone(),
     };

@@ -1,6 +1,7 @@
 //! Formatting of the cluster status as a table, as the stable JSON output, and as a list of changes.
 
 use engenho_admin::api::{FullStatus, UpgradeStatus};
+use engenho_admin::kubernetes::KubernetesStatus;
 use revoada::member::{MemberStatus, Status, TransitionStatus};
 use revoada_core::MemberId;
 use serde_json::{Value, json};
@@ -23,6 +24,16 @@ pub fn status_json(status: &FullStatus) -> Result<Value, serde_json::Error> {
 
 /// Formats the status as a table. `now_ms` is the current time in milliseconds since the Unix epoch.
 pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
+    status_table_with(status, None, wide, now_ms)
+}
+
+/// Like [`status_table`], with the cluster's Kubernetes version.
+pub fn status_table_with(
+    status: &FullStatus,
+    kubernetes: Option<&KubernetesStatus>,
+    wide: bool,
+    now_ms: u64,
+) -> String {
     let cluster = &status.cluster;
     let mut lines = vec![
         head(
@@ -60,6 +71,13 @@ pub fn status_table(status: &FullStatus, wide: bool, now_ms: u64) -> String {
             ),
         ),
     ];
+    if let Some(KubernetesStatus { version, pending, .. }) = kubernetes {
+        let text = match pending.is_empty() {
+            true => version.clone(),
+            false => format!("{version}, not yet on {}", pending.join(", ")),
+        };
+        lines.push(head("Kubernetes", &clean(&text)));
+    }
     if status.replica {
         let store = &status.store;
         lines.push(head(

@@ -17,6 +17,7 @@ pub fn find(config: &RunConfig) -> NodeAnnouncement {
         settings: None,
         pod_key: None,
         ports: None,
+        kubernetes: None,
         ips: Vec::new(),
         hosts: Vec::new(),
         hostname: uname.nodename().to_string_lossy().to_lowercase(),

@@ -2,15 +2,17 @@
 
 use std::net::SocketAddr;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use engenho_engine::pki::CLOCK_MIN_MS;
 use engenho_host::failure::{Failure, FailureKind, refused};
 use engenho_member::keys::{ClusterKeys, KeyStore};
 use engenho_member::os::{OsClock, OsEntropy};
-use revoada::member::Departure;
+use engenho_member::settings::{ClusterSettings, RequestedSettings};
+use foundation::file;
+use revoada::member::{Departure, join_checked};
 use revoada::quic::QuicJoinDialer;
 use revoada::{JoinParams, MembershipView, RequestedName, Start};
-use revoada_core::chain::Genesis;
+use revoada_core::chain::{Block, Genesis};
 use revoada_core::env::{Clock, Entropy};
 use revoada_core::key::SecretKey;
 use revoada_core::{Hash32, MemberId};
@@ -18,6 +20,9 @@ use revoada_core::{Hash32, MemberId};
 use super::config::{Mode, RunConfig};
 use super::{Removed, VERSION};
 use crate::output::progress::Progress;
+
+/// File that exists from the creation of a cluster until its format level and settings are recorded.
+pub const FOUNDING_FILE: &str = "founding";
 
 /// The initial state of a member.
 pub struct InitialState {
@@ -27,8 +32,29 @@ pub struct InitialState {
     pub peers: Vec<(MemberId, Vec<SocketAddr>)>,
 }
 
+impl InitialState {
+    /// Returns the settings to record if the cluster is being created, also after a crash during the first start.
+    /// Otherwise checks that this binary and its flags fit the cluster.
+    pub fn founding_settings(
+        &self,
+        config: &RunConfig,
+        requested: &RequestedSettings,
+    ) -> Result<Option<ClusterSettings>> {
+        // The block of the format level comes first.
+        let is_unfinished = self.known.chain().height() <= 1
+            && self.known.members().len() == 1
+            && config.data_dir.join(FOUNDING_FILE).exists();
+        let settings = match self.known.version().index == 0 || is_unfinished {
+            true => requested.for_new_cluster(config.format_level).map(Some),
+            false => requested.check(self.known.state().blocks()).map(|()| None),
+        };
+        settings.map_err(|error| refused(error.to_string()))
+    }
+}
+
 pub async fn bootstrap(
     config: &RunConfig,
+    requested: &RequestedSettings,
     key: &SecretKey,
     stored: Option<(MembershipView, Option<String>)>,
     key_store: &KeyStore,
@@ -80,6 +106,9 @@ pub async fn bootstrap(
                     crate::output::rfc3339(OsClock.unix_ms())
                 )));
             }
+            requested
+                .for_new_cluster(config.format_level)
+                .map_err(|error| refused(error.to_string()))?;
             let mut salt = [0; 32];
             OsEntropy.fill(&mut salt);
             let genesis = Genesis {
@@ -97,6 +126,9 @@ pub async fn bootstrap(
                     &config.pod_cidr,
                 )?)?;
             }
+            let marker = config.data_dir.join(FOUNDING_FILE);
+            file::replace(&marker, "".as_bytes(), file::PRIVATE)
+                .with_context(|| format!("failed to write {}", marker.display()))?;
             let known = MembershipView::founding(&genesis)
                 .map_err(|reason| anyhow::anyhow!("failed to create the cluster: {reason}"))?;
             Ok(InitialState {
@@ -121,7 +153,8 @@ pub async fn bootstrap(
                 witness: *witness,
                 version: VERSION.to_owned(),
             };
-            let joined = revoada::join(&QuicJoinDialer, key, &intent, &OsClock)
+            let check = |blocks: &[Block]| requested.check(blocks).err().map(|error| error.to_string());
+            let joined = Box::pin(join_checked(&QuicJoinDialer, key, &intent, &OsClock, Some(&check)))
                 .await
                 .map_err(|error| {
                     let kind = match &error {

@@ -16,7 +16,9 @@ use engenho_host::{addresses, identity, listen};
 use engenho_images::ImageThreads;
 use engenho_member::api::Stores;
 use engenho_member::keys::KeyStore;
+use engenho_member::kubernetes;
 use engenho_member::os::{OsClock, OsEntropy};
+use engenho_member::settings::{ClusterSettings, RequestedSettings, minor_version};
 use foundation::file;
 use revoada::quic::serve_joins;
 use revoada::{Announcement, CallHandler, Member, MemberOptions, MemberTrust, MembershipView};
@@ -65,10 +67,13 @@ pub async fn run(
     let boot = data_dir.next_boot(OsClock.unix_ms())?;
     let tcp = TcpListeners::bind(&config).await?;
     let key_store = open_key_store(&config, &data_dir, &key).await?;
-    let initial = bootstrap::bootstrap(&config, &key, stored, &key_store, progress.as_ref()).await?;
+    let requested = RequestedSettings::from_flags(|name| source.effective.values(name).join(","))?;
+    let initial = bootstrap::bootstrap(&config, &requested, &key, stored, &key_store, progress.as_ref()).await?;
 
-    // The founding view is also found after a crash during the first start.
-    let is_founding = initial.known.version().index == 0;
+    let founding = initial.founding_settings(&config, &requested)?;
+    let minor = founding
+        .as_ref()
+        .map_or(minor_version(&initial.known), |new| new.features.version().minor());
     let admitted = initial.known.chain().member(&key.member_id());
     let startup = Startup {
         config: &config,
@@ -87,18 +92,24 @@ pub async fn run(
     let image_threads = ImageThreads::start().context("failed to start the image threads")?;
     let (image_socket, image_address) = startup.bind_images(&found, &image_threads.handle).await?;
     let listeners = startup.listeners(&mesh, &tcp, image_address)?;
-    let announcement = startup.announcement(&listeners, &found)?;
+    let announcement = startup.announcement(&listeners, &found, minor)?;
 
     let stores = Arc::new(Stores::default());
     let calls = startup.call_handler(&key_store);
     let options = startup.member_options(announcement.clone(), &stores, &calls, &mesh);
     progress.step("starting consensus");
-    let start = Member::start(options, initial.start, Arc::clone(&mesh) as Arc<dyn Mesh>, trust, boot);
+    let start = Member::start(
+        options,
+        initial.start,
+        Arc::clone(&mesh) as Arc<dyn Mesh>,
+        Arc::clone(&trust),
+        boot,
+    );
     let member = TokioContext::new(start, consensus.handle().clone()).await?;
     let _halt_guard = HaltGuard::install(&member, stop.clone()).context("failed to start the halt watchdog")?;
     // This is the only place that sets it.
     let _ = calls.member.set(member.clone());
-    startup.prepare_cluster(&member, is_founding).await?;
+    Box::pin(startup.prepare_cluster(&member, &trust, founding)).await?;
     serve_joins(&member, Arc::clone(&mesh), VERSION);
 
     let announcer = Announcer::new(member.clone(), announcement);
@@ -265,7 +276,12 @@ impl Startup<'_> {
     }
 
     /// Returns the first announcement that this member gossips.
-    fn announcement(&self, listeners: &Listeners, found: &MemberAddresses) -> Result<Announcement> {
+    fn announcement(
+        &self,
+        listeners: &Listeners,
+        found: &MemberAddresses,
+        kubernetes_minor: u32,
+    ) -> Result<Announcement> {
         let config = self.config;
         let mut announcement = Announcement {
             name: self.name.to_owned(),
@@ -278,6 +294,7 @@ impl Startup<'_> {
         // A witness never starts a kubelet, whatever `--runtime` is.
         extra.agent = extra.agent.filter(|_| !self.is_witness);
         extra.pod_key = config.network.is_encrypted.then(|| engenho_pods::pod_key(&self.key));
+        extra.kubernetes = Some(kubernetes::report(kubernetes_minor));
         listeners.announce(config, found, &mut announcement, &mut extra);
         announcement.extra = serde_json::to_string(&extra)?;
         Ok(announcement)
@@ -323,10 +340,29 @@ impl Startup<'_> {
     }
 
     /// Makes the writes that a new or restored cluster needs before it serves.
-    async fn prepare_cluster(&self, member: &Member, is_founding: bool) -> Result<()> {
-        if is_founding {
+    async fn prepare_cluster(
+        &self,
+        member: &Member,
+        trust: &MemberTrust,
+        founding: Option<ClusterSettings>,
+    ) -> Result<()> {
+        if let Some(settings) = founding {
             let raised = member.set_initial_level(self.config.format_level).await;
             raised.context("failed to set the format level of the new cluster")?;
+            if settings != ClusterSettings::default() {
+                let recorded = member
+                    .raise_application(settings.encode(None), "the cluster was created".to_owned())
+                    .await;
+                recorded.context("failed to record the Kubernetes settings of the new cluster")?;
+                // The next start compares its flags with the member file.
+                trust.save()?;
+            }
+        }
+        match std::fs::remove_file(self.data_dir.join(bootstrap::FOUNDING_FILE)) {
+            Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
+                return Err(error).context("failed to finish the creation of the cluster");
+            }
+            _ => {}
         }
         // A restored member is the only voter, and need not wait for anyone before it serves. `Maintenance` does the rest.
         if member.membership_view().config().voters.iter().eq([&member.id()]) {

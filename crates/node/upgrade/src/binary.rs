@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use engenho_features::Features;
 use revoada_core::Hash32;
 use revoada_core::format::{self, Levels};
 use serde::{Deserialize, Serialize};
@@ -28,7 +29,7 @@ pub struct Release {
     /// Commit that the binary was built from.
     #[serde(default)]
     pub commit: String,
-    /// Version of Kubernetes.
+    /// Kubernetes version of a new cluster.
     pub kubernetes: String,
     /// Supported format levels.
     #[serde(default)]
@@ -47,8 +48,9 @@ impl Release {
         }
     }
 
-    /// Runs the binary at `path` and checks that it supports `level`. Errors refer to the binary as `name`.
-    pub(super) async fn check(path: &Path, name: &str, level: u32) -> Result<Self> {
+    /// Runs the binary at `path` and checks that it supports `level` and Kubernetes 1.`minor`. Errors refer to the
+    /// binary as `name`.
+    pub(super) async fn check(path: &Path, name: &str, level: u32, minor: u32) -> Result<Self> {
         let printed = tokio::time::timeout(VERSION_DEADLINE, print_version(path)).await;
         let printed = printed.with_context(|| format!("{name} did not print its version: give an engenho binary"))?;
         let printed =
@@ -63,7 +65,21 @@ impl Release {
             release.version,
             release.format_levels
         );
+        ensure!(
+            serves(&printed, minor),
+            "{name} is engenho {} and does not serve the cluster's Kubernetes 1.{minor}: use a version that does",
+            release.version
+        );
         Ok(release)
+    }
+}
+
+/// Returns whether the binary with this version output serves Kubernetes 1.`minor`. Older releases print no list.
+fn serves(printed: &[u8], minor: u32) -> bool {
+    let printed: serde_json::Value = serde_json::from_slice(printed).unwrap_or_default();
+    match printed["kubernetesVersions"].as_array() {
+        Some(versions) => versions.contains(&format!("1.{minor}").into()),
+        None => minor == Features::default().version().minor(),
     }
 }
 

@@ -1,10 +1,12 @@
-//! Rolling upgrades of the engenho binary. See docs/UPGRADES.md.
+//! Rolling upgrades of the engenho binary, and upgrades of the [`kubernetes`] version. See docs/UPGRADES.md.
 //!
 //! The chain holds the whole state of a rollout, so any leader can continue it. The leader orders one restart at a time
 //! ([`plan`]). The member fetches the binary ([`staging`]), runs it on trial, and either installs it or rolls back to
 //! the old one ([`trial`]). The member then records the result in the chain.
 
 mod binary;
+mod impact;
+pub mod kubernetes;
 mod plan;
 mod rollout;
 mod staging;

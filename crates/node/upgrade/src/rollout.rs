@@ -10,6 +10,7 @@ use engenho_host::failure::refused;
 use engenho_host::machine_info::architecture;
 use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::member_name;
+use engenho_member::settings::minor_version;
 use engenho_snapshot::SnapshotSaver;
 use futures_util::future::{BoxFuture, LocalBoxFuture};
 use revoada::Member;
@@ -200,19 +201,24 @@ impl Upgrades {
         if let Some(missing) = needed.iter().find(|architecture| !given.contains(*architecture)) {
             bail!("no binary was given for the {missing} members: give one binary for each architecture");
         }
-        // Below the first level with upgrade blocks, starting an upgrade raises the level to this build's highest.
+        // Below the first level with upgrade blocks, starting an upgrade raises the level.
         let level =
             Some(self.member.membership_view().state().level()).filter(|level| *level >= format::UPGRADE_BLOCKS);
-        let level = level.unwrap_or(format::SUPPORTED.max);
+        let level = level.unwrap_or(format::IMPLICIT_MAX);
         let (mut version, mut builds) = ("unknown".to_owned(), Vec::new());
         for (path, built_for) in paths.iter().zip(given) {
             let hash = staging::add(&self.data_dir, path).await?;
             // Members of other architectures run this check before they restart.
             if built_for == architecture() {
                 let staged = staging::path(&self.data_dir, hash);
-                version = Release::check(&staged, &path.display().to_string(), level)
-                    .await?
-                    .version;
+                version = Release::check(
+                    &staged,
+                    &path.display().to_string(),
+                    level,
+                    minor_version(&self.member.membership_view()),
+                )
+                .await?
+                .version;
             }
             let architecture = built_for.to_owned();
             builds.push(Build { architecture, hash });
@@ -389,6 +395,7 @@ impl Upgrades {
             &candidate,
             "the new binary",
             self.member.membership_view().state().level(),
+            minor_version(&self.member.membership_view()),
         )
         .await?;
         if self.running().and_then(|rollout| rollout.restart) != Some(restart) {

@@ -19,6 +19,7 @@ use engenho_admin::api::{
     UpgradeRequest,
 };
 use engenho_admin::keys::{KeysRequest, KeysStatus};
+use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade};
 use engenho_backup::{Manifest, Snapshots};
 use engenho_host::announcer::Announcer;
 use engenho_host::warnings::Warnings;
@@ -36,7 +37,7 @@ use revoada_core::command::Hold;
 use revoada_core::consensus::ProposeError;
 use revoada_core::env::Clock;
 use revoada_core::formation::Formation;
-use revoada_core::{Class, MemberId, Role};
+use revoada_core::{Class, MemberId, Role, format};
 use tokio_util::sync::CancellationToken;
 
 pub use self::access::ignored_labels;
@@ -183,7 +184,11 @@ impl AdminService {
     }
 
     async fn finalize(&self, absent: AbsentMembers) -> anyhow::Result<()> {
-        Ok(self.member.raise_level_with(absent).await.map(drop)?)
+        Ok(self
+            .member
+            .raise_level_to(format::SUPPORTED.max, absent)
+            .await
+            .map(drop)?)
     }
 
     fn recover_failure(error: RecoverError) -> Failure {
@@ -468,6 +473,21 @@ impl AdminApi for AdminService {
             UpgradeRequest::ForceFinalize => self.finalize(AbsentMembers::Drain).await,
         };
         done.map_err(|error| self.failure(error))
+    }
+
+    fn kubernetes(&self) -> Option<KubernetesStatus> {
+        engenho_upgrade::kubernetes::status(&self.member)
+    }
+
+    async fn upgrade_kubernetes(&self, request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
+        self.require_control()?;
+        let upgrade = engenho_upgrade::kubernetes::upgrade(&self.member, &self.local, &*self.snapshots, request);
+        let mut report = upgrade.await.map_err(|error| self.failure(error))?;
+        if !report.dry_run && report.from != report.to {
+            report.snapshot = self.snapshots.last().last.map(|saved| saved.path.display().to_string());
+            report.snapshot_member = Some(member_name(&self.member, &self.member.id()));
+        }
+        Ok(report)
     }
 
     async fn wait_for_failure_detector(&self) {

@@ -16,7 +16,7 @@ use revoada_core::rotation::KeyVersion;
 use tokio::sync::watch;
 
 use super::file::{KeyFile, Protection, read};
-use super::{ClusterInfo, ClusterKeys, ISSUER, LoadedKeys, METHOD_INFO, METHOD_MATERIAL, remove_passphrases};
+use super::{ClusterInfo, ClusterKeys, LoadedKeys, METHOD_INFO, METHOD_MATERIAL, remove_passphrases};
 use crate::copy;
 
 /// Timeout of one RPC.
@@ -127,11 +127,11 @@ impl KeyStore {
     }
 
     /// Returns an issuer of service account tokens that always has the current keys.
-    pub(crate) fn issuer(&self) -> Option<Arc<Issuer>> {
+    pub(crate) fn issuer(&self, url: &str) -> Option<Arc<Issuer>> {
         let mut shared = self.issuer.lock();
         let issuer = match shared.upgrade() {
             Some(issuer) => issuer,
-            None => Arc::new(Issuer::new(self.keys()?.token_keys.clone(), ISSUER)),
+            None => Arc::new(Issuer::new(self.keys()?.token_keys.clone(), url)),
         };
         *shared = Arc::downgrade(&issuer);
         Some(issuer)

@@ -14,9 +14,12 @@ use engenho_engine::apiserver::outbound::Outbound;
 use engenho_engine::apiserver::{AuditLog, AuthorizerChain, Observers, Rotation, VersionInfo, pod_security};
 use engenho_engine::control::Extension;
 use engenho_engine::control::runtime::quarantine;
+use engenho_host::announcer::Announcer;
 use engenho_host::process_metrics::Process;
-use engenho_member::{KUBERNETES_VERSION, api, serve_requests};
+use engenho_member::settings::ClusterSettings;
+use engenho_member::{KUBERNETES_VERSION, api, kubernetes, serve_requests};
 use engenho_pods::EgressDialer;
+use revoada::Member;
 use tokio::sync::watch;
 
 use super::attestation::MemberImages;
@@ -29,6 +32,9 @@ const AUDIT_CLOSE_DEADLINE: Duration = Duration::from_secs(2);
 
 /// Interval between attempts to store crash reports. The next leader needs them before it meets the same object.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Interval between checks whether the API server of a new Kubernetes version has started.
+const VERSION_CHECK: Duration = Duration::from_millis(100);
 
 /// The running control plane.
 pub struct ControlPlane {
@@ -66,7 +72,12 @@ impl ControlPlane {
         let config = cx.config;
         let dialer = Arc::new(EgressDialer::new(cx.member.clone(), Arc::clone(&cx.kubelet)));
         let outbound = Arc::clone(&dialer) as Arc<dyn Outbound>;
-        let authentication = Arc::new(Authentication::read(&config.live.authentication, &outbound)?);
+        let issuer = ClusterSettings::of(&cx.member.membership_view())?.issuer;
+        let authentication = Arc::new(Authentication::read_for_issuer(
+            &config.live.authentication,
+            &outbound,
+            &issuer,
+        )?);
         let observers = observers(cx)?;
         let authorizers = authorization::read(config.live.authorization.as_deref(), cx.name, &outbound)?;
         let admission = admission::read_for_profile(config.live.admission.as_deref(), config.is_hardened)?;
@@ -120,6 +131,8 @@ impl ControlPlane {
             &cx.ending,
         );
         cx.supervise("crash reports", Box::pin(publish_crash_reports(Arc::clone(&local))));
+        let announcing = announce_version(cx.member.clone(), Arc::clone(&local), Arc::clone(&cx.host.announcer));
+        cx.supervise("Kubernetes version", Box::pin(announcing));
         // This is the only place that sets it.
         let _ = calls.local.set(Arc::clone(&local));
         let reloadable = ReloadableConfig {
@@ -163,6 +176,22 @@ async fn publish_crash_reports(local: Arc<api::LocalApi>) {
             tracing::debug!(%error, "failed to store crash reports; retrying");
         }
         tokio::time::sleep(PUBLISH_INTERVAL).await;
+    }
+}
+
+/// Announces the cluster's Kubernetes version once the API server has it. Halts a member that does not serve it.
+async fn announce_version(member: Member, local: Arc<api::LocalApi>, announcer: Arc<Announcer>) {
+    loop {
+        let minor = match ClusterSettings::of(&member.membership_view()) {
+            Ok(settings) => settings.features.version().minor(),
+            Err(error) => return member.halt(error.to_string()),
+        };
+        if local.minor_version().is_some_and(|running| running != minor) {
+            tokio::time::sleep(VERSION_CHECK).await;
+        } else {
+            announcer.update(|_, extra| extra.kubernetes = Some(kubernetes::report(minor)));
+            kubernetes::changed_from(&member, minor).await;
+        }
     }
 }
 

@@ -1,0 +1,96 @@
+//! `engenho upgrade kubernetes`: lists the changes, raises the cluster's version and waits for the members.
+
+use std::time::{Duration, Instant};
+
+use engenho_admin::Client;
+use engenho_admin::kubernetes::{KubernetesRequest, KubernetesUpgrade};
+use serde_json::json;
+
+use super::{confirm, print_json};
+use crate::cli::Output;
+use crate::output::{CommandError, clean, print};
+
+const POLL: Duration = Duration::from_millis(250);
+
+/// Maximum time for the live members to restart their components.
+const SWITCH_DEADLINE: Duration = Duration::from_secs(120);
+
+/// Runs the command.
+pub async fn run(
+    client: &Client,
+    version: String,
+    dry_run: bool,
+    yes: bool,
+    output: Output,
+) -> Result<(), CommandError> {
+    let mut request = KubernetesRequest { version, dry_run: true };
+    let mut report = client.upgrade_kubernetes(&request).await?;
+    if output != Output::Json {
+        print(&changes(&report))?;
+    }
+    if !dry_run {
+        if !yes && report.from != report.to {
+            let question = "The version cannot be lowered, and binaries that do not serve it cannot run in this cluster \
+                            afterwards. Pods keep running.";
+            confirm("upgrading Kubernetes", question, "type `yes` to upgrade")?;
+        }
+        request.dry_run = false;
+        report = client.upgrade_kubernetes(&request).await?;
+        if output != Output::Json
+            && let (Some(path), Some(member)) = (&report.snapshot, &report.snapshot_member)
+        {
+            print(&clean(&format!(
+                "saved a snapshot of {} on {member}: {path}",
+                report.from
+            )))?;
+        }
+        wait_for_members(client, &report.to).await?;
+    }
+    match output {
+        Output::Json => print_json(&json!(report)),
+        _ if dry_run => print("this was a dry run; nothing was changed"),
+        _ => print(&clean(&format!("all live members serve Kubernetes {}", report.to))),
+    }
+}
+
+fn changes(report: &KubernetesUpgrade) -> String {
+    if report.from == report.to {
+        return clean(&format!("the cluster is already at Kubernetes {}", report.to));
+    }
+    let mut lines = vec![format!("Changes from Kubernetes {} to {}:", report.from, report.to)];
+    lines.extend(report.changes.iter().cloned());
+    for object in &report.objects {
+        let path = format!("{}/{}", object.namespace, object.name);
+        lines.push(format!(
+            "{} {} {}",
+            object.kind,
+            path.trim_start_matches('/'),
+            object.message
+        ));
+    }
+    if report.objects.is_empty() {
+        lines.push("no stored object gets a new error or warning".to_owned());
+    } else if report.objects_omitted > 0 {
+        lines.push(format!("and {} more", report.objects_omitted));
+    }
+    Vec::from_iter(lines.iter().map(|line| clean(line))).join("\n  ")
+}
+
+async fn wait_for_members(client: &Client, version: &str) -> Result<(), CommandError> {
+    let deadline = Instant::now() + SWITCH_DEADLINE;
+    loop {
+        let status = client.status_reply().await.ok().and_then(|reply| reply.kubernetes);
+        let pending = match status.filter(|status| status.version == version) {
+            Some(status) if status.pending.is_empty() => return Ok(()),
+            Some(status) => status.pending.join(", "),
+            None => "this member".to_owned(),
+        };
+        if Instant::now() > deadline {
+            return Err(CommandError::failed(
+                format!("the cluster is at Kubernetes {version}, but {pending} did not switch to it in time"),
+                "see `engenho status` and the members' logs",
+            ));
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}

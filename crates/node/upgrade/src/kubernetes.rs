@@ -1,0 +1,113 @@
+//! The member's side of `engenho upgrade kubernetes`: the list of changes, the snapshot and the block.
+
+use std::collections::BTreeSet;
+
+use anyhow::{Context, Result, anyhow};
+use engenho_admin::kubernetes::{KubernetesRequest, KubernetesStatus, KubernetesUpgrade, ObjectChange};
+use engenho_apimachinery::json::text;
+use engenho_apiserver::{ApiServer, Status};
+use engenho_catalog::Catalog;
+use engenho_features::Features;
+use engenho_host::failure::refused;
+use engenho_member::api::{LocalApi, member_name};
+use engenho_member::kubernetes;
+use engenho_member::settings::{ClusterSettings, parse_version};
+use engenho_snapshot::SnapshotSaver;
+use futures_util::future::BoxFuture;
+use revoada::Member;
+
+use crate::impact;
+
+/// Maximum number of listed changes to objects. Further ones are only counted.
+const LISTED_MAX: usize = 1000;
+
+/// Returns the cluster's version and settings, or `None` if this build does not serve them.
+pub fn status(member: &Member) -> Option<KubernetesStatus> {
+    let settings = ClusterSettings::of(&member.membership_view()).ok()?;
+    Some(KubernetesStatus {
+        version: settings.features.version().to_string(),
+        feature_gates: settings
+            .gates
+            .iter()
+            .map(|(gate, enabled)| (gate.to_string(), enabled))
+            .collect(),
+        cluster_domain: settings.domain,
+        service_account_issuer: settings.issuer,
+        pending: kubernetes::pending(member),
+    })
+}
+
+/// Lists the changes. Unless it is a dry run, then saves a snapshot and raises the version.
+pub fn upgrade<'a>(
+    member: &'a Member,
+    local: &'a LocalApi,
+    snapshots: &'a dyn SnapshotSaver,
+    request: KubernetesRequest,
+) -> BoxFuture<'a, Result<KubernetesUpgrade>> {
+    Box::pin(async move {
+        let version = parse_version(&request.version).map_err(|error| refused(error.to_string()))?;
+        let [old, new] = kubernetes::check(member, version).await?;
+        let mut report = KubernetesUpgrade {
+            from: old.features.version().to_string(),
+            to: version.to_string(),
+            dry_run: request.dry_run,
+            ..KubernetesUpgrade::default()
+        };
+        if old == new {
+            return Ok(report);
+        }
+        let Some(server) = local.server() else {
+            return Err(refused(
+                "this member has no replica: run the command on a voter or standby",
+            ));
+        };
+        report.changes = impact::on_cluster(&old, &new);
+        let scanning = tokio::task::spawn_blocking(move || scan(&server, old.features, new.features));
+        (report.objects, report.objects_omitted) = scanning.await??;
+        if !request.dry_run {
+            snapshots
+                .save_automatic()
+                .await
+                .context("failed to save a snapshot first")?;
+            let reason = format!(
+                "raised by {} at {}",
+                engenho_admin::caller(),
+                member_name(member, &member.id())
+            );
+            kubernetes::raise(member, version, reason).await?;
+        }
+        Ok(report)
+    })
+}
+
+/// Returns the changes for the stored objects of built-in kinds, and the number of those that are not listed. Blocks.
+fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectChange>, usize)> {
+    let (loopback, mut scanned) = (server.loopback(), BTreeSet::new());
+    let (mut listed, mut omitted) = (Vec::new(), 0);
+    for resource in Catalog::for_version(old.version()).resources() {
+        let prefix = resource.storage_prefix();
+        let is_stored_form =
+            resource.is_stored() && resource.storage_group_version() == (&*resource.group, &*resource.version);
+        // A message could quote a Secret's data. Events are many, and nobody creates them again.
+        if !is_stored_form || matches!(&*resource.plural, "secrets" | "events") || !scanned.insert(prefix.clone()) {
+            continue;
+        }
+        let unreadable = |status: Status| anyhow!("failed to read the stored {}: {status}", resource.plural);
+        for object in loopback.list(&prefix).map_err(unreadable)? {
+            let object = object.map_err(unreadable)?;
+            for message in impact::on_object(old, new, resource, &object) {
+                if listed.len() == LISTED_MAX {
+                    omitted += 1;
+                    continue;
+                }
+                listed.push(ObjectChange {
+                    kind: resource.kind.to_string(),
+                    namespace: text(&object["metadata"]["namespace"]).to_owned(),
+                    name: text(&object["metadata"]["name"]).to_owned(),
+                    message,
+                });
+            }
+        }
+    }
+    Ok((listed, omitted))
+}
