@@ -26,14 +26,24 @@ struct Entry {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backoff {
     entries: BTreeMap<String, Entry>,
+    delay_max: Option<Duration>,
 }
 
 impl Backoff {
+    /// Creates a back-off whose delays, the first one too, are at most `delay_max`.
+    pub fn with_max(delay_max: Option<Duration>) -> Self {
+        Self {
+            entries: BTreeMap::new(),
+            delay_max,
+        }
+    }
+
     /// Returns the current delay of a key, or 0 if it never failed.
     pub fn delay_ms(&self, name: &str) -> u64 {
+        let delay_max = self.delay_max.unwrap_or(Duration::MAX);
         self.entries
             .get(name)
-            .map_or(0, |entry| clock::millis(DELAYS.delay(entry.failures)))
+            .map_or(0, |entry| clock::millis(DELAYS.delay(entry.failures).min(delay_max)))
     }
 
     /// Returns the time at which the back-off ends, for a failure at `event_ms`.
@@ -94,5 +104,16 @@ mod tests {
         assert_eq!(backoff.until_ms("a", now), now);
         backoff.next("a", now, now);
         assert_eq!(backoff.delay_ms("a"), INITIAL_MS);
+    }
+
+    #[test]
+    fn configured_maximum_caps_every_delay() {
+        for (max_s, delays_ms) in [(2, [2_000, 2_000]), (15, [10_000, 15_000])] {
+            let mut backoff = Backoff::with_max(Some(Duration::from_secs(max_s)));
+            for expected in delays_ms {
+                backoff.next("a", 0, 0);
+                assert_eq!(backoff.delay_ms("a"), expected);
+            }
+        }
     }
 }

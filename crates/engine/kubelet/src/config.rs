@@ -93,6 +93,23 @@ struct RawConfig {
     container_log_max_size: Option<Value>,
     container_log_max_files: Option<usize>,
     max_parallel_image_pulls: Option<usize>,
+    shutdown_grace_period_by_pod_priority: Option<Vec<RawPriorityGrace>>,
+    crash_loop_back_off: Option<RawCrashLoopBackOff>,
+    #[serde(rename = "cpuCFSQuotaPeriod")]
+    cpu_period: Option<kube::core::Duration>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "camelCase", deny_unknown_fields)]
+struct RawPriorityGrace {
+    priority: i32,
+    shutdown_grace_period_seconds: u32,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
+struct RawCrashLoopBackOff {
+    max_container_restart_period: Option<kube::core::Duration>,
 }
 
 fn invalid(field: &str, reason: impl Into<String>) -> ConfigError {
@@ -119,6 +136,9 @@ impl KubeletConfig {
         let mut config = Self::default();
         config.tuning.eviction = raw.eviction()?;
         config.tuning.shutdown = raw.shutdown()?;
+        config.tuning.shutdown_by_priority = raw.shutdown_by_priority()?;
+        config.tuning.restart_delay_max = raw.restart_delay_max()?;
+        config.tuning.cpu_period_us = raw.cpu_period_us()?;
         if let Some(most) = raw.max_pods {
             config.pods_max = most;
         }
@@ -201,6 +221,47 @@ impl RawConfig {
         Ok(eviction)
     }
 
+    fn restart_delay_max(&self) -> Result<Option<Duration>, ConfigError> {
+        const FIELD: &str = "crashLoopBackOff.maxContainerRestartPeriod";
+        let section = self.crash_loop_back_off.as_ref();
+        let Some(period) = section.and_then(|section| section.max_container_restart_period) else {
+            return Ok(None);
+        };
+        match millis(FIELD, period)? {
+            period_ms @ 1_000..=300_000 => Ok(Some(Duration::from_millis(period_ms))),
+            _ => Err(invalid(FIELD, "must be set between 1s and 300s")),
+        }
+    }
+
+    fn cpu_period_us(&self) -> Result<Option<i64>, ConfigError> {
+        let Some(period) = self.cpu_period else { return Ok(None) };
+        match i64::try_from(Duration::from(period).as_micros()) {
+            Ok(period_us @ 1_000..=1_000_000) if !period.is_negative() => Ok(Some(period_us)),
+            _ => Err(invalid("cpuCFSQuotaPeriod", "must be between 1ms and 1sec, inclusive")),
+        }
+    }
+
+    fn shutdown_by_priority(&self) -> Result<BTreeMap<i32, Duration>, ConfigError> {
+        const FIELD: &str = "shutdownGracePeriodByPodPriority";
+        let mut periods = BTreeMap::new();
+        for group in self.shutdown_grace_period_by_pod_priority.iter().flatten() {
+            let period = Duration::from_secs(group.shutdown_grace_period_seconds.into());
+            if periods.insert(group.priority, period).is_some() {
+                return Err(invalid(FIELD, format!("priority {} is listed twice", group.priority)));
+            }
+        }
+        let others = [self.shutdown_grace_period, self.shutdown_grace_period_critical_pods];
+        if !periods.is_empty()
+            && others
+                .into_iter()
+                .flatten()
+                .any(|period| !Duration::from(period).is_zero())
+        {
+            return Err(invalid(FIELD, "must not be set together with shutdownGracePeriod"));
+        }
+        Ok(periods)
+    }
+
     fn shutdown(&self) -> Result<ShutdownGrace, ConfigError> {
         const CRITICAL: &str = "shutdownGracePeriodCriticalPods";
         let mut grace = ShutdownGrace::default();
@@ -270,6 +331,7 @@ fn millis(field: &str, duration: kube::core::Duration) -> Result<u64, ConfigErro
 
 #[cfg(test)]
 mod tests {
+    use engenho_features::{Features, KubernetesVersion};
     use serde_json::json;
 
     use super::*;
@@ -330,6 +392,15 @@ mod tests {
     fn errors_name_the_field() {
         for (fields, expected) in [
             (json!({"kind": "Kubelet"}), "kind: must be KubeletConfiguration"),
+            (json!({"cpuCFSQuotaPeriod": "2s"}), "cpuCFSQuotaPeriod: must be between"),
+            (
+                json!({"crashLoopBackOff": {"maxContainerRestartPeriod": "301s"}}),
+                "crashLoopBackOff.maxContainerRestartPeriod: must be set between",
+            ),
+            (
+                json!({"shutdownGracePeriod": "1m", "shutdownGracePeriodByPodPriority": [{"priority": 0}]}),
+                "shutdownGracePeriodByPodPriority: must not be set together",
+            ),
             (
                 json!({"evictionHard": {"disk": "1"}}),
                 "evictionHard.disk: must be one of memory",
@@ -366,5 +437,23 @@ mod tests {
             let error = read(fields).unwrap_err();
             assert!(error.starts_with(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn gated_settings_apply_only_with_their_gate() {
+        let config = read(json!({
+            "cpuCFSQuotaPeriod": "10ms",
+            "crashLoopBackOff": {"maxContainerRestartPeriod": "5s"},
+            "shutdownGracePeriodByPodPriority": [{"priority": 7, "shutdownGracePeriodSeconds": 5}],
+        }));
+        let (mut tuning, period) = (config.unwrap().tuning, Duration::from_secs(5));
+        tuning.drop_disabled(Features::for_version(KubernetesVersion::V1_36));
+        assert_eq!(
+            (tuning.cpu_period_us, tuning.restart_delay_max),
+            (Some(10_000), Some(period))
+        );
+        tuning.drop_disabled(Features::default());
+        assert_eq!((tuning.cpu_period_us, tuning.restart_delay_max), (None, None));
+        assert_eq!(tuning.shutdown_by_priority, BTreeMap::from([(7, period)]));
     }
 }

@@ -86,7 +86,9 @@ impl Kubelet {
     ///
     /// # Errors
     /// A failure that retrying does not fix, such as an unusable directory.
-    pub fn start(options: KubeletOptions) -> Result<Self, KubeletError> {
+    pub fn start(mut options: KubeletOptions) -> Result<Self, KubeletError> {
+        options.tuning.drop_disabled(options.settings.features);
+        options.settings.cpu_period_us = options.tuning.cpu_period_us.or(options.settings.cpu_period_us);
         let (tasks, stop) = (TaskTracker::new(), options.stop.clone());
         // The name is part of the on-disk format.
         let dir = options.dir.join("agent");
@@ -238,6 +240,7 @@ impl Components {
             devices: self.devices.clone(),
             user_namespaces: user_namespaces.clone(),
             stop: self.stop.clone(),
+            restart_delay_max: self.tuning.restart_delay_max,
             sandboxes: SandboxCreator {
                 runtime: self.runtime.clone(),
                 node: self.node.clone(),
@@ -285,6 +288,7 @@ impl Components {
                 recorder: self.recorder.clone(),
                 metrics: self.metrics.clone(),
                 started: Instant::now(),
+                version: self.node.features().version(),
                 stop: self.stop.clone(),
             }),
             resize: Arc::new(ResizeDeps {
@@ -329,6 +333,7 @@ impl Components {
                 node: self.node.clone(),
                 status_manager: self.status_manager.clone(),
                 grace: self.tuning.shutdown,
+                by_priority: self.tuning.shutdown_by_priority.clone(),
             }),
             server: Arc::new(ServerDeps {
                 client: self.client.clone(),
@@ -431,6 +436,7 @@ impl Components {
         };
         let file_source = sources::FileSource {
             dir: self.static_pods.clone(),
+            features: self.node.features(),
             node_name: self.node.name(),
             workers: workers.clone(),
             mirror_pods: self.mirror_pods.clone(),

@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use engenho_cri::v1::DnsConfig;
+use engenho_features::Features;
 use engenho_podspec::NodeSettings;
 use parking_lot::RwLock;
 use tokio::sync::watch;
@@ -33,6 +34,11 @@ impl NodeState {
     /// Returns the current node settings.
     pub fn settings(&self) -> Arc<NodeSettings> {
         Arc::clone(&self.settings.read())
+    }
+
+    /// Returns the cluster's Kubernetes version and feature gates.
+    pub fn features(&self) -> Features {
+        self.settings.read().features
     }
 
     /// Returns the name of the Node.

@@ -1,9 +1,12 @@
 //! Startup options of the kubelet.
 
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_cri::Runtime;
+use engenho_features::{Feature, Features};
 use engenho_podspec::NodeSettings;
 use tokio_util::sync::CancellationToken;
 
@@ -46,6 +49,12 @@ pub struct Tuning {
     pub parallel_pulls: usize,
     /// Grace periods for graceful node shutdown.
     pub shutdown: ShutdownGrace,
+    /// Grace periods by lowest pod priority (`shutdownGracePeriodByPodPriority`). If set, they replace `shutdown`.
+    pub shutdown_by_priority: BTreeMap<i32, Duration>,
+    /// Maximum CrashLoopBackOff delay (`crashLoopBackOff.maxContainerRestartPeriod`); `None` for 5 minutes.
+    pub restart_delay_max: Option<Duration>,
+    /// CFS period of CPU limits in microseconds (`cpuCFSQuotaPeriod`). If set, it overrides the node settings.
+    pub cpu_period_us: Option<i64>,
     /// Image credential provider plugins.
     pub credential_providers: Vec<CredentialProvider>,
 }
@@ -58,7 +67,32 @@ impl Default for Tuning {
             logs: LogRotation::default(),
             parallel_pulls: 4,
             shutdown: ShutdownGrace::default(),
+            shutdown_by_priority: BTreeMap::new(),
+            restart_delay_max: None,
+            cpu_period_us: None,
             credential_providers: Vec::new(),
+        }
+    }
+}
+
+impl Tuning {
+    /// Drops the settings whose feature gate is off. They are no error, because the same configuration file has to work
+    /// before and after the cluster's version is raised.
+    pub(crate) fn drop_disabled(&mut self, features: Features) {
+        let is_ignored = |key: &str, gate: Feature| {
+            let is_off = !features.enabled(gate);
+            if is_off {
+                tracing::warn!(key, %gate, "ignoring a kubelet setting whose feature gate is off");
+            }
+            is_off
+        };
+        self.restart_delay_max
+            .take_if(|_| is_ignored("crashLoopBackOff", Feature::KubeletCrashLoopBackOffMax));
+        self.cpu_period_us
+            .take_if(|_| is_ignored("cpuCFSQuotaPeriod", Feature::CustomCPUCFSQuotaPeriod));
+        let gate = Feature::GracefulNodeShutdownBasedOnPodPriority;
+        if !self.shutdown_by_priority.is_empty() && is_ignored("shutdownGracePeriodByPodPriority", gate) {
+            self.shutdown_by_priority.clear();
         }
     }
 }

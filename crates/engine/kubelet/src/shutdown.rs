@@ -1,10 +1,12 @@
-//! Graceful node shutdown: terminates the node's pods before it powers off, critical pods last.
+//! Graceful node shutdown: terminates the node's pods before it powers off, the most important ones last.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_podspec::is_critical;
 use engenho_podspec::status::Failure;
+use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 
 use crate::node_state::NodeState;
@@ -38,6 +40,37 @@ impl Default for ShutdownGrace {
     }
 }
 
+/// The pods that are terminated together.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Group {
+    NotCritical,
+    All,
+    /// Pods with a priority in this inclusive range.
+    Priorities(i32, i32),
+}
+
+impl Group {
+    fn contains(self, pod: &Pod) -> bool {
+        let priority = pod.spec.as_ref().and_then(|spec| spec.priority).unwrap_or_default();
+        match self {
+            Self::NotCritical => !is_critical(pod),
+            Self::All => true,
+            Self::Priorities(lowest, highest) => (lowest..=highest).contains(&priority),
+        }
+    }
+}
+
+/// Returns the groups in the order of their termination. The first one also has the pods below its priority.
+fn priority_groups(periods: &BTreeMap<i32, Duration>) -> Vec<(Group, Duration)> {
+    let bounds = periods.keys().skip(1).copied();
+    let lowest = std::iter::once(i32::MIN).chain(bounds.clone());
+    let highest = bounds.map(|next| next - 1).chain([i32::MAX]);
+    let groups = lowest
+        .zip(highest)
+        .map(|(lowest, highest)| Group::Priorities(lowest, highest));
+    groups.zip(periods.values().copied()).collect()
+}
+
 /// Runs a graceful node shutdown.
 pub(crate) struct ShutdownManager {
     pub workers: Arc<PodWorkers>,
@@ -45,29 +78,41 @@ pub(crate) struct ShutdownManager {
     pub node: Arc<NodeState>,
     pub status_manager: Arc<StatusManager>,
     pub grace: ShutdownGrace,
+    /// Grace periods by lowest pod priority. If not empty, they replace `grace`.
+    pub by_priority: BTreeMap<i32, Duration>,
 }
 
 impl ShutdownManager {
-    /// Terminates the regular pods, then the critical ones. Returns when all have terminated or the time is up.
+    /// Terminates the pods group by group. Returns when all have terminated or the time is up.
     pub async fn run(&self) {
-        let ShutdownGrace { total, for_critical } = self.grace;
+        let total: Duration = match self.by_priority.is_empty() {
+            true => self.grace.total,
+            false => self.by_priority.values().sum(),
+        };
         if total.is_zero() {
             return;
         }
         let began = Instant::now();
         self.node.begin_shutdown();
-        self.terminate_pods(began + total.saturating_sub(for_critical), false)
-            .await;
-        self.terminate_pods(began + total, true).await;
+        if self.by_priority.is_empty() {
+            let for_regular = total.saturating_sub(self.grace.for_critical);
+            self.terminate_pods(for_regular.saturating_sub(began.elapsed()), Group::NotCritical)
+                .await;
+            self.terminate_pods(total.saturating_sub(began.elapsed()), Group::All)
+                .await;
+        }
+        for (group, period) in priority_groups(&self.by_priority) {
+            self.terminate_pods(period, group).await;
+        }
         let deadline = (Instant::now() + STATUS_FLUSH_TIMEOUT).min(began + total);
         while Instant::now() < deadline && !self.status_manager.is_idle() {
             tokio::time::sleep(POLL).await;
         }
     }
 
-    async fn terminate_pods(&self, deadline: Instant, includes_critical: bool) {
-        let left_s = deadline.saturating_duration_since(Instant::now()).as_secs();
-        for view in self.active_pods(includes_critical) {
+    async fn terminate_pods(&self, period: Duration, group: Group) {
+        let (deadline, left_s) = (Instant::now() + period, period.as_secs());
+        for view in self.active_pods(group) {
             let termination = Termination {
                 grace_s: Some(grace_within(&view.pod, left_s)),
                 failure: Some(Failure {
@@ -79,14 +124,33 @@ impl ShutdownManager {
             self.workers
                 .terminate(view.pod.metadata.uid.as_deref().unwrap_or_default(), termination);
         }
-        while Instant::now() < deadline && !self.active_pods(includes_critical).is_empty() {
+        while Instant::now() < deadline && !self.active_pods(group).is_empty() {
             tokio::time::sleep(POLL).await;
         }
     }
 
-    fn active_pods(&self, includes_critical: bool) -> Vec<Arc<PodView>> {
+    fn active_pods(&self, group: Group) -> Vec<Arc<PodView>> {
         let mut views = self.pod_cache.active();
-        views.retain(|view| includes_critical || !is_critical(&view.pod));
+        views.retain(|view| group.contains(&view.pod));
         views
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn priority_groups_cover_every_priority_lowest_first() {
+        let [low, middle, high] = [30, 20, 10].map(Duration::from_secs);
+        assert_eq!(
+            priority_groups(&BTreeMap::from([(1000, high), (0, low), (10, middle)])),
+            [
+                (Group::Priorities(i32::MIN, 9), low),
+                (Group::Priorities(10, 999), middle),
+                (Group::Priorities(1000, i32::MAX), high)
+            ]
+        );
+        assert!(priority_groups(&BTreeMap::new()).is_empty());
     }
 }

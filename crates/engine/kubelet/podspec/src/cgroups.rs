@@ -10,7 +10,7 @@ use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::CgroupDriver;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
-use crate::linux::{PERIOD_US, SHARES_MIN, cpu_quota_us, cpu_shares, page_label, page_size};
+use crate::linux::{PERIOD_US, SHARES_MIN, cpu_shares, page_label, page_size, quota_per_period};
 use crate::pods;
 use crate::qos::{QosClass, qos_class};
 use crate::requests::{List, amount, limits, of_pod, requests};
@@ -26,6 +26,8 @@ pub struct CgroupValues {
     pub cpu_shares: Option<i64>,
     /// CFS quota in microseconds per period; -1 means unlimited.
     pub cpu_quota_us: Option<i64>,
+    /// Period of the quota in microseconds; `None` for 100 ms.
+    pub cpu_period_us: Option<i64>,
     /// Memory limit in bytes.
     pub memory_bytes: Option<i64>,
     /// Maximum number of processes and threads.
@@ -70,6 +72,7 @@ impl CgroupValues {
                 value,
             });
         };
+        let period_us = self.cpu_period_us.unwrap_or(PERIOD_US);
         let bounded = |limit: i64| if limit < 0 { "max".to_owned() } else { limit.to_string() };
         match version {
             CgroupVersion::V1 => {
@@ -77,7 +80,7 @@ impl CgroupValues {
                     set("cpu", "cpu.shares".to_owned(), shares.to_string());
                 }
                 if let Some(quota) = self.cpu_quota_us {
-                    set("cpu", "cpu.cfs_period_us".to_owned(), PERIOD_US.to_string());
+                    set("cpu", "cpu.cfs_period_us".to_owned(), period_us.to_string());
                     set("cpu", "cpu.cfs_quota_us".to_owned(), quota.to_string());
                 }
                 if let Some(bytes) = self.memory_bytes {
@@ -89,7 +92,7 @@ impl CgroupValues {
                     set("cpu", "cpu.weight".to_owned(), weight(shares).to_string());
                 }
                 if let Some(quota) = self.cpu_quota_us {
-                    set("cpu", "cpu.max".to_owned(), format!("{} {PERIOD_US}", bounded(quota)));
+                    set("cpu", "cpu.max".to_owned(), format!("{} {period_us}", bounded(quota)));
                 }
                 if let Some(bytes) = self.memory_bytes {
                     set("memory", "memory.max".to_owned(), bounded(bytes));
@@ -113,10 +116,12 @@ impl CgroupValues {
     /// Returns the limits as systemd slice properties (systemd.resource-control(5)). systemd would overwrite values
     /// written directly to the files.
     pub fn properties(&self) -> Vec<(&'static str, u64)> {
-        let per_second = |quota: i64| quota.saturating_mul(1_000_000 / PERIOD_US);
+        let period_us = self.cpu_period_us.unwrap_or(PERIOD_US).max(1);
+        let per_second = |quota: i64| quota.saturating_mul(1_000_000) / period_us;
         let all = [
             ("CPUWeight", self.cpu_shares.map(weight)),
             ("CPUQuotaPerSecUSec", self.cpu_quota_us.map(per_second)),
+            ("CPUQuotaPeriodUSec", self.cpu_quota_us.and(self.cpu_period_us)),
             ("MemoryMax", self.memory_bytes),
             ("TasksMax", self.pids),
         ];
@@ -176,11 +181,12 @@ pub fn possible_cgroups(uid: &str, node: &NodeSettings) -> [String; 3] {
 pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
     let (asked, most) = (requests(pod), limits(pod));
     let shares = cpu_shares(amount(&asked, "cpu").milli_value());
-    let quota = cpu_quota_us(amount(&most, "cpu").milli_value());
+    let quota = quota_per_period(amount(&most, "cpu").milli_value(), node.cpu_period_us);
     let memory = amount(&most, "memory").value();
     let positive = |limit: i64| Some(limit).filter(|limit| *limit > 0);
     let mut values = CgroupValues {
         cpu_shares: Some(shares),
+        cpu_period_us: node.cpu_period_us,
         pids: node.pod_pids_max,
         huge_pages: pages(&asked),
         ..CgroupValues::default()
@@ -201,7 +207,7 @@ pub fn pod_values(pod: &Pod, node: &NodeSettings) -> CgroupValues {
 
 /// Returns whether the pod, or every one of its containers, limits `resource`. An init container also counts as limited
 /// if an earlier sidecar is.
-fn is_limited(pod: &Pod, resource: &str) -> bool {
+pub(crate) fn is_limited(pod: &Pod, resource: &str) -> bool {
     let has = |amounts: &Amounts| amount(amounts, resource) != Quantity::ZERO;
     if has(&of_pod(pod, List::Limits)) {
         return true;

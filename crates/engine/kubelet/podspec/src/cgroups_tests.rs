@@ -145,3 +145,22 @@ fn qos_cgroups_get_shares_of_active_pods() {
 fn shares_convert_to_v2_weights() {
     assert_eq!([2, 1024, 262_144].map(weight), [1, 39, 10_000]);
 }
+
+#[test]
+fn cpu_quota_follows_a_custom_period() {
+    let node = NodeSettings {
+        cpu_period_us: Some(10_000),
+        ..node()
+    };
+    let pod = pod(json!({"containers": [container(json!({"cpu": "100m"}), json!({"cpu": "500m"}))]}));
+    let values = pod_values(&pod, &node);
+    assert!(
+        values
+            .settings(CgroupVersion::V2)
+            .iter()
+            .any(|one| one.value == "5000 10000")
+    );
+    assert!(values.properties().contains(&("CPUQuotaPerSecUSec", 500_000)));
+    let own = crate::linux::container_resources(&pod, &pods::spec(&pod).containers[0], &node);
+    assert_eq!((own.cpu_quota, own.cpu_period), (5_000, 10_000));
+}

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use engenho_features::Feature;
 use k8s_openapi::api::core::v1::{ConfigMap, Container, EnvVarSource, Secret, Service};
 
 use crate::context::PodContext;
 use crate::downward;
+use crate::env_file::EnvFile;
 use crate::error::SpecError;
 use crate::expand::expand;
 use crate::size::Budget;
@@ -57,6 +59,8 @@ pub struct Sources<'a> {
     pub secrets: BTreeMap<String, Arc<Secret>>,
     /// Variables set by device plugins.
     pub granted: Vec<(String, String)>,
+    /// The files of `fileKeyRef`, by volume name and path. The caller checks that they have the required keys.
+    pub files: BTreeMap<(String, String), EnvFile>,
 }
 
 /// A container's environment, with unique names. Values are bytes because Secret data need not be UTF-8.
@@ -230,8 +234,12 @@ fn one(
             }
         };
         (found, wanted.optional)
+    } else if let Some(wanted) = &source.file_key_ref
+        && context.node.features.enabled(Feature::EnvFiles)
+    {
+        let file = sources.files.get(&(wanted.volume_name.clone(), wanted.path.clone()));
+        return Ok(file.and_then(|file| file.get(&wanted.key)).map(<[u8]>::to_vec));
     } else {
-        // The remaining source, `fileKeyRef`, is behind a feature gate that is off by default in Kubernetes 1.34.
         return Ok(Some(Vec::new()));
     };
     match found {

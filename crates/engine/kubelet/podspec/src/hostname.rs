@@ -1,5 +1,8 @@
 //! Pod hostname, subdomain and FQDN.
 
+use engenho_apimachinery::names::dns_subdomain;
+use engenho_features::Feature;
+
 use crate::context::PodContext;
 use crate::error::SpecError;
 use crate::pods;
@@ -17,16 +20,30 @@ const LABEL_LENGTH: &str = "must be no more than 63 characters";
 /// A pod's hostname and domain.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PodHostname {
-    /// A single DNS label.
+    /// A single DNS label, unless it comes from `hostnameOverride`.
     pub host: String,
     /// Empty for a pod without a subdomain.
     pub domain: String,
 }
 
 impl PodHostname {
-    /// Uses `spec.hostname` if set, and otherwise the pod's name truncated to 63 characters.
+    /// Uses `hostnameOverride` or `hostname` if set, and otherwise the pod's name truncated to 63 characters.
     pub fn new(context: &PodContext<'_>) -> Result<Self, SpecError> {
         let spec = pods::spec(context.pod);
+        if let Some(name) = &spec.hostname_override
+            && context.node.features.enabled(Feature::HostnameOverride)
+        {
+            if !dns_subdomain(name).is_empty() {
+                return Err(SpecError::Hostname {
+                    pod: pods::name(context.pod).to_owned(),
+                    value: name.clone(),
+                });
+            }
+            return Ok(Self {
+                host: cut(name)?,
+                domain: String::new(),
+            });
+        }
         let given = |name: &Option<String>| name.clone().filter(|name| !name.is_empty());
         let host = match given(&spec.hostname) {
             Some(name) => checked("Hostname", name)?,
@@ -94,6 +111,7 @@ fn cut(name: &str) -> Result<String, SpecError> {
 mod tests {
     use super::*;
     use crate::settings::NodeSettings;
+    use engenho_features::{Features, KubernetesVersion};
     use serde_json::{Value, json};
 
     fn names(name: &str, spec: Value) -> Result<(String, String), String> {
@@ -134,5 +152,18 @@ mod tests {
             error.starts_with("pod Hostname \"A\" is not a valid DNS label: a lowercase RFC 1123"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn hostname_override_replaces_hostname_and_subdomain_from_1_36() {
+        let spec = json!({"containers": [], "hostname": "a", "subdomain": "b", "hostnameOverride": "x.example"});
+        assert_eq!(names("p", spec.clone()).unwrap().0, "a");
+        let pod = serde_json::from_value(json!({ "spec": spec })).unwrap();
+        let node = NodeSettings {
+            features: Features::for_version(KubernetesVersion::V1_36),
+            ..NodeSettings::default()
+        };
+        let found = PodHostname::new(&PodContext::new(&pod, &node)).unwrap();
+        assert_eq!((found.host.as_str(), found.domain.as_str()), ("x.example", ""));
     }
 }

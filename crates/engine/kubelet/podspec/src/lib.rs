@@ -1,5 +1,4 @@
-//! Translation of a Pod into CRI configs, cgroup limits and a PodStatus, exactly as the Kubernetes 1.34 kubelet does
-//! it.
+//! Translation of a Pod into CRI configs, cgroup limits and a PodStatus, exactly as upstream's kubelet does it.
 //!
 //! Everything is a pure function: the node ([`NodeSettings`]), referenced objects, runtime state and the time are
 //! arguments. A pod goes through these steps:
@@ -22,6 +21,7 @@ mod context;
 mod dns;
 pub mod downward;
 mod env;
+mod env_file;
 mod error;
 mod expand;
 mod hostname;
@@ -34,6 +34,7 @@ mod qos;
 mod record;
 mod requests;
 pub mod resize;
+pub mod restart;
 mod sandbox;
 mod security;
 mod services;
@@ -42,7 +43,7 @@ mod size;
 pub mod status;
 mod text;
 
-pub use admit::{AdmissionError, InsufficientResource, admit, pods_to_preempt};
+pub use admit::{AdmissionError, InsufficientResource, admit, check_update_features, pods_to_preempt};
 pub use allocatable::{allocatable, allocatable_changes};
 #[allow(deprecated)]
 pub use compat::{Notice, Refusal, Shortage, make_room};
@@ -50,6 +51,7 @@ pub use container::{ContainerContext, Devices, VolumePath, container_config, log
 pub use context::{IdRange, PodContext, WarningEvent};
 pub use dns::parse_resolv_conf;
 pub use env::{Environment, References, Sources, environment, referenced};
+pub use env_file::EnvFile;
 pub use error::SpecError;
 pub use hosts::hosts_file;
 pub use linux::{container_resources, cpu_quota_us, cpu_shares};

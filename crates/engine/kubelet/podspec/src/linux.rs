@@ -14,7 +14,7 @@ pub(crate) const SHARES_MIN: i64 = 2;
 const SHARES_MAX: i64 = 262_144;
 /// Shares per CPU.
 const SHARES: i64 = 1024;
-/// CFS period in microseconds.
+/// Default CFS period in microseconds.
 pub(crate) const PERIOD_US: i64 = 100_000;
 /// Smallest CFS quota that the kernel accepts.
 const QUOTA_MIN_US: i64 = 1000;
@@ -26,9 +26,14 @@ pub fn cpu_shares(milli: i64) -> i64 {
 
 /// Converts millicores to a CFS quota in microseconds per [`PERIOD_US`]; 0 means unlimited.
 pub fn cpu_quota_us(milli: i64) -> i64 {
+    quota_per_period(milli, None)
+}
+
+/// Like [`cpu_quota_us`], for the period in [`NodeSettings::cpu_period_us`].
+pub(crate) fn quota_per_period(milli: i64, period_us: Option<i64>) -> i64 {
     match milli {
         0 => 0,
-        _ => (milli.saturating_mul(PERIOD_US) / 1000).max(QUOTA_MIN_US),
+        _ => (milli.saturating_mul(period_us.unwrap_or(PERIOD_US)) / 1000).max(QUOTA_MIN_US),
     }
 }
 
@@ -52,8 +57,8 @@ pub(crate) fn milli_of_quota(quota_us: i64, period_us: i64) -> i64 {
 fn basic(node: &NodeSettings, request: Option<Quantity>, cpu: Quantity, memory: Quantity) -> LinuxContainerResources {
     let mut resources = LinuxContainerResources {
         cpu_shares: cpu_shares(request.unwrap_or(cpu).milli_value()),
-        cpu_quota: cpu_quota_us(cpu.milli_value()),
-        cpu_period: PERIOD_US,
+        cpu_quota: quota_per_period(cpu.milli_value(), node.cpu_period_us),
+        cpu_period: node.cpu_period_us.unwrap_or(PERIOD_US),
         memory_limit_in_bytes: memory.value(),
         ..LinuxContainerResources::default()
     };

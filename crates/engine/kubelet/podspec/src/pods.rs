@@ -66,6 +66,11 @@ pub fn is_sidecar(container: &Container) -> bool {
     container.restart_policy.as_deref() == Some("Always")
 }
 
+/// Returns the init containers, then the regular containers.
+pub(crate) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
+    spec(pod).init_containers.iter().flatten().chain(&spec(pod).containers)
+}
+
 /// Returns the pod's sidecar containers.
 pub(crate) fn sidecars(pod: &Pod) -> impl Iterator<Item = &Container> {
     let first = spec(pod).init_containers.iter().flatten();

@@ -6,7 +6,9 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
+use engenho_features::{Feature, Features};
 use k8s_openapi::api::core::v1::{Container, Node, Pod, ResourceRequirements};
 use serde_json::json;
 
@@ -19,10 +21,22 @@ use crate::settings::NodeSettings;
 #[allow(deprecated)]
 pub use crate::compat::Granted;
 
-/// Allocated or actuated resources, by container name.
+/// Allocated or actuated resources, by container name. Keys with a slash hold pod-level resources: see [`complete`].
 pub type ResourceAllocation = BTreeMap<String, ResourceRequirements>;
 
-/// Returns the resizable containers: regular containers and sidecars.
+/// Key of the pod-level resources in a [`ResourceAllocation`].
+pub const POD_LEVEL: &str = "/pod";
+
+/// Returns the key of the pod-level resources from which a container has inherited its missing limits.
+fn inherited_key(container: &Container) -> String {
+    format!("{POD_LEVEL}/{}", container.name)
+}
+
+fn pod_level(pod: &Pod) -> ResourceRequirements {
+    pods::spec(pod).resources.clone().unwrap_or_default()
+}
+
+/// Returns the containers that are resizable without a feature gate: regular containers and sidecars.
 fn resizable(pod: &Pod) -> impl Iterator<Item = &Container> {
     pods::spec(pod).containers.iter().chain(pods::sidecars(pod))
 }
@@ -31,6 +45,31 @@ fn resizable(pod: &Pod) -> impl Iterator<Item = &Container> {
 pub fn granted(pod: &Pod) -> ResourceAllocation {
     let own = |container: &Container| (container.name.clone(), container.resources.clone().unwrap_or_default());
     resizable(pod).map(own).collect()
+}
+
+/// Adds the missing entries for the resources that `features` make resizable: those of all init containers, and the
+/// pod-level ones. Until then they were immutable, so the values in `pod` are both allocated and actuated.
+pub fn complete(mut allocation: ResourceAllocation, pod: &Pod, features: Features) -> ResourceAllocation {
+    if features.enabled(Feature::InPlacePodVerticalScalingInitContainers) {
+        for container in pods::spec(pod).init_containers.iter().flatten() {
+            let own = container.resources.clone().unwrap_or_default();
+            allocation.entry(container.name.clone()).or_insert(own);
+        }
+    }
+    if features.enabled(Feature::InPlacePodLevelResourcesVerticalScaling) {
+        for key in pods::containers(pod).map(inherited_key).chain([POD_LEVEL.to_owned()]) {
+            allocation.entry(key).or_insert_with(|| pod_level(pod));
+        }
+    }
+    allocation
+}
+
+/// Records in `given` that the runtime has applied a container's resources.
+pub fn set_actuated(given: &mut ResourceAllocation, pod: &Pod, container: &Container) {
+    given.insert(container.name.clone(), container.resources.clone().unwrap_or_default());
+    if let Some(inherited) = given.get_mut(&inherited_key(container)) {
+        *inherited = pod_level(pod);
+    }
 }
 
 /// Returns the pod with its desired resources replaced by the allocated ones, or `None` if they are equal. The rest of
@@ -42,11 +81,17 @@ pub fn allocated(pod: &Pod, granted: &ResourceAllocation) -> Option<Pod> {
             .get(&container.name)
             .is_some_and(|granted| !is_same(granted, &own))
     };
-    if !resizable(pod).any(differs) {
+    let shared = granted
+        .get(POD_LEVEL)
+        .filter(|granted| !is_same(granted, &pod_level(pod)));
+    if shared.is_none() && !pods::containers(pod).any(differs) {
         return None;
     }
     let mut pod = pod.clone();
     let spec = pod.spec.get_or_insert_default();
+    if let Some(shared) = shared {
+        spec.resources = (*shared != ResourceRequirements::default()).then(|| shared.clone());
+    }
     for container in spec
         .containers
         .iter_mut()
@@ -78,11 +123,18 @@ pub enum Change {
 /// first, by memory and then CPU, to make room in the pod cgroup for the increases.
 pub fn changes<'p>(pod: &'p Pod, given: &ResourceAllocation) -> Vec<(&'p Container, Change)> {
     let nothing = ResourceRequirements::default();
+    let shared = pod_level(pod);
+    let init = pods::spec(pod).init_containers.iter().flatten();
+    let init = init.filter(|container| !pods::is_sidecar(container) && given.contains_key(&container.name));
     let mut all: Vec<_> = resizable(pod)
-        .filter_map(|container| {
-            let before = CpuAndMemory::new(given.get(&container.name).unwrap_or(&nothing));
-            let after = CpuAndMemory::new(container.resources.as_ref().unwrap_or(&nothing));
+        .map(|container| (container, true))
+        .chain(init.map(|container| (container, false)))
+        .filter_map(|(container, can_restart)| {
+            let inherited = given.get(&inherited_key(container)).unwrap_or(&shared);
+            let before = CpuAndMemory::new(given.get(&container.name).unwrap_or(&nothing), inherited);
+            let after = CpuAndMemory::new(container.resources.as_ref().unwrap_or(&nothing), &shared);
             let change = change(container, before, after)?;
+            let change = if can_restart { change } else { Change::Update };
             let growth = (after.memory.1.cmp(&before.memory.1), after.cpu.1.cmp(&before.cpu.1));
             Some((growth, container, change))
         })
@@ -101,8 +153,11 @@ struct CpuAndMemory {
 }
 
 impl CpuAndMemory {
-    fn new(resources: &ResourceRequirements) -> Self {
-        let [requests, limits] = [List::Requests, List::Limits].map(|list| list.of(Some(resources)));
+    /// A limit that the container omits is taken from the pod-level resources, `shared`.
+    fn new(resources: &ResourceRequirements, shared: &ResourceRequirements) -> Self {
+        let [requests, own] = [List::Requests, List::Limits].map(|list| list.of(Some(resources)));
+        let mut limits = List::Limits.of(Some(shared));
+        limits.extend(own.into_iter().filter(|(_, limit)| *limit != Quantity::ZERO));
         let cpu = |amounts: &Amounts| amount(amounts, "cpu").milli_value();
         let memory = |amounts: &Amounts| amount(amounts, "memory").value();
         Self {
@@ -184,6 +239,17 @@ pub fn summary(pod: &Pod) -> String {
         init => json!({"initContainers": list(init), "containers": containers}),
     }
     .to_string()
+}
+
+/// Returns the message of a resize Event since Kubernetes 1.36: the [`summary`] with the generation and the error.
+pub fn event_message(stage: &str, pod: &Pod, error: Option<&str>) -> String {
+    let summary = summary(pod);
+    let fields = summary.strip_suffix('}').unwrap_or(&summary);
+    let generation = pod.metadata.generation.unwrap_or_default();
+    let error = error
+        .map(|error| format!(r#","error":{}"#, json!(error)))
+        .unwrap_or_default();
+    format!(r#"Pod resize {stage}: {fields},"generation":{generation}{error}}}"#)
 }
 
 /// Reason and message of the `PodResizePending` condition.

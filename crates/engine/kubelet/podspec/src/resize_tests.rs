@@ -1,5 +1,6 @@
 //! Tests of in-place pod resize.
 
+use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
 use super::*;
@@ -109,4 +110,44 @@ fn memory_limit_is_not_lowered_below_usage() {
         "cannot decrease memory limits: [attempting to set pod memory limit (1024) below current usage (1024), \
          missing container \"a\" memory usage]"
     );
+}
+
+fn with_pod_limit(memory: &str, init_cpu: &str) -> Pod {
+    let policy = json!([{"resourceName": "memory", "restartPolicy": "RestartContainer"}]);
+    let spec = json!({
+        "resources": {"limits": {"memory": memory}},
+        "initContainers": [container("init", init_cpu, "1Gi")],
+        "containers": [{"name": "inherits", "resizePolicy": policy}, container("own", "1", "1Gi")],
+    });
+    serde_json::from_value(json!({ "spec": spec })).unwrap()
+}
+
+#[test]
+fn raising_the_version_resizes_nothing() {
+    let pod = with_pod_limit("2Gi", "1");
+    assert_eq!(complete(granted(&pod), &pod, Features::default()), granted(&pod));
+    let raised = complete(granted(&pod), &pod, Features::for_version(KubernetesVersion::V1_36));
+    assert_eq!(allocated(&pod, &raised), None);
+    assert!(changes(&pod, &raised).is_empty());
+}
+
+#[test]
+fn pod_level_and_init_container_resources_are_resized() {
+    let first = with_pod_limit("2Gi", "1");
+    for (desired, expected) in [
+        (with_pod_limit("3Gi", "1"), ("inherits", Change::Restart)),
+        (with_pod_limit("2Gi", "2"), ("init", Change::Update)),
+    ] {
+        let mut given = complete(granted(&first), &first, Features::for_version(KubernetesVersion::V1_36));
+        let kept = allocated(&desired, &given).unwrap();
+        assert_eq!(
+            (pod_level(&kept), requests(&kept)),
+            (pod_level(&first), requests(&first))
+        );
+        let found = changes(&desired, &given);
+        assert_eq!(found.len(), 1);
+        assert_eq!((found[0].0.name.as_str(), found[0].1), expected);
+        set_actuated(&mut given, &desired, found[0].0);
+        assert!(changes(&desired, &given).is_empty());
+    }
 }

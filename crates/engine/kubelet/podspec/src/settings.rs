@@ -39,6 +39,8 @@ pub struct NodeSettings {
     pub cgroup_root: String,
     /// Maximum number of processes and threads per pod.
     pub pod_pids_max: Option<i64>,
+    /// CFS period of CPU limits in microseconds; `None` for 100 ms.
+    pub cpu_period_us: Option<i64>,
     /// True if the kernel supports cgroup swap limits.
     pub limits_swap: bool,
     /// Huge page sizes that the kernel supports, in bytes.
@@ -82,6 +84,7 @@ impl Default for NodeSettings {
             cgroup_driver: v1::CgroupDriver::Cgroupfs,
             cgroup_root: String::new(),
             pod_pids_max: None,
+            cpu_period_us: None,
             limits_swap: false,
             huge_page_sizes: Vec::new(),
             cluster_domain: "cluster.local".to_owned(),

@@ -19,15 +19,27 @@ const NAME_BYTES_MAX: usize = 255;
 pub(crate) fn next_attempt(dir: &Path) -> io::Result<u32> {
     let mut next = 0;
     for entry in std::fs::read_dir(dir)? {
-        let name = entry?.file_name();
-        let name = name.to_string_lossy();
-        // Matches `3.log` and rotated files such as `3.log.20250102-030405.gz`.
-        let attempt = name
-            .split_once(".log")
-            .and_then(|(attempt, _)| attempt.parse::<u32>().ok());
+        let attempt = attempt_of(&entry?.file_name().to_string_lossy());
         next = next.max(attempt.map_or(0, |attempt| attempt.saturating_add(1)));
     }
     Ok(next)
+}
+
+/// Returns the restart count in the name of a log, `3.log`, or of a rotated file, `3.log.20250102-030405.gz`.
+fn attempt_of(name: &str) -> Option<u32> {
+    name.split_once(".log")?.0.parse().ok()
+}
+
+/// Removes the logs of the instances before `attempt` from the directory of `log`.
+pub(crate) fn remove_earlier(log: &Path, attempt: u32) -> io::Result<()> {
+    let Some(dir) = log.parent() else { return Ok(()) };
+    for entry in std::fs::read_dir(dir)? {
+        let entry = entry?;
+        if attempt_of(&entry.file_name().to_string_lossy()).is_some_and(|found| found < attempt) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the name of the symlink that log collectors expect: `POD_NAMESPACE_CONTAINER-ID.log`.

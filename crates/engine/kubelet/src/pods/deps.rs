@@ -1,6 +1,7 @@
 //! Dependencies of the pod workers.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_cri::Runtime;
 use engenho_mounts::Volumes;
@@ -28,6 +29,7 @@ pub(crate) struct WorkerDeps {
     pub devices: Arc<DeviceManager>,
     pub user_namespaces: Arc<UserNamespaces>,
     pub stop: CancellationToken,
+    pub restart_delay_max: Option<Duration>,
     pub sandboxes: SandboxCreator,
     pub starter: ContainerStarter,
     pub killer: Killer,

@@ -115,6 +115,20 @@ impl Killer {
         self.kill(request, None).await
     }
 
+    /// Stops containers in parallel, without a grace period or preStop hooks.
+    pub(super) async fn kill_now(&self, pod: Arc<Pod>, instances: Vec<ContainerInstance>) -> Result<(), RuntimeError> {
+        let mut kills = Vec::new();
+        for instance in instances {
+            kills.push(self.kill_container(KillRequest {
+                pod: pod.clone(),
+                instance,
+                message: "killing".to_owned(),
+                deadline: Deadline::after(0),
+            }));
+        }
+        join_all(kills).await.into_iter().collect()
+    }
+
     /// Stops all containers of a pod in parallel, except that sidecars stop last, and then its sandboxes.
     pub(super) async fn kill_pod(
         &self,
@@ -188,6 +202,7 @@ impl Killer {
             .and_then(|lifecycle| lifecycle.pre_stop.as_ref());
         if let Some(hook) = hook.filter(|_| !deadline.left().is_zero()) {
             let target = Target {
+                version: self.node.features().version(),
                 runtime: self.runtime.clone(),
                 id: instance.status.id.clone(),
                 container: container.clone(),

@@ -9,6 +9,7 @@ mod cleanup;
 mod containers;
 mod deadline;
 mod deps;
+mod env_files;
 mod kill;
 mod oversized;
 pub(crate) mod plan;

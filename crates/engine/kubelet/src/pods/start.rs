@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use engenho_cri::v1::ContainerState;
 use engenho_cri::{Runtime, v1};
+use engenho_features::{Feature, KubernetesVersion};
 use engenho_mounts::{PodVolumes, SubPath, Volumes};
 use engenho_podspec::{
     ContainerContext, ImageUser, NodeSettings, PodContext, Sources, container_config, environment, hosts_file,
@@ -17,8 +18,8 @@ use engenho_podspec::{
 use k8s_openapi::api::core::v1::{ImageVolumeSource, LifecycleHandler, Pod, Secret};
 
 use super::containers::PodContainer;
-use super::format_pod;
 use super::runtime_status::RuntimeStatus;
+use super::{env_files, format_pod};
 use crate::api_objects::ApiObjects;
 use crate::blocking;
 use crate::devices::DeviceManager;
@@ -61,6 +62,8 @@ pub(super) struct ConfigInput<'a> {
     pub spec: &'a PodContainer,
     /// Restart count; `None` if the runtime has no earlier instance.
     pub attempt: Option<u32>,
+    /// Lowest restart count of a container without an earlier instance.
+    pub attempt_min: u32,
     pub image: LocalImage,
     /// Image references of the image volumes that the runtime mounts, by volume name.
     pub image_volumes: BTreeMap<String, String>,
@@ -147,11 +150,18 @@ impl ContainerStarter {
         let services = self.objects.services().await;
         let allocations = self.devices.of(uid, &container.name);
         self.devices.prepare(&allocations).await.map_err(StartError::config)?;
+        let files = match input.context.node.features.enabled(Feature::EnvFiles) {
+            true => env_files::load(container, input.volumes)
+                .await
+                .map_err(StartError::config)?,
+            false => BTreeMap::new(),
+        };
         let sources = Sources {
             services: &services,
             config_maps: objects.config_maps,
             secrets: objects.secrets,
             granted: devices::variables(&allocations),
+            files,
         };
         let addresses = pod_ips(pod, input.runtime_status, input.context.node);
         let variables = environment(&input.context, container, &addresses, &sources).map_err(StartError::config)?;
@@ -191,6 +201,7 @@ impl ContainerStarter {
             log_dir: Path::new(&input.sandbox.log_directory).join(&container.name),
             container: container.name.clone(),
             attempt: input.attempt,
+            attempt_min: input.attempt_min,
             hosts: (!addresses.is_empty()).then_some(hosts),
         };
         let created = tokio::task::spawn_blocking(move || files.create()).await;
@@ -220,12 +231,19 @@ impl ContainerStarter {
         let log = Path::new(&sandbox.log_directory).join(&config.log_path);
         let id = self.runtime.create_container(sandbox_id, config, sandbox).await;
         let id = id.map_err(|error| self.record_failure(pod, spec, StartError::new("CreateContainerError", error)))?;
-        let message = format!("Created container: {name}");
+        let is_unnamed = self.node.features().version() >= KubernetesVersion::V1_36;
+        let message = match is_unnamed {
+            true => "Container created".to_owned(),
+            false => format!("Created container: {name}"),
+        };
         self.recorder
             .container(pod, &spec.path, Kind::Normal, "Created", message);
         let started = self.runtime.start_container(&id).await;
         started.map_err(|error| self.record_failure(pod, spec, StartError::new("RunContainerError", error)))?;
-        let message = format!("Started container {name}");
+        let message = match is_unnamed {
+            true => "Container started".to_owned(),
+            false => format!("Started container {name}"),
+        };
         self.recorder
             .container(pod, &spec.path, Kind::Normal, "Started", message);
         self.link_log(pod, name, &id, log).await;
@@ -259,6 +277,7 @@ impl ContainerStarter {
         hook: &LifecycleHandler,
     ) -> Result<(), StartError> {
         let target = Target {
+            version: self.node.features().version(),
             runtime: self.runtime.clone(),
             id: id.to_owned(),
             container: spec.container.clone(),
@@ -338,6 +357,7 @@ struct HostFiles {
     log_dir: PathBuf,
     container: String,
     attempt: Option<u32>,
+    attempt_min: u32,
     hosts: Option<String>,
 }
 
@@ -353,7 +373,7 @@ impl HostFiles {
         // After a reboot the runtime may have lost its containers, and the new one must not write into their logs.
         let attempt = match self.attempt {
             Some(attempt) => attempt,
-            None => logs::next_attempt(&self.log_dir)?,
+            None => logs::next_attempt(&self.log_dir)?.max(self.attempt_min),
         };
         let own = self.pod_dir.join("containers").join(&self.container);
         std::fs::create_dir_all(&own)?;

@@ -3,6 +3,7 @@
 //! Each sync refreshes the runtime status, applies the latest pod update, publishes the pod status, and executes the
 //! actions from `plan`. This file has only the order of those steps and the handling of interruptions.
 
+mod restart_all;
 mod terminate;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use engenho_cri::{RuntimeError, v1};
-use engenho_podspec::{AdmissionError, NodeSettings, PodContext, is_sidecar, sandbox_config};
+use engenho_features::Feature;
+use engenho_podspec::{AdmissionError, NodeSettings, PodContext, check_update_features, is_sidecar, sandbox_config};
 use k8s_openapi::api::core::v1::Pod;
 use tokio::sync::watch;
 
@@ -84,14 +86,23 @@ impl PodWorker {
         let desired = first.pod;
         let start_span = StartSpan::new(&desired, first.is_removed);
         let status = StatusState::new(deps.status.clone(), &desired);
+        // A static pod comes without a status, so only its checkpoint has the probe results.
+        let keeps_status = !deps
+            .node
+            .features()
+            .enabled(Feature::ChangeContainerStatusOnKubeletRestart);
+        let saved = checkpoint.as_ref().filter(|_| keeps_status && desired.status.is_none());
+        let probed = saved
+            .and_then(|saved| saved.pod.status.as_ref())
+            .unwrap_or(status.current());
         let mut worker = Self {
             uid: desired.metadata.uid.clone().unwrap_or_default(),
             pod: desired.clone(),
             runtime: RuntimeState::new(deps.runtime.clone()),
             volumes: VolumeState::new(deps.volumes.clone(), deps.metrics.clone()),
-            restarts: RestartState::default(),
+            restarts: RestartState::new(deps.restart_delay_max),
             retries: Retries::default(),
-            probes: ProbeState::new(deps.prober.clone(), wakeup.notify.clone(), status.current()),
+            probes: ProbeState::new(deps.prober.clone(), wakeup.notify.clone(), probed),
             resize: ResizeState::new(deps.resize.clone(), &desired, checkpoint.as_ref()),
             termination: TerminationState::default(),
             checkpoint: CheckpointState::new(deps.checkpoint.clone(), checkpoint.as_ref()),
@@ -155,6 +166,10 @@ impl PodWorker {
         if is_capacity_freed {
             self.inbox.wakeup().resize_evaluated.notify_waiters();
         }
+        // A restarted kubelet must neither take the removed containers for lost, nor remove their successors.
+        if self.status.is_restarting_all() != self.checkpoint.is_restarting_all() {
+            self.save_checkpoint().await;
+        }
         let actions = self.plan();
         Ok(self.execute(actions).await)
     }
@@ -179,6 +194,9 @@ impl PodWorker {
                 self.retries.retry_now();
                 self.resize.retry_now();
                 self.deps.starter.images.forget(&self.uid);
+                if let Some(event) = check_update_features(&self.desired, &update.pod, self.deps.node.features()) {
+                    self.deps.recorder.warning(&update.pod, event.reason, event.message);
+                }
             }
             self.desired = update.pod.clone();
             self.update_allocated_pod();
@@ -252,6 +270,8 @@ impl PodWorker {
             .collect();
         plan::plan(&SyncInput {
             pod: &self.pod,
+            features: self.deps.node.features(),
+            is_restarting_all: self.status.is_restarting_all(),
             runtime: self.runtime.status(),
             is_mounted: self.volumes.mounted().is_some(),
             is_stopped: self.termination.is_stopped(),
@@ -328,6 +348,10 @@ impl PodWorker {
                         self.retries.failed(RESIZE);
                     }
                     true
+                }
+                Action::RestartAll(ids) => {
+                    Box::pin(self.restart_all(&ids)).await;
+                    false
                 }
                 Action::Terminate(termination) => {
                     self.terminate(termination);
@@ -600,6 +624,7 @@ impl PodWorker {
             spec,
             attempt,
             image,
+            attempt_min: self.status.removed_restart_count(&container.name),
             image_volumes,
             sandbox: &sandbox,
             runtime_status: self.runtime.status(),
@@ -614,7 +639,7 @@ impl PodWorker {
             .starter
             .create_and_start(&self.pod, spec, &sandbox_id, sandbox, config)
             .await?;
-        self.resize.set_actuated(container);
+        self.resize.set_actuated(&self.pod, container);
         self.run_post_start(spec, id).await
     }
 

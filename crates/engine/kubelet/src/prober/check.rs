@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::{Runtime, RuntimeError};
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::{Container, HTTPHeader, Probe};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use tokio::net::TcpStream;
@@ -25,6 +26,8 @@ pub(crate) struct Target {
     pub container: Arc<Container>,
     /// The pod IP, or the node IP.
     pub address: Option<IpAddr>,
+    /// The Kubernetes version in the `User-Agent` header.
+    pub version: KubernetesVersion,
 }
 
 /// The outcome of one execution.
@@ -160,6 +163,7 @@ pub(crate) fn probe_url(
     let path = path.unwrap_or("/");
     let slash = if path.starts_with('/') { "" } else { "/" };
     Ok(http::ProbeUrl {
+        version: target.version,
         is_https: scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("https")),
         host: host(target, named_host)?,
         port: find_port(&target.container, named_port)?,

@@ -30,6 +30,8 @@ pub(crate) struct ProbeUrl {
     pub port: u16,
     /// Path and query, beginning with a slash.
     pub path: String,
+    /// The Kubernetes version in the `User-Agent` header.
+    pub version: KubernetesVersion,
 }
 
 /// The response to an HTTP probe or hook.
@@ -191,7 +193,7 @@ fn request(probe_url: &ProbeUrl, headers: &[HTTPHeader]) -> Result<Request<Empty
     let default = |value: &str| HeaderValue::from_str(value).ok();
     let authority = default(&authority(&probe_url.host, probe_url.port));
     // Upstream's value, because servers may treat probes specially.
-    let user_agent = format!("kube-probe/{}", KubernetesVersion::V1_34);
+    let user_agent = format!("kube-probe/{}", probe_url.version);
     for (name, value) in [
         (header::HOST, authority),
         (header::USER_AGENT, default(&user_agent)),
@@ -222,6 +224,7 @@ mod tests {
             host: "127.0.0.1".to_owned(),
             port,
             path: path.to_owned(),
+            version: KubernetesVersion::V1_34,
         }
     }
 

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::Runtime;
+use engenho_features::KubernetesVersion;
 use foundation::task;
 use k8s_openapi::api::core::v1::{Container, Pod, Probe};
 use tokio::sync::{Notify, watch};
@@ -34,6 +35,8 @@ pub(crate) struct Context {
     pub started: Instant,
     /// Stops all probe workers.
     pub stop: CancellationToken,
+    /// The Kubernetes version in the `User-Agent` header.
+    pub version: KubernetesVersion,
 }
 
 /// A running container that has probes.
@@ -125,6 +128,7 @@ impl Prober {
                 kind,
                 probe: probe.clone(),
                 target: Target {
+                    version: self.context.version,
                     runtime: self.context.runtime.clone(),
                     id: probed.id.clone(),
                     container: container.clone(),

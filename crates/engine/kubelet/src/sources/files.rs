@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use engenho_features::Features;
 use engenho_podspec::is_static;
 use engenho_sync::run_blocking;
 use k8s_openapi::api::core::v1::Pod;
@@ -31,6 +32,7 @@ pub(crate) struct FileSource {
     /// The manifest directory; `None` disables static pods.
     pub dir: Option<PathBuf>,
     pub node_name: String,
+    pub features: Features,
     pub workers: Arc<PodWorkers>,
     pub mirror_pods: Arc<MirrorPods>,
     pub progress: Arc<Progress>,
@@ -45,9 +47,9 @@ impl FileSource {
             return;
         };
         loop {
-            let (path, node) = (dir.clone(), self.node_name.clone());
+            let (path, node, features) = (dir.clone(), self.node_name.clone(), self.features);
             let before = std::mem::take(&mut known);
-            let read = run_blocking(move || read_all(&path, &node, before)).await;
+            let read = run_blocking(move || read_all(&path, &node, features, before)).await;
             match read {
                 Some(Ok(all)) => {
                     known = all;
@@ -84,6 +86,7 @@ impl FileSource {
 fn read_all(
     dir: &Path,
     node: &str,
+    features: Features,
     mut before: BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>,
 ) -> io::Result<BTreeMap<PathBuf, (Stamp, Option<Arc<Pod>>)>> {
     let entries = match std::fs::read_dir(dir) {
@@ -109,7 +112,7 @@ fn read_all(
                 tracing::warn!(path = %path.display(), "static pod manifest is too large; ignoring it");
                 None
             }
-            None => match std::fs::read(&path).map(|bytes| manifest::read(&bytes, node)) {
+            None => match std::fs::read(&path).map(|bytes| manifest::read(&bytes, node, features)) {
                 Ok(Ok(pod)) => Some(Arc::new(pod)),
                 Ok(Err(problem)) => {
                     tracing::warn!(path = %path.display(), %problem, "invalid static pod manifest; ignoring it");

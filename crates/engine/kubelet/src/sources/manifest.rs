@@ -1,16 +1,21 @@
 //! Decoding of static pod manifests, with the defaults that the API server would apply.
 
 use engenho_catalog::Catalog;
+use engenho_defaults::Defaulter;
+use engenho_features::{Feature, Features, KubernetesVersion};
 use engenho_patch::defaults;
 use engenho_podspec::CONFIG_SOURCE;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
+use super::api_references;
 use crate::mirror_pods::HASH;
 
 /// Number of hex digits of the hash that form the UID.
 const UID_DIGITS: usize = 32;
+/// The version whose defaults are hashed, whatever the cluster's version: a new UID would restart the pod.
+const HASHED: Features = Features::for_version(KubernetesVersion::V1_34);
 
 /// An invalid static pod manifest.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -23,10 +28,12 @@ pub(super) enum ManifestError {
     Missing(&'static str),
     #[error("failed to decode the Pod: {0}")]
     Fields(String),
+    #[error("static pods may not reference {0}")]
+    ApiReference(&'static str),
 }
 
 /// Decodes a static pod. The UID is a hash of the manifest and the node name.
-pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
+pub(super) fn read(bytes: &[u8], node: &str, features: Features) -> Result<Pod, ManifestError> {
     let decoded = engenho_yaml::decode(bytes).map_err(|error| ManifestError::Syntax(error.without_values()))?;
     let mut value = decoded.value;
     let kind = |field: &str| value[field].as_str().unwrap_or("<none>").to_owned();
@@ -39,13 +46,8 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     if value["spec"]["containers"].as_array().is_none_or(Vec::is_empty) {
         return Err(ManifestError::Missing("spec.containers"));
     }
-    if let Some(schema) = Catalog::builtin().schema("", "v1", "Pod") {
-        defaults::apply(&mut value, &schema);
-    }
-    engenho_defaults::apply("", "v1", "pods", &mut value);
-    if let Value::Object(fields) = &mut value {
-        fields.remove("status");
-    }
+    check_references(&value, features)?;
+    apply_defaults(&mut value, HASHED);
     let digest = Sha256::new()
         .chain_update(node)
         .chain_update([0])
@@ -53,6 +55,9 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
         .finalize();
     let mut hash = data_encoding::HEXLOWER.encode(&digest);
     hash.truncate(UID_DIGITS);
+    if features != HASHED {
+        apply_defaults(&mut value, features);
+    }
     value["spec"]["nodeName"] = json!(node);
     // `from_value` would compile a second deserializer for `Pod`.
     let mut pod: Pod = serde_json::from_slice(value.to_string().as_bytes()).map_err(|error| {
@@ -79,6 +84,35 @@ pub(super) fn read(bytes: &[u8], node: &str) -> Result<Pod, ManifestError> {
     Ok(pod)
 }
 
+/// Applies the defaults of a version, and drops the status.
+fn apply_defaults(pod: &mut Value, features: Features) {
+    if let Some(schema) = Catalog::for_version(features.version()).schema("", "v1", "Pod") {
+        defaults::apply(pod, &schema);
+    }
+    Defaulter::new(features).apply("", "v1", "pods", pod);
+    if let Value::Object(fields) = pod {
+        fields.remove("status");
+    }
+}
+
+/// Refuses a pod that refers to API objects. At 1.34 it only warns, because earlier releases ran such pods.
+fn check_references(pod: &Value, features: Features) -> Result<(), ManifestError> {
+    let found = api_references::first(&pod["spec"]);
+    let Some(resource) = found.filter(|_| features.enabled(Feature::PreventStaticPodAPIReferences)) else {
+        return Ok(());
+    };
+    if features.version() >= KubernetesVersion::V1_36 {
+        return Err(ManifestError::ApiReference(resource));
+    }
+    let name = pod["metadata"]["name"].as_str().unwrap_or_default();
+    tracing::warn!(
+        pod = name,
+        resource,
+        "static pod references API objects, and will be stopped at Kubernetes 1.36; remove the reference"
+    );
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -88,7 +122,7 @@ mod tests {
 
     #[test]
     fn manifest_gets_defaults_and_a_stable_uid() {
-        let pod = read(MANIFEST.as_bytes(), "n1").unwrap();
+        let pod = read(MANIFEST.as_bytes(), "n1", HASHED).unwrap();
         let spec = pod.spec.as_ref().unwrap();
         assert_eq!(pod.metadata.name.as_deref(), Some("web-n1"));
         assert_eq!(spec.restart_policy.as_deref(), Some("Always"));
@@ -98,7 +132,7 @@ mod tests {
             Some("/dev/termination-log")
         );
         assert!(engenho_podspec::is_static(&pod));
-        let uid = |text: &str, node: &str| read(text.as_bytes(), node).unwrap().metadata.uid;
+        let uid = |text: &str, node: &str| read(text.as_bytes(), node, HASHED).unwrap().metadata.uid;
         assert_eq!(uid(MANIFEST, "n1"), pod.metadata.uid);
         assert_ne!(uid(MANIFEST, "n2"), pod.metadata.uid);
         assert_ne!(uid(&MANIFEST.replace("busybox", "other"), "n1"), pod.metadata.uid);
@@ -106,7 +140,7 @@ mod tests {
 
     #[test]
     fn invalid_manifests_are_rejected() {
-        let problem = |text: &str| read(text.as_bytes(), "n").unwrap_err();
+        let problem = |text: &str| read(text.as_bytes(), "n", HASHED).unwrap_err();
         assert_eq!(problem("kind: Pod"), ManifestError::Kind("<none> Pod".to_owned()));
         assert_eq!(
             problem("apiVersion: v1\nkind: Pod"),
@@ -115,5 +149,20 @@ mod tests {
         assert!(matches!(problem("a: ["), ManifestError::Syntax(_)));
         let empty = MANIFEST.split("\n  - name").next().unwrap().to_owned() + " []\n";
         assert_eq!(problem(&empty), ManifestError::Missing("spec.containers"));
+    }
+
+    #[test]
+    fn uid_survives_a_version_raise() {
+        let text = format!("{MANIFEST}  volumes:\n  - name: v\n    image:\n      reference: data\n");
+        let uid = |features: Features| read(text.as_bytes(), "n", features).unwrap().metadata.uid;
+        assert_eq!(uid(Features::for_version(KubernetesVersion::V1_36)), uid(HASHED));
+    }
+
+    #[test]
+    fn api_references_are_refused_from_1_36() {
+        let text = format!("{MANIFEST}  serviceAccountName: a\n");
+        assert!(read(text.as_bytes(), "n", Features::default()).is_ok());
+        let error = read(text.as_bytes(), "n", Features::for_version(KubernetesVersion::V1_36)).unwrap_err();
+        assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
     }
 }

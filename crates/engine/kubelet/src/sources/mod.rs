@@ -1,6 +1,7 @@
 //! Pod sources: the API server and static pod manifests.
 
 mod api;
+mod api_references;
 mod files;
 mod manifest;
 

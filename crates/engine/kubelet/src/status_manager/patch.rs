@@ -2,7 +2,7 @@
 //!
 //! The patch does not depend on the current object, because the kubelet may not have observed its own last write yet.
 
-use engenho_podspec::status::KUBELET_CONDITIONS;
+use engenho_podspec::status::{ALL_CONTAINERS_RESTARTING, KUBELET_CONDITIONS};
 use k8s_openapi::api::core::v1::PodStatus;
 use serde_json::{Map, Value, json};
 
@@ -41,7 +41,9 @@ pub(super) fn patch(uid: &str, status: &PodStatus) -> Value {
     }
     let is_own = |condition: &Value| {
         let text = |field: &str| condition[field].as_str().unwrap_or_default();
-        KUBELET_CONDITIONS.contains(&text("type")) || (text("type"), text("reason")) == DISRUPTION
+        KUBELET_CONDITIONS.contains(&text("type"))
+            || text("type") == ALL_CONTAINERS_RESTARTING
+            || (text("type"), text("reason")) == DISRUPTION
     };
     let mut conditions = match fields.remove("conditions") {
         Some(Value::Array(conditions)) => conditions,

@@ -9,6 +9,7 @@ mod dra;
 mod measure;
 mod resize;
 mod runtime;
+mod v1_36;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,6 +17,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use engenho_features::Features;
 use engenho_kubelet::{Kubelet, KubeletOptions, Thresholds, Tuning};
 use engenho_podspec::{CgroupVersion, NodeSettings};
 use foundation::Wait;
@@ -70,6 +72,10 @@ impl Fixture {
     }
 
     fn start(&self) -> Kubelet {
+        self.start_with(Features::default())
+    }
+
+    fn start_with(&self, features: Features) -> Kubelet {
         let amounts = |value: Value| engenho_apimachinery::quantity::amounts::read(&value);
         let all = json!({"cpu": "4", "memory": "4Gi", "pods": "110", "ephemeral-storage": "10Gi"});
         let unified = std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
@@ -81,6 +87,7 @@ impl Fixture {
             cgroup_version: if unified { CgroupVersion::V2 } else { CgroupVersion::V1 },
             cgroup_root: self.cgroup.clone(),
             log_root: self.path("logs"),
+            features,
             ..NodeSettings::default()
         };
         let kubelet = Kubelet::start(KubeletOptions {

@@ -1,6 +1,7 @@
 //! Kubelet pod admission. The scheduler may have used stale data, and a pod can be bound without a scheduler, so the
 //! node checks again.
 
+mod declared_features;
 mod fit;
 mod preemption;
 mod sysctls;
@@ -9,6 +10,7 @@ use engenho_apimachinery::required_nodes;
 use engenho_apimachinery::selector::Labels;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 
+pub use declared_features::check_update_features;
 pub use fit::InsufficientResource;
 pub(crate) use fit::describe_capacity;
 pub use preemption::pods_to_preempt;
@@ -64,6 +66,7 @@ pub fn admit(pod: &Pod, others: &[&Pod], node: &Node, settings: &NodeSettings) -
     sysctls::check(pod, settings)?;
     operating_system(pod)?;
     groups(pod, node)?;
+    declared_features::check(pod, settings.features)?;
     let shortages = fit::shortages(pod, &others, node);
     let unmet = unmet(pod, &others, node);
     // For critical pods other failures take precedence, because preemption can free resources.

@@ -1,17 +1,19 @@
 //! Pod conditions: Ready, Initialized, ContainersReady, readiness gates, DisruptionTarget and resize.
 
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Feature;
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodCondition, PodStatus};
 use k8s_openapi::jiff::Timestamp;
 
 use super::Observed;
 use super::convert::{exit_code, is_running, now, seconds};
+use super::restart_all::{self, ALL_CONTAINERS_RESTARTING};
 use crate::pods;
 use crate::resize::Pending;
 use crate::sandbox::{NextSandbox, next_sandbox};
 use crate::text::listed;
 
-/// Condition types owned by the kubelet. All other conditions are preserved.
+/// Condition types owned by the kubelet, besides [`ALL_CONTAINERS_RESTARTING`]. All others are preserved.
 pub const KUBELET_CONDITIONS: [&str; 7] = [
     "PodScheduled",
     "Ready",
@@ -77,13 +79,35 @@ pub(super) fn all(observed: &Observed<'_>, status: &PodStatus) -> Vec<PodConditi
     };
     let answers = [
         ("PodReadyToStartContainers", ConditionState::new(has_sandbox)),
-        ("Initialized", initialized(pod, status)),
+        ("Initialized", initialized(observed, status)),
         ("Ready", ready),
         ("ContainersReady", containers_ready(pod, status)),
         ("PodScheduled", ConditionState::new(true)),
     ];
     all.extend(answers.into_iter().map(|(name, answer)| made(observed, name, answer)));
+    // The gate may have been switched off since the condition was set.
+    if restart_all::is_possible(observed) || all.iter().any(|one| one.type_ == ALL_CONTAINERS_RESTARTING) {
+        all.retain(|one| one.type_ != ALL_CONTAINERS_RESTARTING);
+        all.push(all_restarting(observed, status));
+    }
     all
+}
+
+fn all_restarting(observed: &Observed<'_>, status: &PodStatus) -> PodCondition {
+    let state = match status.phase.as_deref() {
+        Some("Succeeded") => ConditionState::no("PodCompleted", String::new()),
+        Some("Failed") => ConditionState::no("PodFailed", String::new()),
+        _ if restart_all::is_in_progress(observed) => ConditionState {
+            holds: true,
+            reason: "RestartAllContainersStarted",
+            message: "container exited with restart policy rule".to_owned(),
+        },
+        _ => ConditionState::new(false),
+    };
+    PodCondition {
+        observed_generation: None,
+        ..made(observed, ALL_CONTAINERS_RESTARTING, state)
+    }
 }
 
 /// Builds a condition, keeping `lastTransitionTime` if its status is unchanged.
@@ -173,8 +197,8 @@ fn gates(pod: &Pod, conditions: &[PodCondition]) -> ConditionState {
     }
 }
 
-fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
-    let spec = pods::spec(pod);
+fn initialized(observed: &Observed<'_>, status: &PodStatus) -> ConditionState {
+    let spec = pods::spec(observed.pod);
     let init = spec.init_containers.iter().flatten();
     let (unknown, unfinished) = missing(status, init, |container, status| match pods::is_sidecar(container) {
         true => status.started == Some(true),
@@ -191,7 +215,14 @@ fn initialized(pod: &Pod, status: &PodStatus) -> ConditionState {
         let state = status.state.as_ref();
         is_running(state) || exit_code(state).is_some()
     });
-    if has_begun || (unknown.is_empty() && unfinished.is_empty()) {
+    let before = observed.previous.or(observed.pod.status.as_ref());
+    let mut before = before.into_iter().flat_map(|before| before.conditions.iter().flatten());
+    let stays = observed
+        .node
+        .features
+        .enabled(Feature::RestartAllContainersOnContainerExits)
+        && before.any(|one| one.type_ == "Initialized" && one.status == "True");
+    if has_begun || stays || (unknown.is_empty() && unfinished.is_empty()) {
         return ConditionState::new(true);
     }
     ConditionState::no(

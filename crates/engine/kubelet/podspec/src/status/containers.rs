@@ -8,7 +8,7 @@ use k8s_openapi::api::core::v1::{
 };
 
 use super::convert::{self, ContainerRun, exit_code, is_running, lost, restart_policy, waiting};
-use super::{Observed, resources};
+use super::{Observed, resources, restart_all};
 use crate::mounts::recursive_read_only;
 use crate::pods;
 
@@ -87,11 +87,16 @@ fn status(
         // The runtime's restart count does not include an instance that it lost.
         status.restart_count = before.map_or(0, |before| before.restart_count).saturating_add(1);
     }
-    let is_same = |before: &&ContainerStatus| before.container_id == status.container_id;
+    let has_last_state = |before: &&ContainerStatus| match before.container_id {
+        Some(_) => before.container_id == status.container_id,
+        None => restart_all::was_removed_for_restart(before),
+    };
     status.last_state = match runs.get(1) {
         Some(older) => Some(convert::state(observed, older, None)),
         // The previous instance may have been garbage collected.
-        None => before.filter(is_same).and_then(|before| before.last_state.clone()),
+        None => before
+            .filter(has_last_state)
+            .and_then(|before| before.last_state.clone()),
     };
     resources::fill(observed, container, newest, before, &mut status);
     status
@@ -99,6 +104,12 @@ fn status(
 
 /// Returns the status of a container that the runtime has no instance of: not yet started, or removed.
 fn without_runs(observed: &Observed<'_>, container: &Container, before: Option<&ContainerStatus>) -> ContainerStatus {
+    if let Some(before) = before
+        && before.container_id.is_some()
+        && restart_all::was_in_progress(observed)
+    {
+        return restart_all::removed(before);
+    }
     let ended = |before: &&ContainerStatus| exit_code(before.state.as_ref()).is_some();
     if let Some(before) = before.filter(ended) {
         return before.clone();
@@ -208,11 +219,7 @@ fn starts(observed: &Observed<'_>, container: &Container, newest: Option<&Contai
         State::ContainerRunning => false,
         State::ContainerCreated | State::ContainerUnknown => true,
         State::ContainerExited if pods::is_sidecar(container) => true,
-        State::ContainerExited => match restart_policy(observed.pod) {
-            "Never" => false,
-            "OnFailure" => newest.status.exit_code != 0,
-            _ => true,
-        },
+        State::ContainerExited => restart_policy(observed, container).restarts(newest.status.exit_code),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use engenho_cri::v1::{self, ContainerState as State};
 use k8s_openapi::api::core::v1::{
-    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus, Pod,
+    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting, ContainerStatus,
     PodSpec,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
@@ -11,9 +11,10 @@ use k8s_openapi::jiff::Timestamp;
 use super::Observed;
 use crate::pods;
 use crate::record::ContainerRecord;
+use crate::restart::RestartPolicy;
 
 /// Exit code reported for a container that the runtime has lost.
-const LOST_CODE: i32 = 137;
+pub(super) const LOST_CODE: i32 = 137;
 const LOST_REASON: &str = "ContainerStatusUnknown";
 
 /// One instance of a container; each restart creates a new one.
@@ -170,7 +171,7 @@ pub(super) fn exit_code(state: Option<&ContainerState>) -> Option<i32> {
     state?.terminated.as_ref().map(|terminated| terminated.exit_code)
 }
 
-/// Returns the pod's restart policy.
-pub(super) fn restart_policy(pod: &Pod) -> &str {
-    pods::spec(pod).restart_policy.as_deref().unwrap_or("Always")
+/// Returns a container's effective restart policy.
+pub(super) fn restart_policy<'a>(observed: &Observed<'a>, container: &'a Container) -> RestartPolicy<'a> {
+    RestartPolicy::of(observed.pod, container, observed.node.features)
 }

@@ -5,6 +5,7 @@ mod containers;
 mod convert;
 mod phase;
 mod resources;
+mod restart_all;
 mod terminal_phase;
 mod termination_message;
 
@@ -17,6 +18,7 @@ use k8s_openapi::jiff::Timestamp;
 #[allow(deprecated)]
 pub use crate::compat::OWN;
 pub use conditions::{KUBELET_CONDITIONS, resize_in_progress, resize_pending};
+pub use restart_all::{ALL_CONTAINERS_RESTARTING, is_restarting_all, was_removed_for_restart};
 pub use terminal_phase::refused;
 pub use termination_message::{FILE_BYTES_MAX, LOG_BYTES_MAX, LOG_LINES_MAX, MessageSource, message_source};
 

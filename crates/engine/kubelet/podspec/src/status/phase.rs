@@ -2,13 +2,14 @@
 
 use std::net::IpAddr;
 
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, HostIP, Pod, PodIP, PodStatus};
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, HostIP, PodIP, PodStatus};
 
 use super::containers::{Kind, statuses};
 use super::convert::{ContainerRun, exit_code, is_running, restart_policy, runs};
-use super::{Observed, terminal_phase};
+use super::{Observed, resources, restart_all, terminal_phase};
 use crate::pods;
 use crate::qos::qos_class;
+use crate::restart::RestartPolicy;
 use crate::sandbox::{NextSandbox, next_sandbox};
 
 /// Returns the container statuses, IPs and phase. The conditions are derived from these afterwards.
@@ -24,7 +25,19 @@ pub(super) fn with_phase(observed: &Observed<'_>) -> PodStatus {
         ..PodStatus::default()
     };
     addresses(observed, &mut status);
-    let phase = phase(observed, &status, has_started(observed, &runs));
+    resources::fill_pod(observed, &mut status);
+    let has_started = has_started(observed, &runs);
+    let phase = match phase(observed, &status, has_started) {
+        // Containers that are killed for a restart of all containers do not end the pod.
+        "Succeeded" | "Failed" if restart_all::is_in_progress(observed) => {
+            if has_started {
+                "Running"
+            } else {
+                "Pending"
+            }
+        }
+        phase => phase,
+    };
     terminal_phase::settle(observed, phase, runs.iter().any(ContainerRun::may_run), &mut status);
     status
 }
@@ -52,34 +65,38 @@ struct ContainerCounts {
     unknown: usize,
     stopped: usize,
     succeeded: usize,
+    /// Stopped regular containers that will run again.
+    restarting: usize,
     /// Init containers that have not completed.
     starting: usize,
     /// Sidecars that have not started yet.
     sidecars: usize,
-    /// Init containers that failed.
+    /// Init containers that failed and will not run again.
     failed: usize,
 }
 
 impl ContainerCounts {
-    fn new(pod: &Pod, status: &PodStatus) -> Self {
-        let spec = pods::spec(pod);
+    fn new(observed: &Observed<'_>, status: &PodStatus) -> Self {
+        let spec = pods::spec(observed.pod);
         let mut tally = Self::default();
         for container in spec.init_containers.iter().flatten() {
             let status = find(status.init_container_statuses.as_ref(), container);
             match pods::is_sidecar(container) {
                 true => tally.sidecar(status),
-                false => tally.init(status),
+                false => tally.init(status, restart_policy(observed, container)),
             }
         }
         for container in &spec.containers {
-            tally.regular(find(status.container_statuses.as_ref(), container));
+            let status = find(status.container_statuses.as_ref(), container);
+            tally.regular(status, restart_policy(observed, container));
         }
         tally
     }
 
-    fn init(&mut self, status: Option<&ContainerStatus>) {
+    fn init(&mut self, status: Option<&ContainerStatus>, policy: RestartPolicy<'_>) {
         match status.and_then(ended) {
             Some(0) => {}
+            Some(_) if status.is_some_and(|status| runs_again(status, policy)) => {}
             Some(_) => self.failed += 1,
             None => self.starting += 1,
         }
@@ -99,7 +116,7 @@ impl ContainerCounts {
         }
     }
 
-    fn regular(&mut self, status: Option<&ContainerStatus>) {
+    fn regular(&mut self, status: Option<&ContainerStatus>, policy: RestartPolicy<'_>) {
         let Some(status) = status else {
             self.unknown += 1;
             return;
@@ -108,12 +125,20 @@ impl ContainerCounts {
             self.running += 1;
         } else if ended(status).is_some() {
             self.stopped += 1;
+            self.restarting += usize::from(runs_again(status, policy));
             // A container waiting to restart has not succeeded, regardless of its last exit code.
             self.succeeded += usize::from(exit_code(status.state.as_ref()) == Some(0));
         } else {
             self.waiting += 1;
         }
     }
+}
+
+/// Returns whether a container that has [`ended`] will be restarted.
+fn runs_again(status: &ContainerStatus, policy: RestartPolicy<'_>) -> bool {
+    let is_waiting = exit_code(status.state.as_ref()).is_none();
+    ended(status).is_some_and(|code| policy.restarts(code))
+        || (is_waiting && (!policy.is_never() || restart_all::was_removed_for_restart(status)))
 }
 
 /// Returns the current or last exit code of a container that is not running.
@@ -133,9 +158,8 @@ fn find<'s>(statuses: Option<&'s Vec<ContainerStatus>>, container: &Container) -
 
 fn phase(observed: &Observed<'_>, status: &PodStatus, has_started: bool) -> &'static str {
     let pod = observed.pod;
-    let tally = ContainerCounts::new(pod, status);
-    let policy = restart_policy(pod);
-    if tally.failed > 0 && policy == "Never" {
+    let tally = ContainerCounts::new(observed, status);
+    if tally.failed > 0 {
         return "Failed";
     }
     if tally.starting > 0 || (tally.sidecars > 0 && !has_started) || tally.waiting > 0 || tally.unknown > 0 {
@@ -149,11 +173,10 @@ fn phase(observed: &Observed<'_>, status: &PodStatus, has_started: bool) -> &'st
     }
     let all_well = tally.stopped == tally.succeeded;
     let is_over = observed.is_finished && !pods::is_static(pod);
-    match (is_over || policy != "Always", all_well) {
+    match (is_over || tally.restarting == 0, all_well) {
         (true, true) => "Succeeded",
-        (true, false) if is_over || policy == "Never" => "Failed",
-        // The containers will be restarted.
-        _ => "Running",
+        (true, false) => "Failed",
+        (false, _) => "Running",
     }
 }
 

@@ -1,20 +1,49 @@
-//! `resources` and `allocatedResources` in container statuses.
+//! `resources` and `allocatedResources` in pod and container statuses.
 
 use std::collections::BTreeMap;
 
 use engenho_apimachinery::quantity::Quantity;
 use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_cri::v1::ContainerState as State;
-use k8s_openapi::api::core::v1::{Container, ContainerStatus, ResourceRequirements};
+use engenho_features::Feature;
+use k8s_openapi::api::core::v1::{Container, ContainerStatus, PodStatus, ResourceRequirements};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity as ApiQuantity;
 
 use super::Observed;
 use super::convert::{ContainerRun, is_running};
+use crate::cgroups::is_limited;
 use crate::linux::{SHARES_MIN, milli_of_quota, milli_of_shares};
-use crate::requests::{List, read, written};
+use crate::requests::{self, List, of_pod, read, written};
 
 /// Smallest effective CPU limit in millicores. Lower limits map to the same CFS quota.
 const CPU_LIMIT_MIN: i64 = 10;
+
+/// Sets the pod's allocated resources, and those of its cgroup. The latter change when a resize has completed.
+pub(super) fn fill_pod(observed: &Observed<'_>, status: &mut PodStatus) {
+    if !observed
+        .node
+        .features
+        .enabled(Feature::InPlacePodLevelResourcesVerticalScaling)
+    {
+        return;
+    }
+    let pod = observed.pod;
+    let listed = |amounts: &Amounts| (!amounts.is_empty()).then(|| written(amounts));
+    let (mut requested, mut limited) = (requests::requests(pod), requests::limits(pod));
+    status.allocated_resources = listed(&requested);
+    let own = of_pod(pod, List::Limits);
+    let is_reported = |name: &str| matches!(name, "cpu" | "memory") || own.contains_key(name);
+    requested.retain(|name, _| is_reported(name));
+    limited.retain(|name, _| is_reported(name) && is_limited(pod, name));
+    let is_resizing = observed.resize.iter().any(|one| one.type_ == "PodResizeInProgress");
+    let before = observed.previous.or(pod.status.as_ref()).filter(|_| is_resizing);
+    let before = before.and_then(|before| before.resources.clone());
+    status.resources = Some(before.unwrap_or_else(|| ResourceRequirements {
+        requests: listed(&requested),
+        limits: listed(&limited),
+        claims: None,
+    }));
+}
 
 /// Sets a container's allocated and actual resources.
 pub(super) fn fill(

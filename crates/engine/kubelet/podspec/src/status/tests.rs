@@ -2,6 +2,7 @@ use engenho_cri::v1::{
     ContainerResources, ContainerState, ImageSpec, LinuxContainerResources, PodSandboxMetadata,
     PodSandboxNetworkStatus, PodSandboxState,
 };
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::{Value, json};
 
 use super::*;
@@ -478,4 +479,58 @@ fn rejected_pod_is_failed() {
         status.message.as_deref(),
         Some("Pod was rejected: Node didn't have enough resource: cpu")
     );
+}
+
+#[test]
+fn container_restart_policy_decides_the_phase() {
+    for (of_pod, own, old, new) in [
+        ("Always", "Never", "Running", "Failed"),
+        ("Never", "OnFailure", "Failed", "Running"),
+    ] {
+        let containers = json!([{"name": "a", "restartPolicy": own}]);
+        let mut fixture = Fixture::new(json!({"restartPolicy": of_pod, "containers": containers}));
+        assert_eq!(fixture.ended("a", 1).phase(), old);
+        fixture.node.features = Features::for_version(KubernetesVersion::V1_36);
+        assert_eq!(fixture.phase(), new);
+    }
+}
+
+#[test]
+fn restart_of_all_containers_does_not_end_the_pod() {
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let init = json!([{"name": "side", "restartPolicy": "Always", "restartPolicyRules": rules}]);
+    let spec = json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "a"}]});
+    let mut fixture = Fixture::new(spec);
+    fixture.node.features = Features::for_version(KubernetesVersion::V1_36);
+    let step = |fixture: &mut Fixture| {
+        let status = fixture.status();
+        assert_eq!(status.phase.as_deref(), Some("Running"));
+        assert_eq!(condition(&status, "Initialized"), "True");
+        fixture.previous = Some(status.clone());
+        let main = &status.container_statuses.as_ref().unwrap()[0];
+        (
+            is_restarting_all(&status),
+            main.restart_count,
+            was_removed_for_restart(main),
+        )
+    };
+    fixture.ended("side", 42).ended("a", 137);
+    assert_eq!(step(&mut fixture), (true, 0, false));
+    fixture.containers.pop();
+    assert_eq!(step(&mut fixture), (true, 1, true));
+    fixture.containers.pop();
+    assert_eq!(step(&mut fixture), (false, 1, true));
+    fixture.run("side", 1, ContainerState::ContainerRunning, 0);
+    fixture.run("a", 1, ContainerState::ContainerRunning, 0);
+    assert_eq!(step(&mut fixture), (false, 1, true));
+}
+
+#[test]
+fn pod_level_resources_are_reported_from_1_36() {
+    let resources = json!({"requests": {"cpu": "100m"}, "limits": {"memory": "1Gi"}});
+    let mut fixture = Fixture::new(json!({"resources": resources, "containers": [{"name": "a"}]}));
+    assert_eq!(fixture.runs("a").status().resources, None);
+    fixture.node.features = Features::for_version(KubernetesVersion::V1_36);
+    assert_eq!(json!(fixture.status().resources), resources);
+    assert_eq!(json!(fixture.status().allocated_resources), resources["requests"]);
 }

@@ -5,7 +5,7 @@ use engenho_podspec::is_sidecar;
 use engenho_podspec::resize::Change;
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::{Action, ContainerIndex, KillReason, RestartPolicy, SyncInput, policy};
+use super::{Action, ContainerIndex, KillReason, SyncInput};
 use crate::pods::runtime_status::ContainerInstance;
 use crate::prober::ProbeResult;
 
@@ -58,7 +58,11 @@ pub(super) fn plan(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str, actions:
             }
             ContainerState::ContainerExited if run.succeeded() => true,
             ContainerState::ContainerExited | ContainerState::ContainerUnknown => {
-                if !is_restartable && policy(Some(spec)) == RestartPolicy::Never {
+                let restarts = match run.state() {
+                    ContainerState::ContainerExited => view.policy(container).restarts(run.status.exit_code),
+                    _ => !view.policy(container).is_never(),
+                };
+                if !is_restartable && !restarts {
                     return Progress::Failed;
                 }
                 view.kill_unknown(ContainerIndex::Init(index), Some(run), "Init container", actions);

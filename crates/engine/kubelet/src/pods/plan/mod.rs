@@ -2,16 +2,19 @@
 //! clock and no I/O.
 //!
 //! The order is upstream's: volumes, the sandbox, init containers one at a time (sidecars, which have the restart
-//! policy `Always`, keep running), then the regular containers. Exited containers restart according to the pod's
+//! policy `Always`, keep running), then the regular containers. Exited containers restart according to their
 //! restart policy, with back-off. After executing a plan, the pod worker refreshes the runtime status and plans again.
 
 mod init;
+mod restart_all;
 mod sandbox;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_cri::v1::ContainerState;
+use engenho_features::Features;
 use engenho_podspec::resize::Change;
+use engenho_podspec::restart::RestartPolicy;
 use engenho_podspec::status::Failure;
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec};
 
@@ -95,6 +98,8 @@ pub enum Action {
     },
     /// Actuate the allocated resources: the limits of the pod's cgroup and of running containers.
     Resize,
+    /// Kill these containers and remove them in this order, for `RestartAllContainers`.
+    RestartAll(Vec<String>),
     /// Report that a container is in CrashLoopBackOff.
     BackOff {
         /// The container in the pod spec.
@@ -122,6 +127,10 @@ pub enum Action {
 pub struct SyncInput<'a> {
     /// The pod with its allocated resources.
     pub pod: &'a Pod,
+    /// The feature gates.
+    pub features: Features,
+    /// True while the pod has the condition `AllContainersRestarting`.
+    pub is_restarting_all: bool,
     /// The pod's sandboxes and containers in the runtime.
     pub runtime: &'a RuntimeStatus,
     /// True if the pod's volumes are mounted.
@@ -144,7 +153,7 @@ pub struct SyncInput<'a> {
     pub is_cgroup_stale: bool,
     /// Restart back-off by container name.
     pub backoff: &'a Backoff,
-    /// Earliest retry times of failed steps, by container name, [`MOUNT`], [`SANDBOX`] or [`RESIZE`].
+    /// Earliest retry times of failed steps, by container name or by a key such as [`MOUNT`].
     pub retry_at_ms: &'a BTreeMap<String, u64>,
     /// Milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -156,6 +165,8 @@ pub const MOUNT: &str = "/volumes";
 pub const SANDBOX: &str = "/sandbox";
 /// See [`MOUNT`].
 pub const RESIZE: &str = "/resize";
+/// See [`MOUNT`].
+pub const RESTART_ALL: &str = "/restart-all";
 
 /// Returns the next actions in execution order; none if the pod is in sync. [`Action::Wait`] and [`Action::BackOff`]
 /// carry the time at which to plan again.
@@ -172,6 +183,9 @@ pub fn plan(view: &SyncInput<'_>) -> Vec<Action> {
     }
     if !view.is_mounted {
         return vec![view.unless_delayed(MOUNT, Action::Mount)];
+    }
+    if view.is_restarting_all {
+        return vec![view.unless_delayed(RESTART_ALL, Action::RestartAll(restart_all::removals(view, spec)))];
     }
     let id = match sandbox::decide(view, spec) {
         sandbox::Decision::Keep(id) => id,
@@ -272,10 +286,13 @@ fn running(view: &SyncInput<'_>, spec: &PodSpec, sandbox: &str) -> Vec<Action> {
                     if should_restart {
                         started += 1;
                         view.start(part, &container.name, &mut mains);
+                    } else if view.policy(container).has_rules() {
+                        // The next plan matches the exit code against the rules.
+                        kept += 1;
                     }
                 }
             },
-            None if should_restart(spec, run) => {
+            None if should_restart(view.policy(container), run) => {
                 started += 1;
                 view.kill_unknown(part, run, "Container", &mut mains);
                 view.start(part, &container.name, &mut mains);
@@ -304,7 +321,7 @@ enum Keep {
 
 fn decide(view: &SyncInput<'_>, container: &Container, run: &ContainerInstance) -> Keep {
     let name = &container.name;
-    let restarts = policy(view.pod.spec.as_ref()) != RestartPolicy::Never;
+    let restarts = !view.policy(container).is_never();
     let health = view.health.get(&run.status.id).copied().unwrap_or_default();
     if view.changed.contains(&run.status.id) {
         return Keep::No {
@@ -337,40 +354,16 @@ fn decide(view: &SyncInput<'_>, container: &Container, run: &ContainerInstance) 
     Keep::Yes
 }
 
-/// A pod's `restartPolicy`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RestartPolicy {
-    /// Always restart. This is the default.
-    Always,
-    /// Restart after a non-zero exit code.
-    OnFailure,
-    /// Never restart.
-    Never,
-}
-
-/// Returns the restart policy of a pod.
-pub fn policy(spec: Option<&PodSpec>) -> RestartPolicy {
-    match spec.and_then(|spec| spec.restart_policy.as_deref()) {
-        Some("Never") => RestartPolicy::Never,
-        Some("OnFailure") => RestartPolicy::OnFailure,
-        _ => RestartPolicy::Always,
-    }
-}
-
 /// Returns true if a container that is not running should be started.
-fn should_restart(spec: &PodSpec, run: Option<&ContainerInstance>) -> bool {
-    let Some(run) = run else { return true };
-    if run.state() != ContainerState::ContainerExited {
-        return true;
-    }
-    match policy(Some(spec)) {
-        RestartPolicy::Always => true,
-        RestartPolicy::OnFailure => !run.succeeded(),
-        RestartPolicy::Never => false,
-    }
+fn should_restart(policy: RestartPolicy<'_>, run: Option<&ContainerInstance>) -> bool {
+    run.is_none_or(|run| run.state() != ContainerState::ContainerExited || policy.restarts(run.status.exit_code))
 }
 
 impl SyncInput<'_> {
+    fn policy<'a>(&'a self, container: &'a Container) -> RestartPolicy<'a> {
+        RestartPolicy::of(self.pod, container, self.features)
+    }
+
     /// Returns the action, or [`Action::Wait`] if its retry time has not come yet.
     fn unless_delayed(&self, name: &str, action: Action) -> Action {
         match self.retry_at_ms.get(name) {

@@ -1,9 +1,9 @@
 //! Decides whether a pod needs a new sandbox (upstream's `PodSandboxChanged`).
 
 use engenho_podspec::{NextSandbox, next_sandbox};
-use k8s_openapi::api::core::v1::PodSpec;
+use k8s_openapi::api::core::v1::{Container, PodSpec};
 
-use super::{RestartPolicy, SyncInput, policy};
+use super::{SyncInput, should_restart};
 
 /// The decision about a pod's sandbox.
 #[derive(Debug, PartialEq, Eq)]
@@ -22,16 +22,12 @@ pub(super) fn decide<'a>(view: &SyncInput<'a>, spec: &PodSpec) -> Decision<'a> {
         NextSandbox::Keep(sandbox) => return Decision::Keep(&sandbox.id),
         NextSandbox::Make(attempt) => attempt,
     };
-    let policy = policy(Some(spec));
-    if policy == RestartPolicy::Never && attempt > 0 && !view.runtime.containers.is_empty() {
+    if spec.restart_policy.as_deref() == Some("Never") && attempt > 0 && !view.runtime.containers.is_empty() {
         return Decision::Done;
     }
-    let is_to_run = |name: &str| {
-        let last = view.runtime.last(name);
-        policy != RestartPolicy::OnFailure || !last.is_some_and(|run| run.succeeded())
-    };
+    let is_to_run = |container: &Container| should_restart(view.policy(container), view.runtime.last(&container.name));
     let was_initialized = spec.containers.iter().any(|c| view.runtime.last(&c.name).is_some());
-    if was_initialized && !spec.containers.iter().any(|c| is_to_run(&c.name)) {
+    if was_initialized && !spec.containers.iter().any(is_to_run) {
         return Decision::Done;
     }
     Decision::Make {

@@ -1,6 +1,7 @@
 //! Table tests of pod sync plans, and a property test of their invariants over random pod histories.
 
 use engenho_cri::v1;
+use engenho_features::KubernetesVersion;
 use engenho_podspec::POD_UID;
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -13,6 +14,8 @@ use crate::pods::containers;
 #[derive(Debug, Clone)]
 struct World {
     pod: Pod,
+    features: Features,
+    is_restarting_all: bool,
     runtime: RuntimeStatus,
     is_mounted: bool,
     is_stopped: bool,
@@ -35,6 +38,8 @@ impl World {
         let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u"}, "spec": spec});
         let mut world = Self {
             pod: serde_json::from_value(pod).unwrap(),
+            features: Features::default(),
+            is_restarting_all: false,
             runtime: RuntimeStatus::default(),
             is_mounted: true,
             is_stopped: false,
@@ -114,6 +119,8 @@ impl World {
     fn plan(&self) -> Vec<Action> {
         plan(&SyncInput {
             pod: &self.pod,
+            features: self.features,
+            is_restarting_all: self.is_restarting_all,
             runtime: &self.runtime,
             is_mounted: self.is_mounted,
             is_stopped: self.is_stopped,
@@ -145,6 +152,7 @@ impl World {
             Action::Kill { id, message, .. } => format!("kill {id}: {message}"),
             Action::Start { part, attempt, .. } => format!("start {}#{}", self.name(*part), attempt.unwrap_or(0)),
             Action::Resize => "resize".to_owned(),
+            Action::RestartAll(ids) => format!("remove {}", ids.join(" ")),
             Action::BackOff { part, until_ms } => format!("back off {} until {}", self.name(*part), seconds(*until_ms)),
             Action::Wait { until_ms } => format!("wait until {}", seconds(*until_ms)),
             Action::Terminate(termination) => match &termination.failure {
@@ -728,6 +736,7 @@ impl World {
                 Action::BackOff { until_ms, .. } | Action::Wait { until_ms } => {
                     prop_assert!(until_ms > self.now_ms, "the plan waits for a time in the past");
                 }
+                Action::RestartAll(ids) => self.runtime.containers.retain(|run| !ids.contains(&run.status.id)),
                 Action::Mount | Action::Resize | Action::Finish => {}
             }
         }
@@ -774,4 +783,36 @@ proptest! {
             prop_assert_eq!(world.actions(), ["finish"]);
         }
     }
+}
+
+fn with_rule(action: &str) -> Value {
+    let rules = json!([{"action": action, "exitCodes": {"operator": "In", "values": [42]}}]);
+    json!({"name": "a", "restartPolicy": "Never", "restartPolicyRules": rules})
+}
+
+#[test]
+fn restart_rules_apply_to_init_and_regular_containers() {
+    let regular = json!({"containers": [with_rule("Restart")]});
+    let init = json!({"initContainers": [with_rule("Restart")], "containers": [{"name": "b"}]});
+    for spec in [regular, init] {
+        let mut world = World::new(spec, &["sandbox#0 ready", "a#0 exited 1"]);
+        assert_eq!(world.actions(), ["start a#1"]);
+        world.features = Features::for_version(KubernetesVersion::V1_36);
+        assert_eq!(world.plan(), [Action::Terminate(Termination::default())]);
+        world.add("a#1 exited 42");
+        assert_eq!(world.actions(), ["start a#2"]);
+    }
+}
+
+#[test]
+fn restart_of_all_containers_removes_the_trigger_last() {
+    let containers = json!([with_rule("RestartAllContainers"), {"name": "b"}]);
+    let spec = json!({"initContainers": [{"name": "i"}], "containers": containers});
+    let mut world = World::new(
+        spec,
+        &["sandbox#0 ready", "i#0 exited 0", "a#0 exited 42", "b#0 running"],
+    );
+    world.features = Features::for_version(KubernetesVersion::V1_36);
+    world.is_restarting_all = true;
+    assert_eq!(world.actions(), ["remove b#0 i#0 a#0"]);
 }

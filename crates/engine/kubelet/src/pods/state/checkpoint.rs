@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_podspec::resize::ResourceAllocation;
+use engenho_podspec::status::is_restarting_all;
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 
 use super::probes::health_from_status;
@@ -33,6 +34,7 @@ pub(crate) struct CheckpointState {
 struct Fingerprint {
     generation: Option<i64>,
     is_deleted: bool,
+    is_restarting_all: bool,
     terminal_phase: Option<String>,
     health: BTreeMap<String, Health>,
     allocated: ResourceAllocation,
@@ -48,6 +50,7 @@ impl CheckpointState {
             Fingerprint {
                 generation: checkpoint.pod.metadata.generation,
                 is_deleted: checkpoint.pod.metadata.deletion_timestamp.is_some(),
+                is_restarting_all: is_restarting_all(&status),
                 terminal_phase: terminal_phase(&status),
                 health: health_from_status(&status),
                 allocated: checkpoint.granted.clone(),
@@ -59,11 +62,17 @@ impl CheckpointState {
         Self { deps, saved }
     }
 
+    /// Returns true if the saved status has the condition `AllContainersRestarting`.
+    pub fn is_restarting_all(&self) -> bool {
+        self.saved.as_ref().is_some_and(|saved| saved.is_restarting_all)
+    }
+
     /// Writes the checkpoint unless it is up to date. A failure is logged, and the next call tries again.
     pub async fn save(&mut self, uid: &str, desired: &Pod, status: &PodStatus, resize: &ResizeState) {
         let current = Fingerprint {
             generation: desired.metadata.generation,
             is_deleted: desired.metadata.deletion_timestamp.is_some(),
+            is_restarting_all: is_restarting_all(status),
             terminal_phase: terminal_phase(status),
             health: health_from_status(status),
             allocated: resize.allocated().clone(),

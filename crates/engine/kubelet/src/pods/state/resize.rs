@@ -6,8 +6,9 @@ use std::time::Duration;
 
 use engenho_cri::v1::{ContainerState, ContainerStatsFilter};
 use engenho_cri::{Runtime, RuntimeError};
+use engenho_features::KubernetesVersion;
 use engenho_podspec::cgroups::{self, CgroupValues};
-use engenho_podspec::resize::{self, Change, MemoryCheck, ResourceAllocation};
+use engenho_podspec::resize::{self, Change, MemoryCheck, POD_LEVEL, ResourceAllocation};
 use engenho_podspec::{NodeSettings, container_resources, status};
 use engenho_sync::try_blocking;
 use k8s_openapi::api::core::v1::{Container, Node, Pod, PodCondition, PodStatus};
@@ -47,6 +48,16 @@ pub(crate) struct ResizeDeps {
 }
 
 impl ResizeDeps {
+    /// Returns the allocation that results from admitting the pod's current spec.
+    fn granted(&self, pod: &Pod) -> ResourceAllocation {
+        resize::complete(resize::granted(pod), pod, self.node.features())
+    }
+
+    /// Returns the message of a resize Event, or `None` before Kubernetes 1.36, where each Event has its own form.
+    fn event_message(&self, stage: &str, pod: &Pod, error: Option<&str>) -> Option<String> {
+        (self.node.features().version() >= KubernetesVersion::V1_36).then(|| resize::event_message(stage, pod, error))
+    }
+
     /// Returns the UIDs of the pods with a pending resize, in upstream's retry order.
     pub fn pending_pods(&self) -> Vec<String> {
         let pending = |view: &Arc<PodView>| {
@@ -54,7 +65,7 @@ impl ResizeDeps {
             let mut conditions = status.into_iter().flat_map(|status| status.conditions.iter().flatten());
             let found = conditions.find(|one| one.type_ == PENDING)?;
             let since = found.last_transition_time.as_ref().map_or(0, |time| time.0.as_second());
-            let order = resize::order(&view.pod, &resize::granted(&view.allocated), since);
+            let order = resize::order(&view.pod, &self.granted(&view.allocated), since);
             Some((order, view.pod.metadata.uid.clone()?))
         };
         let mut pods: Vec<_> = self.pod_cache.all().iter().filter_map(pending).collect();
@@ -85,8 +96,11 @@ pub(crate) struct ResizeState {
 impl ResizeState {
     /// Restores the state from a checkpoint. Without one, the desired resources count as allocated and actuated.
     pub fn new(deps: Arc<ResizeDeps>, desired: &Pod, checkpoint: Option<&PodCheckpoint>) -> Self {
-        let allocated = checkpoint.map_or_else(|| resize::granted(desired), |checkpoint| checkpoint.granted.clone());
-        let actuated = checkpoint.map_or_else(|| allocated.clone(), |checkpoint| checkpoint.given.clone());
+        let [allocated, actuated] = match checkpoint {
+            Some(saved) => [&saved.granted, &saved.given]
+                .map(|resources| resize::complete(resources.clone(), &saved.pod, deps.node.features())),
+            None => [deps.granted(desired), deps.granted(desired)],
+        };
         let mut conditions = desired
             .status
             .iter()
@@ -135,9 +149,8 @@ impl ResizeState {
     }
 
     /// Records that the runtime has applied a container's resources.
-    pub fn set_actuated(&mut self, container: &Container) {
-        let resources = container.resources.clone().unwrap_or_default();
-        self.actuated.insert(container.name.clone(), resources);
+    pub fn set_actuated(&mut self, pod: &Pod, container: &Container) {
+        resize::set_actuated(&mut self.actuated, pod, container);
     }
 
     /// Allocates the desired resources if they fit on the node. Returns true if the allocation changed.
@@ -154,7 +167,8 @@ impl ResizeState {
         let node = self.deps.node_object.borrow().clone().unwrap_or_default();
         if let Err(pending) = resize::decide(desired, &others, &node, &self.deps.node.settings()) {
             if self.pending.as_ref() != Some(&pending) {
-                let message = format!("Pod resize {}: {}", pending.reason, pending.message);
+                let message = self.deps.event_message(pending.reason, desired, Some(&pending.message));
+                let message = message.unwrap_or_else(|| format!("Pod resize {}: {}", pending.reason, pending.message));
                 let reason = format!("Resize{}", pending.reason);
                 self.deps.recorder.warning(desired, reason, message);
             }
@@ -163,7 +177,10 @@ impl ResizeState {
             return false;
         }
         (self.retry_at_ms, self.pending, self.error) = (None, None, None);
-        self.allocated = resize::granted(desired);
+        self.allocated = self.deps.granted(desired);
+        if let Some(message) = self.deps.event_message("started", desired, None) {
+            self.deps.recorder.normal(desired, "ResizeStarted", message);
+        }
         self.is_cgroup_stale = true;
         true
     }
@@ -188,13 +205,16 @@ impl ResizeState {
         if let Some(pending) = &self.pending {
             conditions.push(status::resize_pending(desired, pending, before(PENDING), now));
         }
-        let is_in_progress = is_newly_allocated || self.error.is_some() || !self.changes(pod, runtime).is_empty();
+        let is_pod_level_stale = self.is_cgroup_stale && self.allocated.get(POD_LEVEL) != self.actuated.get(POD_LEVEL);
+        let is_in_progress =
+            is_newly_allocated || is_pod_level_stale || self.error.is_some() || !self.changes(pod, runtime).is_empty();
         if !is_terminating && is_in_progress {
             let error = self.error.as_deref().map(|error| ("Error", error));
             let before = before(IN_PROGRESS).filter(|_| !is_newly_allocated);
             conditions.push(status::resize_in_progress(desired, error, before, now));
         } else if !is_terminating && before(IN_PROGRESS).is_some() {
-            let message = format!("Pod resize completed: {}", resize::summary(pod));
+            let message = self.deps.event_message("completed", pod, None);
+            let message = message.unwrap_or_else(|| format!("Pod resize completed: {}", resize::summary(pod)));
             self.deps.recorder.normal(pod, "ResizeCompleted", message);
         }
         self.conditions = conditions;
@@ -217,6 +237,9 @@ impl ResizeState {
         match self.try_actuate(pod, runtime).await {
             Ok(()) => {
                 (self.is_cgroup_stale, self.error) = (false, None);
+                if let Some(resources) = self.allocated.get(POD_LEVEL) {
+                    self.actuated.insert(POD_LEVEL.to_owned(), resources.clone());
+                }
                 // The pod may have released resources that a deferred resize needs.
                 self.deps.capacity_freed.notify_one();
                 self.deps.qos.request_update();
@@ -224,7 +247,10 @@ impl ResizeState {
             }
             Err(error) => {
                 if self.error.is_none() {
-                    self.deps.recorder.warning(pod, "ResizeError", error.clone());
+                    let message = self.deps.event_message("error", pod, Some(&error));
+                    self.deps
+                        .recorder
+                        .warning(pod, "ResizeError", message.unwrap_or_else(|| error.clone()));
                 }
                 (self.is_cgroup_stale, self.error) = (true, Some(error));
                 false
@@ -303,7 +329,7 @@ impl ResizeState {
         let id = instance.status.id.clone();
         self.deps.runtime.update_container_resources(&id, resources).await?;
         runtime.refresh_container(&id).await?;
-        self.set_actuated(container);
+        self.set_actuated(pod, container);
         Ok(())
     }
 

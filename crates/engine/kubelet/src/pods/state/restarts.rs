@@ -28,6 +28,20 @@ pub(crate) struct RestartState {
 }
 
 impl RestartState {
+    /// Creates the state of a new pod worker. `delay_max` lowers the maximum CrashLoopBackOff delay.
+    pub fn new(delay_max: Option<Duration>) -> Self {
+        Self {
+            backoff: Backoff::with_max(delay_max),
+            ..Self::default()
+        }
+    }
+
+    /// Clears all waiting reasons, when the pod starts anew.
+    pub fn clear_waiting(&mut self) {
+        self.waiting.clear();
+        self.reported_until_ms.clear();
+    }
+
     /// Returns the crash back-off, for the plan.
     pub fn backoff(&self) -> &Backoff {
         &self.backoff

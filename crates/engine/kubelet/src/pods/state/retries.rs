@@ -49,6 +49,12 @@ impl Retries {
         self.retry_at_ms.remove(key);
     }
 
+    /// Resets the back-off of a step, which must not run again before `not_before_ms`.
+    pub fn succeeded(&mut self, step: &'static str, not_before_ms: u64) {
+        self.failures.remove(step);
+        self.retry_at_ms.insert(step.to_owned(), not_before_ms);
+    }
+
     /// Delays a container that failed to start, until `until_ms` or by the default delay.
     pub fn container_failed(&mut self, name: &str, until_ms: Option<u64>) {
         let until_ms = until_ms.unwrap_or_else(|| clock::now_ms() + CONTAINER_RETRY_MS);

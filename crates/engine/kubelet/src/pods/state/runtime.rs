@@ -139,6 +139,23 @@ impl RuntimeState {
         self.is_stale |= !dead.is_empty() || !unused.is_empty();
     }
 
+    /// Removes stopped containers in order. The last log of each name stays, for log collectors and the restart count.
+    pub async fn remove_for_restart(&self, ids: &[String]) -> Result<(), RuntimeError> {
+        for id in ids {
+            let Some(instance) = self.instance(id) else { continue };
+            match self.runtime.remove_container(id).await {
+                Ok(()) | Err(RuntimeError::NotFound(_)) => {}
+                Err(error) => return Err(error),
+            }
+            let (log, attempt) = (instance.status.log_path.clone(), instance.attempt());
+            let remove = move || logs::remove_earlier(log.as_ref(), attempt);
+            if let Some(Err(error)) = blocking::run("earlier container log removal", remove).await {
+                tracing::debug!(%error, "failed to remove earlier container logs");
+            }
+        }
+        Ok(())
+    }
+
     /// Removes all containers and sandboxes of a stopped pod.
     pub async fn remove_all(&self) -> Result<(), RuntimeError> {
         for instance in &self.status.containers {

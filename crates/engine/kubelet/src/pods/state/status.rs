@@ -86,6 +86,21 @@ impl StatusState {
         self.current.start_time.as_ref().map(clock::unix_ms)
     }
 
+    /// Returns true while the containers have to be removed for `RestartAllContainers`.
+    pub fn is_restarting_all(&self) -> bool {
+        !self.is_final && status::is_restarting_all(&self.current)
+    }
+
+    /// Returns the restart count of a container that `RestartAllContainers` has removed, and 0 for any other.
+    pub fn removed_restart_count(&self, name: &str) -> u32 {
+        let lists = [&self.current.container_statuses, &self.current.init_container_statuses];
+        let mut all = lists.into_iter().flatten().flatten();
+        let found = all.find(|one| one.name == name && status::was_removed_for_restart(one));
+        found
+            .and_then(|one| u32::try_from(one.restart_count).ok())
+            .unwrap_or_default()
+    }
+
     /// Returns true if the final status is that of an evicted pod.
     pub fn is_evicted(&self) -> bool {
         self.is_final && self.current.reason.as_deref() == Some("Evicted")
