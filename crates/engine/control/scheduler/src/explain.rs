@@ -86,7 +86,9 @@ pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeV
             },
         }
     }
-    all.extend(scored(cluster, profile, &pod, &feasible));
+    if let Ok(state) = &state {
+        all.extend(scored(cluster, profile, &pod, state, &feasible));
+    }
     let order = |one: &NodeVerdict| match &one.verdict {
         Verdict::Feasible { total, .. } => (false, -total, one.node.clone()),
         Verdict::Rejected { .. } => (true, 0, one.node.clone()),
@@ -95,9 +97,15 @@ pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeV
     all
 }
 
-fn scored(cluster: &Cluster, profile: &Profile, pod: &IncomingPod<'_>, nodes: &[NodeId]) -> Vec<NodeVerdict> {
+fn scored(
+    cluster: &Cluster,
+    profile: &Profile,
+    pod: &IncomingPod<'_>,
+    state: &CycleState,
+    nodes: &[NodeId],
+) -> Vec<NodeVerdict> {
     let (mut own, mut by_node) = (Vec::new(), vec![Vec::new(); nodes.len()]);
-    for (plugin, weight, score) in scorers(cluster, profile, pod, nodes) {
+    for (plugin, weight, score) in scorers(cluster, profile, pod, state, nodes) {
         scores(cluster, &*score, nodes, &mut own);
         for (scores, score) in by_node.iter_mut().zip(&own) {
             let score = *score;

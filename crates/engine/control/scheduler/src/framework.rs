@@ -75,6 +75,7 @@ named! {
         NodeResourcesBalancedAllocation = "NodeResourcesBalancedAllocation",
         ImageLocality = "ImageLocality",
         DefaultBinder = "DefaultBinder",
+        NodeDeclaredFeatures = "NodeDeclaredFeatures",
     }
 }
 
@@ -110,11 +111,13 @@ impl Plugin {
             Self::NodeAffinity | Self::NodeResourcesFit | Self::PodTopologySpread | Self::InterPodAffinity => {
                 &[PreFilter, Filter, PreScore, Score]
             }
-            Self::NodePorts | Self::VolumeRestrictions | Self::NodeVolumeLimits | Self::VolumeZone => {
-                &[PreFilter, Filter]
-            }
+            Self::NodePorts
+            | Self::VolumeRestrictions
+            | Self::NodeVolumeLimits
+            | Self::VolumeZone
+            | Self::NodeDeclaredFeatures => &[PreFilter, Filter],
             Self::VolumeBinding => &[PreFilter, Filter, Reserve, PreBind],
-            Self::DynamicResources => &[PreEnqueue, PreFilter, Filter, PostFilter, Reserve, PreBind],
+            Self::DynamicResources => &[PreEnqueue, PreFilter, Filter, PostFilter, Score, Reserve, PreBind],
             Self::DefaultPreemption => &[PostFilter],
             Self::NodeResourcesBalancedAllocation | Self::ImageLocality => &[PreScore, Score],
             Self::DefaultBinder => &[Bind],

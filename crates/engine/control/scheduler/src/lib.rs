@@ -28,7 +28,9 @@ pub use cluster::{Cluster, NodeInfo, OwnerKind, Owners, key_of};
 #[allow(deprecated)]
 pub use compat::{ClaimRow, Figures, NodeRow, Point, Queue, Refusal, StorageClassRow, VolumeRow};
 pub use config::{Config, ConfigError};
+pub use dra::binding_conditions;
 pub use dra::claims as resource_claims;
+pub use dra::extended::ExtendedClaim;
 pub use engenho_apimachinery::selector::{Labels, Selector};
 pub use explain::{NodeVerdict, PluginScore, Verdict, explain};
 pub use framework::{ExtensionPoint, Plugin};

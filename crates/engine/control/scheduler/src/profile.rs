@@ -54,6 +54,8 @@ pub struct Args {
     pub bind_timeout_seconds: u64,
     /// DynamicResources: `filterTimeout`, which sets the budget of the search for devices.
     pub filter_timeout_ms: u64,
+    /// DynamicResources: `bindingTimeout`, the longest wait for the binding conditions of devices.
+    pub binding_timeout_ms: u64,
 }
 
 /// Builds a system default spread constraint.
@@ -88,6 +90,7 @@ impl Default for Args {
             candidates_min: 100,
             bind_timeout_seconds: 600,
             filter_timeout_ms: 10_000,
+            binding_timeout_ms: 600_000,
         }
     }
 }
@@ -104,6 +107,9 @@ pub struct Profile {
     pub nodes_percent: Option<usize>,
     /// The enabled plugins.
     pub points: Points,
+    /// Score weight of DynamicResources, or `None` if disabled. It is not in `points`, because it applies only from
+    /// Kubernetes 1.36 on.
+    pub device_score_weight: Option<i64>,
     /// Plugin arguments.
     pub args: Args,
 }
@@ -122,6 +128,7 @@ impl Default for Profile {
         Self {
             name: DEFAULT_SCHEDULER.to_owned(),
             nodes_percent: None,
+            device_score_weight: take_device_score(&mut points),
             points,
             args: Args::default(),
         }
@@ -140,11 +147,20 @@ impl Profile {
     }
 }
 
+/// Removes DynamicResources from the score plugins, and returns its weight.
+pub fn take_device_score(points: &mut Points) -> Option<i64> {
+    let scores = points.get_mut(&ExtensionPoint::Score)?;
+    let at = scores
+        .iter()
+        .position(|(plugin, _)| *plugin == Plugin::DynamicResources)?;
+    Some(scores.remove(at).1)
+}
+
 /// Returns a plugin's default score weight.
 pub fn default_weight(plugin: Plugin) -> i64 {
     match plugin {
         Plugin::TaintToleration => 3,
-        Plugin::NodeAffinity | Plugin::PodTopologySpread | Plugin::InterPodAffinity => 2,
+        Plugin::NodeAffinity | Plugin::PodTopologySpread | Plugin::InterPodAffinity | Plugin::DynamicResources => 2,
         _ => 1,
     }
 }

@@ -8,6 +8,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use engenho_features::{Feature, Features};
 use k8s_openapi::api::core::v1::Pod;
 
 use crate::cluster::key_of;
@@ -83,6 +84,8 @@ pub struct SchedulingQueue {
     awaiting_claims: BTreeSet<String>,
     /// Number of relevant cluster events so far.
     changes: u64,
+    /// Set if DRA can provide extended resources.
+    dra_extended: bool,
 }
 
 impl SchedulingQueue {
@@ -106,7 +109,15 @@ impl SchedulingQueue {
             gated: 0,
             awaiting_claims: BTreeSet::new(),
             changes: 0,
+            dra_extended: false,
         }
+    }
+
+    /// Enables the queueing hints of these feature gates.
+    #[must_use]
+    pub fn with_features(mut self, features: Features) -> Self {
+        self.dra_extended = features.enabled(Feature::DRAExtendedResource);
+        self
     }
 
     fn is_gated(&self, pod: &Pod) -> bool {
@@ -324,11 +335,10 @@ impl SchedulingQueue {
             let Some(waiting) = self.pods.get(key) else {
                 continue;
             };
-            if waiting
-                .refused_by
-                .iter()
-                .any(|plugin| change.may_help(*plugin, &waiting.pod))
-            {
+            if waiting.refused_by.iter().any(|plugin| {
+                change.may_help(*plugin, &waiting.pod)
+                    || (self.dra_extended && change.may_provide_extended(*plugin, &waiting.pod))
+            }) {
                 helped.push((key.clone(), self.retry(waiting, now_ms)));
             }
         }

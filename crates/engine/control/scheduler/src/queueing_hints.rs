@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::{Node, PersistentVolumeClaim, Pod};
 use k8s_openapi::api::resource::v1::ResourceClaim;
 
 use crate::class::{Affinity, Class, claims_of};
-use crate::cluster::{NodeId, NodeInfo};
+use crate::cluster::{NodeId, NodeInfo, declared_features};
 use crate::dra::claims;
 use crate::framework::Plugin;
 
@@ -53,6 +53,8 @@ pub enum Change<'a> {
     Node {
         before: Option<Box<NodeInfo>>,
         now: Box<NodeInfo>,
+        /// Set if the node is new or its declared features changed.
+        redeclared: bool,
     },
     NodeLeft,
     PodAdded(Class),
@@ -80,6 +82,7 @@ impl<'a> Change<'a> {
     pub fn new(event: Event<'a>) -> Option<Self> {
         Some(match event {
             Event::Node { before, now } => {
+                let redeclared = before.map(declared_features) != Some(declared_features(now));
                 let (before, now) = (before.map(row), row(now));
                 let same = before.as_ref().is_some_and(|before| {
                     before.unschedulable == now.unschedulable
@@ -88,10 +91,14 @@ impl<'a> Change<'a> {
                         && before.taints == now.taints
                         && before.labels == now.labels
                 });
-                if same {
+                if same && !redeclared {
                     return None;
                 }
-                Self::Node { before, now }
+                Self::Node {
+                    before,
+                    now,
+                    redeclared,
+                }
             }
             Event::NodeLeft => Self::NodeLeft,
             Event::PodPlaced(pod) => Self::PodAdded(Class::new(pod)),
@@ -116,10 +123,23 @@ impl<'a> Change<'a> {
         })
     }
 
+    /// Returns whether a pod should be retried because DRA may now provide its extended resources, or no longer must.
+    pub fn may_provide_extended(&self, plugin: Plugin, pod: &Pod) -> bool {
+        let is_relevant = match self {
+            Self::Devices => true,
+            Self::Node { before, now, .. } => before
+                .as_ref()
+                .is_none_or(|before| before.allocatable != now.allocatable || before.pods_max < now.pods_max),
+            _ => false,
+        };
+        is_relevant && matches!(plugin, Plugin::NodeResourcesFit | Plugin::DynamicResources) && requests_extended(pod)
+    }
+
     /// Returns whether a pod that `plugin` rejected should be retried.
     pub fn may_help(&self, plugin: Plugin, pod: &Pod) -> bool {
         match self {
-            Self::Node { before, now } => node_may_help(plugin, pod, before.as_deref(), now),
+            Self::Node { redeclared, .. } if plugin == Plugin::NodeDeclaredFeatures => *redeclared,
+            Self::Node { before, now, .. } => node_may_help(plugin, pod, before.as_deref(), now),
             Self::NodeLeft => plugin == Plugin::PodTopologySpread,
             Self::PodAdded(class) => match plugin {
                 Plugin::PodTopologySpread => spreads_with(pod, class),
@@ -188,6 +208,14 @@ fn node_may_help(plugin: Plugin, pod: &Pod, before: Option<&NodeInfo>, now: &Nod
         Plugin::InterPodAffinity | Plugin::VolumeBinding | Plugin::VolumeZone | Plugin::DynamicResources => relabeled,
         _ => false,
     }
+}
+
+fn requests_extended(pod: &Pod) -> bool {
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()))
+        .filter_map(|container| container.resources.as_ref()?.requests.as_ref())
+        .any(|requests| requests.keys().any(|name| name.contains('/')))
 }
 
 fn matches_affinity(pod: &Pod, node: &NodeInfo) -> bool {

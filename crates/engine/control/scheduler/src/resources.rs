@@ -113,11 +113,25 @@ impl PodRequests {
     }
 }
 
-/// Returns the pod-level requests, which override the sum of the containers'.
+/// Returns the pod-level requests, which override the sum of the containers'. A resize counts as in [`in_force`].
 fn pod_requests(pod: &Pod) -> Amounts {
     let resources = pod.spec.as_ref().and_then(|spec| spec.resources.as_ref());
     let mut own = read(resources.and_then(|resources| resources.requests.as_ref()));
     own.retain(|name, _| name == "cpu" || name == "memory" || name.starts_with("hugepages-"));
+    // The status has pod-level resources only with InPlacePodLevelResourcesVerticalScaling.
+    if !own.is_empty()
+        && let Some(status) = &pod.status
+        && let Some(actual) = &status.resources
+    {
+        let mut most = read(actual.requests.as_ref());
+        amounts::largest(&mut most, &read(status.allocated_resources.as_ref()));
+        if !status.conditions.iter().flatten().any(is_infeasible) {
+            amounts::largest(&mut most, &own);
+        }
+        for (name, amount) in &mut own {
+            *amount = most.get(name).copied().unwrap_or(Quantity::ZERO);
+        }
+    }
     own
 }
 
@@ -249,6 +263,16 @@ mod tests {
         let refused = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
         let status = json!({"containerStatuses": running, "conditions": refused});
         assert_eq!(needs(spec, status).requests.cpu, 2000);
+    }
+
+    #[test]
+    fn pod_level_resize_counts_until_it_is_done_or_refused() {
+        let spec = |cpu: &str| json!({"containers": [{"name": "a"}], "resources": {"requests": {"cpu": cpu}}});
+        let mut status = json!({"allocatedResources": {"cpu": "1"}, "resources": {"requests": {"cpu": "2"}}});
+        assert_eq!(needs(spec("1"), status.clone()).requests.cpu, 2000);
+        assert_eq!(needs(spec("3"), status.clone()).requests.cpu, 3000);
+        status["conditions"] = json!([{"type": "PodResizePending", "status": "True", "reason": "Infeasible"}]);
+        assert_eq!(needs(spec("3"), status).requests.cpu, 2000);
     }
 
     #[test]

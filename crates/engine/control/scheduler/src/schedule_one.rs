@@ -113,8 +113,9 @@ pub(crate) fn below(seed: u64, end: usize) -> usize {
 }
 
 /// Returns the number of feasible nodes at which filtering stops (`percentageOfNodesToScore`).
-fn feasible_nodes_to_find(profile: &Profile, nodes: usize) -> usize {
-    if profile.at(ExtensionPoint::Score).is_empty() {
+fn feasible_nodes_to_find(profile: &Profile, state: &CycleState, nodes: usize) -> usize {
+    let scores_devices = state.device_claims.is_some() && profile.device_score_weight.is_some();
+    if profile.at(ExtensionPoint::Score).is_empty() && !scores_devices {
         return 1;
     }
     if nodes < NODES_MIN {
@@ -182,7 +183,7 @@ pub fn schedule(cluster: &mut Cluster, profile: &Profile, pod: &Pod, seed: u64) 
     }
     let evaluated = results.evaluated();
     let feasible = results.feasible.len();
-    let node = select_host(cluster, profile, &pod, &mut results.feasible, seed);
+    let node = select_host(cluster, profile, &pod, &state, &mut results.feasible, seed);
     let claims = state.device_claims.as_deref();
     let claims = claims.filter(|_| profile.has(ExtensionPoint::PreBind, Plugin::DynamicResources));
     Decision::Placed(Placement {
@@ -220,7 +221,7 @@ fn find_feasible_nodes(
     });
     let nodes = only.as_deref().unwrap_or(cluster.order());
     let (count, total) = (nodes.len(), cluster.order().len());
-    let feasible_nodes_to_find = feasible_nodes_to_find(profile, count);
+    let feasible_nodes_to_find = feasible_nodes_to_find(profile, state, count);
     let start = if count == 0 { 0 } else { cluster.next_start % count };
     for id in nodes[start..].iter().chain(&nodes[..start]) {
         let Some(node) = cluster.node(*id) else {
@@ -370,6 +371,7 @@ pub(crate) fn scorers(
     cluster: &Cluster,
     profile: &Profile,
     pod: &IncomingPod<'_>,
+    state: &CycleState,
     nodes: &[NodeId],
 ) -> Vec<(Plugin, i64, Box<dyn Score>)> {
     let score = |(plugin, weight): &(Plugin, i64)| {
@@ -379,7 +381,19 @@ pub(crate) fn scorers(
             plugins::pre_score(*plugin, cluster, pod, nodes, &profile.args)?,
         ))
     };
-    profile.at(ExtensionPoint::Score).iter().filter_map(score).collect()
+    let devices = state.device_claims.as_ref().and_then(|claims| {
+        Some((
+            Plugin::DynamicResources,
+            profile.device_score_weight?,
+            dynamic_resources::pre_score(cluster, claims)?,
+        ))
+    });
+    profile
+        .at(ExtensionPoint::Score)
+        .iter()
+        .filter_map(score)
+        .chain(devices)
+        .collect()
 }
 
 /// Computes one plugin's normalized scores, from 0 to 100.
@@ -395,6 +409,7 @@ fn select_host(
     cluster: &Cluster,
     profile: &Profile,
     pod: &IncomingPod<'_>,
+    state: &CycleState,
     nodes: &mut Vec<NodeId>,
     seed: u64,
 ) -> NodeId {
@@ -403,7 +418,7 @@ fn select_host(
     }
     let mut totals = vec![0; nodes.len()];
     let mut own = Vec::with_capacity(nodes.len());
-    for (_, weight, score) in scorers(cluster, profile, pod, nodes) {
+    for (_, weight, score) in scorers(cluster, profile, pod, state, nodes) {
         scores(cluster, &*score, nodes, &mut own);
         totals
             .iter_mut()

@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{ControlError, Key};
-use engenho_scheduler::{Event, Placement, PvcInfo, SELECTED_NODE, Volumes};
+use engenho_features::{Feature, KubernetesVersion};
+use engenho_scheduler::{Event, ExtendedClaim, Placement, PvcInfo, SELECTED_NODE, Volumes, resource_claims};
 use k8s_openapi::api::core::v1::{ObjectReference, PersistentVolume, PersistentVolumeClaim, Pod};
 use serde_json::json;
+use tokio_util::sync::CancellationToken;
 
 use super::Scheduler;
 use super::claims::Written;
@@ -14,13 +16,59 @@ use super::claims::Written;
 /// Timeout for volume binding (upstream's `bindTimeoutSeconds`).
 const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 
+/// The input of a binding cycle.
+pub(super) struct BindingCycle {
+    pub placement: Placement,
+    pub extended: Option<Box<ExtendedClaim>>,
+    /// Cancelled if the pod is preempted during PreBind. `None` if PreBind has no work.
+    pub preempted: Option<CancellationToken>,
+    /// Timeout for the binding conditions of devices.
+    pub binding_timeout_ms: u64,
+}
+
 impl Scheduler {
+    /// Returns the token for [`BindingCycle::preempted`].
+    pub(super) fn enter_pre_bind(&self, pod: &Pod, placement: &Placement) -> Option<CancellationToken> {
+        if placement.volumes == Volumes::default()
+            && placement.claims.is_empty()
+            && resource_claims::extended_name(pod).is_none()
+        {
+            return None;
+        }
+        let token = CancellationToken::new();
+        if self.features.version() >= KubernetesVersion::V1_36 {
+            self.pre_binds
+                .lock()
+                .insert(pod.metadata.uid.clone().unwrap_or_default(), token.clone());
+        }
+        Some(token)
+    }
+
+    /// Cancels the binding cycle of a pod in PreBind. Returns false if the pod is not in PreBind.
+    pub(super) fn cancel_pre_bind(&self, uid: &str) -> bool {
+        let pre_binds = self.pre_binds.lock();
+        let Some(token) = pre_binds.get(uid) else {
+            return false;
+        };
+        token.cancel();
+        true
+    }
+
     /// Binds an assumed Pod. On failure, forgets the assumption and requeues the Pod.
-    pub(super) async fn bind(&self, pod: &Arc<Pod>, placement: &Placement) {
+    pub(super) async fn bind(&self, pod: &Arc<Pod>, mut cycle: BindingCycle) {
         let key = Key::of(&**pod);
-        let mut written = Written::new();
-        let result = self.try_bind(pod, &key, placement, &mut written).await;
-        self.settle_claims(&placement.claims, &written).await;
+        let mut result = Ok(());
+        if let Some(preempted) = cycle.preempted.clone() {
+            // Boxed, so that the task of an ordinary pod stays small.
+            result = Box::pin(self.pre_bind(pod, &key, &mut cycle, &preempted)).await;
+        }
+        let placement = &cycle.placement;
+        if result.is_ok() {
+            result = self.post_binding(pod, &key, placement).await;
+        }
+        if result.is_err() && cycle.preempted.is_some() {
+            self.set_expected_node(pod, &key, None).await;
+        }
         // If the Pod was deleted or bound by another client, the ResourceClaim controller cleans up its reservations.
         if result
             .as_ref()
@@ -51,18 +99,73 @@ impl Scheduler {
         self.record_health(&key, &result);
     }
 
-    async fn try_bind(
+    /// Sets or clears `nominatedNodeName`, which tells autoscalers where a pod in PreBind will run.
+    async fn set_expected_node(&self, pod: &Pod, key: &Key, node: Option<&str>) {
+        if !self.features.enabled(Feature::NominatedNodeNameForExpectation) {
+            return;
+        }
+        let patch = json!({"metadata": {"uid": pod.metadata.uid}, "status": {"nominatedNodeName": node}});
+        if let Err(error) = self.objects.merge::<Pod>(key, "status", &patch).await {
+            tracing::debug!(pod = %key, %error, "failed to update nominated node");
+        }
+    }
+
+    /// PreBind: returns once the pod's volumes and devices are ready.
+    async fn pre_bind(
         &self,
         pod: &Pod,
         key: &Key,
-        placement: &Placement,
+        cycle: &mut BindingCycle,
+        preempted: &CancellationToken,
+    ) -> Result<(), ControlError> {
+        self.set_expected_node(pod, key, Some(cycle.placement.node.as_str()))
+            .await;
+        let mut written = Written::new();
+        let mut result = Ok(());
+        if cycle.placement.volumes != Volumes::default() {
+            let bound = Box::pin(self.bind_volumes(key, &cycle.placement));
+            result = preempted.run_until_cancelled(bound).await.unwrap_or(Ok(()));
+        }
+        // Writes to claims are never interrupted, because `written` must record each one.
+        if result.is_ok() && !preempted.is_cancelled() {
+            result = Box::pin(self.write_claims(pod, cycle, &mut written)).await;
+        }
+        self.settle_claims(&cycle.placement.claims, &written).await;
+        if result.is_ok() {
+            let ready = self.await_binding_conditions(pod, &cycle.placement, cycle.binding_timeout_ms);
+            result = preempted.run_until_cancelled(ready).await.unwrap_or(Ok(()));
+        }
+        self.pre_binds
+            .lock()
+            .remove(pod.metadata.uid.as_deref().unwrap_or_default());
+        if preempted.is_cancelled() {
+            result = Err(bind_error(key, "preempted by DefaultPreemption".to_owned()));
+        }
+        if result.is_err()
+            && let Some(extended) = &cycle.extended
+        {
+            self.discard_extended_claim(&cycle.placement.claims[extended.binding])
+                .await;
+        }
+        result
+    }
+
+    async fn write_claims(
+        &self,
+        pod: &Pod,
+        cycle: &mut BindingCycle,
         written: &mut Written,
     ) -> Result<(), ControlError> {
-        let volumes = &placement.volumes;
-        if !volumes.bind.is_empty() || !volumes.provision.is_empty() {
-            self.bind_volumes(key, placement).await?;
+        let (extended, bindings) = (cycle.extended.as_deref(), &mut cycle.placement.claims);
+        if let Some(extended) = extended {
+            self.create_extended_claim(&extended.claim, &mut bindings[extended.binding])
+                .await?;
         }
-        self.reserve_claims(pod, &placement.claims, written).await?;
+        self.reserve_claims(pod, bindings, written).await?;
+        self.record_extended_claim(pod, extended, bindings).await
+    }
+
+    async fn post_binding(&self, pod: &Pod, key: &Key, placement: &Placement) -> Result<(), ControlError> {
         let binding = json!({
             "kind": "Binding",
             "apiVersion": "v1",

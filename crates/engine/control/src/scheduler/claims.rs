@@ -1,10 +1,11 @@
 //! The API writes of the DynamicResources plugin: PreBind, Unreserve and PostFilter.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use engenho_controller_runtime::ControlError;
-use engenho_scheduler::Event;
+use engenho_controller_runtime::{ControlError, times};
 use engenho_scheduler::resource_claims::{self, ClaimBinding, Deallocation};
+use engenho_scheduler::{Event, Placement, binding_conditions};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
@@ -13,12 +14,18 @@ use super::{Scheduler, State, hash, split};
 
 /// Maximum number of attempts to update a claim on conflict.
 const ATTEMPTS_MAX: usize = 8;
+/// Interval at which a waiting pod checks the binding timeouts of its claims.
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// By claim UID, the resourceVersion at which an allocation was sent and not definitely rejected.
 pub(super) type Written = BTreeMap<String, u64>;
 
 fn failure(what: String) -> ControlError {
     ControlError::Other { what }
+}
+
+pub(super) fn pre_bind_failure(cause: impl std::fmt::Display) -> ControlError {
+    failure(format!("running PreBind plugin \"DynamicResources\": {cause}"))
 }
 
 impl Scheduler {
@@ -36,7 +43,7 @@ impl Scheduler {
             let mut attempts = 1;
             while let Err(error) = self.reserve_claim(pod, binding, written).await {
                 if !error.is_conflict() || attempts == ATTEMPTS_MAX {
-                    return Err(failure(format!("running PreBind plugin \"DynamicResources\": {error}")));
+                    return Err(pre_bind_failure(error));
                 }
                 attempts += 1;
             }
@@ -63,7 +70,10 @@ impl Scheduler {
         match resource_claims::allocation(&claim) {
             None if binding.is_new => {}
             None => return Err(failure(format!("claim {key} got deallocated in the meantime"))),
-            Some(stored) if *stored != binding.allocation => {
+            Some(stored)
+                if stored.devices != binding.allocation.devices
+                    || stored.node_selector != binding.allocation.node_selector =>
+            {
                 return Err(failure(format!("claim {key} got allocated elsewhere in the meantime")));
             }
             Some(_) if resource_claims::is_reserved_for(&claim, pod) => return Ok(()),
@@ -79,7 +89,11 @@ impl Scheduler {
                 json!({"metadata": {"resourceVersion": claim.metadata.resource_version, "finalizers": finalizers}});
             claim = self.objects.merge(&key, "", &patch).await?;
         }
-        claim.status.get_or_insert_default().allocation = Some(binding.allocation.clone());
+        let mut allocation = binding.allocation.clone();
+        if binding_conditions::are_enabled(self.features) {
+            allocation.allocation_timestamp = Some(times::typed(self.context.now_unix_ms()));
+        }
+        claim.status.get_or_insert_default().allocation = Some(allocation);
         resource_claims::reserve(&mut claim, pod);
         let result = self.objects.set_status(&claim).await;
         if !matches!(result, Err(ControlError::Api { code: 400..500, .. })) {
@@ -91,6 +105,50 @@ impl Scheduler {
             written.insert(binding.uid.clone(), version.unwrap_or(u64::MAX));
         }
         result
+    }
+
+    /// PreBind: waits until the drivers report the binding conditions of all allocated devices.
+    pub(super) async fn await_binding_conditions(
+        &self,
+        pod: &Pod,
+        placement: &Placement,
+        timeout_ms: u64,
+    ) -> Result<(), ControlError> {
+        let must_wait = placement
+            .claims
+            .iter()
+            .any(|binding| binding_conditions::apply_to(&binding.allocation));
+        if !must_wait || !binding_conditions::are_enabled(self.features) {
+            return Ok(());
+        }
+        let message = format!("waiting for binding conditions for device on node {}", placement.node);
+        self.recorder.normal(pod, "BindingConditionsPending", message);
+        let mut changes = self.device_claims.subscribe();
+        self.context.cache.wait_for_sync().await?;
+        let started = tokio::time::Instant::now();
+        while !self.are_devices_ready(pod, &placement.claims, timeout_ms)? {
+            let left = Duration::from_millis(timeout_ms).saturating_sub(started.elapsed());
+            if left.is_zero() {
+                return Err(pre_bind_failure("device binding timeout: context deadline exceeded"));
+            }
+            let _ = tokio::time::timeout(left.min(TIMEOUT_CHECK_INTERVAL), changes.changed()).await;
+        }
+        Ok(())
+    }
+
+    fn are_devices_ready(&self, pod: &Pod, claims: &[ClaimBinding], timeout_ms: u64) -> Result<bool, ControlError> {
+        let mut ready = true;
+        for binding in claims {
+            let key = split(&binding.key);
+            let claim = self.context.cache.get::<ResourceClaim>(&key);
+            // The reservation also ends when the pod is deleted.
+            let Some(claim) = claim.filter(|claim| resource_claims::is_reserved_for(claim, pod)) else {
+                return Err(pre_bind_failure(format!("claim {key} got deallocated in the meantime")));
+            };
+            ready &= binding_conditions::are_met(&claim, self.context.now_unix_ms(), timeout_ms)
+                .map_err(pre_bind_failure)?;
+        }
+        Ok(ready)
     }
 
     /// Ends the in-flight allocations of a pod, bound or not, and requeues the pods that waited for them.
@@ -127,14 +185,25 @@ impl Scheduler {
                 "status": {"reservedFor": [{"$patch": "delete", "uid": pod.metadata.uid}]},
             });
             let key = split(&binding.key);
+            // The claim for extended resources may never have been created.
+            if self.context.cache.get::<ResourceClaim>(&key).is_none() {
+                continue;
+            }
             if let Err(error) = self.objects.strategic::<ResourceClaim>(&key, "status", &patch).await {
                 tracing::debug!(claim = %key, %error, "failed to remove a reservation");
             }
         }
     }
 
-    /// PostFilter: clears the allocation of an unused claim.
-    pub(super) async fn deallocate(&self, claim: &Deallocation) -> Result<(), ControlError> {
+    /// PostFilter: clears the allocation of an unused claim, or deletes the claim for the pod's extended resources.
+    pub(super) async fn deallocate(&self, pod: &Pod, claim: &Deallocation) -> Result<(), ControlError> {
+        let stored = self.context.cache.get::<ResourceClaim>(&split(&claim.key));
+        if let Some(stored) = stored
+            && resource_claims::is_extended(&stored)
+            && resource_claims::is_owned_by(&stored, pod)
+        {
+            return self.delete_extended_claim(&stored, &claim.resource_version).await;
+        }
         let patch = json!({
             "metadata": {"resourceVersion": claim.resource_version},
             "status": {"allocation": null, "reservedFor": null, "devices": null},

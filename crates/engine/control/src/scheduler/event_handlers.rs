@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engenho_apimachinery::label_selector;
 use engenho_controller_runtime::{Cache, Change, Key, Kind};
-use engenho_scheduler::{Cluster, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo};
+use engenho_scheduler::{Cluster, Event, OwnerKind, PvInfo, PvcInfo, StorageClassInfo, resource_claims};
 use k8s_openapi::api::apps::v1::{ReplicaSet, StatefulSet};
 use k8s_openapi::api::core::v1::{
     Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod, ReplicationController, Service,
@@ -245,7 +245,9 @@ fn devices(scheduler: &Arc<Scheduler>, cache: &Cache) {
             .cluster
             .devices
             .set_claim(&change.key.to_string(), change.after.clone());
-        let mut helped = freed && state.queue.changed(Event::Devices, now) > 0;
+        // A leftover claim for extended resources blocks its pod, even without devices.
+        let unblocks = change.after.is_none() && change.before.as_deref().is_some_and(resource_claims::is_extended);
+        let mut helped = (freed || unblocks) && state.queue.changed(Event::Devices, now) > 0;
         let is_news = |claim: &&ResourceClaim| {
             change.before.as_deref().is_none_or(|before| {
                 before.status != claim.status
@@ -257,6 +259,12 @@ fn devices(scheduler: &Arc<Scheduler>, cache: &Cache) {
             helped |= state.queue.changed(Event::ResourceClaim(claim), now) > 0;
         }
         helped
+    });
+    let weak = Arc::downgrade(scheduler);
+    cache.subscribe::<ResourceClaim>(move |_, _| {
+        if let Some(scheduler) = weak.upgrade() {
+            scheduler.device_claims.send_replace(());
+        }
     });
     // The deletion of a slice can help too: it may leave a smaller set for allocation mode `All`.
     on::<ResourceSlice>(scheduler, cache, |state, change, now| {

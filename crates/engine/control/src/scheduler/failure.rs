@@ -28,7 +28,7 @@ impl Scheduler {
 
     async fn apply_failure(&self, pod: &Pod, key: &Key, refusal: &FitError) -> Result<(), ControlError> {
         if let Some(claim) = &refusal.deallocate {
-            ignore_gone(self.deallocate(claim).await)?;
+            ignore_gone(self.deallocate(pod, claim).await)?;
         }
         if let Nominated::On(nomination) = &refusal.nominated {
             self.preempt(pod, key, nomination).await?;
@@ -71,6 +71,10 @@ impl Scheduler {
         }
         for victim in &nomination.victims {
             let at = split(&victim.key);
+            if self.cancel_pre_bind(&victim.uid) {
+                self.record_preemption(pod, &at, nomination, " (in kube-scheduler memory).");
+                continue;
+            }
             let generation = self
                 .context
                 .cache
@@ -92,13 +96,17 @@ impl Scheduler {
             };
             ignore_gone(self.objects.delete::<Pod>(&at, &how).await)?;
             tracing::debug!(pod = %key, victim = %at, node = nomination.node, "preempted pod");
-            if let Some(gone) = self.context.cache.get::<Pod>(&at) {
-                let by = pod.metadata.uid.as_deref().unwrap_or_default();
-                let message = format!("Preempted by pod {by} on node {}", nomination.node);
-                self.recorder.normal(&*gone, "Preempted", message);
-            }
+            self.record_preemption(pod, &at, nomination, "");
         }
         Ok(())
+    }
+
+    fn record_preemption(&self, pod: &Pod, victim: &Key, nomination: &Nomination, suffix: &str) {
+        if let Some(victim) = self.context.cache.get::<Pod>(victim) {
+            let by = pod.metadata.uid.as_deref().unwrap_or_default();
+            let message = format!("Preempted by pod {by} on node {}{suffix}", nomination.node);
+            self.recorder.normal(&*victim, "Preempted", message);
+        }
     }
 }
 

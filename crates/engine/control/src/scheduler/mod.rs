@@ -6,16 +6,20 @@
 mod bind;
 mod claims;
 mod event_handlers;
+mod extended;
 mod failure;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventRecorder, Key, Manager, TypedClient, reference,
 };
+use engenho_features::Features;
 use engenho_scheduler::{
-    Cluster, Config, Decision, NodeVerdict, QueueStats, SchedulingQueue, awaits_claims, explain, schedule,
+    Cluster, Config, Decision, ExtendedClaim, NodeVerdict, QueueStats, SchedulingQueue, awaits_claims, explain,
+    schedule,
 };
 use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
@@ -39,6 +43,7 @@ const IDLE: Duration = Duration::from_secs(3600);
 /// The scheduler of one leader term.
 pub struct Scheduler {
     config: Arc<Config>,
+    features: Features,
     context: ControllerContext,
     objects: TypedClient,
     recorder: EventRecorder,
@@ -47,6 +52,10 @@ pub struct Scheduler {
     wake: Notify,
     /// Incremented whenever a PersistentVolumeClaim changes.
     claims: watch::Sender<u64>,
+    /// Signalled whenever a ResourceClaim changes.
+    device_claims: watch::Sender<()>,
+    /// The pods in PreBind, by UID. Preemption cancels their binding cycle and does not delete them.
+    pre_binds: Mutex<BTreeMap<String, CancellationToken>>,
     /// Striped by UID. Pods that share a ResourceClaim reserve it one after the other, without conflicts.
     claim_locks: [tokio::sync::Mutex<()>; 32],
 }
@@ -106,18 +115,23 @@ impl Scheduler {
     /// Adds the scheduler to the manager.
     pub(crate) fn add(manager: &mut Manager, config: Arc<Config>) -> Arc<Self> {
         let context = manager.context().clone();
+        let objects = context.client_as(NAME, USER);
+        let features = objects.features();
         let scheduler = Arc::new(Self {
-            objects: context.client_as(NAME, USER),
+            objects,
+            features,
             recorder: context.recorder_as(NAME, USER),
             state: Mutex::new(State {
-                cluster: Cluster::default(),
-                queue: SchedulingQueue::new(&config),
+                cluster: Cluster::default().with_features(features),
+                queue: SchedulingQueue::new(&config).with_features(features),
                 placed: 0,
                 refused: 0,
             }),
             config,
             wake: Notify::new(),
             claims: watch::Sender::new(0),
+            device_claims: watch::Sender::new(()),
+            pre_binds: Mutex::default(),
             claim_locks: Default::default(),
             context: context.clone(),
         });
@@ -147,6 +161,7 @@ impl Scheduler {
             scheduler: wanted.unwrap_or_default().to_owned(),
         })?;
         let mut cluster = self.state.lock().cluster.clone();
+        cluster.set_time(self.context.now_unix_ms());
         cluster.remove_pod(&key.to_string());
         let mut pod = Pod::clone(&pod);
         if let Some(spec) = &mut pod.spec {
@@ -227,6 +242,7 @@ impl Scheduler {
         if cluster.holds(&key) {
             return;
         }
+        cluster.set_time(now_unix_ms);
         let (this, pod) = (Arc::clone(self), Arc::clone(pod));
         let name = Key::of(&*pod);
         let span = engenho_controller_runtime::reconcile_span(NAME, Some(&name));
@@ -248,8 +264,14 @@ impl Scheduler {
                 *placed += 1;
                 cluster.assume(&pod, &placement.node, &placement.volumes);
                 cluster.devices.assume(&placement.claims);
+                let cycle = bind::BindingCycle {
+                    extended: ExtendedClaim::of(cluster, &pod, &placement.node, &placement.claims).map(Box::new),
+                    preempted: self.enter_pre_bind(&pod, &placement),
+                    binding_timeout_ms: profile.args.binding_timeout_ms,
+                    placement,
+                };
                 drop(state);
-                let binding = async move { this.bind(&pod, &placement).await };
+                let binding = async move { this.bind(&pod, cycle).await };
                 task::isolated("binding cycle", binding.instrument(span)).spawn_in(in_flight);
             }
             Decision::Unschedulable(refusal) => {

@@ -4,22 +4,28 @@
 //! has shown up in the claim or can no longer succeed, so no device is allocated twice. A new leader needs none of this
 //! state: it starts from all committed claims, and the old leader's writes are fenced.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, OnceLock};
 
 use engenho_apimachinery::node_terms;
+use engenho_apimachinery::quantity::amounts::Amounts;
 use engenho_apimachinery::selector::NodeTerm;
 use engenho_cel::device::{Attribute, Device as CelDevice};
-use k8s_openapi::api::resource::v1::{
-    AllocationResult, Device, DeviceAttribute, DeviceClass, ResourceClaim, ResourceSlice,
-};
+use k8s_openapi::api::core::v1::{NodeSelector, Pod};
+use k8s_openapi::api::resource::v1::{Device, DeviceAttribute, DeviceClass, ResourceClaim, ResourceSlice};
 
 use super::NodeInfo;
-use crate::dra::Expression;
+use super::holds::{Hold, Holds, device_id};
 use crate::dra::claims::{self, ClaimBinding};
+use crate::dra::{Expression, counters};
 
 /// Index key of the slices that are not local to one node.
 const SHARED: &str = "";
+/// Prefix of the extended resource that every DeviceClass provides under its own name.
+const CLASS_RESOURCE_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
+/// The API server keeps this many characters of a `generateName`.
+const GENERATE_NAME_MAX: usize = 58;
 
 /// A DeviceClass and its selectors.
 #[derive(Debug)]
@@ -36,8 +42,19 @@ pub struct SliceInfo {
     pub serial: u64,
     /// `spec.nodeSelector`.
     terms: Vec<NodeTerm>,
-    /// By position in `spec.devices`: the device's ID, and its CEL value once a selector has needed it.
-    devices: Vec<(String, OnceLock<CelDevice>)>,
+    /// By position in `spec.devices`.
+    devices: Vec<DeviceInfo>,
+}
+
+/// The derived data of one device.
+#[derive(Debug)]
+struct DeviceInfo {
+    id: String,
+    /// Built once a selector needs it.
+    cel: OnceLock<CelDevice>,
+    counters: Amounts,
+    /// The device's own `nodeSelector`.
+    terms: Vec<NodeTerm>,
 }
 
 /// One device of a slice.
@@ -53,7 +70,7 @@ pub struct DeviceRef<'a> {
 #[derive(Debug, Clone)]
 struct InFlight {
     claim_uid: String,
-    devices: Vec<String>,
+    holds: Vec<Hold>,
     /// `None` while the pod is being bound. Afterwards, the resourceVersion that the write was conditional on.
     written_on: Option<u64>,
 }
@@ -68,27 +85,29 @@ pub struct Devices {
     /// Slice names by `spec.nodeName`, or under [`SHARED`].
     by_node: BTreeMap<String, BTreeSet<String>>,
     serial: u64,
-    /// Claim UIDs by device ID, once for a stored allocation and once for each in flight.
-    holders: BTreeMap<String, Vec<String>>,
+    /// Slice names by `driver/pool`.
+    by_pool: BTreeMap<String, BTreeSet<String>>,
+    /// The holds of stored and in-flight allocations.
+    holds: Holds,
     /// By the claim's `namespace/name`.
     in_flight: BTreeMap<String, Vec<InFlight>>,
 }
 
-/// Unambiguous, since only the pool name can contain a slash.
-fn device_id(driver: &str, pool: &str, device: &str) -> String {
-    format!("{driver}/{pool}/{device}")
+fn holds_of(claim: &ResourceClaim) -> Vec<Hold> {
+    Hold::list(claims::uid_of(claim), claims::allocation(claim))
 }
 
-/// Returns the devices that an allocation takes away from other claims. Admin access takes none.
-fn exclusive_devices(allocation: Option<&AllocationResult>) -> Vec<String> {
-    let results = allocation.and_then(|allocation| allocation.devices.as_ref()?.results.as_deref());
-    let exclusive = results
-        .into_iter()
-        .flatten()
-        .filter(|result| result.admin_access != Some(true));
-    exclusive
-        .map(|result| device_id(&result.driver, &result.pool, &result.device))
-        .collect()
+fn terms_of(selector: Option<&NodeSelector>) -> Vec<NodeTerm> {
+    selector.map(|selector| node_terms!(selector)).unwrap_or_default()
+}
+
+fn unindex(index: &mut BTreeMap<String, BTreeSet<String>>, key: &str, name: &str) {
+    if let Some(names) = index.get_mut(key) {
+        names.remove(name);
+        if names.is_empty() {
+            index.remove(key);
+        }
+    }
 }
 
 impl SliceInfo {
@@ -102,6 +121,15 @@ impl SliceInfo {
         })
     }
 
+    /// Returns `driver/pool`.
+    pub fn pool_id(&self) -> String {
+        format!("{}/{}", self.object.spec.driver, self.object.spec.pool.name)
+    }
+
+    fn selects_per_device(&self) -> bool {
+        self.object.spec.per_device_node_selection == Some(true)
+    }
+
     /// Returns `spec.nodeName`, if set.
     pub fn node_name(&self) -> Option<&str> {
         self.object.spec.node_name.as_deref().filter(|name| !name.is_empty())
@@ -111,7 +139,35 @@ impl SliceInfo {
 impl<'a> DeviceRef<'a> {
     /// Returns `driver/pool/device`.
     pub fn id(&self) -> &'a str {
-        &self.slice.devices[self.index].0
+        &self.slice.devices[self.index].id
+    }
+
+    /// Returns the shared counters that the device consumes.
+    pub fn counters(&self) -> &'a Amounts {
+        &self.slice.devices[self.index].counters
+    }
+
+    /// Returns whether the device has binding conditions.
+    pub fn has_binding_conditions(&self) -> bool {
+        self.device.binding_conditions.iter().flatten().next().is_some()
+    }
+
+    /// Returns the `nodeName` and `nodeSelector` that apply: the device's own, or its slice's.
+    pub fn node_selection(&self) -> (Option<&'a str>, Option<&'a NodeSelector>) {
+        if self.slice.selects_per_device() {
+            (self.device.node_name.as_deref(), self.device.node_selector.as_ref())
+        } else {
+            (self.slice.node_name(), self.slice.object.spec.node_selector.as_ref())
+        }
+    }
+
+    /// Returns whether a node that reaches the slice also reaches this device.
+    pub fn reaches(&self, node: &NodeInfo) -> bool {
+        let terms = &self.slice.devices[self.index].terms;
+        !self.slice.selects_per_device()
+            || self.device.all_nodes == Some(true)
+            || self.device.node_name.as_deref() == Some(&*node.name)
+            || terms.iter().any(|term| term.matches(&node.name, &node.labels))
     }
 
     /// Returns an attribute by its fully qualified name. In the driver's own domain it may be published without one.
@@ -126,8 +182,9 @@ impl<'a> DeviceRef<'a> {
 
     /// Returns the value of the CEL variable `device`.
     pub fn cel(&self) -> &'a CelDevice {
-        self.slice.devices[self.index].1.get_or_init(|| {
-            let mut cel = CelDevice::new(&self.slice.object.spec.driver);
+        self.slice.devices[self.index].cel.get_or_init(|| {
+            let mut cel = CelDevice::new(&self.slice.object.spec.driver)
+                .with_allow_multiple_allocations(self.device.allow_multiple_allocations == Some(true));
             for (name, attribute) in self.device.attributes.iter().flatten() {
                 let value = (attribute.int.map(Attribute::Int))
                     .or(attribute.bool.map(Attribute::Bool))
@@ -157,32 +214,29 @@ impl Devices {
     /// Adds, replaces or (with `None`) removes a ResourceSlice.
     pub fn set_slice(&mut self, name: &str, slice: Option<Arc<ResourceSlice>>) {
         if let Some(old) = self.slices.remove(name) {
-            let node = old.node_name().unwrap_or(SHARED);
-            if let Some(names) = self.by_node.get_mut(node) {
-                names.remove(name);
-                if names.is_empty() {
-                    self.by_node.remove(node);
-                }
-            }
+            unindex(&mut self.by_node, old.node_name().unwrap_or(SHARED), name);
+            unindex(&mut self.by_pool, &old.pool_id(), name);
         }
         let Some(object) = slice else {
             return;
         };
         let spec = &object.spec;
-        let entry = |device: &Device| (device_id(&spec.driver, &spec.pool.name, &device.name), OnceLock::new());
+        let entry = |device: &Device| DeviceInfo {
+            id: device_id(&spec.driver, &spec.pool.name, &device.name),
+            cel: OnceLock::new(),
+            counters: counters::consumed_by(device),
+            terms: terms_of(device.node_selector.as_ref()),
+        };
         self.serial += 1;
         let row = SliceInfo {
             serial: self.serial,
-            terms: spec
-                .node_selector
-                .as_ref()
-                .map(|selector| node_terms!(selector))
-                .unwrap_or_default(),
+            terms: terms_of(spec.node_selector.as_ref()),
             devices: spec.devices.iter().flatten().map(entry).collect(),
             object: Arc::clone(&object),
         };
         let node = row.node_name().unwrap_or(SHARED).to_owned();
         self.by_node.entry(node).or_default().insert(name.to_owned());
+        self.by_pool.entry(row.pool_id()).or_default().insert(name.to_owned());
         self.slices.insert(name.to_owned(), Arc::new(row));
     }
 
@@ -191,24 +245,23 @@ impl Devices {
     pub fn set_claim(&mut self, key: &str, claim: Option<Arc<ResourceClaim>>) -> bool {
         let old = match claim {
             Some(claim) => {
-                self.hold(claims::uid_of(&claim), &exclusive_devices(claims::allocation(&claim)));
+                self.holds.acquire(&holds_of(&claim));
                 self.claims.insert(key.to_owned(), claim)
             }
             None => self.claims.remove(key),
         };
-        let freed =
-            old.is_some_and(|old| self.release(claims::uid_of(&old), &exclusive_devices(claims::allocation(&old))));
+        let freed = old.is_some_and(|old| self.holds.release(&holds_of(&old)));
         self.expire(key) || freed
     }
 
     /// Reserve: holds the devices of new allocations. [`Devices::settle`] must follow for each binding.
     pub fn assume(&mut self, bindings: &[ClaimBinding]) {
         for binding in bindings.iter().filter(|binding| binding.is_new) {
-            let devices = exclusive_devices(Some(&binding.allocation));
-            self.hold(&binding.uid, &devices);
+            let holds = Hold::list(&binding.uid, Some(&binding.allocation));
+            self.holds.acquire(&holds);
             self.in_flight.entry(binding.key.clone()).or_default().push(InFlight {
                 claim_uid: binding.uid.clone(),
-                devices,
+                holds,
                 written_on: None,
             });
         }
@@ -247,35 +300,13 @@ impl Devices {
         }
         let mut freed = false;
         for entry in &over {
-            freed |= self.release(&entry.claim_uid, &entry.devices);
+            freed |= self.holds.release(&entry.holds);
         }
         freed
     }
 
-    fn hold(&mut self, claim_uid: &str, devices: &[String]) {
-        for device in devices {
-            self.holders
-                .entry(device.clone())
-                .or_default()
-                .push(claim_uid.to_owned());
-        }
-    }
-
-    fn release(&mut self, claim_uid: &str, devices: &[String]) -> bool {
-        let mut freed = false;
-        for device in devices {
-            let Some(holders) = self.holders.get_mut(device) else {
-                continue;
-            };
-            if let Some(at) = holders.iter().position(|holder| holder == claim_uid) {
-                holders.swap_remove(at);
-            }
-            if holders.is_empty() {
-                self.holders.remove(device);
-                freed = true;
-            }
-        }
-        freed
+    pub(crate) fn holds(&self) -> &Holds {
+        &self.holds
     }
 
     /// Returns a claim by `namespace/name`.
@@ -293,24 +324,48 @@ impl Devices {
         entries.any(|entry| entry.claim_uid == claim_uid && entry.written_on.is_none())
     }
 
-    /// Returns whether no other claim holds a device. A claim may retry with the devices of its own timed-out write:
-    /// both writes have a resourceVersion precondition, so at most one commits.
-    pub(crate) fn is_free_for(&self, device_id: &str, claim_uid: &str) -> bool {
-        self.holders
-            .get(device_id)
-            .into_iter()
-            .flatten()
-            .all(|holder| holder == claim_uid)
+    /// Returns the name of the class that provides an extended resource. The newest wins, then the first by name.
+    pub(crate) fn class_of_resource(&self, resource: &str) -> Option<&str> {
+        let found = match resource.strip_prefix(CLASS_RESOURCE_PREFIX) {
+            Some(name) => self.classes.get_key_value(name),
+            None => self
+                .classes
+                .iter()
+                .filter(|(_, class)| class.object.spec.extended_resource_name.as_deref() == Some(resource))
+                .min_by_key(|(_, class)| Reverse(class.object.metadata.creation_timestamp.as_ref().map(|time| time.0))),
+        };
+        found.map(|(name, _)| name.as_str())
     }
 
-    /// Returns the slices whose devices a node can reach.
-    pub(crate) fn slices_of<'a>(&'a self, node: &NodeInfo) -> Vec<&'a SliceInfo> {
+    /// Returns the claim that an earlier attempt created for a pod's extended resources.
+    pub(crate) fn extended_claim(&self, pod: &Pod) -> Option<&Arc<ResourceClaim>> {
+        let mut prefix = format!("{}/", pod.metadata.namespace.as_deref().unwrap_or_default());
+        prefix.extend(claims::extended_prefix(pod).chars().take(GENERATE_NAME_MAX));
+        self.claims
+            .range(prefix.clone()..)
+            .take_while(|(key, _)| key.starts_with(prefix.as_str()))
+            .map(|(_, claim)| claim)
+            .find(|claim| claims::is_extended(claim) && claims::is_owned_by(claim, pod))
+    }
+
+    /// Returns the slices of `driver/pool`, of all generations and nodes.
+    pub(crate) fn slices_in(&self, pool_id: &str) -> Vec<&SliceInfo> {
+        let names = self.by_pool.get(pool_id).into_iter().flatten();
+        names
+            .filter_map(|name| self.slices.get(name))
+            .map(|row| &**row)
+            .collect()
+    }
+
+    /// Returns the slices with devices that a node can reach. `per_device` includes those with `perDeviceNodeSelection`.
+    pub(crate) fn slices_of<'a>(&'a self, node: &NodeInfo, per_device: bool) -> Vec<&'a SliceInfo> {
         let under = |key: &str| {
             let names = self.by_node.get(key).into_iter().flatten();
             names.filter_map(|name| self.slices.get(name)).map(|row| &**row)
         };
         let reaches = |slice: &&SliceInfo| {
             slice.object.spec.all_nodes == Some(true)
+                || (per_device && slice.selects_per_device() && slice.devices().any(|found| found.reaches(node)))
                 || slice.terms.iter().any(|term| term.matches(&node.name, &node.labels))
         };
         under(&node.name).chain(under(SHARED).filter(reaches)).collect()

@@ -6,6 +6,7 @@
 mod budgets;
 mod classes;
 pub mod devices;
+mod holds;
 mod images;
 mod node;
 mod owners;
@@ -17,12 +18,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use engenho_apimachinery::selector::Labels;
+use engenho_features::{Feature, Features};
 use k8s_openapi::api::core::v1::Node;
 
 pub use budgets::Budget;
 pub use classes::Classes;
 pub use images::Images;
-pub use node::{NodeId, NodeInfo, Taint};
+pub use node::{NodeId, NodeInfo, Taint, declared_features};
 pub use owners::{OwnerKind, Owners};
 pub use pods::{NominatedPod, PodInfo, key_of};
 pub use storage::Storage;
@@ -53,14 +55,52 @@ pub struct Cluster {
     pub devices: devices::Devices,
     namespaces: BTreeMap<String, Labels>,
     pods: pods::Pods,
+    /// `status.declaredFeatures` by node.
+    declared: BTreeMap<NodeId, Vec<String>>,
+    features: Features,
+    pub(crate) now_unix_ms: u64,
 }
 
 impl Cluster {
+    /// Sets the Kubernetes version and feature gates by which pods are scheduled.
+    #[must_use]
+    pub fn with_features(mut self, features: Features) -> Self {
+        self.features = features;
+        self
+    }
+
+    pub(crate) fn features(&self) -> Features {
+        self.features
+    }
+
+    /// Sets the time against which the next cycles check the binding timeouts of devices.
+    pub fn set_time(&mut self, now_unix_ms: u64) {
+        self.now_unix_ms = now_unix_ms;
+    }
+
+    /// Returns whether a node declares a feature.
+    pub(crate) fn declares(&self, node: NodeId, feature: &str) -> bool {
+        self.declared
+            .get(&node)
+            .into_iter()
+            .flatten()
+            .any(|name| name == feature)
+    }
+
+    /// Returns the name of the DeviceClass that provides an extended resource.
+    pub(crate) fn device_class_of(&self, resource: &str) -> Option<&str> {
+        if !self.features.enabled(Feature::DRAExtendedResource) {
+            return None;
+        }
+        self.devices.class_of_resource(resource)
+    }
+
     /// Adds or updates a node.
     pub fn upsert_node(&mut self, node: &Node) {
         let name = node.metadata.name.as_deref().unwrap_or_default();
         let id = self.node_id(name);
         self.images.set(id, node::images_of(node));
+        declared_features(node).clone_into(self.declared.entry(id).or_default());
         let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) else {
             return;
         };
@@ -99,6 +139,7 @@ impl Cluster {
             return;
         };
         self.images.set(id, BTreeMap::new());
+        self.declared.remove(&id);
         self.topologies.update(id, None);
         self.order_is_old = true;
         if let Some(row) = self.nodes.get_mut(id as usize).and_then(Option::as_mut) {

@@ -180,6 +180,15 @@ fn forget<T: PartialEq>(list: &mut Vec<T>, gone: &[T]) {
     }
 }
 
+/// Returns a Node's `status.declaredFeatures`.
+pub fn declared_features(node: &Node) -> &[String] {
+    let declared = node
+        .status
+        .as_ref()
+        .and_then(|status| status.declared_features.as_deref());
+    declared.unwrap_or_default()
+}
+
 /// Returns the images in a Node's status, as size in bytes by name.
 pub fn images_of(node: &Node) -> BTreeMap<String, i64> {
     let images = node

@@ -239,7 +239,8 @@ impl Cluster {
             return;
         }
         self.clear_nomination(&uid);
-        if node.is_empty() {
+        // An assumed pod is already in its node's totals.
+        if node.is_empty() || self.uid_of(&key_of(pod)) == Some(uid.as_str()) {
             return;
         }
         let nominee = NominatedPod {

@@ -76,6 +76,13 @@ fn of_plugin(plugin: Plugin, fields: &mut Fields<'_>, args: &mut Args) -> Result
             }
         }
         Plugin::DynamicResources => {
+            if let Some((path, value)) = fields.take("bindingTimeout") {
+                let duration = value.as_str().and_then(engenho_cel::Duration::parse);
+                args.binding_timeout_ms = duration
+                    .and_then(|duration| u64::try_from(duration.nanos / 1_000_000).ok())
+                    .filter(|timeout_ms| *timeout_ms >= 1_000)
+                    .ok_or_else(|| invalid(&path, "must be at least 1 second"))?;
+            }
             if let Some((path, value)) = fields.take("filterTimeout") {
                 let duration = value.as_str().and_then(engenho_cel::Duration::parse);
                 args.filter_timeout_ms = match duration.and_then(|duration| u64::try_from(duration.nanos).ok()) {

@@ -11,7 +11,7 @@ use serde_json::Value;
 pub use reader::ConfigError;
 
 use crate::framework::{ExtensionPoint, Plugin};
-use crate::profile::{DEFAULT_SCHEDULER, Profile};
+use crate::profile::{DEFAULT_SCHEDULER, Profile, take_device_score};
 use reader::{Fields, invalid, list, name, whole};
 
 /// Scheduler configuration.
@@ -142,6 +142,7 @@ fn read_profile(path: &str, value: &Value, percent: Option<i64>) -> Result<Profi
     profile.nodes_percent = nodes_percent(fields.whole("percentageOfNodesToScore", 0, 100)?.or(percent));
     if let Some((path, value)) = fields.take("plugins") {
         profile.points = plugins::read(&path, value)?;
+        profile.device_score_weight = take_device_score(&mut profile.points);
     }
     if let Some((path, value)) = fields.take("pluginConfig") {
         args::read(&path, value, &mut profile.args)?;

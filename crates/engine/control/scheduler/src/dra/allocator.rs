@@ -6,17 +6,22 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::rc::Rc;
 use std::sync::Arc;
 
+use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceConstraint, DeviceRequest, DeviceSelector, ResourceClaim,
+    AllocationResult, CapacityRequirements, Device, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceTaint,
+    DeviceToleration, ResourceClaim,
 };
 
-use super::pools::Pools;
+use super::gates::Gates;
+use super::pools::{Pools, WidePools};
 use super::search::Search;
 use super::{Expression, claims, result};
-use crate::cluster::NodeInfo;
 use crate::cluster::devices::{ClassInfo, DeviceRef, Devices};
+use crate::cluster::{Cluster, NodeInfo};
+use crate::resources;
 
 /// Steps of the budget for each millisecond of `filterTimeout`. One step is one check of one device.
 const STEPS_PER_MS: u64 = 200;
@@ -35,6 +40,8 @@ const COMPILATION_STEPS_PER_BYTE: u64 = 20;
 pub enum Failure {
     /// The node's free devices do not satisfy the claims.
     NoSolution,
+    /// There is no solution, and one of the node's pools is invalid.
+    InvalidPools,
     /// The search budget ran out.
     TimedOut,
     /// A claim, class or pool is faulty. This aborts the scheduling attempt.
@@ -52,11 +59,39 @@ pub(super) struct Alternative {
     /// `None` for allocation mode `All`.
     pub count: Option<usize>,
     pub admin_access: bool,
+    pub tolerations: Vec<DeviceToleration>,
+    /// `capacity.requests`.
+    pub capacity: Amounts,
     /// Indexes of the constraints that apply to it.
     pub constraints: Vec<usize>,
 }
 
+/// A `matchAttribute` or `distinctAttribute` constraint.
+pub(super) struct Constraint {
+    pub attribute: String,
+    pub is_distinct: bool,
+}
+
+fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
+    let covers = |own: Option<&str>, other: &str| own.is_none_or(|own| own.is_empty() || own == other);
+    let value_matches = match toleration.operator.as_deref().unwrap_or_default() {
+        "" | "Equal" => toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
+        operator => operator == "Exists",
+    };
+    value_matches
+        && covers(toleration.effect.as_deref(), &taint.effect)
+        && covers(toleration.key.as_deref(), &taint.key)
+}
+
 impl Alternative {
+    /// Returns whether all NoSchedule and NoExecute taints of a device are tolerated.
+    pub fn tolerates(&self, device: &Device) -> bool {
+        let taints = device.taints.iter().flatten();
+        taints
+            .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
+            .all(|taint| self.tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+    }
+
     /// Returns whether the `requests` of a constraint or configuration cover this alternative. Empty covers all.
     pub fn is_among(&self, requests: Option<&[String]>) -> bool {
         let parent = self.name.split_once('/').map_or(&*self.name, |(parent, _)| parent);
@@ -73,6 +108,8 @@ struct Wanted<'a> {
     mode: Option<&'a str>,
     count: Option<i64>,
     admin_access: bool,
+    tolerations: Option<&'a [DeviceToleration]>,
+    capacity: Option<&'a CapacityRequirements>,
 }
 
 fn alternatives_of(request: &DeviceRequest) -> Vec<Wanted<'_>> {
@@ -83,6 +120,8 @@ fn alternatives_of(request: &DeviceRequest) -> Vec<Wanted<'_>> {
             selectors: exactly.selectors.as_deref(),
             mode: exactly.allocation_mode.as_deref(),
             count: exactly.count,
+            tolerations: exactly.tolerations.as_deref(),
+            capacity: exactly.capacity.as_ref(),
             admin_access: exactly.admin_access == Some(true),
         }];
     }
@@ -94,6 +133,8 @@ fn alternatives_of(request: &DeviceRequest) -> Vec<Wanted<'_>> {
             selectors: subrequest.selectors.as_deref(),
             mode: subrequest.allocation_mode.as_deref(),
             count: subrequest.count,
+            tolerations: subrequest.tolerations.as_deref(),
+            capacity: subrequest.capacity.as_ref(),
             admin_access: false,
         })
         .collect()
@@ -105,11 +146,14 @@ pub struct Allocator {
     /// The requests of all claims in order, each as a range of `alternatives`.
     pub(super) requests: Vec<Range<usize>>,
     pub(super) alternatives: Vec<Alternative>,
-    /// The attribute of each `matchAttribute` constraint.
-    pub(super) constraints: Vec<String>,
+    pub(super) constraints: Vec<Constraint>,
+    pub(super) gates: Gates,
     /// Selector results by alternative, slice serial and device index. Nodes that share devices share these.
     selected: RefCell<BTreeMap<(usize, u64, usize), bool>>,
-    steps_left: Cell<u64>,
+    /// The capacity that other claims consume, by claim, slice serial and device index.
+    consumed: RefCell<BTreeMap<(usize, u64, usize), Option<Amounts>>>,
+    wide_pools: RefCell<WidePools>,
+    steps_left: Rc<Cell<u64>>,
 }
 
 impl Allocator {
@@ -117,14 +161,17 @@ impl Allocator {
     ///
     /// # Errors
     /// A class is missing, or a claim uses an unsupported feature. The message names it.
-    pub fn new(devices: &Devices, claims: Vec<Arc<ResourceClaim>>, timeout_ms: u64) -> Result<Self, String> {
+    pub fn new(cluster: &Cluster, claims: Vec<Arc<ResourceClaim>>, timeout_ms: u64) -> Result<Self, String> {
         let mut allocator = Self {
             claims: Vec::new(),
             requests: Vec::new(),
             alternatives: Vec::new(),
             constraints: Vec::new(),
             selected: RefCell::default(),
-            steps_left: Cell::new(timeout_ms.saturating_mul(STEPS_PER_MS)),
+            gates: Gates::new(cluster.features()),
+            consumed: RefCell::default(),
+            wide_pools: RefCell::default(),
+            steps_left: Rc::new(Cell::new(timeout_ms.saturating_mul(STEPS_PER_MS))),
         };
         for (index, claim) in claims.iter().enumerate() {
             let Some(spec) = &claim.spec.devices else {
@@ -132,11 +179,23 @@ impl Allocator {
             };
             let (key, first) = (claims::key_of(claim), allocator.alternatives.len());
             for request in spec.requests.iter().flatten() {
-                allocator.add_request(devices, index, &key, request)?;
+                allocator.add_request(&cluster.devices, index, &key, request)?;
             }
             allocator.add_constraints(&key, first, spec.constraints.as_deref().unwrap_or_default())?;
         }
         allocator.claims = claims;
+        Ok(allocator)
+    }
+
+    /// Returns an allocator for these claims and one more. Both draw on the same budget.
+    ///
+    /// # Errors
+    /// As [`Allocator::new`].
+    pub fn with_claim(&self, cluster: &Cluster, claim: ResourceClaim) -> Result<Self, String> {
+        let mut claims = self.claims.clone();
+        claims.push(Arc::new(claim));
+        let mut allocator = Self::new(cluster, claims, 0)?;
+        allocator.steps_left = Rc::clone(&self.steps_left);
         Ok(allocator)
     }
 
@@ -147,9 +206,19 @@ impl Allocator {
         key: &str,
         request: &DeviceRequest,
     ) -> Result<(), String> {
+        if request.first_available.iter().flatten().next().is_some() && !self.gates.prioritized_list {
+            return Err(format!(
+                "resource claim {key}, request {}: has subrequests, but the DRAPrioritizedList feature is disabled",
+                request.name
+            ));
+        }
         let first = self.alternatives.len();
         for wanted in alternatives_of(request) {
             let name = wanted.name;
+            if wanted.capacity.is_some() && !self.gates.consumable_capacity {
+                let what = "has capacity requests, but the DRAConsumableCapacity feature is disabled";
+                return Err(format!("claim {key}, request {name}: {what}"));
+            }
             let Some(class) = devices.class(wanted.class) else {
                 return Err(format!("request {name}: device class {} does not exist", wanted.class));
             };
@@ -165,6 +234,8 @@ impl Allocator {
                 selectors: Expression::list(wanted.selectors),
                 count,
                 admin_access: wanted.admin_access,
+                tolerations: wanted.tolerations.unwrap_or_default().to_vec(),
+                capacity: resources::read(wanted.capacity.and_then(|capacity| capacity.requests.as_ref())),
                 constraints: Vec::new(),
             });
         }
@@ -181,7 +252,11 @@ impl Allocator {
     /// Attaches a claim's constraints to its alternatives, which start at index `first`.
     fn add_constraints(&mut self, key: &str, first: usize, constraints: &[DeviceConstraint]) -> Result<(), String> {
         for (at, constraint) in constraints.iter().enumerate() {
-            let Some(attribute) = &constraint.match_attribute else {
+            let distinct = constraint
+                .distinct_attribute
+                .as_ref()
+                .filter(|_| self.gates.consumable_capacity);
+            let Some(attribute) = constraint.match_attribute.as_ref().or(distinct) else {
                 return Err(format!(
                     "claim {key}, constraint #{at}: empty constraint (unsupported constraint type?)"
                 ));
@@ -191,7 +266,10 @@ impl Allocator {
                     alternative.constraints.push(self.constraints.len());
                 }
             }
-            self.constraints.push(attribute.clone());
+            self.constraints.push(Constraint {
+                attribute: attribute.clone(),
+                is_distinct: constraint.match_attribute.is_none(),
+            });
         }
         Ok(())
     }
@@ -209,17 +287,54 @@ impl Allocator {
         if self.claims.is_empty() {
             return Ok(Vec::new());
         }
-        let pools = Pools::gather(devices, node);
-        let least = NODE_STEPS_MIN + DEVICE_STEPS_MIN * pools.devices.len() as u64;
-        self.steps_left.set(self.steps_left.get().max(least));
+        let pools = self.start_node(devices, node);
         match (Search::new(self, devices, &pools).run(), &pools.invalid) {
-            (Ok(picks), _) => result::allocations(self, &picks),
+            (Ok(picks), _) => result::allocations(self, &picks, &node.name),
+            (Err(Failure::NoSolution), Some(_)) if self.gates.whole_pools => Err(Failure::InvalidPools),
             (Err(Failure::NoSolution), Some(invalid)) => Err(Failure::Error(format!(
                 "pool {} is invalid: duplicate device name {}",
-                invalid.pool, invalid.duplicate
+                invalid.pool,
+                invalid.duplicate.unwrap_or_default()
             ))),
             (Err(failure), _) => Err(failure),
         }
+    }
+
+    /// Returns how many of a node's devices the first request selects, and how many of those are allocated.
+    ///
+    /// # Errors
+    /// A selector failed, or the budget ran out.
+    pub fn count_devices(&self, devices: &Devices, node: &NodeInfo) -> Result<(i64, i64), Failure> {
+        let (mut total, mut allocated) = (0, 0);
+        for found in self.start_node(devices, node).devices {
+            if self.selects(0, found)? {
+                total += 1;
+                allocated += i64::from(devices.holds().is_held(found.id()));
+            }
+        }
+        Ok((total, allocated))
+    }
+
+    /// Gathers a node's pools, and grants its guaranteed steps.
+    fn start_node<'a>(&self, devices: &'a Devices, node: &NodeInfo) -> Pools<'a> {
+        let pools = Pools::gather(devices, node, self.gates, &mut self.wide_pools.borrow_mut());
+        let least = NODE_STEPS_MIN + DEVICE_STEPS_MIN * pools.devices.len() as u64;
+        self.steps_left.set(self.steps_left.get().max(least));
+        pools
+    }
+
+    /// Returns the capacity of a device that other claims consume, or `None` if one has the whole device.
+    pub(super) fn consumed_by_others(&self, devices: &Devices, claim: usize, found: DeviceRef<'_>) -> Option<Amounts> {
+        let sum = || {
+            devices
+                .holds()
+                .consumed_by_others(found.id(), claims::uid_of(&self.claims[claim]))
+        };
+        let mut known = self.consumed.borrow_mut();
+        known
+            .entry((claim, found.slice.serial, found.index))
+            .or_insert_with(sum)
+            .clone()
     }
 
     /// Takes steps from the budget.
@@ -236,10 +351,9 @@ impl Allocator {
 
     /// Returns whether a device passes the selectors of an alternative's class, and then the alternative's own.
     pub(super) fn selects(&self, index: usize, found: DeviceRef<'_>) -> Result<bool, Failure> {
-        // Counters and binding conditions belong to alpha features. Ignoring them would hand out unusable devices.
-        let device = found.device;
-        if device.consumes_counters.iter().flatten().next().is_some()
-            || device.binding_conditions.iter().flatten().next().is_some()
+        // Ignoring the fields of a disabled feature would hand out unusable devices.
+        if (!self.gates.partitionable && !found.counters().is_empty())
+            || (!self.gates.binding_conditions && found.has_binding_conditions())
         {
             return Ok(false);
         }

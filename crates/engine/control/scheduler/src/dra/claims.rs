@@ -1,12 +1,18 @@
 //! References from pods to ResourceClaims. Shared by the scheduler and the ResourceClaim controller.
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
-use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim, ResourceClaimConsumerReference};
+use k8s_openapi::api::resource::v1::{
+    AllocationResult, DeviceRequest, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+};
 
 /// Keeps an allocated claim from being deleted while pods use it.
 pub const FINALIZER: &str = "resource.kubernetes.io/delete-protection";
 /// The API's limit on `status.reservedFor`.
 pub const RESERVED_FOR_MAX: usize = 256;
+/// The API's limit on `status.allocation.devices.results`.
+pub(crate) const DEVICES_MAX: usize = 32;
+/// Marks a claim that the scheduler generated for a pod's extended resources.
+pub(crate) const EXTENDED_ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
 
 /// The ResourceClaim behind one entry of a pod's `spec.resourceClaims`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -59,6 +65,47 @@ pub fn entries(pod: &Pod) -> &[PodResourceClaim] {
 /// Returns the names of the claims that a pod is known to use.
 pub fn names(pod: &Pod) -> impl Iterator<Item = &str> {
     entries(pod).iter().filter_map(|entry| ClaimName::of(pod, entry).name())
+}
+
+/// Returns the name of the claim in a pod's `status.extendedResourceClaimStatus`.
+pub fn extended_name(pod: &Pod) -> Option<&str> {
+    let status = pod.status.as_ref()?.extended_resource_claim_status.as_ref()?;
+    Some(status.resource_claim_name.as_str())
+}
+
+/// Returns the `generateName` of the claim for a pod's extended resources.
+pub(crate) fn extended_prefix(pod: &Pod) -> String {
+    format!(
+        "{}-extended-resources-",
+        pod.metadata.name.as_deref().unwrap_or_default()
+    )
+}
+
+/// Returns whether a claim was generated for a pod's extended resources.
+pub fn is_extended(claim: &ResourceClaim) -> bool {
+    let annotations = claim.metadata.annotations.as_ref();
+    annotations
+        .and_then(|all| all.get(EXTENDED_ANNOTATION))
+        .is_some_and(|value| value == "true")
+}
+
+/// Returns `spec.devices.requests`.
+pub(crate) fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
+    let requests = claim
+        .spec
+        .devices
+        .as_ref()
+        .and_then(|devices| devices.requests.as_deref());
+    requests.unwrap_or_default()
+}
+
+/// Returns the allocated devices.
+pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+    let results = allocation
+        .devices
+        .as_ref()
+        .and_then(|devices| devices.results.as_deref());
+    results.unwrap_or_default()
 }
 
 /// Returns `status.allocation`.
@@ -131,7 +178,8 @@ pub struct ClaimBinding {
 // An allocation holds strings and JSON, whose equality is reflexive.
 impl Eq for ClaimBinding {}
 
-/// An unused claim whose allocation keeps a pod off every node. PostFilter clears it.
+/// An unused claim whose allocation keeps a pod off every node. PostFilter clears it, or deletes the claim if it
+/// was generated for the pod's extended resources.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Deallocation {
     /// `namespace/name` of the claim.

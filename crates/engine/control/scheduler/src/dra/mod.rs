@@ -2,8 +2,13 @@
 //! ResourceClaims.
 
 mod allocator;
+pub mod binding_conditions;
+mod capacity;
 pub mod claims;
+pub(crate) mod counters;
 mod expression;
+pub(crate) mod extended;
+mod gates;
 mod pools;
 mod result;
 mod search;

@@ -8,22 +8,25 @@ use k8s_openapi::api::resource::v1::{
     AllocationResult, DeviceAllocationConfiguration, DeviceAllocationResult, DeviceRequestAllocationResult,
     ResourceClaim,
 };
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::allocator::{Allocator, Alternative, Failure};
+use super::claims;
 use super::search::Pick;
 
 /// Returns one allocation for each claim of the allocator.
-pub(super) fn allocations(allocator: &Allocator, picks: &[Pick<'_>]) -> Result<Vec<AllocationResult>, Failure> {
+pub(super) fn allocations(
+    allocator: &Allocator,
+    picks: &[Pick<'_>],
+    node: &str,
+) -> Result<Vec<AllocationResult>, Failure> {
     let alternative = |pick: &Pick<'_>| &allocator.alternatives[pick.alternative];
     let of_claim = |(index, claim): (usize, &Arc<ResourceClaim>)| {
         let picks: Vec<&Pick<'_>> = picks.iter().filter(|pick| alternative(pick).claim == index).collect();
         let mut chosen: Vec<&Alternative> = picks.iter().map(|pick| alternative(pick)).collect();
         chosen.dedup_by(|a, b| a.name == b.name);
-        let results = picks
-            .iter()
-            .map(|pick| device_result(alternative(pick), pick))
-            .collect();
-        let node_selector = node_selector(&picks).map_err(|error| {
+        let results = picks.iter().map(|pick| device_result(allocator, pick)).collect();
+        let node_selector = node_selector(&picks, node).map_err(|error| {
             let name = claim.metadata.name.as_deref().unwrap_or_default();
             Failure::Error(format!("create NodeSelector for claim {name}: {error}"))
         })?;
@@ -43,15 +46,49 @@ fn non_empty<T>(list: Vec<T>) -> Option<Vec<T>> {
     (!list.is_empty()).then_some(list)
 }
 
-fn device_result(alternative: &Alternative, pick: &Pick<'_>) -> DeviceRequestAllocationResult {
+/// Derives a UUID for a share with FNV-1a. A request gets a device at most once, and each allocation starts from a new
+/// version of the claim.
+fn share_id(claim: &ResourceClaim, request: &str, device_id: &str) -> String {
+    let version = claim.metadata.resource_version.as_deref().unwrap_or_default();
+    let text = format!("{version} {request} {device_id} {}", claims::uid_of(claim));
+    let hash = text
+        .bytes()
+        .fold(0x6c62_272e_07bb_0142_62b8_2175_6295_c58d_u128, |hash, byte| {
+            (hash ^ u128::from(byte)).wrapping_mul((1 << 88) + 0x13b)
+        });
+    let hex = format!("{hash:032x}");
+    format!(
+        "{}-{}-4{}-8{}-{}",
+        &hex[..8],
+        &hex[8..12],
+        &hex[13..16],
+        &hex[17..20],
+        &hex[20..]
+    )
+}
+
+fn device_result(allocator: &Allocator, pick: &Pick<'_>) -> DeviceRequestAllocationResult {
+    let (alternative, device) = (&allocator.alternatives[pick.alternative], pick.device.device);
+    let (claim, share) = (&allocator.claims[alternative.claim], pick.share.as_ref());
+    let conditions =
+        |list: Option<Vec<String>>| list.filter(|_| allocator.gates.binding_conditions).and_then(non_empty);
     let slice = &pick.device.slice.object.spec;
     DeviceRequestAllocationResult {
         request: alternative.name.clone(),
         driver: slice.driver.clone(),
         pool: slice.pool.name.clone(),
-        device: pick.device.device.name.clone(),
+        device: device.name.clone(),
         admin_access: alternative.admin_access.then_some(true),
-        ..DeviceRequestAllocationResult::default()
+        tolerations: non_empty(alternative.tolerations.clone()),
+        share_id: share.map(|_| share_id(claim, &alternative.name, pick.device.id())),
+        consumed_capacity: share.filter(|share| !share.is_empty()).map(|share| {
+            share
+                .iter()
+                .map(|(name, amount)| (name.clone(), Quantity(amount.to_string())))
+                .collect()
+        }),
+        binding_conditions: conditions(device.binding_conditions.clone()),
+        binding_failure_conditions: conditions(device.binding_failure_conditions.clone()),
     }
 }
 
@@ -89,19 +126,18 @@ fn config(claim: &ResourceClaim, chosen: &[&Alternative]) -> Vec<DeviceAllocatio
 }
 
 /// Returns the selector of the nodes that reach all picked devices, or `None` if every node does.
-fn node_selector(picks: &[&Pick<'_>]) -> Result<Option<NodeSelector>, String> {
+fn node_selector(picks: &[&Pick<'_>], node: &str) -> Result<Option<NodeSelector>, String> {
     let (mut fields, mut expressions) = (Vec::new(), Vec::new());
-    if let Some(node) = picks.iter().find_map(|pick| pick.device.slice.node_name()) {
+    let is_local =
+        |pick: &&Pick<'_>| pick.device.node_selection().0.is_some() || pick.device.device.binds_to_node == Some(true);
+    if picks.iter().any(is_local) {
         fields.push(NodeSelectorRequirement {
             key: "metadata.name".to_owned(),
             operator: "In".to_owned(),
             values: Some(vec![node.to_owned()]),
         });
     } else {
-        for selector in picks
-            .iter()
-            .flat_map(|pick| &pick.device.slice.object.spec.node_selector)
-        {
+        for selector in picks.iter().filter_map(|pick| pick.device.node_selection().1) {
             let [term] = selector.node_selector_terms.as_slice() else {
                 let terms = selector.node_selector_terms.len();
                 return Err(format!("unsupported ResourceSlice.NodeSelector with {terms} terms"));

@@ -6,15 +6,18 @@
 
 use std::collections::BTreeMap;
 
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quantity::amounts::{self, Amounts};
 use k8s_openapi::api::resource::v1::DeviceAttribute;
 
 use super::allocator::{Allocator, Failure};
-use super::claims;
+use super::capacity;
+use super::claims::{self, DEVICES_MAX as CLAIM_DEVICES_MAX};
 use super::pools::Pools;
 use crate::cluster::devices::{DeviceRef, Devices};
 
-/// The API's limit on `status.allocation.devices.results`.
-const CLAIM_DEVICES_MAX: usize = 32;
+/// Steps charged for checking one capacity of a device.
+const CAPACITY_STEPS: u64 = 10;
 /// Devices allocated for one pod. Bounds the depth of the recursion.
 const POD_DEVICES_MAX: usize = 512;
 
@@ -22,6 +25,8 @@ const POD_DEVICES_MAX: usize = 512;
 pub(super) struct Pick<'a> {
     pub alternative: usize,
     pub device: DeviceRef<'a>,
+    /// The consumed capacity, if the device allows multiple allocations.
+    pub share: Option<Amounts>,
 }
 
 /// The state of the search. Devices, alternatives, claims and constraints are indexes.
@@ -30,7 +35,7 @@ pub(super) struct Search<'a> {
     held: &'a Devices,
     pools: &'a Pools<'a>,
     picks: Vec<Pick<'a>>,
-    /// By device: the claims that picked it. There are several only with admin access.
+    /// By device: the claims that picked it. There are several only with admin access or shares.
     picked_by: Vec<Vec<usize>>,
     /// By claim: how many devices it has.
     sizes: Vec<usize>,
@@ -38,6 +43,10 @@ pub(super) struct Search<'a> {
     values: Vec<Vec<Option<&'a DeviceAttribute>>>,
     /// By alternative in mode `All`: the devices that it selects.
     all: BTreeMap<usize, Vec<usize>>,
+    /// By pool and counter: the running total after each pick that consumes it.
+    counted: BTreeMap<(usize, &'a str), Vec<Quantity>>,
+    /// By shareable device: the running total of consumed capacity after each pick.
+    shared: BTreeMap<usize, Vec<Amounts>>,
 }
 
 impl<'a> Search<'a> {
@@ -51,6 +60,8 @@ impl<'a> Search<'a> {
             sizes: vec![0; allocator.claims.len()],
             values: vec![Vec::new(); allocator.constraints.len()],
             all: BTreeMap::new(),
+            counted: BTreeMap::new(),
+            shared: BTreeMap::new(),
         }
     }
 
@@ -91,7 +102,7 @@ impl<'a> Search<'a> {
         let mut selected = Vec::new();
         for (index, device) in self.pools.devices.iter().enumerate() {
             self.allocator.spend(1)?;
-            if self.allocator.selects(alternative, *device)? {
+            if self.allocator.selects(alternative, *device)? && self.has_capacity(alternative, index)? {
                 selected.push(index);
             }
         }
@@ -170,7 +181,9 @@ impl<'a> Search<'a> {
                 return Ok(true);
             }
             self.unpick(alternative, device);
-            failed.push(device);
+            if !self.is_shareable(device) {
+                failed.push(device);
+            }
         }
         Ok(false)
     }
@@ -183,18 +196,23 @@ impl<'a> Search<'a> {
                 return Ok(false);
             }
         }
+        let mut picked = 0;
         for device in &devices {
+            if !self.has_counters(*device)? {
+                break;
+            }
             if !self.meets_constraints(alternative, *device) {
                 let id = self.pools.devices[*device].id();
                 let what = format!("cannot add device {id} because a claim constraint would not be satisfied");
                 return Err(self.error(alternative, &what));
             }
             self.pick(alternative, *device);
+            picked += 1;
         }
-        if self.serve(request + 1)? {
+        if picked == devices.len() && self.serve(request + 1)? {
             return Ok(true);
         }
-        devices
+        devices[..picked]
             .iter()
             .rev()
             .for_each(|device| self.unpick(alternative, *device));
@@ -217,24 +235,103 @@ impl<'a> Search<'a> {
     }
 
     fn is_eligible(&self, alternative: usize, device: usize) -> Result<bool, Failure> {
-        Ok(self.is_available(alternative, device)? && self.meets_constraints(alternative, device))
+        Ok(self.is_available(alternative, device)?
+            && self.meets_constraints(alternative, device)
+            && self.has_counters(device)?)
     }
 
-    /// Returns whether a device is free for an alternative and passes its selectors.
+    /// Returns whether a device is free for an alternative, and suits its selectors, tolerations and capacity.
     fn is_available(&self, index: usize, device: usize) -> Result<bool, Failure> {
         self.allocator.spend(1)?;
         let (alternative, found) = (&self.allocator.alternatives[index], self.pools.devices[device]);
-        let is_free = if alternative.admin_access {
+        let is_free = if self.is_shareable(device) {
+            true
+        } else if alternative.admin_access {
             !self.picked_by[device].contains(&alternative.claim)
         } else {
             let claim_uid = claims::uid_of(&self.allocator.claims[alternative.claim]);
-            self.picked_by[device].is_empty() && self.held.is_free_for(found.id(), claim_uid)
+            self.picked_by[device].is_empty() && self.held.holds().is_free_for(found.id(), claim_uid)
         };
-        Ok(is_free && self.allocator.selects(index, found)?)
+        if !is_free || !self.allocator.selects(index, found)? {
+            return Ok(false);
+        }
+        if self.allocator.gates.taints {
+            self.allocator
+                .spend(found.device.taints.as_ref().map_or(0, Vec::len) as u64)?;
+            if !alternative.tolerates(found.device) {
+                return Ok(false);
+            }
+        }
+        self.has_capacity(index, device)
+    }
+
+    fn is_shareable(&self, device: usize) -> bool {
+        self.allocator.gates.consumable_capacity
+            && self.pools.devices[device].device.allow_multiple_allocations == Some(true)
+    }
+
+    fn has_capacity(&self, alternative: usize, device: usize) -> Result<bool, Failure> {
+        if !self.is_shareable(device) && self.allocator.alternatives[alternative].capacity.is_empty() {
+            return Ok(true);
+        }
+        let capacities = self.pools.devices[device]
+            .device
+            .capacity
+            .as_ref()
+            .map_or(0, BTreeMap::len);
+        self.allocator.spend(CAPACITY_STEPS * capacities as u64)?;
+        Ok(self.consumption(alternative, device).is_some())
+    }
+
+    /// Returns the capacity that an alternative would consume, if the device has that much left.
+    fn consumption(&self, index: usize, device: usize) -> Option<Amounts> {
+        let (alternative, found) = (&self.allocator.alternatives[index], self.pools.devices[device]);
+        let mut used = self.picked_capacity(device);
+        if self.is_shareable(device) {
+            match self.allocator.consumed_by_others(self.held, alternative.claim, found) {
+                Some(others) => amounts::add(&mut used, &others),
+                None if alternative.admin_access => {}
+                None => return None,
+            }
+        }
+        capacity::consumption(found.device, &alternative.capacity, &used)
+    }
+
+    fn picked_capacity(&self, device: usize) -> Amounts {
+        self.shared
+            .get(&device)
+            .and_then(|totals| totals.last())
+            .cloned()
+            .unwrap_or_default()
+    }
+
+    /// Returns the pool and the counters that picking a device consumes. A device in use has consumed them already.
+    fn due_counters(&self, device: usize) -> Option<(usize, &'a Amounts)> {
+        let found = self.pools.devices[device];
+        let is_due =
+            !found.counters().is_empty() && self.picked_by[device].is_empty() && !self.held.holds().is_held(found.id());
+        is_due.then(|| (self.pools.pool_of[device], found.counters()))
+    }
+
+    /// Returns the picks' consumption of a counter, plus `amount`.
+    fn counted_with(&self, pool: usize, name: &'a str, amount: Quantity) -> Quantity {
+        let total = self.counted.get(&(pool, name)).and_then(|totals| totals.last());
+        total.map_or(amount, |total| total.plus(amount))
+    }
+
+    fn has_counters(&self, device: usize) -> Result<bool, Failure> {
+        let Some((pool, due)) = self.due_counters(device) else {
+            return Ok(true);
+        };
+        self.allocator.spend(due.len() as u64)?;
+        let left = &self.pools.counters[pool];
+        Ok(due
+            .iter()
+            .all(|(name, amount)| left.has(name, self.counted_with(pool, name, *amount))))
     }
 
     fn value(&self, constraint: usize, device: usize) -> Option<&'a DeviceAttribute> {
-        self.pools.devices[device].attribute(&self.allocator.constraints[constraint])
+        self.pools.devices[device].attribute(&self.allocator.constraints[constraint].attribute)
     }
 
     fn meets_constraints(&self, alternative: usize, device: usize) -> bool {
@@ -243,11 +340,20 @@ impl<'a> Search<'a> {
             .iter()
             .all(|constraint| {
                 let value = self.value(*constraint, device);
-                value.is_some() && self.values[*constraint].first().is_none_or(|first| *first == value)
+                let picked = &self.values[*constraint];
+                if self.allocator.constraints[*constraint].is_distinct {
+                    value.is_some() && !picked.contains(&value)
+                } else {
+                    value.is_some() && picked.first().is_none_or(|first| *first == value)
+                }
             })
     }
 
     fn is_like_any(&self, request: usize, device: usize, others: &[usize]) -> Result<bool, Failure> {
+        // A shareable device stays available to later requests, with a capacity that depends on the picks.
+        if self.is_shareable(device) {
+            return Ok(false);
+        }
         for other in others {
             if self.are_interchangeable(request, device, *other)? {
                 return Ok(true);
@@ -256,11 +362,15 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// Returns whether no constraint and no request after `request` can tell two devices apart.
+    /// Returns whether no constraint, no counter and no request after `request` can tell two devices apart.
     fn are_interchangeable(&self, request: usize, a: usize, b: usize) -> Result<bool, Failure> {
         self.allocator.spend(1 + self.values.len() as u64)?;
         let differs = |constraint: usize| self.value(constraint, a) != self.value(constraint, b);
         if self.picked_by[a] != self.picked_by[b] || (0..self.values.len()).any(differs) {
+            return Ok(false);
+        }
+        self.allocator.spend(self.pools.devices[a].counters().len() as u64)?;
+        if self.due_counters(a) != self.due_counters(b) {
             return Ok(false);
         }
         for later in self.allocator.requests[request].end..self.allocator.alternatives.len() {
@@ -280,11 +390,26 @@ impl<'a> Search<'a> {
             let value = self.value(*constraint, device);
             self.values[*constraint].push(value);
         }
+        if let Some((pool, due)) = self.due_counters(device) {
+            for (name, amount) in due {
+                let total = self.counted_with(pool, name, *amount);
+                self.counted.entry((pool, name.as_str())).or_default().push(total);
+            }
+        }
+        let share = self
+            .is_shareable(device)
+            .then(|| self.consumption(index, device).unwrap_or_default());
+        if let Some(share) = &share {
+            let mut total = self.picked_capacity(device);
+            amounts::add(&mut total, share);
+            self.shared.entry(device).or_default().push(total);
+        }
         self.picked_by[device].push(alternative.claim);
         self.sizes[alternative.claim] += 1;
         self.picks.push(Pick {
             alternative: index,
             device: self.pools.devices[device],
+            share,
         });
     }
 
@@ -295,6 +420,14 @@ impl<'a> Search<'a> {
             self.values[*constraint].pop();
         }
         self.picked_by[device].pop();
+        if let Some((pool, due)) = self.due_counters(device) {
+            for name in due.keys() {
+                self.counted.entry((pool, name.as_str())).or_default().pop();
+            }
+        }
+        if let Some(totals) = self.shared.get_mut(&device) {
+            totals.pop();
+        }
         self.sizes[alternative.claim] -= 1;
         self.picks.pop();
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::Container;
 
 use crate::cluster::{Cluster, NodeId, NodeInfo};
@@ -24,8 +25,17 @@ pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>) -> Box<dyn Score> {
             .collect()
     });
     let nodes = cluster.node_count().max(1) as f64;
-    for container in &containers {
-        let holders = cluster.image_holders(&full_name(container.image.as_deref().unwrap_or_default()));
+    let mut images: Vec<Option<&str>> = containers.iter().map(|container| container.image.as_deref()).collect();
+    if cluster.features().version() >= KubernetesVersion::V1_36 {
+        let volumes = pod.pod.spec.iter().flat_map(|spec| &spec.volumes).flatten();
+        images.extend(
+            volumes
+                .filter_map(|volume| volume.image.as_ref())
+                .map(|image| image.reference.as_deref()),
+        );
+    }
+    for image in images {
+        let holders = cluster.image_holders(&full_name(image.unwrap_or_default()));
         // Scale by the fraction of nodes that have the image, so that pods do not pile up on those few.
         let spread = holders.len() as f64 / nodes;
         for (node, size) in holders {

@@ -4,6 +4,7 @@ pub(crate) mod dynamic_resources;
 mod image_locality;
 mod inter_pod_affinity;
 mod node_affinity;
+mod node_declared_features;
 mod node_name;
 mod node_ports;
 mod node_resources;
@@ -40,7 +41,7 @@ pub(crate) fn pre_filter(
         Plugin::TaintToleration => Ok(taint_toleration::pre_filter(pod)),
         Plugin::NodeAffinity => node_affinity::pre_filter(cluster, pod, args),
         Plugin::NodePorts => Ok(node_ports::pre_filter(pod)),
-        Plugin::NodeResourcesFit => Ok(node_resources::pre_filter(pod, args)),
+        Plugin::NodeResourcesFit => Ok(node_resources::pre_filter(cluster, pod, args)),
         Plugin::VolumeRestrictions => volume_restrictions::pre_filter(cluster, pod),
         Plugin::NodeVolumeLimits => Ok(node_volume_limits::pre_filter(cluster, pod)),
         Plugin::VolumeBinding => volume_binding::pre_filter(cluster, pod),
@@ -48,6 +49,7 @@ pub(crate) fn pre_filter(
         Plugin::PodTopologySpread => Ok(pod_topology_spread::pre_filter(cluster, pod, args)),
         Plugin::InterPodAffinity => Ok(inter_pod_affinity::pre_filter(cluster, pod)),
         Plugin::DynamicResources => dynamic_resources::pre_filter(cluster, pod, args),
+        Plugin::NodeDeclaredFeatures => Ok(node_declared_features::pre_filter(cluster, pod)),
         _ => Ok(PreFilterResult::skip()),
     }
 }
@@ -63,8 +65,8 @@ pub(crate) fn pre_score(
     match plugin {
         Plugin::TaintToleration => Some(taint_toleration::pre_score(pod)),
         Plugin::NodeAffinity => node_affinity::pre_score(pod, args),
-        Plugin::NodeResourcesFit => Some(node_resources::pre_score(pod, args)),
-        Plugin::NodeResourcesBalancedAllocation => node_resources::balance(pod, args),
+        Plugin::NodeResourcesFit => Some(node_resources::pre_score(cluster, pod, nodes, args)),
+        Plugin::NodeResourcesBalancedAllocation => node_resources::balance(cluster, pod, nodes, args),
         Plugin::PodTopologySpread => pod_topology_spread::pre_score(cluster, pod, nodes, args),
         Plugin::InterPodAffinity => inter_pod_affinity::pre_score(cluster, pod, args),
         Plugin::ImageLocality => Some(image_locality::pre_score(cluster, pod)),

@@ -1,8 +1,13 @@
 //! NodeResourcesFit filter and score plugin, and the NodeResourcesBalancedAllocation score plugin.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use crate::cluster::{Cluster, NodeInfo};
+use engenho_features::KubernetesVersion;
+
+use crate::cluster::{Cluster, NodeId, NodeInfo};
+use crate::dra::Allocator;
+use crate::dra::extended::{self, Backed};
 use crate::framework::{Filter, IncomingPod, PreFilterResult, Rejection, SCORE_MAX, Score};
 use crate::profile::{Args, Strategy};
 use crate::resources::Resources;
@@ -10,15 +15,18 @@ use crate::resources::Resources;
 #[derive(Clone)]
 struct Fit {
     needs: Resources,
+    /// Resources that DynamicResources checks on nodes without a device plugin for them.
+    backed: Backed,
 }
 
-pub fn pre_filter(pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
+pub fn pre_filter(cluster: &Cluster, pod: &IncomingPod<'_>, args: &Args) -> PreFilterResult {
     let mut needs = pod.class.needs.requests.clone();
     let ignored = |name: &str| args.ignored_resources.contains(name) || is_of_group(name, &args.ignored_groups);
     needs
         .others
         .retain(|name, amount| *amount != 0 && !(is_extended(name) && ignored(name)));
-    PreFilterResult::filter(Fit { needs })
+    let backed = extended::backed(cluster, &needs);
+    PreFilterResult::filter(Fit { needs, backed })
 }
 
 /// Returns whether a resource is an extended resource.
@@ -67,6 +75,9 @@ impl Filter for Fit {
         }
         for (name, needed) in &needs.others {
             let has = has.of(name);
+            if has <= 0 && self.backed.contains_key(name) {
+                continue;
+            }
             if !fits(*needed, has, taken.of(name)) {
                 rejection.reasons.push(format!("Insufficient {name}").into());
                 rejection.resolvable &= *needed <= has;
@@ -95,6 +106,8 @@ struct ScoredResource {
     which: ResourceName,
     weight: i64,
     needed: i64,
+    /// Total and allocated DRA devices, for the nodes on which they provide the resource.
+    devices: BTreeMap<NodeId, (i64, i64)>,
 }
 
 impl ScoredResource {
@@ -105,7 +118,29 @@ impl ScoredResource {
             "ephemeral-storage" => ResourceName::Storage,
             other => ResourceName::Other(other.to_owned()),
         };
-        Self { which, weight, needed }
+        Self {
+            which,
+            weight,
+            needed,
+            devices: BTreeMap::new(),
+        }
+    }
+
+    /// Counts the nodes' devices if the pod requests the resource and a DeviceClass provides it.
+    fn with_devices(mut self, cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Self {
+        let class = match &self.which {
+            ResourceName::Other(name) if self.needed > 0 => cluster.device_class_of(name),
+            _ => None,
+        };
+        let allocator = class.and_then(|class| {
+            let claim = extended::placeholder(pod.pod, vec![extended::request(String::new(), class, 1)]);
+            Allocator::new(cluster, vec![Arc::new(claim)], args.filter_timeout_ms).ok()
+        });
+        if let Some(allocator) = allocator {
+            let count = |id: &NodeId| Some((*id, allocator.count_devices(&cluster.devices, cluster.node(*id)?).ok()?));
+            self.devices = nodes.iter().filter_map(count).collect();
+        }
+        self
     }
 
     /// Returns a node's allocatable and its requested total including the pod, or `None` if the resource is not scored
@@ -126,6 +161,7 @@ impl ScoredResource {
             }
             ResourceName::Storage => (node.allocatable.storage, node.requested.storage),
             ResourceName::Other(_) if self.needed == 0 => return None,
+            ResourceName::Other(name) if node.allocatable.of(name) <= 0 => *self.devices.get(&node.id)?,
             ResourceName::Other(name) => (node.allocatable.of(name), node.requested.of(name)),
         };
         (has > 0).then(|| (has, taken.saturating_add(self.needed)))
@@ -138,7 +174,7 @@ struct AllocationScore {
     strategy: Strategy,
 }
 
-pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Box<dyn Score> {
+pub fn pre_score(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Box<dyn Score> {
     let needs = &pod.class.needs;
     let counted = |(name, weight): &(String, i64)| {
         let needed = match name.as_str() {
@@ -146,7 +182,7 @@ pub fn pre_score(pod: &IncomingPod<'_>, args: &Args) -> Box<dyn Score> {
             "memory" => needs.memory_scored,
             _ => needs.requests.of(name),
         };
-        ScoredResource::new(name, *weight, needed)
+        ScoredResource::new(name, *weight, needed).with_devices(cluster, pod, nodes, args)
     };
     Box::new(AllocationScore {
         resources: args.fit_resources.iter().map(counted).collect(),
@@ -199,9 +235,10 @@ impl Score for AllocationScore {
 /// Scores nodes by how evenly their resources would be allocated.
 struct Balance(Vec<ScoredResource>);
 
-pub fn balance(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
-    let counted =
-        |(name, weight): &(String, i64)| ScoredResource::new(name, *weight, pod.class.needs.requests.of(name));
+pub fn balance(cluster: &Cluster, pod: &IncomingPod<'_>, nodes: &[NodeId], args: &Args) -> Option<Box<dyn Score>> {
+    let counted = |(name, weight): &(String, i64)| {
+        ScoredResource::new(name, *weight, pod.class.needs.requests.of(name)).with_devices(cluster, pod, nodes, args)
+    };
     let resources: Vec<_> = args.balanced_resources.iter().map(counted).collect();
     // Skip pods without requests. They would all go to the most balanced node.
     let asks = resources.iter().any(|resource| resource.needed != 0);
@@ -209,9 +246,25 @@ pub fn balance(pod: &IncomingPod<'_>, args: &Args) -> Option<Box<dyn Score>> {
 }
 
 impl Score for Balance {
-    fn score(&self, _cluster: &Cluster, node: &NodeInfo) -> i64 {
+    fn score(&self, cluster: &Cluster, node: &NodeInfo) -> i64 {
+        let after = self.evenness(node, true);
+        if cluster.features().version() < KubernetesVersion::V1_36 {
+            return after;
+        }
+        // Scores the change in balance, from 50 to 100. No change scores 75.
+        SCORE_MAX / 2 + (SCORE_MAX / 2 + after - self.evenness(node, false)) / 2
+    }
+}
+
+impl Balance {
+    fn evenness(&self, node: &NodeInfo, with_pod: bool) -> i64 {
         let used = |resource: &ScoredResource| {
             let (has, taken) = resource.on(node, false)?;
+            let taken = if with_pod {
+                taken
+            } else {
+                taken.saturating_sub(resource.needed)
+            };
             Some((taken as f64 / has as f64).min(1.0))
         };
         let (mut count, mut sum, mut squares) = (0.0, 0.0, 0.0);

@@ -1,5 +1,6 @@
 //! TaintToleration filter and score plugin.
 
+use engenho_features::KubernetesVersion;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 
 use crate::cluster::{Cluster, NodeId, NodeInfo, Taint};
@@ -58,11 +59,14 @@ pub fn pre_filter(pod: &IncomingPod<'_>) -> PreFilterResult {
 }
 
 impl Filter for Taints {
-    fn check(&self, _cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
+    fn check(&self, cluster: &Cluster, node: &NodeInfo) -> Result<(), Rejection> {
         if node.taints.is_empty() {
             return Ok(());
         }
         self.0.kept_off(node).map_or(Ok(()), |taint| {
+            if cluster.features().version() >= KubernetesVersion::V1_36 {
+                return Err(Rejection::unresolvable("node(s) had untolerated taint(s)"));
+            }
             let reason = format!("node(s) had untolerated taint {{{}: {}}}", taint.key, taint.value);
             Err(Rejection::unresolvable(reason))
         })

@@ -1,6 +1,7 @@
 //! Scheduling tests on small in-memory clusters.
 
 mod devices;
+mod features;
 mod filters;
 mod preemption;
 mod properties;
