@@ -1,4 +1,4 @@
-//! Defaulting of built-in kinds, for the defaults that a schema cannot express (Kubernetes 1.34). Pure functions over
+//! Defaulting of built-in kinds, for the defaults that a schema cannot express. Pure functions over
 //! JSON, with one module per group of kinds.
 //!
 //! [`apply`] runs after schema defaulting and is idempotent. It keeps the values that a client set, and leaves a field
@@ -28,26 +28,55 @@ mod properties;
 
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
+use engenho_features::Features;
 use fields::Fields;
 use serde_json::Value;
 
 /// The `defaults` field of each kind's declaration.
 const DEFAULTS: Declared<Option<fn(&mut Fields)>> = declared!(defaults);
 
-/// Applies the defaults to `object`, which is served as `plural` in `group`/`version`. Kinds without defaults are
-/// unchanged.
-pub fn apply(group: &str, version: &str, plural: &str, object: &mut Value) {
-    let Value::Object(map) = object else { return };
-    if let Some(rules) = rules(group, version, plural) {
-        rules(map);
+/// The defaults of one Kubernetes version and its feature gates.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Defaulter {
+    features: Features,
+}
+
+impl Defaulter {
+    /// Returns the defaults of a cluster with these feature gates.
+    pub fn new(features: Features) -> Self {
+        Self { features }
+    }
+
+    /// Returns the feature gates. The served versions all have the same defaults.
+    pub fn features(&self) -> Features {
+        self.features
+    }
+
+    /// Applies the defaults to `object`, which is served as `plural` in `group`/`version`. Kinds without defaults are
+    /// unchanged.
+    pub fn apply(&self, group: &str, version: &str, plural: &str, object: &mut Value) {
+        let Value::Object(map) = object else { return };
+        if let Some(rules) = rules(group, version, plural) {
+            rules(map);
+        }
+    }
+
+    /// Applies the defaults that come after the update of `managedFields`, so that no field manager owns them.
+    pub fn finish(&self, group: &str, plural: &str, object: &mut Value) {
+        if let (Value::Object(map), ("", "persistentvolumeclaims")) = (object, (group, plural)) {
+            storage::data_sources(map);
+        }
     }
 }
 
-/// Applies the defaults that come after the update of `managedFields`, so that no field manager owns them.
+/// Calls [`Defaulter::apply`] for Kubernetes 1.34.
+pub fn apply(group: &str, version: &str, plural: &str, object: &mut Value) {
+    Defaulter::default().apply(group, version, plural, object);
+}
+
+/// Calls [`Defaulter::finish`] for Kubernetes 1.34.
 pub fn finish(group: &str, plural: &str, object: &mut Value) {
-    if let (Value::Object(map), ("", "persistentvolumeclaims")) = (object, (group, plural)) {
-        storage::data_sources(map);
-    }
+    Defaulter::default().finish(group, plural, object);
 }
 
 /// Returns the defaulting function of a kind.

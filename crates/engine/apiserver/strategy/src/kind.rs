@@ -71,6 +71,8 @@ pub(crate) struct Kind {
     pub create_on_update: bool,
     pub unconditional_update: bool,
     pub deletion: Deletion,
+    /// Returns the strategy that replaces this one in some version, or under some feature gate.
+    pub variant: Option<fn(Features) -> Option<&'static Kind>>,
 }
 
 impl Kind {
@@ -93,6 +95,7 @@ impl Kind {
         create_on_update: false,
         unconditional_update: true,
         deletion: Deletion::DEFAULT,
+        variant: None,
     };
 
     /// A kind with a status subresource and no generation.

@@ -1,4 +1,4 @@
-//! Per-kind and per-subresource strategies, as in the registry of Kubernetes 1.34.
+//! Per-kind and per-subresource strategies, as in upstream's registry.
 //!
 //! The API server's handlers are generic. They look up the [`Strategy`] for the resource and subresource of a request.
 //! The strategy decides which fields the request may change, which fields the server sets, when the generation is

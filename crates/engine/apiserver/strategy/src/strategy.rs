@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 
 use engenho_catalog::Resource;
+use engenho_defaults::Defaulter;
 use engenho_features::{Features, KubernetesVersion};
 use engenho_patch::managed::{FieldSet, PathElement};
 use engenho_patch::{defaults, meta, round_trip};
@@ -32,10 +33,19 @@ enum Endpoint {
     Other,
 }
 
+impl Endpoint {
+    fn subresource(kind: &'static Kind, name: &str) -> Self {
+        let found = kind.subresources.iter().find(|known| known.name == name);
+        found.map_or(Self::Other, Self::Subresource)
+    }
+}
+
 /// The strategy of a resource, or of one of its subresources.
 #[derive(Clone, Copy)]
 pub struct Strategy<'a> {
     resource: &'a Resource,
+    declared: &'static Kind,
+    /// The variant of `declared` for `features`.
     kind: &'static Kind,
     endpoint: Endpoint,
     features: Features,
@@ -50,13 +60,11 @@ impl<'a> Strategy<'a> {
         let endpoint = match subresource {
             "" => Endpoint::Main,
             "scale" => Endpoint::Scale,
-            name => {
-                let found = kind.subresources.iter().find(|known| known.name == name);
-                found.map_or(Endpoint::Other, Endpoint::Subresource)
-            }
+            name => Endpoint::subresource(kind, name),
         };
         Self {
             resource,
+            declared: kind,
             kind,
             endpoint,
             features: Features::for_version(KubernetesVersion::V1_34),
@@ -66,7 +74,21 @@ impl<'a> Strategy<'a> {
     /// Returns the strategy for a cluster with these feature gates.
     #[must_use]
     pub fn with_features(self, features: Features) -> Self {
-        Self { features, ..self }
+        let kind = self
+            .declared
+            .variant
+            .and_then(|variant| variant(features))
+            .unwrap_or(self.declared);
+        let endpoint = match self.endpoint {
+            Endpoint::Subresource(subresource) => Endpoint::subresource(kind, subresource.name),
+            other => other,
+        };
+        Self {
+            kind,
+            endpoint,
+            features,
+            ..self
+        }
     }
 
     /// Drops zero values and applies defaults. Does nothing to a custom resource, whose defaults come from its CRD.
@@ -77,7 +99,7 @@ impl<'a> Strategy<'a> {
         };
         round_trip::decoded(object, &schema);
         defaults::apply(object, &schema);
-        engenho_defaults::apply(&resource.group, &resource.version, &resource.plural, object);
+        Defaulter::new(self.features).apply(&resource.group, &resource.version, &resource.plural, object);
         if let Some(on_decode) = self.kind.on_decode {
             on_decode(object);
         }

@@ -432,3 +432,37 @@ fn admin_access_needs_a_labelled_namespace() {
     assert!(refused(&allocated, Some(&claim), "no").is_some());
     assert_eq!(refused(&allocated, Some(&allocated), "no"), None);
 }
+
+/// Returns the result of an update in Kubernetes 1.34 and in 1.36.
+fn updated_by_version(endpoint: &str, new: &Value, old: &Value) -> [Value; 2] {
+    [KubernetesVersion::V1_34, KubernetesVersion::V1_36].map(|version| {
+        let mut new = new.clone();
+        let strategy = strategy(endpoint).with_features(Features::for_version(version));
+        strategy.prepare_for_update(&mut new, old, &request());
+        new
+    })
+}
+
+#[test]
+fn resize_changes_pod_level_resources_in_1_36() {
+    let new = with(&pod(), &[("spec.resources.limits.cpu", json!("2"))]);
+    let [before, after] = updated_by_version("/v1/pods/resize", &new, &pod());
+    assert_eq!(before["spec"], pod()["spec"]);
+    assert_eq!(after["spec"], new["spec"]);
+    assert_eq!(after["metadata"]["generation"], 2);
+}
+
+#[test]
+fn service_cidr_status_is_wiped_in_1_36() {
+    let new = json!({"status": {"conditions": [{"type": "Ready"}]}});
+    let [before, after] = updated_by_version("networking.k8s.io/v1/servicecidrs", &new, &json!({"status": {}}));
+    assert_eq!(before["status"], new["status"]);
+    assert_eq!(after["status"], json!({}));
+}
+
+#[test]
+fn device_taint_gets_the_time_of_the_request() {
+    let new = object_with_field("spec.devices.*.taints.*.key");
+    let [_, slice] = updated_by_version("resource.k8s.io/v1/resourceslices", &new, &json!({}));
+    assert_eq!(slice["spec"]["devices"][0]["taints"][0]["timeAdded"], NOW);
+}

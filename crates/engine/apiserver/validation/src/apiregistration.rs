@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json::{flag, given, int, items, text};
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
@@ -11,7 +12,7 @@ use crate::shared::Errors;
 use crate::{FieldError, Path};
 
 /// Validates an APIService on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -69,12 +70,12 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates an APIService update.
-pub(crate) fn update(new: &Value, _old: &Value) -> Errors {
-    create(new)
+pub(crate) fn update(new: &Value, _old: &Value, features: Features) -> Errors {
+    create(new, features)
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     let above = Path::Root.child("status");
     let path = above.child("conditions");
     let statuses = ["True", "False", "Unknown"];
@@ -99,8 +100,8 @@ mod tests {
 
     #[test]
     fn name_must_be_version_dot_group() {
-        assert!(create(&service("v1.a.b", json!({}))).is_empty());
-        let errors = create(&service("x", json!({})));
+        assert!(create(&service("v1.a.b", json!({})), Features::default()).is_empty());
+        let errors = create(&service("x", json!({})), Features::default());
         assert!(
             errors[0]
                 .message
@@ -110,12 +111,15 @@ mod tests {
 
     #[test]
     fn local_api_service_rejects_tls_settings() {
-        let local = create(&service(
-            "v1.a.b",
-            json!({"caBundle": "eA==", "insecureSkipTLSVerify": true}),
-        ));
+        let local = create(
+            &service("v1.a.b", json!({"caBundle": "eA==", "insecureSkipTLSVerify": true})),
+            Features::default(),
+        );
         assert!(local[0].message.starts_with("Invalid value: \"1 bytes\""));
         assert_eq!(local.len(), 2);
-        assert_eq!(create(&service("v1.a.b", json!({"service": {}}))).len(), 3);
+        assert_eq!(
+            create(&service("v1.a.b", json!({"service": {}})), Features::default()).len(),
+            3
+        );
     }
 }

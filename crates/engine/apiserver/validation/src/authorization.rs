@@ -1,6 +1,7 @@
 //! Validation of the access reviews in `authorization.k8s.io`.
 
 use engenho_apimachinery::json::{given, is_empty, items, text};
+use engenho_features::Features;
 use serde_json::{Map, Value};
 
 use crate::gojson::{self, Shape};
@@ -15,21 +16,21 @@ const PATH_AND_VERB: Shape = Shape::Maybe(&Shape::Struct(&[
 ]));
 
 /// Validates a SelfSubjectAccessReview.
-pub(crate) fn create_self_access(object: &Value) -> Errors {
+pub(crate) fn create_self_access(object: &Value, _features: Features) -> Errors {
     let mut errors = attributes(object, false);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
 /// Validates a SubjectAccessReview.
-pub(crate) fn create_access(object: &Value) -> Errors {
+pub(crate) fn create_access(object: &Value, _features: Features) -> Errors {
     let mut errors = attributes(object, true);
     errors.extend(no_metadata(object, &[], "must be empty"));
     errors
 }
 
 /// Validates a LocalSubjectAccessReview.
-pub(crate) fn create_local_access(object: &Value) -> Errors {
+pub(crate) fn create_local_access(object: &Value, _features: Features) -> Errors {
     let mut errors = attributes(object, true);
     errors.extend(no_metadata(
         object,
@@ -173,12 +174,12 @@ mod tests {
     fn resource_and_non_resource_attributes_are_mutually_exclusive() {
         let both = json!({"spec": {"resourceAttributes": {}, "nonResourceAttributes": {"path": "/", "verb": "get"}}});
         assert_eq!(
-            messages(&create_self_access(&both)),
+            messages(&create_self_access(&both, Features::default())),
             [
                 r#"spec.nonResourceAttributes: Invalid value: {"Path":"/","Verb":"get"}: cannot be specified in combination with resourceAttributes"#
             ]
         );
-        assert_eq!(create_access(&json!({})).len(), 2);
+        assert_eq!(create_access(&json!({}), Features::default()).len(), 2);
     }
 
     #[test]
@@ -187,8 +188,8 @@ mod tests {
             "metadata": {"namespace": "a", "creationTimestamp": null},
             "spec": {"user": "u", "resourceAttributes": {"namespace": "b"}},
         });
-        assert_eq!(create_local_access(&review).len(), 1);
-        assert_eq!(create_access(&review)[0].field, "metadata");
+        assert_eq!(create_local_access(&review, Features::default()).len(), 1);
+        assert_eq!(create_access(&review, Features::default())[0].field, "metadata");
     }
 
     #[test]
@@ -196,7 +197,10 @@ mod tests {
         let attributes =
             json!({"fieldSelector": {}, "labelSelector": {"requirements": [{"key": "", "operator": "New"}]}});
         let review = json!({"spec": {"resourceAttributes": attributes}});
-        let fields: Vec<String> = create_self_access(&review).into_iter().map(|e| e.field).collect();
+        let fields: Vec<String> = create_self_access(&review, Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect();
         assert_eq!(fields[0], "spec.resourceAttributes.fieldSelector.requirements");
         assert_eq!(fields[1], "spec.resourceAttributes.labelSelector.requirements[0].key");
     }

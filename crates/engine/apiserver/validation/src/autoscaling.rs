@@ -1,6 +1,7 @@
 //! HorizontalPodAutoscaler validation, for `autoscaling/v1` and `autoscaling/v2`.
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 use crate::core::resource_names::container_name;
@@ -8,6 +9,7 @@ use crate::labels::check;
 use crate::names::{dns_label, path_segment};
 use crate::scalars::timing::NEGATIVE;
 use crate::shared::{self, Errors, group_version, not_negative, one_of};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 use engenho_apimachinery::quantity::Quantity;
 
@@ -39,17 +41,17 @@ struct Options {
 }
 
 /// Validates a HorizontalPodAutoscaler on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    spec(object, options(object, None))
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    spec(object, options(object, None), features)
 }
 
 /// Validates a HorizontalPodAutoscaler update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    spec(new, options(new, Some(old)))
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    spec(new, options(new, Some(old)), features)
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     let path = Path::Root.child("status");
     ["currentReplicas", "desiredReplicas"]
         .iter()
@@ -93,7 +95,7 @@ fn metrics(spec: &Value) -> Vec<Value> {
     metrics
 }
 
-fn spec(object: &Value, options: Options) -> Errors {
+fn spec(object: &Value, options: Options, features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -103,12 +105,17 @@ fn spec(object: &Value, options: Options) -> Errors {
         let detail = format!("must be greater than or equal to {}", options.replicas_min);
         errors.push(FieldError::invalid(path.child("minReplicas"), min, &detail));
     }
-    let mut wrong = |detail| errors.push(FieldError::invalid(path.child("maxReplicas"), max, detail));
+    let field = path.child("maxReplicas");
     if max < 1 {
-        wrong("must be greater than 0");
+        errors.push(match (since_1_36(features), max) {
+            (true, 0) => FieldError::required(field, "must be set and greater than 0"),
+            (true, _) => FieldError::invalid(field, max, "must be greater than or equal to 1"),
+            (false, _) => FieldError::invalid(field, max, "must be greater than 0"),
+        });
     }
     if min.is_some_and(|min| max < min) {
-        wrong("must be greater than or equal to `minReplicas`");
+        let detail = "must be greater than or equal to `minReplicas`";
+        errors.push(FieldError::invalid(field, max, detail));
     }
     errors.extend(reference(
         &spec["scaleTargetRef"],
@@ -374,7 +381,10 @@ mod tests {
     }
 
     fn fields(object: &Value) -> Vec<String> {
-        create(object).into_iter().map(|e| e.field).collect()
+        create(object, Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect()
     }
 
     #[test]
@@ -383,7 +393,7 @@ mod tests {
         assert_eq!(fields(&autoscaler(json!({"maxReplicas": 0}))), ["spec.maxReplicas"; 2]);
         let zero = autoscaler(json!({"minReplicas": 0}));
         assert_eq!(fields(&zero), ["spec.minReplicas", "spec.metrics"]);
-        assert_eq!(update(&zero, &zero).len(), 1);
+        assert_eq!(update(&zero, &zero, Features::default()).len(), 1);
     }
 
     #[test]

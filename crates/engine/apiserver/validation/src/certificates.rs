@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json::{items, optional_int, same, text, texts};
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
@@ -63,22 +64,22 @@ enum Subresource {
 }
 
 /// Validates a CertificateSigningRequest on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     validate(object, ValidationOptions::default())
 }
 
 /// Validates a CertificateSigningRequest update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
     changed(new, old, Subresource::Object)
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, old: &Value, _features: Features) -> Errors {
     changed(new, old, Subresource::Status)
 }
 
 /// Validates an update through the `approval` subresource.
-pub(crate) fn update_approval(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update_approval(new: &Value, old: &Value, _features: Features) -> Errors {
     changed(new, old, Subresource::Approval)
 }
 
@@ -328,8 +329,11 @@ mod tests {
     #[test]
     fn request_usages_and_signer_are_required() {
         let plain = request(json!([]));
-        assert_eq!(create(&plain), []);
-        let fields: Vec<String> = create(&json!({})).into_iter().map(|e| e.field).collect();
+        assert_eq!(create(&plain, Features::default()), []);
+        let fields: Vec<String> = create(&json!({}), Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect();
         assert_eq!(fields, ["spec.request", "spec.usages", "spec.signerName"]);
     }
 
@@ -337,11 +341,14 @@ mod tests {
     fn decision_is_set_only_through_approval_and_cannot_be_removed() {
         let approved = request(json!([{"type": "Approved", "status": "True"}]));
         let plain = request(json!([]));
-        assert!(update_approval(&approved, &plain).is_empty());
-        assert_eq!(update_status(&approved, &plain).len(), 1);
-        assert_eq!(update_approval(&plain, &approved).len(), 1);
+        assert!(update_approval(&approved, &plain, Features::default()).is_empty());
+        assert_eq!(update_status(&approved, &plain, Features::default()).len(), 1);
+        assert_eq!(update_approval(&plain, &approved, Features::default()).len(), 1);
         let both = json!([{"type": "Approved", "status": "True"}, {"type": "Denied", "status": "True"}]);
-        assert_eq!(update_approval(&request(both), &approved)[0].field, "status.conditions");
+        assert_eq!(
+            update_approval(&request(both), &approved, Features::default())[0].field,
+            "status.conditions"
+        );
     }
 
     #[test]
@@ -358,10 +365,10 @@ mod tests {
         let mut new = request(json!([]));
         new["status"]["certificate"] = json!("eA==");
         assert_eq!(
-            update_status(&new, &request(json!([])))[0].message,
+            update_status(&new, &request(json!([])), Features::default())[0].message,
             "Invalid value: \"<certificate data>\": must contain at least one CERTIFICATE PEM block"
         );
-        assert_eq!(update(&new, &request(json!([]))).len(), 2);
-        assert_eq!(update_status(&request(json!([])), &new).len(), 1);
+        assert_eq!(update(&new, &request(json!([])), Features::default()).len(), 2);
+        assert_eq!(update_status(&request(json!([])), &new, Features::default()).len(), 1);
     }
 }

@@ -1,6 +1,7 @@
 //! Lease validation.
 
 use engenho_apimachinery::json::{optional_int, optional_text, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
@@ -12,7 +13,7 @@ use crate::{FieldError, Path};
 const STRATEGIES: [&str; 1] = ["OldestEmulationVersion"];
 
 /// Validates a Lease on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -50,8 +51,8 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates a Lease update.
-pub(crate) fn update(new: &Value, _old: &Value) -> Errors {
-    create(new)
+pub(crate) fn update(new: &Value, _old: &Value, features: Features) -> Errors {
+    create(new, features)
 }
 
 #[cfg(test)]
@@ -61,11 +62,17 @@ mod tests {
 
     #[test]
     fn lease_spec_fields_are_validated() {
-        assert!(create(&json!({"spec": {"leaseDurationSeconds": 1, "leaseTransitions": 0}})).is_empty());
+        assert!(
+            create(
+                &json!({"spec": {"leaseDurationSeconds": 1, "leaseTransitions": 0}}),
+                Features::default()
+            )
+            .is_empty()
+        );
         let bad = json!({"spec": {"leaseDurationSeconds": 0, "leaseTransitions": -1, "preferredHolder": "x"}});
-        assert_eq!(update(&bad, &json!({})).len(), 3);
+        assert_eq!(update(&bad, &json!({}), Features::default()).len(), 3);
         assert_eq!(
-            create(&json!({"spec": {"strategy": "X"}}))[0].field,
+            create(&json!({"spec": {"strategy": "X"}}), Features::default())[0].field,
             "spec.strategy.strategy"
         );
     }

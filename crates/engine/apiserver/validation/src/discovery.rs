@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{count, given, items, optional_text, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::{check, labels};
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
-use crate::scalars::addresses::{ip, is_ipv6, legacy_ip, parse_legacy_ip};
+use crate::scalars::addresses::{ip, ip_check, is_ipv6, parse_legacy_ip};
 use crate::shared::{Errors, immutable};
 use crate::{FieldError, Path};
 
@@ -21,13 +22,13 @@ const ENDPOINTS_MAX: usize = 1000;
 const HINTS_MAX: usize = 8;
 
 /// Validates an EndpointSlice on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    validate(object, true)
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    validate(object, true, features)
 }
 
 /// Validates an EndpointSlice update. Unchanged endpoints are not checked again.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = validate(new, !same(&new["endpoints"], &old["endpoints"]));
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = validate(new, !same(&new["endpoints"], &old["endpoints"]), features);
     errors.extend(immutable(
         &new["addressType"],
         &old["addressType"],
@@ -36,7 +37,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn validate(object: &Value, with_endpoints: bool) -> Errors {
+fn validate(object: &Value, with_endpoints: bool, features: Features) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&object["addressType"]);
     if kind.is_empty() {
@@ -54,13 +55,13 @@ fn validate(object: &Value, with_endpoints: bool) -> Errors {
         errors.push(FieldError::too_many(path, endpoints.len(), ENDPOINTS_MAX));
     } else {
         for (i, one) in endpoints.iter().enumerate() {
-            errors.extend(endpoint(one, kind, &path.index(i)));
+            errors.extend(endpoint(one, kind, &path.index(i), features));
         }
     }
     errors
 }
 
-fn endpoint(endpoint: &Value, kind: &str, path: &Path<'_>) -> Errors {
+fn endpoint(endpoint: &Value, kind: &str, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let addresses_path = path.child("addresses");
     let addresses = items(&endpoint["addresses"]);
@@ -72,7 +73,7 @@ fn endpoint(endpoint: &Value, kind: &str, path: &Path<'_>) -> Errors {
     for (i, one) in addresses.iter().enumerate() {
         let (one, at) = (text(one), addresses_path.index(i));
         match kind {
-            "IPv4" | "IPv6" => errors.extend(address(one, kind, &addresses_path, &at)),
+            "IPv4" | "IPv6" => errors.extend(address(one, kind, &addresses_path, &at, features)),
             "FQDN" => errors.extend(domain(one, &at)),
             _ => {}
         }
@@ -115,8 +116,11 @@ fn endpoint(endpoint: &Value, kind: &str, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn address(one: &str, kind: &str, list: &Path<'_>, at: &Path<'_>) -> Errors {
-    let mut errors = check(if kind == "IPv6" { ip } else { legacy_ip }, one, at);
+fn address(one: &str, kind: &str, list: &Path<'_>, at: &Path<'_>, features: Features) -> Errors {
+    let mut errors = match kind {
+        "IPv6" => check(ip, one, at),
+        _ => check(ip_check(false, features), one, at),
+    };
     if !errors.is_empty() {
         return errors;
     }
@@ -227,9 +231,12 @@ mod tests {
 
     #[test]
     fn addresses_must_match_address_type() {
-        assert!(create(&slice("IPv4", "10.0.0.1")).is_empty());
-        assert!(create(&slice("FQDN", "a.b.")).is_empty());
-        assert_eq!(create(&slice("IPv4", "fd00::1"))[0].field, "endpoints[0].addresses");
+        assert!(create(&slice("IPv4", "10.0.0.1"), Features::default()).is_empty());
+        assert!(create(&slice("FQDN", "a.b."), Features::default()).is_empty());
+        assert_eq!(
+            create(&slice("IPv4", "fd00::1"), Features::default())[0].field,
+            "endpoints[0].addresses"
+        );
         for (kind, address) in [
             ("IPv4", "127.0.0.1"),
             ("IPv4", "169.254.1.1"),
@@ -237,18 +244,24 @@ mod tests {
             ("IPv6", "x"),
             ("FQDN", "a"),
         ] {
-            assert_eq!(create(&slice(kind, address)).len(), 1, "{address}");
+            assert_eq!(create(&slice(kind, address), Features::default()).len(), 1, "{address}");
         }
     }
 
     #[test]
     fn address_type_is_immutable() {
-        assert_eq!(update(&slice("FQDN", "a.b"), &slice("IPv4", "10.0.0.1")).len(), 1);
+        assert_eq!(
+            update(&slice("FQDN", "a.b"), &slice("IPv4", "10.0.0.1"), Features::default()).len(),
+            1
+        );
     }
 
     #[test]
     fn duplicate_port_name_and_unknown_protocol_are_rejected() {
         let ports = json!([{"name": "a", "protocol": "TCP"}, {"name": "a", "protocol": "X"}]);
-        assert_eq!(create(&json!({"addressType": "IPv4", "ports": ports})).len(), 2);
+        assert_eq!(
+            create(&json!({"addressType": "IPv4", "ports": ports}), Features::default()).len(),
+            2
+        );
     }
 }

@@ -1,6 +1,7 @@
 //! Bounded list of field errors, in the order in which they are found (upstream `field.ErrorList`).
 
 use engenho_apimachinery::json::same;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::scalars::timing;
@@ -9,9 +10,12 @@ use crate::{FieldError, Path};
 /// Maximum number of errors kept for one object.
 const KEPT_MAX: usize = 1000;
 
-/// The field errors collected so far.
+/// The field errors collected so far, and the feature gates that the checks follow.
 #[derive(Debug, Default)]
-pub struct Errors(Vec<FieldError>);
+pub struct Errors {
+    list: Vec<FieldError>,
+    features: Features,
+}
 
 impl Errors {
     /// Creates an empty list.
@@ -21,37 +25,50 @@ impl Errors {
 
     /// Runs `rule` and returns the errors it reports.
     pub fn of(rule: impl FnOnce(&mut Self)) -> Vec<FieldError> {
-        let mut errors = Self::new();
+        Self::with(Features::default(), rule)
+    }
+
+    /// Runs `rule` under these feature gates and returns the errors it reports.
+    pub(crate) fn with(features: Features, rule: impl FnOnce(&mut Self)) -> Vec<FieldError> {
+        let mut errors = Self {
+            list: Vec::new(),
+            features,
+        };
         rule(&mut errors);
-        errors.0
+        errors.list
+    }
+
+    /// Returns the version and feature gates that the checks follow.
+    pub(crate) fn features(&self) -> Features {
+        self.features
     }
 
     /// Returns the number of errors.
     pub fn count(&self) -> usize {
-        self.0.len()
+        self.list.len()
     }
 
     /// Returns true if there are no errors.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.list.is_empty()
     }
 
     /// Returns true if the limit is reached and further errors are dropped.
     pub fn is_full(&self) -> bool {
-        self.0.len() >= KEPT_MAX
+        self.list.len() >= KEPT_MAX
     }
 
     /// Adds an error, unless the list is full.
     pub fn push(&mut self, error: FieldError) {
         if !self.is_full() {
-            self.0.push(error);
+            self.list.push(error);
         }
     }
 
     /// Adds errors until the list is full.
     pub fn extend(&mut self, errors: impl IntoIterator<Item = FieldError>) {
-        let room = KEPT_MAX - self.0.len();
-        self.0.extend(errors.into_iter().take(room));
+        let room = KEPT_MAX - self.list.len();
+        self.list.extend(errors.into_iter().take(room));
     }
 
     /// Adds an `Invalid value` error.

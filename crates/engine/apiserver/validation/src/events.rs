@@ -1,6 +1,7 @@
 //! Validation of `events.k8s.io` Events. Upstream has one internal Event type and applies stricter rules to this group.
 
 use engenho_apimachinery::json::{given, int, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::gojson::{self, Shape};
@@ -41,7 +42,7 @@ const IMMUTABLE_FIELDS: [(&str, &str, Shape); 14] = [
 ];
 
 /// Validates an Event on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let mut errors = legacy(object);
     errors.extend(series(&object["series"]));
     if !given(&object["eventTime"]) {
@@ -67,7 +68,7 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates an Event update. Only `series` may change.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
     let mut errors = legacy(new);
     if !same(&new["series"], &old["series"]) {
         errors.extend(series(&new["series"]));
@@ -159,9 +160,12 @@ mod tests {
 
     #[test]
     fn event_time_type_and_namespace_are_required() {
-        assert!(create(&event()).is_empty());
+        assert!(create(&event(), Features::default()).is_empty());
         let empty = json!({"metadata": {"namespace": "n"}});
-        let fields: Vec<String> = create(&empty).into_iter().map(|e| e.field).collect();
+        let fields: Vec<String> = create(&empty, Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect();
         assert_eq!(fields, ["involvedObject.namespace", "eventTime", "type"]);
     }
 
@@ -169,8 +173,8 @@ mod tests {
     fn only_series_is_mutable() {
         let mut new = event();
         new["series"] = json!({"count": 2, "lastObservedTime": "2020-01-01T00:00:00.000000Z"});
-        assert!(update(&new, &event()).is_empty());
+        assert!(update(&new, &event(), Features::default()).is_empty());
         new["note"] = json!("x");
-        assert_eq!(update(&new, &event())[0].field, "message");
+        assert_eq!(update(&new, &event(), Features::default())[0].field, "message");
     }
 }

@@ -1,12 +1,14 @@
 //! FlowSchema and PriorityLevelConfiguration validation (API Priority and Fairness).
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, same, text, texts};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain};
 use crate::shared::Errors;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const PRECEDENCE_MAX: i64 = 10_000;
@@ -100,7 +102,7 @@ const LEVEL_SPEC: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a FlowSchema on create.
-pub(crate) fn create_schema(object: &Value) -> Errors {
+pub(crate) fn create_schema(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
     let path = Path::Root.child("spec");
@@ -114,12 +116,12 @@ pub(crate) fn create_schema(object: &Value) -> Errors {
 }
 
 /// Validates a FlowSchema update.
-pub(crate) fn update_schema(new: &Value, _old: &Value) -> Errors {
-    create_schema(new)
+pub(crate) fn update_schema(new: &Value, _old: &Value, features: Features) -> Errors {
+    create_schema(new, features)
 }
 
 /// Validates a status update of either kind.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     status(new)
 }
 
@@ -386,7 +388,7 @@ fn status(object: &Value) -> Errors {
 }
 
 /// Validates a PriorityLevelConfiguration on create.
-pub(crate) fn create_level(object: &Value) -> Errors {
+pub(crate) fn create_level(object: &Value, features: Features) -> Errors {
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
     let path = Path::Root.child("spec");
@@ -395,7 +397,7 @@ pub(crate) fn create_level(object: &Value) -> Errors {
         let detail = format!("annotation '{V1BETA3_ZERO_SHARES}' is forbidden");
         errors.push(FieldError::forbidden("metadata.annotations", &detail));
     }
-    errors.extend(level_spec(spec, name, &path));
+    errors.extend(level_spec(spec, name, &path, features));
     let detail = match name {
         // The `spec.exempt` field of the exempt level may be changed.
         "exempt" if text(&spec["type"]) != "Exempt" || given(&spec["limited"]) => {
@@ -412,8 +414,8 @@ pub(crate) fn create_level(object: &Value) -> Errors {
 }
 
 /// Validates a PriorityLevelConfiguration update.
-pub(crate) fn update_level(new: &Value, _old: &Value) -> Errors {
-    create_level(new)
+pub(crate) fn update_level(new: &Value, _old: &Value, features: Features) -> Errors {
+    create_level(new, features)
 }
 
 fn mandatory_level() -> Value {
@@ -421,7 +423,7 @@ fn mandatory_level() -> Value {
     json!({"type": "Limited", "limited": limited})
 }
 
-fn level_spec(spec: &Value, name: &str, path: &Path<'_>) -> Errors {
+fn level_spec(spec: &Value, name: &str, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let kind = text(&spec["type"]);
     if (name == "exempt") != (kind == "Exempt") {
@@ -446,11 +448,12 @@ fn level_spec(spec: &Value, name: &str, path: &Path<'_>) -> Errors {
             }
             let at = path.child("limited");
             if given(limited) {
-                errors.extend(limits(limited, &at));
+                errors.extend(limits(limited, &at, features));
             } else {
                 errors.push(FieldError::required(at, "must not be empty when type is Limited"));
             }
         }
+        "" if since_1_36(features) => errors.push(FieldError::required(path.child("type"), "")),
         other => {
             let kinds = ["Exempt", "Limited"];
             errors.push(FieldError::not_supported(path.child("type"), other, &kinds));
@@ -480,9 +483,13 @@ fn lendable(level: &Value, path: &Path<'_>) -> Errors {
     }
 }
 
-fn limits(limited: &Value, path: &Path<'_>) -> Errors {
+fn limits(limited: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = shares(limited, path);
-    errors.extend(limit_response(&limited["limitResponse"], &path.child("limitResponse")));
+    errors.extend(limit_response(
+        &limited["limitResponse"],
+        &path.child("limitResponse"),
+        features,
+    ));
     errors.extend(lendable(limited, path));
     if let Some(percent) = optional_int(&limited["borrowingLimitPercent"])
         && percent < 0
@@ -497,7 +504,7 @@ fn limits(limited: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn limit_response(response: &Value, path: &Path<'_>) -> Errors {
+fn limit_response(response: &Value, path: &Path<'_>, features: Features) -> Errors {
     let at = path.child("queuing");
     let queues = given(&response["queuing"]);
     match text(&response["type"]) {
@@ -511,6 +518,7 @@ fn limit_response(response: &Value, path: &Path<'_>) -> Errors {
             let detail = "must not be empty if limited.limitResponse.type is Limited";
             vec![FieldError::required(at, detail)]
         }
+        "" if since_1_36(features) => vec![FieldError::required(path.child("type"), "")],
         other => vec![FieldError::not_supported(
             path.child("type"),
             other,
@@ -562,16 +570,20 @@ mod tests {
     fn mandatory_flow_schemas_must_equal_fixed_spec() {
         for name in ["exempt", "catch-all"] {
             let mut schema = json!({"metadata": {"name": name}, "spec": mandatory_schema(name).unwrap()});
-            assert!(create_schema(&schema).is_empty(), "{name}");
+            assert!(create_schema(&schema, Features::default()).is_empty(), "{name}");
             schema["spec"]["rules"] = json!([]);
-            assert!(create_schema(&schema)[0].message.contains("must equal the fixed value"));
+            assert!(
+                create_schema(&schema, Features::default())[0]
+                    .message
+                    .contains("must equal the fixed value")
+            );
         }
     }
 
     #[test]
     fn flow_schema_requires_priority_level_and_known_distinguisher() {
         let schema = json!({"spec": {"matchingPrecedence": 1, "distinguisherMethod": {"type": "X"}}});
-        let errors = create_schema(&schema);
+        let errors = create_schema(&schema, Features::default());
         assert_eq!(
             errors[1].message,
             r#"Unsupported value: {"Type":"X"}: supported values: "ByNamespace", "ByUser""#
@@ -592,7 +604,9 @@ mod tests {
 
     #[test]
     fn priority_level_spec_is_validated() {
-        let level = |name: &str, spec: Value| create_level(&json!({"metadata": {"name": name}, "spec": spec}));
+        let level = |name: &str, spec: Value| {
+            create_level(&json!({"metadata": {"name": name}, "spec": spec}), Features::default())
+        };
         assert!(level("catch-all", mandatory_level()).is_empty());
         assert!(level("exempt", json!({"type": "Exempt", "exempt": {"lendablePercent": 5}})).is_empty());
         assert_eq!(level("a", json!({"type": "Exempt"})).len(), 1);

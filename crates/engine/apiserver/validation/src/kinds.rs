@@ -2,6 +2,7 @@
 
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::{
@@ -10,9 +11,9 @@ use crate::{
     scheduling, storage,
 };
 
-type Create = fn(&Value) -> Vec<FieldError>;
+type Create = fn(&Value, Features) -> Vec<FieldError>;
 /// Takes the new object, then the stored one.
-type Update = fn(&Value, &Value) -> Vec<FieldError>;
+type Update = fn(&Value, &Value, Features) -> Vec<FieldError>;
 
 /// The validation of one kind, except its metadata.
 pub(crate) struct Validation {
@@ -41,6 +42,7 @@ pub(crate) fn of(group: &str, version: &str, plural: &str) -> &'static Validatio
 #[cfg(test)]
 mod tests {
     use engenho_catalog::{Catalog, Verb, declarations};
+    use engenho_features::{Features, KubernetesVersion};
     use proptest::prelude::*;
     use serde_json::{Value, json};
 
@@ -98,13 +100,14 @@ mod tests {
 
     proptest! {
         #[test]
-        fn validation_never_panics(spec in values(), other in values()) {
+        fn validation_never_panics(spec in values(), other in values(), known in 0..KubernetesVersion::KNOWN.len()) {
+            let features = Features::for_version(KubernetesVersion::KNOWN[known]);
             for (new, old) in [(json!({"spec": spec, "status": other}), json!({"spec": other})), (spec, other)] {
                 for (_, validation) in declarations::iter(VALIDATIONS) {
-                    let _ = validation.create.map(|rules| rules(&new));
-                    let _ = validation.update.map(|rules| rules(&new, &old));
+                    let _ = validation.create.map(|rules| rules(&new, features));
+                    let _ = validation.update.map(|rules| rules(&new, &old, features));
                     for (_, rules) in validation.subresources {
-                        let _ = rules(&new, &old);
+                        let _ = rules(&new, &old, features);
                     }
                 }
             }

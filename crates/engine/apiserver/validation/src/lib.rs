@@ -1,5 +1,5 @@
 //! Validation of built-in kinds: pure functions over JSON, with one module per API group. Field paths, reasons,
-//! messages and their order match Kubernetes 1.34, so that the Status bodies are identical. The API server validates
+//! messages and their order match upstream's, so that the Status bodies are identical. The API server validates
 //! the object's own metadata.
 
 mod admissionregistration;
@@ -35,37 +35,101 @@ mod scheduling;
 pub mod shapes;
 mod shared;
 mod storage;
+mod versions;
 
 #[cfg(test)]
 mod properties;
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod version_tests;
 
 #[allow(deprecated)]
 pub use compat::{get, go_quoted, html_safe};
 pub use engenho_cel::pattern_states;
+use engenho_features::{Feature, Features};
 pub use field::{FieldError, Path};
 use serde_json::Value;
 
-/// Validates that a Service's `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent with each other.
+/// The validation of one Kubernetes version and its feature gates.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Validator {
+    features: Features,
+}
+
+impl Validator {
+    /// Returns the validation of a cluster with these feature gates.
+    pub fn new(features: Features) -> Self {
+        Self { features }
+    }
+
+    /// Returns the check for the names of a resource's objects.
+    pub fn name_check(&self, group: &str, plural: &str) -> names::NameCheck {
+        match (group, plural) {
+            ("", "services") if self.features.enabled(Feature::RelaxedServiceNameValidation) => names::dns_label,
+            _ => names::check_of(group, plural),
+        }
+    }
+
+    /// Converts the messages of the checks in [`names`] and [`labels`] to this version's wording.
+    pub fn reworded(&self, mut errors: Vec<FieldError>) -> Vec<FieldError> {
+        if versions::since_1_36(self.features) {
+            errors.iter_mut().for_each(versions::reword_label_error);
+        }
+        errors
+    }
+
+    /// Validates that a Service's `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent with each other.
+    pub fn service_addresses(&self, service: &Value, old: Option<&Value>) -> Vec<FieldError> {
+        let old = old.unwrap_or(&Value::Null);
+        errors::Errors::with(self.features, |errors| core::service_ips::related(service, old, errors))
+    }
+
+    /// Validates an object on create. The object must already be defaulted.
+    pub fn create(&self, group: &str, version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
+        let rules = kinds::of(group, version, plural).create;
+        rules.map_or_else(Vec::new, |rules| self.reworded(rules(object, self.features)))
+    }
+
+    /// Validates an update from `old` to `new`.
+    pub fn update(&self, group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
+        let rules = kinds::of(group, version, plural).update;
+        rules.map_or_else(Vec::new, |rules| self.reworded(rules(new, old, self.features)))
+    }
+
+    /// Validates an update through a subresource. If the subresource has its own kind (`binding`, `eviction`), `new` is the
+    /// request body.
+    pub fn update_subresource(
+        &self,
+        group: &str,
+        version: &str,
+        plural: &str,
+        subresource: &str,
+        new: &Value,
+        old: &Value,
+    ) -> Vec<FieldError> {
+        let mut subresources = kinds::of(group, version, plural).subresources.iter();
+        let found = subresources.find(|(name, _)| *name == subresource);
+        found.map_or_else(Vec::new, |(_, rules)| self.reworded(rules(new, old, self.features)))
+    }
+}
+
+/// Calls [`Validator::service_addresses`] for Kubernetes 1.34.
 pub fn service_addresses(service: &Value) -> Vec<FieldError> {
-    errors::Errors::of(|errors| core::service_ips::related(service, errors))
+    Validator::default().service_addresses(service, None)
 }
 
-/// Validates an object on create. The object must already be defaulted.
+/// Calls [`Validator::create`] for Kubernetes 1.34.
 pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<FieldError> {
-    let rules = kinds::of(group, version, plural).create;
-    rules.map_or_else(Vec::new, |rules| rules(object))
+    Validator::default().create(group, version, plural, object)
 }
 
-/// Validates an update from `old` to `new`.
+/// Calls [`Validator::update`] for Kubernetes 1.34.
 pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<FieldError> {
-    let rules = kinds::of(group, version, plural).update;
-    rules.map_or_else(Vec::new, |rules| rules(new, old))
+    Validator::default().update(group, version, plural, new, old)
 }
 
-/// Validates an update through a subresource. If the subresource has its own kind (`binding`, `eviction`), `new` is the
-/// request body.
+/// Calls [`Validator::update_subresource`] for Kubernetes 1.34.
 pub fn update_subresource(
     group: &str,
     version: &str,
@@ -74,7 +138,5 @@ pub fn update_subresource(
     new: &Value,
     old: &Value,
 ) -> Vec<FieldError> {
-    let mut subresources = kinds::of(group, version, plural).subresources.iter();
-    let found = subresources.find(|(name, _)| *name == subresource);
-    found.map_or_else(Vec::new, |(_, rules)| rules(new, old))
+    Validator::default().update_subresource(group, version, plural, subresource, new, old)
 }

@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use engenho_apimachinery::json::{given, items, text};
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 use crate::core::pod::options::Options;
@@ -11,6 +12,7 @@ use crate::gojson::{self, Shape};
 use crate::labels::{check, labels};
 use crate::names::dns_label;
 use crate::shared::{Errors, immutable};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const TOLERATION: Shape = Shape::Struct(&[
@@ -22,9 +24,12 @@ const TOLERATION: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a RuntimeClass on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
     let root = Path::Root;
-    let mut errors = check(dns_label, text(&object["handler"]), &root.child("handler"));
+    let mut errors = match text(&object["handler"]) {
+        "" if since_1_36(features) => vec![FieldError::required("handler", "")],
+        handler => check(dns_label, handler, &root.child("handler")),
+    };
     if given(&object["overhead"]) {
         let limits = json!({"limits": object["overhead"]["podFixed"]});
         let path = root.child("overhead");
@@ -33,14 +38,14 @@ pub(crate) fn create(object: &Value) -> Errors {
         }));
     }
     if given(&object["scheduling"]) {
-        errors.extend(placement(&object["scheduling"], &root.child("scheduling")));
+        errors.extend(placement(&object["scheduling"], &root.child("scheduling"), features));
     }
     errors
 }
 
 /// Validates a RuntimeClass update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = create(new);
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = create(new, features);
     errors.extend(immutable(
         &new["handler"],
         &old["handler"],
@@ -49,13 +54,17 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-fn placement(placement: &Value, path: &Path<'_>) -> Errors {
+fn placement(placement: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = labels(&placement["nodeSelector"], &path.child("nodeSelector"));
     let at = path.child("tolerations");
     let list = &placement["tolerations"];
-    // Upstream also repeats the field name in the path.
-    let within = at.child("tolerations");
-    errors.extend(crate::errors::Errors::of(|errors| {
+    // Kubernetes 1.34 repeats the field name in the path.
+    let within = if since_1_36(features) {
+        at
+    } else {
+        at.child("tolerations")
+    };
+    errors.extend(crate::errors::Errors::with(features, |errors| {
         scheduling::tolerations(list, &within, errors)
     }));
     let mut seen = HashSet::new();
@@ -79,9 +88,12 @@ mod tests {
 
     #[test]
     fn handler_is_required_and_immutable() {
-        assert!(create(&json!({"handler": "runc"})).is_empty());
-        assert_eq!(create(&json!({})).len(), 1);
-        assert_eq!(update(&json!({"handler": "a"}), &json!({"handler": "b"})).len(), 1);
+        assert!(create(&json!({"handler": "runc"}), Features::default()).is_empty());
+        assert_eq!(create(&json!({}), Features::default()).len(), 1);
+        assert_eq!(
+            update(&json!({"handler": "a"}), &json!({"handler": "b"}), Features::default()).len(),
+            1
+        );
     }
 
     #[test]
@@ -92,7 +104,10 @@ mod tests {
             "overhead": {"podFixed": {"cpu": "-1"}},
             "scheduling": {"tolerations": [toleration, toleration, {"operator": "X"}]},
         });
-        let fields: Vec<String> = create(&class).into_iter().map(|e| e.field).collect();
+        let fields: Vec<String> = create(&class, Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect();
         assert_eq!(
             fields,
             [

@@ -1,6 +1,7 @@
 //! PodDisruptionBudget validation.
 
 use engenho_apimachinery::json::given;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::Path;
@@ -17,17 +18,17 @@ const SPEC: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a PodDisruptionBudget on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     validate(&object["spec"], false)
 }
 
 /// Validates a PodDisruptionBudget update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
     validate(&new["spec"], has_invalid_value(&old["spec"]["selector"]))
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     let status = &new["status"];
     let path = Path::Root.child("status");
     let mut errors = conditions(&status["conditions"], &path.child("conditions"));
@@ -65,18 +66,23 @@ mod tests {
     #[test]
     fn min_available_and_max_unavailable_are_mutually_exclusive() {
         let budget = json!({"spec": {"minAvailable": 1, "maxUnavailable": "200%"}});
-        let errors = create(&budget);
+        let errors = create(&budget, Features::default());
         assert!(errors[0].message.starts_with(
             r#"Invalid value: {"MinAvailable":1,"Selector":null,"MaxUnavailable":"200%","UnhealthyPodEvictionPolicy":null}"#
         ));
         assert_eq!(errors[1].field, "spec.maxUnavailable");
-        assert!(create(&json!({"spec": {"minAvailable": "50%"}})).is_empty());
+        assert!(create(&json!({"spec": {"minAvailable": "50%"}}), Features::default()).is_empty());
     }
 
     #[test]
     fn negative_status_counts_are_rejected() {
         assert_eq!(
-            update_status(&json!({"status": {"currentHealthy": -1}}), &json!({})).len(),
+            update_status(
+                &json!({"status": {"currentHealthy": -1}}),
+                &json!({}),
+                Features::default()
+            )
+            .len(),
             1
         );
     }

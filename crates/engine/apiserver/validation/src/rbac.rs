@@ -2,11 +2,13 @@
 
 use engenho_apimachinery::json::{given, items, same, text};
 use engenho_apimachinery::json_selector;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::gojson::{self, Shape};
 use crate::labels::{self, check};
 use crate::names;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 type Errors = Vec<FieldError>;
@@ -23,13 +25,15 @@ pub(crate) fn create(plural: &str, object: &Value) -> Errors {
     validate(plural, object, false)
 }
 
-/// Validates an update of a role or binding. As upstream does, it checks the object twice.
-pub(crate) fn update(plural: &str, new: &Value, old: &Value) -> Errors {
+/// Validates an update of a role or binding. Kubernetes 1.34 checks the object twice.
+pub(crate) fn update(plural: &str, new: &Value, old: &Value, features: Features) -> Errors {
     let lenient = items(&old["aggregationRule"]["clusterRoleSelectors"])
         .iter()
         .any(labels::has_invalid_value);
     let mut errors = validate(plural, new, lenient);
-    errors.extend(errors.clone());
+    if !since_1_36(features) {
+        errors.extend(errors.clone());
+    }
     if !same(&new["roleRef"], &old["roleRef"]) {
         errors.push(gojson::invalid(
             "roleRef",
@@ -193,12 +197,12 @@ mod tests {
     #[test]
     fn role_ref_is_immutable() {
         let binding = |name: &str| json!({"roleRef": {"apiGroup": GROUP, "kind": "Role", "name": name}});
-        let errors = update("rolebindings", &binding("b"), &binding("a"));
+        let errors = update("rolebindings", &binding("b"), &binding("a"), Features::default());
         assert_eq!(
             errors[0].message,
             r#"Invalid value: {"APIGroup":"rbac.authorization.k8s.io","Kind":"Role","Name":"b"}: cannot change roleRef"#
         );
-        assert!(update("rolebindings", &binding("a"), &binding("a")).is_empty());
+        assert!(update("rolebindings", &binding("a"), &binding("a"), Features::default()).is_empty());
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! PriorityClass validation.
 
 use engenho_apimachinery::json::{flag, int, optional_text, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::shared::{Errors, immutable};
@@ -15,7 +16,7 @@ const SYSTEM_CLASSES: [(&str, i64); 2] = [
 ];
 
 /// Validates a PriorityClass on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let mut errors = Errors::new();
     let name = text(&object["metadata"]["name"]);
     let value = int(&object["value"]);
@@ -51,7 +52,7 @@ fn system_class_error(name: &str, value: i64, default: bool) -> Option<String> {
 }
 
 /// Validates a PriorityClass update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
     let mut errors = Errors::new();
     if int(&new["value"]) != int(&old["value"]) {
         errors.push(FieldError::forbidden("value", "may not be changed in an update."));
@@ -69,19 +70,22 @@ mod tests {
     #[test]
     fn system_names_and_values_are_reserved() {
         let class = |name: &str, value: i64| json!({"metadata": {"name": name}, "value": value});
-        assert!(create(&class("a", USER_PRIORITY_MAX)).is_empty());
-        assert!(create(&class("system-node-critical", 2_000_001_000)).is_empty());
+        assert!(create(&class("a", USER_PRIORITY_MAX), Features::default()).is_empty());
+        assert!(create(&class("system-node-critical", 2_000_001_000), Features::default()).is_empty());
         for (name, value) in [
             ("a", USER_PRIORITY_MAX + 1),
             ("system-x", 1),
             ("system-node-critical", 1),
         ] {
-            assert_eq!(create(&class(name, value)).len(), 1, "{name}");
+            assert_eq!(create(&class(name, value), Features::default()).len(), 1, "{name}");
         }
     }
 
     #[test]
     fn value_is_immutable() {
-        assert_eq!(update(&json!({"value": 2}), &json!({"value": 1})).len(), 1);
+        assert_eq!(
+            update(&json!({"value": 2}), &json!({"value": 1}), Features::default()).len(),
+            1
+        );
     }
 }

@@ -2,10 +2,12 @@
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_text, same, text};
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::names::{self, dns_subdomain, qualified};
 use crate::scalars::formats::port_number;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 /// A list of field errors.
@@ -92,10 +94,13 @@ fn is_reason(reason: &str) -> bool {
 }
 
 /// Validates the name of a CSI or DRA driver (upstream `ValidateCSIDriverName`).
-pub(crate) fn driver_name(name: &str, path: &Path<'_>) -> Errors {
+pub(crate) fn driver_name(name: &str, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     if name.is_empty() {
         errors.push(FieldError::required(path, ""));
+        if since_1_36(features) {
+            return errors;
+        }
     }
     if name.len() > 63 {
         errors.push(FieldError::too_long(path, 63));

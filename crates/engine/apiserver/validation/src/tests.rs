@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 
 use crate::{FieldError, create, update, update_subresource};
 
-fn fields(errors: Vec<FieldError>) -> Vec<String> {
+pub(crate) fn fields(errors: Vec<FieldError>) -> Vec<String> {
     errors.into_iter().map(|error| error.field).collect()
 }
 
 /// Returns a valid pod with extra fields merged into its spec and its container.
-fn pod(spec: Value, container: Value) -> Value {
+pub(crate) fn pod(spec: Value, container: Value) -> Value {
     let mut pod = json!({"metadata": {"name": "p"}, "spec": {
         "restartPolicy": "Always", "dnsPolicy": "Default", "terminationGracePeriodSeconds": 1,
         "containers": [{"name": "c", "image": "i", "imagePullPolicy": "Never", "terminationMessagePolicy": "File"}]}});

@@ -1,6 +1,9 @@
-//! Warnings for Nodes, RuntimeClasses and ServiceAccounts.
+//! Warnings for Nodes, ResourceQuotas, ResourceSlices, RuntimeClasses and ServiceAccounts.
 
-use engenho_apimachinery::json::{given, is_empty, texts};
+use engenho_apimachinery::json::{given, is_empty, text, texts};
+use engenho_apimachinery::quantity::Quantity;
+use engenho_apimachinery::quote::go_quoted;
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::{addresses, labels};
@@ -45,6 +48,39 @@ pub(crate) fn update_account(new: &Value, old: &Value) -> Vec<String> {
     } else {
         Vec::new()
     }
+}
+
+/// Returns the warnings for a ResourceQuota on create.
+pub(crate) fn create_quota(quota: &Value, features: Features) -> Vec<String> {
+    if features.version() < KubernetesVersion::V1_36 {
+        return Vec::new();
+    }
+    let hard = &quota["spec"]["hard"];
+    let warning = |name: &str| {
+        let (mut requests, limits) = (format!("requests.{name}"), format!("limits.{name}"));
+        if !given(&hard[&requests]) && matches!(name, "cpu" | "memory") {
+            requests = name.to_owned();
+        }
+        let (request, limit) = (Quantity::of(hard.get(&requests)?), Quantity::of(hard.get(&limits)?));
+        (request > limit)
+            .then(|| format!("ResourceQuota {requests} ({request}) should be less than {limits} ({limit})"))
+    };
+    ["cpu", "memory", "storage", "ephemeral-storage"]
+        .into_iter()
+        .filter_map(warning)
+        .collect()
+}
+
+/// Returns the warnings for a ResourceSlice.
+pub(crate) fn resource_slice(slice: &Value, features: Features) -> Vec<String> {
+    let driver = text(&slice["spec"]["driver"]);
+    if features.version() < KubernetesVersion::V1_36 || !driver.contains(char::is_uppercase) {
+        return Vec::new();
+    }
+    let driver = go_quoted(driver);
+    vec![format!(
+        "spec.driver: driver names should be lowercase; {driver} contains uppercase characters"
+    )]
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
 //! API warnings (`Warning` response headers) for objects that are accepted but deprecated or probably wrong. Pure
-//! functions over JSON. The messages and their order match Kubernetes 1.34. The API server itself warns about
+//! functions over JSON. The messages and their order match upstream's. The API server itself warns about
 //! deprecated kinds and versions.
 
 mod addresses;
@@ -22,15 +22,16 @@ use std::collections::BTreeSet;
 
 use engenho_catalog::declarations::{self, Declared};
 use engenho_catalog::declared;
+use engenho_features::Features;
 use serde_json::Value;
 
 pub use self::pod::apparmor::profile as apparmor_profile;
 
 /// The warnings of one kind.
 struct Warnings {
-    create: Option<fn(&Value) -> Vec<String>>,
+    create: Option<fn(&Value, Features) -> Vec<String>>,
     /// Takes the new object, then the stored one.
-    update: Option<fn(&Value, &Value) -> Vec<String>>,
+    update: Option<fn(&Value, &Value, Features) -> Vec<String>>,
     /// The subresources that warn, by name.
     subresources: &'static [(&'static str, fn(&Value) -> Vec<String>)],
 }
@@ -51,30 +52,66 @@ fn of(group: &str, version: &str, plural: &str) -> &'static Warnings {
     declarations::find(WARNINGS, group, version, plural).unwrap_or(&Warnings::NONE)
 }
 
-/// Returns the warnings for a create. The object must already be defaulted and admitted.
+/// The warnings of one Kubernetes version and its feature gates.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Warner {
+    features: Features,
+}
+
+impl Warner {
+    /// Returns the warnings of a cluster with these feature gates.
+    pub fn new(features: Features) -> Self {
+        Self { features }
+    }
+
+    /// Returns the warnings for a create. The object must already be defaulted and admitted.
+    pub fn create(&self, group: &str, version: &str, plural: &str, object: &Value) -> Vec<String> {
+        let rules = of(group, version, plural).create;
+        rules.map_or_else(Vec::new, |rules| unique(rules(object, self.features)))
+    }
+
+    /// Returns the warnings for an update. Kinds that warn only on a spec change detect it by comparing generations.
+    pub fn update(&self, group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
+        let rules = of(group, version, plural).update;
+        rules.map_or_else(Vec::new, |rules| unique(rules(new, old, self.features)))
+    }
+
+    /// Returns the warnings for an update through a subresource.
+    pub fn update_subresource(
+        &self,
+        group: &str,
+        version: &str,
+        plural: &str,
+        subresource: &str,
+        new: &Value,
+        _old: &Value,
+    ) -> Vec<String> {
+        let mut subresources = of(group, version, plural).subresources.iter();
+        let found = subresources.find(|(name, _)| *name == subresource);
+        found.map_or_else(Vec::new, |(_, rules)| unique(rules(new)))
+    }
+}
+
+/// Calls [`Warner::create`] for Kubernetes 1.34.
 pub fn create(group: &str, version: &str, plural: &str, object: &Value) -> Vec<String> {
-    let rules = of(group, version, plural).create;
-    rules.map_or_else(Vec::new, |rules| unique(rules(object)))
+    Warner::default().create(group, version, plural, object)
 }
 
-/// Returns the warnings for an update. Kinds that warn only on a spec change detect it by comparing generations.
+/// Calls [`Warner::update`] for Kubernetes 1.34.
 pub fn update(group: &str, version: &str, plural: &str, new: &Value, old: &Value) -> Vec<String> {
-    let rules = of(group, version, plural).update;
-    rules.map_or_else(Vec::new, |rules| unique(rules(new, old)))
+    Warner::default().update(group, version, plural, new, old)
 }
 
-/// Returns the warnings for an update through a subresource.
+/// Calls [`Warner::update_subresource`] for Kubernetes 1.34.
 pub fn update_subresource(
     group: &str,
     version: &str,
     plural: &str,
     subresource: &str,
     new: &Value,
-    _old: &Value,
+    old: &Value,
 ) -> Vec<String> {
-    let mut subresources = of(group, version, plural).subresources.iter();
-    let found = subresources.find(|(name, _)| *name == subresource);
-    found.map_or_else(Vec::new, |(_, rules)| unique(rules(new)))
+    Warner::default().update_subresource(group, version, plural, subresource, new, old)
 }
 
 /// Returns the warnings for a create or update of a custom resource.
@@ -93,4 +130,54 @@ fn unique(mut warnings: Vec<String>) -> Vec<String> {
     let mut seen = BTreeSet::new();
     warnings.retain(|warning| seen.insert(warning.clone()));
     warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use engenho_features::{Features, KubernetesVersion};
+    use serde_json::json;
+
+    use super::{Warner, create};
+
+    #[test]
+    fn warnings_of_1_36_are_absent_in_1_34() {
+        let warner = Warner::new(Features::for_version(KubernetesVersion::V1_36));
+        for (group, plural, spec, start) in [
+            (
+                "",
+                "services",
+                json!({"externalIPs": ["192.0.2.1"]}),
+                "spec.externalIPs is deprecated",
+            ),
+            (
+                "",
+                "services",
+                json!({"trafficDistribution": "PreferClose"}),
+                "spec.trafficDistribution",
+            ),
+            (
+                "",
+                "resourcequotas",
+                json!({"hard": {"cpu": "2", "limits.cpu": "1"}}),
+                "ResourceQuota cpu (2) should be less than limits.cpu (1)",
+            ),
+            (
+                "storage.k8s.io",
+                "csidrivers",
+                json!({"tokenRequests": [{"audience": "a"}]}),
+                "spec.serviceAccountTokenInSecrets is unset",
+            ),
+            (
+                "resource.k8s.io",
+                "resourceslices",
+                json!({"driver": "A.example.com"}),
+                "spec.driver",
+            ),
+        ] {
+            let object = json!({"spec": spec});
+            assert!(create(group, "v1", plural, &object).is_empty(), "{start}");
+            let warnings = warner.create(group, "v1", plural, &object);
+            assert!(warnings.len() == 1 && warnings[0].starts_with(start), "{warnings:?}");
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! Warnings for Services, Endpoints, EndpointSlices, Ingresses and NetworkPolicies.
 
 use engenho_apimachinery::json::{given, is_empty, items, text, texts};
+use engenho_features::{Features, KubernetesVersion};
 use serde_json::Value;
 
 use crate::addresses;
@@ -12,7 +13,7 @@ const ENDPOINTS_MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const SLICE_MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 
 /// Returns the warnings for a Service.
-pub(crate) fn service(service: &Value) -> Vec<String> {
+pub(crate) fn service(service: &Value, features: Features) -> Vec<String> {
     let mut warnings = Vec::new();
     let spec = &service["spec"];
     if given(&service["metadata"]["annotations"][HINTS]) {
@@ -38,14 +39,22 @@ pub(crate) fn service(service: &Value) -> Vec<String> {
         }
     }
     list(spec, "externalIPs", addresses::ip, &mut warnings);
+    let is_name = kind == "ExternalName";
+    let since_1_36 = features.version() >= KubernetesVersion::V1_36;
+    if since_1_36 && !is_empty(&spec["externalIPs"]) && !headless && !is_name {
+        warnings.push("spec.externalIPs is deprecated and may no longer be implemented in some clusters".into());
+    }
     addresses::ip("spec.loadBalancerIP", text(&spec["loadBalancerIP"]), &mut warnings);
     list(spec, "loadBalancerSourceRanges", addresses::cidr, &mut warnings);
-    let is_name = kind == "ExternalName";
+
     if is_name && !is_empty(&spec["externalIPs"]) {
         warnings.push("spec.externalIPs is ignored when spec.type is \"ExternalName\"".into());
     }
     if !is_name && !is_empty(&spec["externalName"]) {
         warnings.push("spec.externalName is ignored when spec.type is not \"ExternalName\"".into());
+    }
+    if since_1_36 && spec["trafficDistribution"] == "PreferClose" {
+        warnings.push("spec.trafficDistribution: \"PreferClose\" is deprecated; use \"PreferSameZone\"".into());
     }
     warnings
 }
@@ -151,7 +160,7 @@ mod tests {
 
     #[test]
     fn service_warns_about_ignored_and_deprecated_fields() {
-        let of = |spec: Value| service(&json!({"spec": spec}));
+        let of = |spec: Value| service(&json!({"spec": spec}), Features::default());
         assert!(of(json!({"type": "ClusterIP", "clusterIP": "None", "sessionAffinity": "None"})).is_empty());
         assert!(of(json!({"type": "ExternalName", "externalName": "a.example"})).is_empty());
         assert_eq!(
@@ -181,7 +190,7 @@ mod tests {
         );
         let hinted = json!({"metadata": {"annotations": {HINTS: "Auto"}}, "spec": {"type": "ExternalName", "externalIPs": ["192.0.2.1"]}});
         assert_eq!(
-            service(&hinted),
+            service(&hinted, Features::default()),
             [
                 "annotation service.kubernetes.io/topology-aware-hints is deprecated, please use service.kubernetes.io/topology-mode instead",
                 "spec.externalIPs is ignored when spec.type is \"ExternalName\"",

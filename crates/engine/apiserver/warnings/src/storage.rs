@@ -1,6 +1,7 @@
-//! Warnings for PersistentVolumes, PersistentVolumeClaims, StorageClasses and CSIStorageCapacities.
+//! Warnings for PersistentVolumes, PersistentVolumeClaims, StorageClasses, CSIDrivers and CSIStorageCapacities.
 
-use engenho_apimachinery::json::{given, items, text};
+use engenho_apimachinery::json::{given, items, same, text};
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use crate::{amounts, labels};
@@ -93,6 +94,17 @@ pub(crate) fn capacity(capacity: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
     labels::in_selector(&capacity["nodeTopology"], "nodeTopology", &mut warnings);
     warnings
+}
+
+/// Returns the warnings for a CSIDriver. `old` is null on create.
+pub(crate) fn driver(new: &Value, old: &Value, features: Features) -> Vec<String> {
+    const UNSET: &str = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to prevent possible logging of tokens in volume attributes";
+    let requests = &new["spec"]["tokenRequests"];
+    let warns = features.enabled(Feature::CSIServiceAccountTokenSecrets)
+        && !items(requests).is_empty()
+        && !same(requests, &old["spec"]["tokenRequests"])
+        && !given(&new["spec"]["serviceAccountTokenInSecrets"]);
+    Vec::from_iter(warns.then(|| UNSET.to_owned()))
 }
 
 #[cfg(test)]

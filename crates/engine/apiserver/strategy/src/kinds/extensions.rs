@@ -1,7 +1,7 @@
 //! Strategies of the kinds that extend the API: CRDs, custom resources, APIServices, admission webhooks and policies.
 
 use engenho_crd::conditions;
-use engenho_features::Feature;
+use engenho_features::{Feature, KubernetesVersion};
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -36,6 +36,19 @@ pub(super) const CUSTOM_RESOURCE_WITH_STATUS: Kind = Kind {
 };
 
 pub(super) const CUSTOM_RESOURCE_DEFINITION: Kind = Kind {
+    variant: Some(|features| {
+        (features.version() >= KubernetesVersion::V1_36).then_some(&CUSTOM_RESOURCE_DEFINITION_1_36)
+    }),
+    ..CUSTOM_RESOURCE_DEFINITION_1_34
+};
+
+/// Field managers own the metadata that they change through `/status`.
+const CUSTOM_RESOURCE_DEFINITION_1_36: Kind = Kind {
+    subresources: &[Subresource::STATUS],
+    ..CUSTOM_RESOURCE_DEFINITION_1_34
+};
+
+const CUSTOM_RESOURCE_DEFINITION_1_34: Kind = Kind {
     generation: Generation::SPEC,
     gates: &[Gate::new(
         Feature::CRDObservedGenerationTracking,

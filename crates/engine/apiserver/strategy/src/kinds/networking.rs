@@ -1,5 +1,6 @@
 //! Strategies of Services, Endpoints, EndpointSlices and the kinds in `networking.k8s.io`.
 
+use engenho_features::{Feature, KubernetesVersion};
 use serde_json::{Value, json};
 
 use crate::generation::{self, Generation};
@@ -58,11 +59,27 @@ pub(super) const SPEC_ONLY: Kind = Kind {
     ..Kind::DEFAULT
 };
 
-/// As in Kubernetes 1.34, the main resource can write the status too, and no field is reset for field managers.
+/// In Kubernetes 1.34, the main resource can write the status too, and no field is reset for field managers.
 pub(super) const SERVICE_CIDR: Kind = Kind {
+    variant: Some(
+        |features| match features.enabled(Feature::ServiceCIDRStatusFieldWiping) {
+            true => Some(&SERVICE_CIDR_WIPING_STATUS),
+            false => (features.version() >= KubernetesVersion::V1_36).then_some(&SERVICE_CIDR_1_36),
+        },
+    ),
     subresources: &[Subresource {
         reset_fields: &[],
         ..Subresource::STATUS_ONLY
     }],
     ..Kind::DEFAULT
+};
+
+const SERVICE_CIDR_1_36: Kind = Kind {
+    subresources: &[Subresource::STATUS_ONLY],
+    ..Kind::DEFAULT
+};
+
+const SERVICE_CIDR_WIPING_STATUS: Kind = Kind {
+    status: Status::EMPTY,
+    ..SERVICE_CIDR_1_36
 };

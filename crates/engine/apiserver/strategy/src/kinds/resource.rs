@@ -1,7 +1,7 @@
 //! Strategies of the Dynamic Resource Allocation (DRA) kinds in `resource.k8s.io`.
 
 use engenho_apimachinery::json::items;
-use engenho_features::Feature;
+use engenho_features::{Feature, KubernetesVersion};
 use engenho_validation::FieldError;
 use serde_json::Value;
 
@@ -22,6 +22,42 @@ pub(super) const DEVICE_CLASS: Kind = Kind {
 
 /// Kubernetes 1.34 does not drop `tolerations` and `distinctAttribute` from requests, although their gates are off.
 pub(super) const RESOURCE_CLAIM: Kind = Kind {
+    variant: Some(|features| (features.version() >= KubernetesVersion::V1_36).then_some(&RESOURCE_CLAIM_1_36)),
+    ..RESOURCE_CLAIM_1_34
+};
+
+const RESOURCE_CLAIM_1_36: Kind = Kind {
+    gates: &[
+        Gate::new(
+            Feature::DRADeviceTaints,
+            &[
+                "spec.devices.requests.*.exactly.tolerations",
+                "spec.devices.requests.*.firstAvailable.*.tolerations",
+            ],
+        ),
+        Gate::new(
+            Feature::DRAConsumableCapacity,
+            &[
+                "spec.devices.constraints.*.distinctAttribute",
+                "spec.devices.requests.*.exactly.capacity",
+                "spec.devices.requests.*.firstAvailable.*.capacity",
+                "status.allocation.devices.results.*.shareID|consumedCapacity",
+                "status.devices.*.shareID",
+            ],
+        ),
+        Gate::new(
+            Feature::DRADeviceBindingConditions,
+            &["status.allocation.devices.results.*.bindingConditions|bindingFailureConditions"],
+        ),
+    ],
+    subresources: &[Subresource {
+        on_update: Some(drop_deallocated_devices),
+        ..Subresource::STATUS_ONLY
+    }],
+    ..RESOURCE_CLAIM_1_34
+};
+
+const RESOURCE_CLAIM_1_34: Kind = Kind {
     gates: &[
         Gate::new(
             Feature::DRADeviceBindingConditions,
@@ -74,6 +110,32 @@ fn drop_deallocated_devices(new: &mut Value, old: &Value, _: &Request<'_>) {
 }
 
 pub(super) const RESOURCE_CLAIM_TEMPLATE: Kind = Kind {
+    variant: Some(|features| (features.version() >= KubernetesVersion::V1_36).then_some(&RESOURCE_CLAIM_TEMPLATE_1_36)),
+    ..RESOURCE_CLAIM_TEMPLATE_1_34
+};
+
+const RESOURCE_CLAIM_TEMPLATE_1_36: Kind = Kind {
+    gates: &[
+        Gate::new(
+            Feature::DRADeviceTaints,
+            &[
+                "spec.spec.devices.requests.*.exactly.tolerations",
+                "spec.spec.devices.requests.*.firstAvailable.*.tolerations",
+            ],
+        ),
+        Gate::new(
+            Feature::DRAConsumableCapacity,
+            &[
+                "spec.spec.devices.constraints.*.distinctAttribute",
+                "spec.spec.devices.requests.*.exactly.capacity",
+                "spec.spec.devices.requests.*.firstAvailable.*.capacity",
+            ],
+        ),
+    ],
+    ..RESOURCE_CLAIM_TEMPLATE_1_34
+};
+
+const RESOURCE_CLAIM_TEMPLATE_1_34: Kind = Kind {
     gates: &[Gate::new(
         Feature::DRAConsumableCapacity,
         &[
@@ -119,6 +181,11 @@ const SLICE_GATES: [Gate; 6] = [
 pub(super) const RESOURCE_SLICE: Kind = Kind {
     generation: Generation::SPEC,
     on_write: Some(|new, old, features| gate::apply_all(&SLICE_GATES, new, old, features)),
+    on_create: Some(|slice, request| {
+        stamp_taints(slice, request);
+        Vec::new()
+    }),
+    on_update: Some(|slice, _, request| stamp_taints(slice, request)),
     selectable: Selectable {
         unsupported: |resource, label| {
             let version = resource.api_version();
@@ -128,6 +195,15 @@ pub(super) const RESOURCE_SLICE: Kind = Kind {
     },
     ..Kind::DEFAULT
 };
+
+/// Defaults the `timeAdded` of device taints, from which `tolerationSeconds` is counted.
+fn stamp_taints(slice: &mut Value, request: &Request<'_>) {
+    json::for_each(slice, "spec.devices.*.taints.*", &mut |taint| {
+        if taint["timeAdded"].is_null() {
+            json::set(taint, "timeAdded", request.now);
+        }
+    });
+}
 
 fn requested_admin_access(spec: &Value) -> Option<(&'static str, FieldError)> {
     let mut requests = items(&spec["devices"]["requests"]).iter();

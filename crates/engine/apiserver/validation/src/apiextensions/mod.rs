@@ -16,6 +16,7 @@ mod walk;
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{flag, items, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::shared::{Errors, condition_is_true, immutable};
@@ -49,7 +50,7 @@ const ALL: ValidationOptions = ValidationOptions {
 };
 
 /// Validates a CustomResourceDefinition on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let mut errors = Errors::new();
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
@@ -65,7 +66,7 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates a CustomResourceDefinition update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
     let (spec, before) = (&new["spec"], &old["spec"]);
     let mut errors = spec::validate(spec, Some(before), options(old));
     let path = Path::Root.child("spec");
@@ -95,7 +96,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     accepted_names(new)
 }
 

@@ -25,7 +25,7 @@ fn with_property(property: Value) -> Value {
 }
 
 fn messages(object: &Value) -> Vec<String> {
-    create(object)
+    create(object, Features::default())
         .iter()
         .map(|e| format!("{}: {}", e.field, e.message))
         .collect()
@@ -34,8 +34,8 @@ fn messages(object: &Value) -> Vec<String> {
 #[test]
 fn minimal_crd_is_valid() {
     let object = definition(json!({"type": "object"}));
-    assert_eq!(create(&object), []);
-    assert_eq!(update(&object, &object), []);
+    assert_eq!(create(&object, Features::default()), []);
+    assert_eq!(update(&object, &object, Features::default()), []);
 }
 
 #[test]
@@ -103,11 +103,14 @@ fn protected_group_requires_approval_annotation() {
     let mut object = definition(json!({"type": "object"}));
     object["metadata"]["name"] = json!("widgets.x.k8s.io");
     object["spec"]["group"] = json!("x.k8s.io");
-    assert_eq!(create(&object)[0].field, format!("metadata.annotations[{APPROVAL}]"));
+    assert_eq!(
+        create(&object, Features::default())[0].field,
+        format!("metadata.annotations[{APPROVAL}]")
+    );
     object["metadata"]["annotations"] = json!({APPROVAL: "https://example.com/1"});
-    assert_eq!(create(&object), []);
+    assert_eq!(create(&object, Features::default()), []);
     object["metadata"]["annotations"] = json!({APPROVAL: "x"});
-    assert_eq!(create(&object).len(), 1);
+    assert_eq!(create(&object, Features::default()).len(), 1);
 }
 
 #[test]
@@ -115,7 +118,10 @@ fn stored_version_cannot_be_removed() {
     let object = definition(json!({"type": "object"}));
     let mut new = object.clone();
     new["status"] = json!({"storedVersions": ["v0", "v1"]});
-    assert_eq!(update(&new, &object)[0].field, "status.storedVersions[0]");
+    assert_eq!(
+        update(&new, &object, Features::default())[0].field,
+        "status.storedVersions[0]"
+    );
 }
 
 #[test]
@@ -125,7 +131,7 @@ fn scope_of_established_crd_is_immutable() {
     let mut new = old.clone();
     new["spec"]["scope"] = json!("Cluster");
     assert_eq!(
-        update(&new, &old)[0].message,
+        update(&new, &old, Features::default())[0].message,
         "Invalid value: \"Cluster\": field is immutable"
     );
 }
@@ -144,7 +150,10 @@ fn deeply_nested_schema_does_not_overflow_stack() {
         schema[key] = inner;
     }
     let object = definition(schema);
-    let _ = (create(&object).len(), update(&object, &object).len());
+    let _ = (
+        create(&object, Features::default()).len(),
+        update(&object, &object, Features::default()).len(),
+    );
 }
 
 /// Returns the error message for a rule, with the rule formatted as upstream prints it.
@@ -251,7 +260,10 @@ fn cel_rules_must_stay_within_cost_limits() {
         "x-kubernetes-validations": [{"rule": "self.all(a, a + a + a != 'x')"}]}}}),
     );
     assert!(messages(&linear)[0].contains("estimated rule cost exceeds budget by factor of"));
-    let renewed: Vec<String> = update(&linear, &linear).into_iter().map(|e| e.message).collect();
+    let renewed: Vec<String> = update(&linear, &linear, Features::default())
+        .into_iter()
+        .map(|e| e.message)
+        .collect();
     assert!(
         renewed
             .iter()
@@ -293,16 +305,19 @@ fn established_crd_rejects_invalid_ca_bundle() {
         object
     };
     let (empty, placeholder) = (with_bundle(""), with_bundle("Cg=="));
-    assert_eq!(create(&placeholder), []);
-    assert_eq!(update(&placeholder, &placeholder), []);
-    let errors = update(&placeholder, &empty);
+    assert_eq!(create(&placeholder, Features::default()), []);
+    assert_eq!(update(&placeholder, &placeholder, Features::default()), []);
+    let errors = update(&placeholder, &empty, Features::default());
     assert_eq!(errors[0].field, "spec.conversion.webhookClientConfig.caBundle");
 }
 
 #[test]
 fn unchanged_schema_is_not_validated_again() {
     let stored = with_property(json!({"type": "string", "pattern": "^a$", "default": "b"}));
-    assert_eq!(create(&stored).len(), 1);
-    assert_eq!(update(&stored, &stored), []);
-    assert_eq!(update(&stored, &with_property(json!({"type": "string"}))).len(), 1);
+    assert_eq!(create(&stored, Features::default()).len(), 1);
+    assert_eq!(update(&stored, &stored, Features::default()), []);
+    assert_eq!(
+        update(&stored, &with_property(json!({"type": "string"})), Features::default()).len(),
+        1
+    );
 }

@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json::{given, text};
 use engenho_apimachinery::json_selector;
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::replica_set::selector_unchanged;
@@ -56,21 +57,21 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a DaemonSet on create.
-pub(crate) fn create(set: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(set, Options::new(false), errors))
+pub(crate) fn create(set: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(set, Options::new(false), errors))
 }
 
 /// Validates a DaemonSet update. The selector is immutable.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let options = template_options(Some(&old["spec"]["template"]));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         selector_unchanged(new, old, errors);
         spec(new, options, errors);
     })
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     const COUNTS: [&str; 9] = [
         "currentNumberScheduled",
         "numberMisscheduled",
@@ -83,7 +84,7 @@ pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
         "collisionCount",
     ];
     let path = Path::Root.child("status");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         errors.none_negative(&new["status"], &COUNTS, &path);
         collisions(new, old, &path, errors);
     })

@@ -1,6 +1,7 @@
 //! Deployment validation.
 
 use engenho_apimachinery::json::{given, int, optional_int, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::replica_set::selector_unchanged;
@@ -58,31 +59,32 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a Deployment on create.
-pub(crate) fn create(deployment: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(deployment, None, errors))
+pub(crate) fn create(deployment: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(deployment, None, errors))
 }
 
 /// Validates a Deployment update. The selector is immutable.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         spec(new, Some(old), errors);
         selector_unchanged(new, old, errors);
     })
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
-    const COUNTS: [&str; 7] = [
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    const COUNTS: [&str; 8] = [
         "observedGeneration",
         "replicas",
         "updatedReplicas",
         "readyReplicas",
         "availableReplicas",
         "unavailableReplicas",
+        "terminatingReplicas",
         "collisionCount",
     ];
     let (status, path) = (&new["status"], Path::Root.child("status"));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         errors.none_negative(status, &COUNTS, &path);
         let counts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
         not_more_than(status, &counts, "replicas", "status.replicas", &path, errors);

@@ -1,6 +1,7 @@
 //! ReplicaSet validation.
 
 use engenho_apimachinery::json::same;
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::selected_template;
@@ -16,13 +17,13 @@ fn spec(set: &Value, old: Option<&Value>, errors: &mut Errors) {
 }
 
 /// Validates a ReplicaSet on create.
-pub(crate) fn create(set: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(set, None, errors))
+pub(crate) fn create(set: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(set, None, errors))
 }
 
 /// Validates a ReplicaSet update. The selector is immutable.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         spec(new, Some(old), errors);
         selector_unchanged(new, old, errors);
     })

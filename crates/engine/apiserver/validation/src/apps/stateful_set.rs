@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{given, items, same, text};
 use engenho_apimachinery::json_selector;
+use engenho_features::Features;
 use serde_json::{Value, json};
 
 use super::{at_most_all, collisions, labels_selected, selector};
@@ -148,17 +149,17 @@ fn strategy(strategy: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a StatefulSet on create.
-pub(crate) fn create(set: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(set, Options::new(false), Skip::Nothing, errors))
+pub(crate) fn create(set: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(set, Options::new(false), Skip::Nothing, errors))
 }
 
 /// Validates a StatefulSet update. Only `MUTABLE_FIELDS` may change.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     const DETAIL: &str = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
     const CLAIMS: &str = "volumeClaimTemplates";
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let options = template_options(Some(&old["spec"]["template"]));
-        let was_valid = Errors::of(|errors| spec(old, options, Skip::Immutable, errors)).is_empty();
+        let was_valid = Errors::with(features, |errors| spec(old, options, Skip::Immutable, errors)).is_empty();
         spec(
             new,
             options,
@@ -180,7 +181,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     const COUNTS: [&str; 7] = [
         "replicas",
         "readyReplicas",
@@ -191,7 +192,7 @@ pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
         "collisionCount",
     ];
     let (status, path) = (&new["status"], Path::Root.child("status"));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         errors.none_negative(status, &COUNTS, &path);
         let counts = [
             "readyReplicas",
@@ -230,15 +231,15 @@ mod tests {
 
     #[test]
     fn claim_template_can_be_mounted_as_volume() {
-        assert!(create(&set()).is_empty());
+        assert!(create(&set(), Features::default()).is_empty());
     }
 
     #[test]
     fn replicas_are_mutable_and_service_name_is_not() {
         let (old, mut new) = (set(), set());
         new["spec"]["replicas"] = json!(3);
-        assert!(update(&new, &old).is_empty());
+        assert!(update(&new, &old, Features::default()).is_empty());
         new["spec"]["serviceName"] = json!("z");
-        assert_eq!(update(&new, &old)[0].field, "spec");
+        assert_eq!(update(&new, &old, Features::default())[0].field, "spec");
     }
 }

@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::cron::parse as parse_schedule;
 use engenho_apimachinery::json::{flag, given, optional_text, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::job::without_selector;
@@ -74,11 +75,11 @@ fn job_template(spec: &Value, old: Option<&Value>, path: &Path, errors: &mut Err
 }
 
 /// Validates a CronJob on create.
-pub(crate) fn create(cron: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(cron, None, errors))
+pub(crate) fn create(cron: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(cron, None, errors))
 }
 
 /// Validates a CronJob update.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(new, Some(old), errors))
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(new, Some(old), errors))
 }

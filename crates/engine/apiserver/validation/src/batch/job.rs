@@ -1,7 +1,10 @@
 //! Job validation.
 
-use engenho_apimachinery::json::{flag, given, int, is_nothing, optional_int, optional_text, put, same, text};
+use engenho_apimachinery::json::{
+    flag, given, int, is_nothing, items, items_mut, optional_int, optional_text, put, same, text,
+};
 use engenho_apimachinery::json_selector;
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use super::policies;
@@ -11,6 +14,7 @@ use crate::core::pod::{printed_labels, template, template_options};
 use crate::errors::Errors;
 use crate::names::dns_label;
 use crate::scalars::formats::domain_prefixed_path;
+use crate::shared::condition_is_true;
 use crate::{FieldError, Path, labels, shapes};
 
 const INDEXED_MAX: i64 = 100_000;
@@ -224,12 +228,12 @@ fn whole(job: &Value, prefixed_labels: bool, options: Options, errors: &mut Erro
 }
 
 /// Validates a Job on create.
-pub(crate) fn create(job: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| whole(job, true, Options::new(false), errors))
+pub(crate) fn create(job: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| whole(job, true, Options::new(false), errors))
 }
 
 /// Validates a Job update. The selector, the template and most policies are immutable.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     const IMMUTABLE_FIELDS: [(&str, &str); 5] = [
         ("completionMode", ""),
         ("podFailurePolicy", "PodFailurePolicy"),
@@ -244,7 +248,7 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         .iter()
         .all(|label| labels.get(format!("batch.kubernetes.io/{label}")).is_some());
     let options = template_options(Some(&old["spec"]["template"]));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         // As upstream, the spec is validated for create and again for update, and both sets of errors are reported.
         whole(new, prefixed_labels, options, errors);
         spec(new, options, errors);
@@ -282,14 +286,23 @@ fn completions_unchanged(new: &Value, old: &Value, path: &Path, errors: &mut Err
     }
 }
 
-/// Returns true if the Job is suspended and has never started, so that its scheduling directives may change.
-fn has_mutable_scheduling_directives(old: &Value) -> bool {
+/// Returns true if the Job is suspended and has no active pods.
+fn is_idle(job: &Value) -> bool {
+    let has_stopped = !given(&job["status"]["startTime"]) || condition_is_true(job, "Suspended");
+    flag(&job["spec"]["suspend"]) && has_stopped && int(&job["status"]["active"]) == 0
+}
+
+/// Returns true if the Job's scheduling directives may change. Without the gate, it must never have started.
+fn has_mutable_scheduling_directives(old: &Value, features: Features) -> bool {
+    if features.enabled(Feature::MutableSchedulingDirectivesForSuspendedJobs) {
+        return is_idle(old);
+    }
     flag(&old["spec"]["suspend"]) && !given(&old["status"]["startTime"])
 }
 
 fn template_unchanged(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let (now, mut before) = (&new["spec"]["template"], old["spec"]["template"].clone());
-    if has_mutable_scheduling_directives(old) {
+    if has_mutable_scheduling_directives(old, errors.features()) {
         let pods = &now["spec"];
         if let Some(spec) = before.get_mut("spec") {
             let affinity = &pods["affinity"];
@@ -313,9 +326,27 @@ fn template_unchanged(new: &Value, old: &Value, path: &Path, errors: &mut Errors
             }
         }
     }
+    if errors.features().enabled(Feature::MutablePodResourcesForSuspendedJobs) && is_idle(old) {
+        only_resources_changed(&now["spec"], &before["spec"], &path.child("spec"), errors);
+        return;
+    }
     let (now, before) = (shapes::pod_template(now), shapes::pod_template(&before));
     if !shapes::same("PodTemplateSpec", &now, &before) {
-        let printed = shapes::compact("PodTemplateSpec", &now);
+        let printed = shapes::compact(shapes::versioned("PodTemplateSpec", errors.features()), &now);
+        errors.push(FieldError::invalid_printed(path, &printed, "field is immutable"));
+    }
+}
+
+/// Checks that two pod specs differ only in the resources of their containers.
+fn only_resources_changed(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+    let (new, mut old) = (shapes::pod_spec(new), shapes::pod_spec(old));
+    for list in ["containers", "initContainers"] {
+        for (stored, sent) in items_mut(&mut old, list).zip(items(&new[list])) {
+            put(stored, "resources", &sent["resources"]);
+        }
+    }
+    if !shapes::same("PodSpec", &new, &old) {
+        let printed = shapes::compact(shapes::versioned("PodSpec", errors.features()), &new);
         errors.push(FieldError::invalid_printed(path, &printed, "field is immutable"));
     }
 }
@@ -351,21 +382,24 @@ mod tests {
 
     #[test]
     fn indexed_job_requires_completions_and_max_failed_indexes() {
-        assert!(create(&job(json!({}))).is_empty());
+        assert!(create(&job(json!({})), Features::default()).is_empty());
         assert_eq!(
-            fields(create(&job(json!({"completionMode": "Indexed"})))),
+            fields(create(&job(json!({"completionMode": "Indexed"})), Features::default())),
             ["spec.completions"]
         );
         let many = json!({"completionMode": "Indexed", "completions": 200_000, "backoffLimitPerIndex": 1});
-        assert_eq!(fields(create(&job(many))), ["spec.maxFailedIndexes"]);
+        assert_eq!(
+            fields(create(&job(many), Features::default())),
+            ["spec.maxFailedIndexes"]
+        );
     }
 
     #[test]
     fn suspended_job_may_change_scheduling_directives() {
         let (old, mut new) = (job(json!({"suspend": true})), job(json!({"suspend": true})));
         new["spec"]["template"]["spec"]["nodeSelector"] = json!({"a": "b"});
-        assert!(update(&new, &old).is_empty());
+        assert!(update(&new, &old, Features::default()).is_empty());
         let running = job(json!({"suspend": false}));
-        assert_eq!(fields(update(&new, &running)), ["spec.template"]);
+        assert_eq!(fields(update(&new, &running, Features::default())), ["spec.template"]);
     }
 }

@@ -1,10 +1,12 @@
 //! Validation of Job status updates.
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::indexes;
 use crate::errors::Errors;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path, shapes};
 
 fn is_true(job: &Value, condition: &str) -> bool {
@@ -45,10 +47,10 @@ impl StatusUpdate<'_> {
 }
 
 /// Validates a status update.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let path = Path::Root.child("status");
     let change = StatusUpdate { job: new, old };
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         counts(&new["status"], &path, errors);
         finished(&change, &path, errors);
         index_lists(&change, &path, errors);
@@ -254,7 +256,12 @@ fn against_old(change: &StatusUpdate, path: &Path, errors: &mut Errors) {
             .iter()
             .any(|c| c["type"] == "Suspended" && c["status"] == "False");
     if given(&old[start]) && new[start] != old[start] && !is_resuming && !flag(&change.job["spec"]["suspend"]) {
-        errors.required(path.child(start), "startTime cannot be removed for unsuspended job");
+        if since_1_36(errors.features()) {
+            let detail = "field is immutable for unsuspended job once set";
+            errors.invalid(path.child(start), new[start].clone(), detail);
+        } else {
+            errors.required(path.child(start), "startTime cannot be removed for unsuspended job");
+        }
     }
     let met = change.is("SuccessCriteriaMet");
     if is_true(change.old, "SuccessCriteriaMet") && !met {

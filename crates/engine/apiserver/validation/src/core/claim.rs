@@ -1,12 +1,14 @@
 //! PersistentVolumeClaim validation.
 
 use engenho_apimachinery::json::{entries, given, items, optional_text, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::core::persistent_volume::access_modes;
 use crate::core::resource_names::{is_native, quantity};
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, qualified};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path, labels, shapes};
 use engenho_apimachinery::quantity::Quantity;
 
@@ -107,8 +109,10 @@ fn data_source(source: &Value, options: Options, path: &Path, errors: &mut Error
 }
 
 /// Validates a PersistentVolumeClaim on create.
-pub(crate) fn create(claim: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(&claim["spec"], Options::default(), &Path::Root.child("spec"), errors))
+pub(crate) fn create(claim: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
+        spec(&claim["spec"], Options::default(), &Path::Root.child("spec"), errors)
+    })
 }
 
 fn put(spec: &mut Value, field: &str, value: &Value) {
@@ -121,13 +125,14 @@ fn annotation(claim: &Value) -> Option<&str> {
     optional_text(&claim["metadata"]["annotations"][BETA_CLASS])
 }
 
-/// Validates a PersistentVolumeClaim update. Most of the spec is immutable. As upstream, the spec is validated for
-/// create and again for update, and both sets of errors are reported.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+/// Validates a PersistentVolumeClaim update. Most of the spec is immutable. Kubernetes 1.34 checks the spec twice.
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let path = Path::Root.child("spec");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let options = Options::replacing(old);
-        spec(&new["spec"], options, &path, errors);
+        if !since_1_36(features) {
+            spec(&new["spec"], options, &path, errors);
+        }
         spec(&new["spec"], options, &path, errors);
         let (mut kept, mut before) = (new["spec"].clone(), old["spec"].clone());
         if text(&before["volumeName"]).is_empty() {
@@ -224,7 +229,7 @@ fn attributes_class(new: &Value, old: &Value, path: &Path, errors: &mut Errors) 
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     const RESIZE: [&str; 5] = [
         "ControllerResizeInProgress",
         "ControllerResizeInfeasible",
@@ -235,7 +240,7 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
     let mut resize = RESIZE;
     resize.sort_unstable();
     let status = Path::Root.child("status");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         if items(&new["spec"]["accessModes"]).is_empty() {
             errors.required("Spec.accessModes", "");
         }

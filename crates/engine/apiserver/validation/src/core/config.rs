@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use engenho_apimachinery::json::{entries, flag, given, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -46,9 +47,9 @@ fn decoded_bytes(map: &Value) -> usize {
 }
 
 /// Validates a ConfigMap on create.
-pub(crate) fn create_config_map(map: &Value) -> Vec<FieldError> {
+pub(crate) fn create_config_map(map: &Value, features: Features) -> Vec<FieldError> {
     let (data, binary) = (&map["data"], &map["binaryData"]);
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let path = Path::Root.child("data");
         for (key, _) in entries(data) {
             errors.check(config_key, key, &path.key(key));
@@ -79,17 +80,17 @@ fn check_immutable(new: &Value, old: &Value, fields: &[&str], errors: &mut Error
 }
 
 /// Validates a ConfigMap update.
-pub(crate) fn update_config_map(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update_config_map(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         check_immutable(new, old, &["data", "binaryData"], errors);
-        errors.extend(create_config_map(new));
+        errors.extend(create_config_map(new, features));
     })
 }
 
 /// Validates a Secret on create.
-pub(crate) fn create_secret(secret: &Value) -> Vec<FieldError> {
+pub(crate) fn create_secret(secret: &Value, features: Features) -> Vec<FieldError> {
     let (data, path) = (&secret["data"], Path::Root.child("data"));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         keys(data, &path, errors);
         if decoded_bytes(data) > BYTES_MAX {
             errors.push(FieldError::too_long(path, BYTES_MAX));
@@ -137,13 +138,13 @@ fn registries(data: &Value, key: &str, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a Secret update.
-pub(crate) fn update_secret(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update_secret(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         if given(&new["type"]) || given(&old["type"]) {
             errors.immutable(&new["type"], &old["type"], &Path::Root.child("type"));
         }
         check_immutable(new, old, &["data"], errors);
-        errors.extend(create_secret(new));
+        errors.extend(create_secret(new, features));
     })
 }
 
@@ -161,7 +162,12 @@ mod tests {
 
     #[test]
     fn secret_type_determines_required_keys() {
-        let fields = |secret: Value| -> Vec<String> { create_secret(&secret).into_iter().map(|e| e.field).collect() };
+        let fields = |secret: Value| -> Vec<String> {
+            create_secret(&secret, Features::default())
+                .into_iter()
+                .map(|e| e.field)
+                .collect()
+        };
         assert_eq!(
             fields(json!({"type": "kubernetes.io/tls"})),
             ["data[tls.crt]", "data[tls.key]"]
@@ -169,7 +175,7 @@ mod tests {
         assert!(fields(json!({"type": "kubernetes.io/basic-auth", "data": {"password": ""}})).is_empty());
         let bad = json!({"type": "kubernetes.io/dockercfg", "data": {".dockercfg": "eHg="}});
         assert!(
-            create_secret(&bad)[0]
+            create_secret(&bad, Features::default())[0]
                 .message
                 .ends_with("invalid character 'x' looking for beginning of value")
         );
@@ -179,6 +185,6 @@ mod tests {
     fn immutable_config_map_cannot_change() {
         let old = json!({"immutable": true, "data": {"a": "b"}});
         let new = json!({"data": {"a": "c"}});
-        assert_eq!(update_config_map(&new, &old).len(), 2);
+        assert_eq!(update_config_map(&new, &old, Features::default()).len(), 2);
     }
 }

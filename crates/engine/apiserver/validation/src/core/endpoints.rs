@@ -3,19 +3,20 @@
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{int, items, optional_text, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::core::pod::containers::PROTOCOLS;
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, qualified};
-use crate::scalars::addresses::{legacy_ip, parse_legacy_ip};
+use crate::scalars::addresses::{ip_check, parse_legacy_ip};
 use crate::scalars::formats::port_number;
 use crate::{FieldError, Path};
 
 /// Validates Endpoints on create.
-pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
+pub(crate) fn create(endpoints: &Value, features: Features) -> Vec<FieldError> {
     let path = Path::Root.child("subsets");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         for (i, set) in items(&endpoints["subsets"]).iter().enumerate() {
             subset(set, &path.index(i), errors);
         }
@@ -23,11 +24,11 @@ pub(crate) fn create(endpoints: &Value) -> Vec<FieldError> {
 }
 
 /// Validates an Endpoints update. Unchanged subsets are not checked again.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     if same(&new["subsets"], &old["subsets"]) {
         return Vec::new();
     }
-    create(new)
+    create(new, features)
 }
 
 fn subset(set: &Value, path: &Path, errors: &mut Errors) {
@@ -49,7 +50,7 @@ fn subset(set: &Value, path: &Path, errors: &mut Errors) {
 
 fn address(address: &Value, path: &Path, errors: &mut Errors) {
     let ip = text(&address["ip"]);
-    errors.check(legacy_ip, ip, &path.child("ip"));
+    errors.check(ip_check(false, errors.features()), ip, &path.child("ip"));
     match text(&address["hostname"]) {
         "" => {}
         name => errors.check(dns_label, name, &path.child("hostname")),

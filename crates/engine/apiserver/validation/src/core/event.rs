@@ -1,6 +1,7 @@
 //! Validation of core (`v1`) Events.
 
 use engenho_apimachinery::json::{given, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -54,11 +55,11 @@ fn whole(event: &Value, errors: &mut Errors) {
 }
 
 /// Validates an Event on create.
-pub(crate) fn create(event: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| whole(event, errors))
+pub(crate) fn create(event: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| whole(event, errors))
 }
 
 /// Validates an Event update.
-pub(crate) fn update(new: &Value, _old: &Value) -> Vec<FieldError> {
-    create(new)
+pub(crate) fn update(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
+    create(new, features)
 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use engenho_apimachinery::json::{count, entries, given, items, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::resource_names::{container_name, is_overcommit_allowed, is_quota, quantity, quota_name, resource_name};
@@ -14,11 +15,11 @@ use engenho_apimachinery::quantity::Quantity;
 type Amounts<'a> = BTreeMap<&'a str, Quantity>;
 
 /// Validates a LimitRange on create.
-pub(crate) fn create_range(range: &Value) -> Vec<FieldError> {
+pub(crate) fn create_range(range: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     let path = spec.child("limits");
     let mut kinds = HashSet::new();
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         for (i, limit) in items(&range["spec"]["limits"]).iter().enumerate() {
             let (item, kind) = (path.index(i), text(&limit["type"]));
             limit_type(kind, &item.child("type"), errors);
@@ -31,8 +32,8 @@ pub(crate) fn create_range(range: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a LimitRange update.
-pub(crate) fn update_range(new: &Value, _old: &Value) -> Vec<FieldError> {
-    create_range(new)
+pub(crate) fn update_range(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
+    create_range(new, features)
 }
 
 fn limit_type(kind: &str, path: &Path, errors: &mut Errors) {
@@ -277,17 +278,17 @@ fn quota_status(status: &Value, errors: &mut Errors) {
 }
 
 /// Validates a ResourceQuota on create.
-pub(crate) fn create_quota(quota: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn create_quota(quota: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         quota_spec(&quota["spec"], errors);
         quota_status(&quota["status"], errors);
     })
 }
 
 /// Validates a ResourceQuota update.
-pub(crate) fn update_quota(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_quota(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let scopes = |quota: &Value| -> BTreeSet<String> { texts(&quota["spec"]["scopes"]).map(str::to_owned).collect() };
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         quota_spec(&new["spec"], errors);
         if scopes(new) != scopes(old) {
             let field = Path::Root.child("spec");
@@ -301,8 +302,8 @@ pub(crate) fn update_quota(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a status update of a ResourceQuota.
-pub(crate) fn update_quota_status(new: &Value, _old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| quota_status(&new["status"], errors))
+pub(crate) fn update_quota_status(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| quota_status(&new["status"], errors))
 }
 
 #[cfg(test)]
@@ -311,7 +312,7 @@ mod tests {
     use serde_json::json;
 
     fn messages(limit: Value) -> Vec<String> {
-        create_range(&json!({"spec": {"limits": [limit]}}))
+        create_range(&json!({"spec": {"limits": [limit]}}), Features::default())
             .into_iter()
             .map(|e| format!("{}: {}", e.field, e.message))
             .collect()

@@ -17,6 +17,7 @@ pub(crate) mod service_ips;
 pub(crate) mod volumes;
 
 use engenho_apimachinery::json::{int, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -26,20 +27,22 @@ const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 /// Validates a Binding created through the `bindings` resource.
-pub(crate) fn create_binding(binding: &Value) -> Vec<FieldError> {
-    bind(binding, &Value::Null)
+pub(crate) fn create_binding(binding: &Value, features: Features) -> Vec<FieldError> {
+    bind(binding, &Value::Null, features)
 }
 
 /// Validates a Scale sent to the `scale` subresource.
-pub(crate) fn scale(scale: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn scale(scale: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
-    Errors::of(|errors| errors.non_negative(&scale["spec"]["replicas"], &spec.child("replicas")))
+    Errors::with(features, |errors| {
+        errors.non_negative(&scale["spec"]["replicas"], &spec.child("replicas"))
+    })
 }
 
 /// Validates a TokenRequest sent to a ServiceAccount's `token` subresource.
-pub(crate) fn token(request: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn token(request: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         token_seconds(
             &request["spec"]["expirationSeconds"],
             &spec.child("expirationSeconds"),
@@ -60,9 +63,9 @@ pub(crate) fn token_seconds(seconds: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a Binding sent to a pod's `binding` subresource.
-pub(crate) fn bind(binding: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn bind(binding: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     let target = &binding["target"];
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let kind = text(&target["kind"]);
         if !kind.is_empty() && kind != "Node" {
             errors.not_supported("target.kind", kind, &["Node", "<empty>"]);

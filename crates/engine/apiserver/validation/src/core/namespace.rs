@@ -1,6 +1,7 @@
 //! Namespace validation.
 
 use engenho_apimachinery::json::{given, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -18,9 +19,9 @@ fn finalizer(name: &str, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a Namespace on create.
-pub(crate) fn create(namespace: &Value) -> Vec<FieldError> {
+pub(crate) fn create(namespace: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         for name in texts(&namespace["spec"]["finalizers"]) {
             finalizer(name, &spec.child("finalizers"), errors);
         }
@@ -28,7 +29,7 @@ pub(crate) fn create(namespace: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Vec<FieldError> {
     let phase = text(&new["status"]["phase"]);
     let (expected, detail) = match given(&new["metadata"]["deletionTimestamp"]) {
         true => (
@@ -44,10 +45,10 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
 }
 
 /// Validates an update through the `finalize` subresource.
-pub(crate) fn finalize(new: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn finalize(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
     let spec = Path::Root.child("spec");
     let path = spec.child("finalizers");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         for (i, name) in texts(&new["spec"]["finalizers"]).enumerate() {
             finalizer(name, &path.index(i), errors);
         }

@@ -3,6 +3,8 @@
 use std::collections::HashSet;
 
 use engenho_apimachinery::json::{entries, given, items, text, texts};
+use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::dual_stack;
@@ -10,16 +12,21 @@ use super::pod::scheduling::effect;
 use super::resource_names::quantity;
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
-use crate::scalars::addresses::legacy_cidr;
+use crate::scalars::addresses::cidr_check;
 use crate::scalars::formats::config_key;
 use crate::{FieldError, Path, shapes};
 
+const FEATURE_BYTES_MAX: usize = 253;
 const TAINTS: &str = "scheduler.alpha.kubernetes.io/taints";
 const AVOID_PODS: &str = "scheduler.alpha.kubernetes.io/preferAvoidPods";
 
 /// Validates a Node on create.
-pub(crate) fn create(node: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn create(node: &Value, features: Features) -> Vec<FieldError> {
+    whole(node, &Value::Null, features)
+}
+
+fn whole(node: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         let metadata = Path::Root.child("metadata");
         annotations(&node["metadata"]["annotations"], &metadata.child("annotations"), errors);
         taints(&node["spec"]["taints"], &metadata.child("taints"), errors);
@@ -30,28 +37,30 @@ pub(crate) fn create(node: &Value) -> Vec<FieldError> {
         {
             errors.invalid("metadata.nodeSwapStatus.capacity", bytes, "must be greater than zero");
         }
-        networks(&node["spec"]["podCIDRs"], errors);
+        declared_features(node, errors);
+        networks(&node["spec"]["podCIDRs"], &old["spec"]["podCIDRs"], errors);
     })
 }
 
 /// Validates a Node update. As upstream, the node is validated for create and again for update, and both sets of errors
 /// are reported.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let mut errors = create(new);
-    errors.extend(update_status(new, old));
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    let mut errors = whole(new, old, features);
+    errors.extend(update_status(new, old, features));
     errors
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let (metadata, spec, status) = (
         Path::Root.child("metadata"),
         Path::Root.child("spec"),
         Path::Root.child("status"),
     );
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         annotations(&new["metadata"]["annotations"], &metadata.child("annotations"), errors);
         amounts(new, errors);
+        declared_features(new, errors);
         addresses(&new["status"]["addresses"], &status.child("addresses"), errors);
         immutable_once_set(new, old, &spec, errors);
         config_source(&new["spec"]["configSource"], false, &spec.child("configSource"), errors);
@@ -131,12 +140,16 @@ fn amounts(node: &Value, errors: &mut Errors) {
     }
 }
 
-fn networks(networks: &Value, errors: &mut Errors) {
+fn networks(networks: &Value, old: &Value, errors: &mut Errors) {
     let spec = Path::Root.child("spec");
     let path = spec.child("podCIDRs");
     let list: Vec<&str> = texts(networks).collect();
     for (i, network) in list.iter().enumerate() {
-        errors.check(legacy_cidr, network, &path.index(i));
+        errors.check(
+            cidr_check(old[i] == *network, errors.features()),
+            network,
+            &path.index(i),
+        );
     }
     if list.len() < 2 {
         return;
@@ -210,5 +223,33 @@ fn config_source(source: &Value, in_status: bool, path: &Path, errors: &mut Erro
             "" => errors.required(field.child(name), ""),
             value => errors.check(check, value, &field.child(name)),
         }
+    }
+}
+
+/// Validates `status.declaredFeatures`, a sorted set.
+fn declared_features(node: &Value, errors: &mut Errors) {
+    const RULE: &str = "must start with an UpperCamelCase segment, with subsequent segments separated by '/' (e.g., MyFeature or MyFeature/mySubFeature), and contain only alphanumeric characters and slashes";
+    let status = Path::Root.child("status");
+    let path = status.child("declaredFeatures");
+    let is_segment = |part: &str| {
+        part.starts_with(|c: char| c.is_ascii_alphabetic()) && part.bytes().all(|b| b.is_ascii_alphanumeric())
+    };
+    let mut previous = None;
+    for (i, name) in texts(&node["status"]["declaredFeatures"]).enumerate() {
+        if previous == Some(name) {
+            errors.duplicate(path.index(i), name);
+        } else if previous > Some(name) {
+            errors.invalid(path.index(i), name, "list must be sorted alphabetically");
+        }
+        previous = Some(name);
+        let rule = if name.len() > FEATURE_BYTES_MAX {
+            format!("must be no more than {FEATURE_BYTES_MAX} characters")
+        } else if name.starts_with(|c: char| c.is_ascii_uppercase()) && name.split('/').all(is_segment) {
+            continue;
+        } else {
+            RULE.to_owned()
+        };
+        let detail = format!("invalid feature name {}: {rule}", go_quoted(name));
+        errors.invalid(path.index(i), name, &detail);
     }
 }

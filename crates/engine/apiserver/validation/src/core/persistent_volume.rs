@@ -1,6 +1,7 @@
 //! PersistentVolume validation.
 
 use engenho_apimachinery::json::{count, entries, given, items, optional_text, same, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::core::claim::basic_amount;
@@ -65,8 +66,8 @@ pub(crate) fn inline_spec(spec: &Value, path: &Path, errors: &mut Errors) {
 }
 
 /// Validates a PersistentVolume on create.
-pub(crate) fn create(volume: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn create(volume: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         SpecValidator::of(volume, &Value::Null).spec(&volume["spec"], &Path::Root.child("spec"), errors);
         mount_options(volume, errors);
     })
@@ -103,8 +104,8 @@ fn mount_options(volume: &Value, errors: &mut Errors) {
 
 /// Validates a PersistentVolume update. The volume source is immutable. As upstream, the spec is validated for create
 /// and again for update, and both sets of errors are reported.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         let checker = SpecValidator::of(new, old);
         let path = Path::Root.child("spec");
         checker.spec(&new["spec"], &path, errors);

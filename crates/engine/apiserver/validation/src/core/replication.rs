@@ -1,10 +1,12 @@
 //! ReplicationController validation.
 
 use engenho_apimachinery::json::{count, entries, given, int, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::pod::{printed_labels, running_template, template_options};
 use crate::errors::Errors;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 fn spec(controller: &Value, old: Option<&Value>, errors: &mut Errors) {
@@ -32,30 +34,32 @@ fn spec(controller: &Value, old: Option<&Value>, errors: &mut Errors) {
 }
 
 /// Validates a ReplicationController on create.
-pub(crate) fn create(controller: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| spec(controller, None, errors))
+pub(crate) fn create(controller: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| spec(controller, None, errors))
 }
 
-/// Validates a ReplicationController update. As upstream, the spec is validated for create and again for update, and
-/// both sets of errors are reported.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
-        spec(new, Some(old), errors);
+/// Validates a ReplicationController update. Kubernetes 1.34 reports each error twice.
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
+        if !since_1_36(features) {
+            spec(new, Some(old), errors);
+        }
         spec(new, Some(old), errors);
     })
 }
 
 /// Validates a status update of a ReplicationController or ReplicaSet.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
-    const COUNTS: [&str; 5] = [
+pub(crate) fn update_status(new: &Value, _old: &Value, features: Features) -> Vec<FieldError> {
+    const COUNTS: [&str; 6] = [
         "replicas",
         "fullyLabeledReplicas",
         "readyReplicas",
         "availableReplicas",
         "observedGeneration",
+        "terminatingReplicas",
     ];
     let (status, path) = (&new["status"], Path::Root.child("status"));
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         errors.none_negative(status, &COUNTS, &path);
         let counts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
         not_more_than(status, &counts, "replicas", "status.replicas", &path, errors);

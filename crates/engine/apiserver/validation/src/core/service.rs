@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::core::pod::containers::PROTOCOLS;
@@ -10,7 +11,7 @@ use crate::core::pod::probes::port as port_or_name;
 use crate::core::{endpoints, service_ips};
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, qualified};
-use crate::scalars::addresses::{legacy_cidr, legacy_ip, parse_legacy_ip};
+use crate::scalars::addresses::{cidr_check, ip_check, parse_legacy_ip};
 use crate::scalars::formats::port_number;
 use crate::{FieldError, Path, labels};
 
@@ -32,13 +33,13 @@ fn is_load_balancer(service: &Value) -> bool {
 }
 
 /// Validates a Service on create.
-pub(crate) fn create(service: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| whole(service, errors))
+pub(crate) fn create(service: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| whole(service, &Value::Null, errors))
 }
 
 /// Validates a Service update.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         service_ips::cluster_ips_unchanged(new, old, errors);
         service_ips::families_unchanged(new, old, errors);
         let path = Path::Root.child("spec");
@@ -52,11 +53,11 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         {
             errors.forbidden(path.child(health), "field is immutable");
         }
-        whole(new, errors);
+        whole(new, old, errors);
     })
 }
 
-fn whole(service: &Value, errors: &mut Errors) {
+fn whole(service: &Value, old: &Value, errors: &mut Errors) {
     let (spec, path, metadata) = (&service["spec"], Path::Root.child("spec"), Path::Root.child("metadata"));
     let headless = is_headless(service);
     let annotations = &service["metadata"]["annotations"];
@@ -85,18 +86,19 @@ fn whole(service: &Value, errors: &mut Errors) {
     ports(&spec["ports"], &path.child("ports"), errors);
     errors.extend(labels::labels(&spec["selector"], &path.child("selector")));
     session_affinity(spec, &path, errors);
-    service_ips::related(service, errors);
+    service_ips::related(service, old, errors);
+    let stored: HashSet<&str> = texts(&old["spec"]["externalIPs"]).collect();
     for (i, ip) in texts(&spec["externalIPs"]).enumerate() {
         let list = path.child("externalIPs");
         let before = errors.count();
-        errors.check(legacy_ip, ip, &list.index(i));
+        errors.check(ip_check(stored.contains(ip), errors.features()), ip, &list.index(i));
         if errors.count() == before {
             endpoints::not_special(ip, &list.index(i), errors);
         }
     }
     errors.required_one_of(kind, &TYPES, &path.child("type"));
     port_numbers(spec, kind, &path.child("ports"), errors);
-    source_ranges(service, &path, &metadata, errors);
+    source_ranges(service, old, &path, &metadata, errors);
     let allocate = "allocateLoadBalancerNodePorts";
     if given(&spec[allocate]) && !is_load_balancer(service) {
         errors.forbidden(path.child(allocate), ONLY_LOAD_BALANCER);
@@ -207,7 +209,7 @@ fn session_affinity(spec: &Value, path: &Path, errors: &mut Errors) {
     }
 }
 
-fn source_ranges(service: &Value, path: &Path, metadata: &Path, errors: &mut Errors) {
+fn source_ranges(service: &Value, old: &Value, path: &Path, metadata: &Path, errors: &mut Errors) {
     let ranges = items(&service["spec"]["loadBalancerSourceRanges"]);
     let annotations = metadata.child("annotations");
     if !ranges.is_empty() {
@@ -215,8 +217,14 @@ fn source_ranges(service: &Value, path: &Path, metadata: &Path, errors: &mut Err
         if !is_load_balancer(service) {
             errors.forbidden(field, ONLY_LOAD_BALANCER);
         }
+        let stored: HashSet<&str> = texts(&old["spec"]["loadBalancerSourceRanges"]).map(str::trim).collect();
         for (i, range) in ranges.iter().enumerate() {
-            errors.check(legacy_cidr, text(range).trim(), &field.index(i));
+            let range = text(range).trim();
+            errors.check(
+                cidr_check(stored.contains(range), errors.features()),
+                range,
+                &field.index(i),
+            );
         }
     } else if let Some(value) = optional_text(&service["metadata"]["annotations"][SOURCE_RANGES]) {
         let field = annotations.key(SOURCE_RANGES);
@@ -224,8 +232,9 @@ fn source_ranges(service: &Value, path: &Path, metadata: &Path, errors: &mut Err
             errors.forbidden(field, ONLY_LOAD_BALANCER);
         }
         let ranges = value.trim();
+        let is_stored = text(&old["metadata"]["annotations"][SOURCE_RANGES]) == value;
         for range in ranges.split(',').filter(|_| !ranges.is_empty()) {
-            errors.check(legacy_cidr, range.trim(), &field);
+            errors.check(cidr_check(is_stored, errors.features()), range.trim(), &field);
         }
     }
 }
@@ -284,27 +293,28 @@ fn internal_traffic(spec: &Value, kind: &str, path: &Path, errors: &mut Errors) 
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let status = Path::Root.child("status");
     let load_balancer = status.child("loadBalancer");
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let list = &new["status"]["loadBalancer"]["ingress"];
         let path = load_balancer.child("ingress");
         if !is_load_balancer(new) && !items(list).is_empty() {
             errors.forbidden(path, "may only be used when `spec.type` is 'LoadBalancer'");
         } else {
-            ingress(list, &path, errors);
+            ingress(list, &old["status"]["loadBalancer"]["ingress"], &path, errors);
         }
     })
 }
 
 /// Validates `status.loadBalancer.ingress`.
-fn ingress(list: &Value, path: &Path, errors: &mut Errors) {
+fn ingress(list: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+    let stored: HashSet<&str> = items(old).iter().map(|ingress| text(&ingress["ip"])).collect();
     for (i, ingress) in items(list).iter().enumerate() {
         let item = path.index(i);
         let (ip, name) = (text(&ingress["ip"]), text(&ingress["hostname"]));
         if !ip.is_empty() {
-            errors.check(legacy_ip, ip, &item.child("ip"));
+            errors.check(ip_check(stored.contains(ip), errors.features()), ip, &item.child("ip"));
         }
         match optional_text(&ingress["ipMode"]) {
             None if !ip.is_empty() => errors.required(item.child("ipMode"), "must be specified when `ip` is set"),
@@ -346,21 +356,24 @@ mod tests {
 
     #[test]
     fn service_type_restricts_fields() {
-        assert!(create(&service(json!({}))).is_empty());
+        assert!(create(&service(json!({})), Features::default()).is_empty());
         let external = service(json!({"type": "ExternalName", "externalName": "a.b."}));
-        assert_eq!(fields(create(&external)), ["spec.clusterIPs"]);
+        assert_eq!(fields(create(&external, Features::default())), ["spec.clusterIPs"]);
         let node_port =
             service(json!({"ports": [{"port": 80, "protocol": "TCP", "targetPort": 80, "nodePort": 30000}]}));
-        assert_eq!(fields(create(&node_port)), ["spec.ports[0].nodePort"]);
+        assert_eq!(
+            fields(create(&node_port, Features::default())),
+            ["spec.ports[0].nodePort"]
+        );
         let range = service(json!({"loadBalancerSourceRanges": ["x"]}));
         let expected = ["spec.LoadBalancerSourceRanges", "spec.LoadBalancerSourceRanges[0]"];
-        assert_eq!(fields(create(&range)), expected);
+        assert_eq!(fields(create(&range, Features::default())), expected);
     }
 
     #[test]
     fn cluster_ip_is_immutable() {
         let moved = service(json!({"clusterIP": "10.0.0.2", "clusterIPs": ["10.0.0.2"]}));
-        let errors = update(&moved, &service(json!({})));
+        let errors = update(&moved, &service(json!({})), Features::default());
         assert_eq!(fields(errors), ["spec.clusterIPs[0]"]);
     }
 }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::dual_stack;
 use super::service::is_headless;
 use crate::errors::Errors;
-use crate::scalars::addresses::{is_ipv6, legacy_ip, parse_legacy_ip};
+use crate::scalars::addresses::{ip_check, is_ipv6, parse_legacy_ip};
 use crate::{FieldError, Path};
 
 const FAMILIES: [&str; 2] = ["IPv4", "IPv6"];
@@ -27,8 +27,8 @@ fn printed(service: &Value, field: &str) -> Value {
     service["spec"][field].clone()
 }
 
-/// Checks that `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent.
-pub(crate) fn related(service: &Value, errors: &mut Errors) {
+/// Checks that `clusterIPs`, `ipFamilies` and `ipFamilyPolicy` are consistent. `old` is null on create.
+pub(crate) fn related(service: &Value, old: &Value, errors: &mut Errors) {
     if is_external_name(service) {
         return;
     }
@@ -63,13 +63,14 @@ pub(crate) fn related(service: &Value, errors: &mut Errors) {
     if let Some(policy) = optional_text(&service["spec"]["ipFamilyPolicy"]) {
         errors.one_of(policy, &POLICIES, &path.child("ipFamilyPolicy"));
     }
-    if valid_addresses(service, &addresses, &field, errors) {
+    if valid_addresses(service, old, &addresses, &field, errors) {
         match_families(service, &addresses, &families, &field, errors);
     }
 }
 
-fn valid_addresses(service: &Value, addresses: &[&str], path: &Path, errors: &mut Errors) -> bool {
+fn valid_addresses(service: &Value, old: &Value, addresses: &[&str], path: &Path, errors: &mut Errors) -> bool {
     let mut valid = true;
+    let stored = list(old, "clusterIPs");
     for (i, address) in addresses.iter().enumerate() {
         if i == 0 && *address == "None" {
             if addresses.len() > 1 {
@@ -79,7 +80,7 @@ fn valid_addresses(service: &Value, addresses: &[&str], path: &Path, errors: &mu
             }
             continue;
         }
-        let wrong = legacy_ip(address);
+        let wrong = ip_check(stored.contains(address), errors.features())(address);
         valid &= wrong.is_empty();
         errors.all(wrong, *address, &path.index(i));
     }

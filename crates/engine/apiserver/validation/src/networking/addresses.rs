@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json;
 use engenho_apimachinery::json::{given, items, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::gojson::{self, Shape};
@@ -21,7 +22,7 @@ const PARENT: Shape = Shape::Struct(&[
 const SERVICE_CIDR_SPEC: Shape = Shape::Struct(&[("CIDRs", "cidrs", Shape::Same)]);
 
 /// Validates an IPAddress on create.
-pub(crate) fn create_ip_address(object: &Value) -> Errors {
+pub(crate) fn create_ip_address(object: &Value, _features: Features) -> Errors {
     let parent = &object["spec"]["parentRef"];
     let spec = Path::Root.child("spec");
     let path = spec.child("parentRef");
@@ -45,8 +46,8 @@ pub(crate) fn create_ip_address(object: &Value) -> Errors {
 }
 
 /// Validates an IPAddress update.
-pub(crate) fn update_ip_address(new: &Value, old: &Value) -> Errors {
-    let mut errors = create_ip_address(new);
+pub(crate) fn update_ip_address(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = create_ip_address(new, features);
     let parent = &new["spec"]["parentRef"];
     if !json::same(parent, &old["spec"]["parentRef"]) {
         let shape = Shape::Maybe(&PARENT);
@@ -56,7 +57,7 @@ pub(crate) fn update_ip_address(new: &Value, old: &Value) -> Errors {
 }
 
 /// Validates a ServiceCIDR on create.
-pub(crate) fn create_service_cidr(object: &Value) -> Errors {
+pub(crate) fn create_service_cidr(object: &Value, _features: Features) -> Errors {
     let spec = Path::Root.child("spec");
     let path = spec.child("cidrs");
     let cidrs = items(&object["spec"]["cidrs"]);
@@ -83,7 +84,7 @@ pub(crate) fn create_service_cidr(object: &Value) -> Errors {
 }
 
 /// Validates a ServiceCIDR update. The only allowed change is adding a CIDR of the other IP family.
-pub(crate) fn update_service_cidr(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update_service_cidr(new: &Value, old: &Value, features: Features) -> Errors {
     let mut errors = Errors::new();
     let spec = Path::Root.child("spec");
     let path = spec.child("cidrs");
@@ -94,7 +95,7 @@ pub(crate) fn update_service_cidr(new: &Value, old: &Value) -> Errors {
         (a, b) if a == b => errors.extend((0..a).filter(|i| changed(*i)).map(wrong)),
         (1, 2) => {
             errors.extend(changed(0).then(|| wrong(0)));
-            errors.extend(create_service_cidr(new));
+            errors.extend(create_service_cidr(new, features));
         }
         _ => errors.push(FieldError::invalid(path, new["spec"]["cidrs"].clone(), IMMUTABLE)),
     }
@@ -112,9 +113,12 @@ mod tests {
 
     #[test]
     fn service_cidr_allows_one_cidr_per_family() {
-        assert!(create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"])).is_empty());
-        assert_eq!(create_service_cidr(&cidrs(&["10.0.0.0/16", "10.1.0.0/16"])).len(), 1);
-        let three = create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64", "fd01::/64"]));
+        assert!(create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), Features::default()).is_empty());
+        assert_eq!(
+            create_service_cidr(&cidrs(&["10.0.0.0/16", "10.1.0.0/16"]), Features::default()).len(),
+            1
+        );
+        let three = create_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64", "fd01::/64"]), Features::default());
         assert!(
             three[0]
                 .message
@@ -125,19 +129,19 @@ mod tests {
     #[test]
     fn service_cidr_update_may_only_add_second_family() {
         let one = cidrs(&["10.0.0.0/16"]);
-        assert!(update_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), &one).is_empty());
+        assert!(update_service_cidr(&cidrs(&["10.0.0.0/16", "fd00::/64"]), &one, Features::default()).is_empty());
         assert_eq!(
-            update_service_cidr(&cidrs(&["10.1.0.0/16"]), &one)[0].field,
+            update_service_cidr(&cidrs(&["10.1.0.0/16"]), &one, Features::default())[0].field,
             "spec.cidrs[0]"
         );
-        assert_eq!(update_service_cidr(&json!({}), &one).len(), 1);
+        assert_eq!(update_service_cidr(&json!({}), &one, Features::default()).len(), 1);
     }
 
     #[test]
     fn ip_address_parent_ref_is_immutable() {
         let address = |name: &str| json!({"spec": {"parentRef": {"resource": "services", "name": name}}});
-        assert!(create_ip_address(&address("a")).is_empty());
-        let errors = update_ip_address(&address("b"), &address("a"));
+        assert!(create_ip_address(&address("a"), Features::default()).is_empty());
+        let errors = update_ip_address(&address("b"), &address("a"), Features::default());
         assert!(
             errors[0]
                 .message

@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{given, int, items, optional_text, text, texts};
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use crate::labels::check;
 use crate::names::{dns_1035_label, dns_label, dns_subdomain, wildcard_dns_subdomain};
-use crate::scalars::addresses::parse_legacy_ip;
+use crate::scalars::addresses::{ip_check, parse_legacy_ip};
 use crate::scalars::formats::{port_name, port_number};
 use crate::shared::{Errors, typed_reference};
 use crate::{FieldError, Path};
@@ -25,9 +26,18 @@ struct ValidationOptions {
     service_names: bool,
 }
 
+impl ValidationOptions {
+    fn new(features: Features) -> Self {
+        Self {
+            service_names: features.enabled(Feature::RelaxedServiceNameValidation),
+            ..Self::default()
+        }
+    }
+}
+
 /// Validates an Ingress on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    let mut errors = spec(&object["spec"], ValidationOptions::default());
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    let mut errors = spec(&object["spec"], ValidationOptions::new(features));
     let annotation = optional_text(&object["metadata"]["annotations"][CLASS_ANNOTATION]);
     let class = optional_text(&object["spec"]["ingressClassName"]);
     if let (Some(annotation), Some(class)) = (annotation, class)
@@ -41,22 +51,24 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates an Ingress update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
     let old_spec = &old["spec"];
+    let strict = ValidationOptions::new(features);
     let lenient = ValidationOptions {
         secret_names: items(&old_spec["tls"])
             .iter()
             .any(|tls| !secret_name_errors(text(&tls["secretName"])).is_empty()),
-        wildcard_rules: items(&old_spec["rules"]).iter().any(|rule| {
-            text(&rule["host"]).contains('*') && !rule_value(rule, ValidationOptions::default(), &Path::Root).is_empty()
-        }),
-        service_names: services(old_spec).any(|name| dns_label(name).is_empty() && !dns_1035_label(name).is_empty()),
+        wildcard_rules: items(&old_spec["rules"])
+            .iter()
+            .any(|rule| text(&rule["host"]).contains('*') && !rule_value(rule, strict, &Path::Root).is_empty()),
+        service_names: strict.service_names
+            || services(old_spec).any(|name| dns_label(name).is_empty() && !dns_1035_label(name).is_empty()),
     };
     spec(&new["spec"], lenient)
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Errors {
     let mut errors = Errors::new();
     let status = Path::Root.child("status");
     let balancer = status.child("loadBalancer");
@@ -68,7 +80,7 @@ pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
         let at = path.index(i);
         let (ip, host) = (text(&entry["ip"]), text(&entry["hostname"]));
         if !ip.is_empty() && !known.contains(ip) {
-            errors.extend(check(crate::scalars::addresses::legacy_ip, ip, &at.child("ip")));
+            errors.extend(check(ip_check(false, features), ip, &at.child("ip")));
         }
         if !host.is_empty() {
             errors.extend(check(dns_subdomain, host, &at.child("hostname")));
@@ -270,13 +282,19 @@ mod tests {
 
     #[test]
     fn minimal_ingress_is_valid() {
-        assert!(create(&ingress("a.example.com", "/x", "Prefix", "s")).is_empty());
-        assert!(create(&ingress("*.example.com", "", "ImplementationSpecific", "s")).is_empty());
+        assert!(create(&ingress("a.example.com", "/x", "Prefix", "s"), Features::default()).is_empty());
+        assert!(
+            create(
+                &ingress("*.example.com", "", "ImplementationSpecific", "s"),
+                Features::default()
+            )
+            .is_empty()
+        );
     }
 
     #[test]
     fn paths_and_hosts_are_checked() {
-        let errors = create(&ingress("10.0.0.1", "a/../b/.", "Exact", "S"));
+        let errors = create(&ingress("10.0.0.1", "a/../b/.", "Exact", "S"), Features::default());
         let fields: Vec<&str> = errors.iter().map(|e| e.field.as_str()).collect();
         let path = "spec.rules[0].http.paths[0].path";
         let service = "spec.rules[0].http.paths[0].backend.service.name";
@@ -286,7 +304,7 @@ mod tests {
     #[test]
     fn update_tolerates_existing_relaxed_service_name() {
         let old = ingress("a.b", "/", "Prefix", "1a");
-        assert!(update(&old, &old).is_empty());
-        assert_eq!(create(&old).len(), 1);
+        assert!(update(&old, &old, Features::default()).is_empty());
+        assert_eq!(create(&old, Features::default()).len(), 1);
     }
 }

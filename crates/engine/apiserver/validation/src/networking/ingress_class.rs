@@ -1,6 +1,7 @@
 //! IngressClass validation.
 
 use engenho_apimachinery::json::{given, optional_text, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
@@ -12,7 +13,7 @@ use crate::{FieldError, Path};
 const CONTROLLER_BYTES_MAX: usize = 250;
 
 /// Validates an IngressClass on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -38,11 +39,11 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates an IngressClass update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
     let spec = Path::Root.child("spec");
     let controller = |class: &Value| Value::from(text(&class["spec"]["controller"]));
     let mut errors = immutable(&controller(new), &controller(old), &spec.child("controller"));
-    errors.extend(create(new));
+    errors.extend(create(new, features));
     errors
 }
 
@@ -79,9 +80,9 @@ mod tests {
     #[test]
     fn controller_is_domain_prefixed_and_immutable() {
         let class = |controller: &str| json!({"spec": {"controller": controller}});
-        assert!(create(&class("example.com/ingress")).is_empty());
-        assert_eq!(create(&class("plain")).len(), 1);
-        assert_eq!(update(&class("a.b/c"), &class("a.b/d")).len(), 1);
+        assert!(create(&class("example.com/ingress"), Features::default()).is_empty());
+        assert_eq!(create(&class("plain"), Features::default()).len(), 1);
+        assert_eq!(update(&class("a.b/c"), &class("a.b/d"), Features::default()).len(), 1);
     }
 
     #[test]
@@ -92,7 +93,10 @@ mod tests {
                 .as_object_mut()
                 .unwrap()
                 .extend(extra.as_object().unwrap().clone());
-            create(&json!({"spec": {"controller": "a.b/c", "parameters": parameters}}))
+            create(
+                &json!({"spec": {"controller": "a.b/c", "parameters": parameters}}),
+                Features::default(),
+            )
         };
         assert!(parameters(json!({"scope": "Cluster"})).is_empty());
         assert_eq!(parameters(json!({"scope": "Cluster", "namespace": "x"})).len(), 1);

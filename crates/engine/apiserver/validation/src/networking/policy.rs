@@ -4,13 +4,15 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use engenho_apimachinery::json::{given, int, items, optional_int, optional_text, text, texts};
+use engenho_features::Features;
 use ipnet::IpNet;
 use serde_json::Value;
 
 use crate::labels::{check, selector};
-use crate::scalars::addresses::{legacy_cidr, parse_legacy_cidr};
+use crate::scalars::addresses::{cidr_check, parse_legacy_cidr};
 use crate::scalars::formats::{port_name, port_number};
 use crate::shared::{Errors, one_of};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const TYPES: [&str; 2] = ["Ingress", "Egress"];
@@ -23,18 +25,21 @@ struct ValidationOptions<'a> {
 }
 
 /// Validates a NetworkPolicy on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    spec(&object["spec"], &ValidationOptions::default())
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    spec(&object["spec"], &ValidationOptions::default(), features)
 }
 
-/// Validates a NetworkPolicy update. As upstream, it checks the spec twice and allows the old CIDRs the second time.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+/// Validates a NetworkPolicy update. Kubernetes 1.34 checks the spec twice, and allows the old CIDRs only once.
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
     let path = Path::Root.child("podSelector");
     let mut lenient = ValidationOptions {
         label_values: !selector(&old["spec"]["podSelector"], false, &path).is_empty(),
         ..ValidationOptions::default()
     };
-    let mut errors = spec(&new["spec"], &lenient);
+    let mut errors = Errors::new();
+    if !since_1_36(features) {
+        errors.extend(spec(&new["spec"], &lenient, features));
+    }
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
         let peers = items(&old["spec"][rules]).iter().flat_map(|rule| items(&rule[peers]));
         for block in peers.map(|peer| &peer["ipBlock"]) {
@@ -42,11 +47,11 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
             lenient.networks.extend(texts(&block["except"]));
         }
     }
-    errors.extend(spec(&new["spec"], &lenient));
+    errors.extend(spec(&new["spec"], &lenient, features));
     errors
 }
 
-fn spec(spec: &Value, lenient: &ValidationOptions<'_>) -> Errors {
+fn spec(spec: &Value, lenient: &ValidationOptions<'_>, features: Features) -> Errors {
     let path = Path::Root.child("spec");
     let mut errors = selector(&spec["podSelector"], lenient.label_values, &path.child("podSelector"));
     for (rules, peers) in [("ingress", "from"), ("egress", "to")] {
@@ -59,7 +64,7 @@ fn spec(spec: &Value, lenient: &ValidationOptions<'_>) -> Errors {
             }
             let peers_path = at.child(peers);
             for (i, one) in items(&rule[peers]).iter().enumerate() {
-                errors.extend(peer(one, lenient, &peers_path.index(i)));
+                errors.extend(peer(one, lenient, &peers_path.index(i), features));
             }
         }
     }
@@ -121,7 +126,7 @@ fn port(port: &Value, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn peer(peer: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
+fn peer(peer: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let mut kinds = 0;
     for key in ["podSelector", "namespaceSelector"] {
@@ -133,7 +138,7 @@ fn peer(peer: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Error
     let block = given(&peer["ipBlock"]);
     if block {
         kinds += 1;
-        errors.extend(ip_block(&peer["ipBlock"], lenient, &path.child("ipBlock")));
+        errors.extend(ip_block(&peer["ipBlock"], lenient, &path.child("ipBlock"), features));
     }
     if kinds == 0 {
         errors.push(FieldError::required(path, "must specify a peer"));
@@ -146,19 +151,19 @@ fn peer(peer: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Error
     errors
 }
 
-fn network(text: &str, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
+fn network(text: &str, lenient: &ValidationOptions<'_>, path: &Path<'_>, features: Features) -> Errors {
     match lenient.networks.contains(text) {
         true => Errors::new(),
-        false => check(legacy_cidr, text, path),
+        false => check(cidr_check(false, features), text, path),
     }
 }
 
-fn ip_block(block: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> Errors {
+fn ip_block(block: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>, features: Features) -> Errors {
     let cidr = text(&block["cidr"]);
     if cidr.is_empty() {
         return vec![FieldError::required(path.child("cidr"), "")];
     }
-    let mut errors = network(cidr, lenient, &path.child("cidr"));
+    let mut errors = network(cidr, lenient, &path.child("cidr"), features);
     let Some(whole) = parse_legacy_cidr(cidr) else {
         return errors;
     };
@@ -166,7 +171,7 @@ fn ip_block(block: &Value, lenient: &ValidationOptions<'_>, path: &Path<'_>) -> 
     for (i, item) in items(&block["except"]).iter().enumerate() {
         let part_text = optional_text(item).unwrap_or_default();
         let at = except.index(i);
-        errors.extend(network(part_text, lenient, &at));
+        errors.extend(network(part_text, lenient, &at, features));
         if let Some(part) = parse_legacy_cidr(part_text)
             && !is_within(part, whole)
         {
@@ -195,22 +200,26 @@ mod tests {
 
     #[test]
     fn except_must_be_strict_subset_of_cidr() {
-        assert!(create(&with_block("10.0.0.0/8", "10.1.0.0/16")).is_empty());
+        assert!(create(&with_block("10.0.0.0/8", "10.1.0.0/16"), Features::default()).is_empty());
         for except in ["10.0.0.0/8", "11.0.0.0/16", "fd00::/64"] {
-            assert_eq!(create(&with_block("10.0.0.0/8", except)).len(), 1, "{except}");
+            assert_eq!(
+                create(&with_block("10.0.0.0/8", except), Features::default()).len(),
+                1,
+                "{except}"
+            );
         }
     }
 
     #[test]
     fn update_reports_new_invalid_cidr_twice_and_old_one_once() {
         let bad = with_block("10.0.0.0/99", "10.0.0.0/16");
-        assert_eq!(update(&bad, &json!({})).len(), 2);
-        assert_eq!(update(&bad, &bad).len(), 1);
+        assert_eq!(update(&bad, &json!({}), Features::default()).len(), 2);
+        assert_eq!(update(&bad, &bad, Features::default()).len(), 1);
     }
 
     #[test]
     fn end_port_requires_lower_numeric_port() {
-        let ports = |port: Value| create(&json!({"spec": {"egress": [{"ports": [port]}]}})).len();
+        let ports = |port: Value| create(&json!({"spec": {"egress": [{"ports": [port]}]}}), Features::default()).len();
         assert_eq!(ports(json!({"port": 80, "endPort": 90})), 0);
         assert_eq!(ports(json!({"port": 80, "endPort": 70})), 1);
         assert_eq!(ports(json!({"port": "web", "endPort": 70})), 1);

@@ -4,12 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{given, items, text, texts};
 use engenho_cel::device::{COST_MAX, Selector};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
 use crate::scalars::formats::c_identifier;
 use crate::shared::{Errors, driver_name};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 pub(super) const REQUESTS_MAX: usize = 32;
@@ -20,14 +22,29 @@ const PARAMETERS_BYTES_MAX: usize = 10 * 1024;
 const POOL_NAME_BYTES_MAX: usize = 253;
 const ID_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
-pub(super) const TAINT_EFFECTS: [&str; 2] = ["NoExecute", "NoSchedule"];
 
-/// Validates each item of a list, then the list's length.
-pub(super) fn each(list: &Value, max: usize, path: &Path<'_>, item: impl Fn(&Value, &Path<'_>) -> Errors) -> Errors {
+/// Returns the effects that device taints and tolerations can have.
+pub(super) fn taint_effects(features: Features) -> &'static [&'static str] {
+    match since_1_36(features) {
+        true => &["NoExecute", "NoSchedule", "None"],
+        false => &["NoExecute", "NoSchedule"],
+    }
+}
+
+/// Validates each item of a list, then the list's length. Kubernetes 1.36 skips the items of a list that is too long.
+pub(super) fn each(
+    features: Features,
+    list: &Value,
+    max: usize,
+    path: &Path<'_>,
+    item: impl Fn(&Value, &Path<'_>) -> Errors,
+) -> Errors {
     let list = items(list);
     let mut errors = Errors::new();
-    for (i, one) in list.iter().enumerate() {
-        errors.extend(item(one, &path.index(i)));
+    if list.len() <= max || !since_1_36(features) {
+        for (i, one) in list.iter().enumerate() {
+            errors.extend(item(one, &path.index(i)));
+        }
     }
     if list.len() > max {
         errors.push(FieldError::too_many(path, list.len(), max));
@@ -38,21 +55,25 @@ pub(super) fn each(list: &Value, max: usize, path: &Path<'_>, item: impl Fn(&Val
 /// Like `each`, and also checks that the items have unique values in the field `key`. If `key` is empty, the item is
 /// its own key.
 pub(super) fn each_once(
+    features: Features,
     list: &Value,
     max: usize,
     key: &str,
     path: &Path<'_>,
     item: impl Fn(&Value, &Path<'_>) -> Errors,
 ) -> Errors {
-    let mut errors = each(list, max, path, item);
+    let mut errors = each(features, list, max, path, item);
+    if since_1_36(features) && items(list).len() > max {
+        return errors;
+    }
     let mut seen = BTreeSet::new();
     for (i, one) in items(list).iter().enumerate() {
         let at = path.index(i);
         let name = text(if key.is_empty() { one } else { &one[key] });
         if !seen.insert(name) {
-            errors.push(match key {
-                "" => FieldError::duplicate(at, name),
-                key => FieldError::duplicate(at.child(key), name),
+            errors.push(match key.is_empty() || since_1_36(features) {
+                true => FieldError::duplicate(at, name),
+                false => FieldError::duplicate(at.child(key), name),
             });
         }
     }
@@ -92,8 +113,13 @@ pub(super) fn request_reference(name: &str, requests: &BTreeMap<&str, BTreeSet<&
 }
 
 /// Validates a list of unique request references.
-pub(super) fn request_references(names: &Value, requests: &BTreeMap<&str, BTreeSet<&str>>, path: &Path<'_>) -> Errors {
-    each_once(names, REQUESTS_MAX, "", path, |name, at| {
+pub(super) fn request_references(
+    names: &Value,
+    requests: &BTreeMap<&str, BTreeSet<&str>>,
+    path: &Path<'_>,
+    features: Features,
+) -> Errors {
+    each_once(features, names, REQUESTS_MAX, "", path, |name, at| {
         request_reference(text(name), requests, at)
     })
 }
@@ -108,10 +134,10 @@ pub(super) fn class_name(value: &Value, path: &Path<'_>) -> Errors {
 
 /// Validates CEL device selectors. Stored expressions are not compiled again: earlier releases stored them unchecked,
 /// and such an object must remain updatable, if only to remove its finalizer.
-pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>) -> Errors {
+pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>, features: Features) -> Errors {
     // A list that is too long is rejected anyway, so do not spend time on compiling it.
     let compile = !stored && items(list).len() <= SELECTORS_MAX;
-    each(list, SELECTORS_MAX, path, |selector, at| {
+    each(features, list, SELECTORS_MAX, path, |selector, at| {
         let above = at.child("cel");
         if !given(&selector["cel"]) {
             return vec![FieldError::required(above, "")];
@@ -131,12 +157,12 @@ pub(super) fn selectors(list: &Value, stored: bool, path: &Path<'_>) -> Errors {
 }
 
 /// Validates an opaque driver configuration. The size limit does not apply to a stored one.
-pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>) -> Errors {
+pub(super) fn configuration(config: &Value, stored: bool, path: &Path<'_>, features: Features) -> Errors {
     let opaque = path.child("opaque");
     if !given(&config["opaque"]) {
         return vec![FieldError::required(opaque, "")];
     }
-    let mut errors = driver_name(text(&config["opaque"]["driver"]), &opaque.child("driver"));
+    let mut errors = driver_name(text(&config["opaque"]["driver"]), &opaque.child("driver"), features);
     let max = if stored { usize::MAX } else { PARAMETERS_BYTES_MAX };
     errors.extend(raw_object(
         &config["opaque"]["parameters"],
@@ -180,20 +206,24 @@ pub(super) fn pool_name(name: &str, path: &Path<'_>) -> Errors {
 }
 
 /// Validates an attribute name with an optional domain.
-pub(super) fn attribute_name(name: &str, path: &Path<'_>) -> Errors {
-    if name.is_empty() {
+pub(super) fn attribute_name(name: &str, path: &Path<'_>, features: Features) -> Errors {
+    if name.is_empty() && !since_1_36(features) {
         return vec![FieldError::required(path, "name required")];
     }
+    let empty = |detail: &str| match since_1_36(features) {
+        true => vec![FieldError::invalid(path, "", detail)],
+        false => vec![FieldError::required(path, detail)],
+    };
     let parts: Vec<&str> = name.split('/').collect();
     match parts[..] {
         [id] => identifier(id, path),
         [domain, id] => {
             let mut errors = match domain {
-                "" => vec![FieldError::required(path, "the domain must not be empty")],
-                domain => driver_name(domain, path),
+                "" => empty("the domain must not be empty"),
+                domain => driver_name(domain, path, features),
             };
             errors.extend(match id {
-                "" => vec![FieldError::required(path, "the name must not be empty")],
+                "" => empty("the name must not be empty"),
                 id => identifier(id, path),
             });
             errors
@@ -203,9 +233,15 @@ pub(super) fn attribute_name(name: &str, path: &Path<'_>) -> Errors {
 }
 
 /// Validates an attribute name that must have a domain.
-pub(super) fn full_attribute_name(name: &str, path: &Path<'_>) -> Errors {
-    let mut errors = attribute_name(name, path);
-    if !name.is_empty() && !name.contains('/') {
+pub(super) fn full_attribute_name(name: &str, path: &Path<'_>, features: Features) -> Errors {
+    let mut errors = attribute_name(name, path, features);
+    if name.contains('/') {
+        return errors;
+    }
+    if since_1_36(features) {
+        let detail = "a fully qualified name must be a domain and a name separated by a slash";
+        errors.push(FieldError::invalid(path, name, detail));
+    } else if !name.is_empty() {
         errors.push(FieldError::invalid(path, name, "must include a domain"));
     }
     errors
@@ -222,13 +258,14 @@ fn identifier(id: &str, path: &Path<'_>) -> Errors {
 }
 
 /// Validates a device taint.
-pub(super) fn taint(taint: &Value, path: &Path<'_>) -> Errors {
+pub(super) fn taint(taint: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = check(qualified, text(&taint["key"]), &path.child("key"));
     errors.extend(check(label_value, text(&taint["value"]), &path.child("value")));
+    let effects = taint_effects(features);
     match text(&taint["effect"]) {
         "" => errors.push(FieldError::required(path.child("effect"), "")),
-        effect if !TAINT_EFFECTS.contains(&effect) => {
-            errors.push(FieldError::not_supported(path.child("effect"), effect, &TAINT_EFFECTS));
+        effect if !effects.contains(&effect) => {
+            errors.push(FieldError::not_supported(path.child("effect"), effect, effects));
         }
         _ => {}
     }
@@ -237,12 +274,12 @@ pub(super) fn taint(taint: &Value, path: &Path<'_>) -> Errors {
 
 /// Validates `bindingConditions` and `bindingFailureConditions`: both or neither are set, and no condition occurs
 /// twice.
-pub(super) fn binding_conditions(device: &Value, path: &Path<'_>) -> Errors {
+pub(super) fn binding_conditions(device: &Value, path: &Path<'_>, features: Features) -> Errors {
     let keys = ["bindingConditions", "bindingFailureConditions"];
     let mut errors = Errors::new();
     for key in keys {
         let at = path.child(key);
-        errors.extend(each(&device[key], BINDING_CONDITIONS_MAX, &at, |one, at| {
+        errors.extend(each(features, &device[key], BINDING_CONDITIONS_MAX, &at, |one, at| {
             check(qualified, text(one), at)
         }));
     }
@@ -295,20 +332,26 @@ mod tests {
     #[test]
     fn attribute_names_are_validated() {
         let path = Path::Root.child("a");
-        assert!(full_attribute_name("a.b/model", &path).is_empty());
+        assert!(full_attribute_name("a.b/model", &path, Features::default()).is_empty());
         assert_eq!(
-            full_attribute_name("x", &path)[0].message,
+            full_attribute_name("x", &path, Features::default())[0].message,
             "Invalid value: \"x\": must include a domain"
         );
-        assert_eq!(attribute_name("1-", &path)[0].reason, "FieldValueInvalid");
-        assert_eq!(attribute_name("/", &path).len(), 2);
+        assert_eq!(
+            attribute_name("1-", &path, Features::default())[0].reason,
+            "FieldValueInvalid"
+        );
+        assert_eq!(attribute_name("/", &path, Features::default()).len(), 2);
     }
 
     #[test]
     fn binding_conditions_require_distinct_failure_conditions() {
         let path = Path::Root.child("d");
-        assert_eq!(binding_conditions(&json!({"bindingConditions": ["a"]}), &path).len(), 1);
+        assert_eq!(
+            binding_conditions(&json!({"bindingConditions": ["a"]}), &path, Features::default()).len(),
+            1
+        );
         let both = json!({"bindingConditions": ["a", "a"], "bindingFailureConditions": ["a"]});
-        assert_eq!(binding_conditions(&both, &path).len(), 2);
+        assert_eq!(binding_conditions(&both, &path, Features::default()).len(), 2);
     }
 }

@@ -1,5 +1,6 @@
 //! Validation of the Dynamic Resource Allocation (DRA) kinds in `resource.k8s.io`.
 
+mod capacity;
 pub(crate) mod claims;
 pub(crate) mod classes;
 mod common;

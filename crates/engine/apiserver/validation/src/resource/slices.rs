@@ -1,45 +1,57 @@
 //! ResourceSlice validation.
 
 use engenho_apimachinery::json::{count, entries, flag, given, int, items, optional_text, text};
+use engenho_features::Features;
 use serde_json::Value;
 
+use super::capacity::request_policy;
 use super::common::{attribute_name, binding_conditions, each, each_once, pool_name, taint};
 use crate::core::pod::scheduling::node_selector;
 use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::{dns_label, dns_subdomain};
 use crate::shared::{Errors, driver_name, immutable, is_false};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const DEVICES_MAX: usize = 128;
-const COUNTER_SETS_MAX: usize = 32;
+/// Maximum number of devices if any has taints or consumes counters.
+const ADVANCED_DEVICES_MAX: usize = 64;
+const COUNTER_SETS_MAX: usize = 8;
+const CONSUMPTIONS_MAX: usize = 2;
+const ATTRIBUTE_VALUES_MAX: usize = 48;
 const COUNTERS_MAX: usize = 32;
 const PROPERTIES_MAX: usize = 32;
-const TAINTS_MAX: usize = 4;
+const TAINTS_MAX: usize = 16;
 const VALUE_BYTES_MAX: usize = 64;
 /// Maximum length of a map key in an error path: a domain, a slash and an identifier.
 const KEY_BYTES_MAX: usize = 63 + 1 + 32;
 const NOT_TRUE: &str = "must be either unset or set to true";
-const ATTRIBUTE: Shape = Shape::Struct(&[
+/// The fields of upstream's `DeviceAttribute`. Kubernetes 1.34 has the first four.
+const ATTRIBUTE_FIELDS: &[(&str, &str, Shape)] = &[
     ("IntValue", "int", Shape::Same),
     ("BoolValue", "bool", Shape::Same),
     ("StringValue", "string", Shape::Same),
     ("VersionValue", "version", Shape::Same),
-]);
+    ("IntValues", "ints", Shape::Same),
+    ("BoolValues", "bools", Shape::Same),
+    ("StringValues", "strings", Shape::Same),
+    ("VersionValues", "versions", Shape::Same),
+];
 
 /// Validates a ResourceSlice on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    spec(&object["spec"], None)
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    spec(&object["spec"], None, features)
 }
 
 /// Validates a ResourceSlice update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    spec(&new["spec"], Some(&old["spec"]))
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    spec(&new["spec"], Some(&old["spec"]), features)
 }
 
-fn spec(spec: &Value, old: Option<&Value>) -> Errors {
+fn spec(spec: &Value, old: Option<&Value>, features: Features) -> Errors {
     let path = Path::Root.child("spec");
-    let mut errors = driver_name(text(&spec["driver"]), &path.child("driver"));
+    let mut errors = driver_name(text(&spec["driver"]), &path.child("driver"), features);
     let pool = path.child("pool");
     errors.extend(pool_name(text(&spec["pool"]["name"]), &pool.child("name")));
     let slices = int(&spec["pool"]["resourceSliceCount"]);
@@ -67,16 +79,27 @@ fn spec(spec: &Value, old: Option<&Value>) -> Errors {
         }
     }
     errors.extend(nodes(spec, &path));
+    if given(&spec["sharedCounters"]) && given(&spec["devices"]) {
+        let detail = "only one of `sharedCounters` or `devices` is allowed";
+        errors.push(FieldError::invalid(path, "", detail));
+    }
+    let is_advanced = |one: &Value| !items(&one["taints"]).is_empty() || !items(&one["consumesCounters"]).is_empty();
+    let devices_max = match items(&spec["devices"]).iter().any(is_advanced) {
+        true => ADVANCED_DEVICES_MAX,
+        false => DEVICES_MAX,
+    };
     let per_device = flag(&spec["perDeviceNodeSelection"]);
     errors.extend(each_once(
+        features,
         &spec["devices"],
-        DEVICES_MAX,
+        devices_max,
         "name",
         &path.child("devices"),
-        |one, at| device(one, per_device, at),
+        |one, at| device(one, per_device, at, features),
     ));
     let sets = path.child("sharedCounters");
     errors.extend(each_once(
+        features,
         &spec["sharedCounters"],
         COUNTER_SETS_MAX,
         "name",
@@ -147,35 +170,47 @@ fn shown(key: &str) -> String {
     format!("{head}...{tail}")
 }
 
-fn device(device: &Value, per_device: bool, path: &Path<'_>) -> Errors {
+fn device(device: &Value, per_device: bool, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = check(dns_label, text(&device["name"]), &path.child("name"));
     let properties = count(&device["attributes"]) + count(&device["capacity"]);
     if properties > PROPERTIES_MAX {
         let detail = format!("the total number of attributes and capacities must not exceed {PROPERTIES_MAX}");
         errors.push(FieldError::invalid(path, properties, &detail));
     }
-    let at = path.child("attributes");
-    for (key, value) in entries(&device["attributes"]) {
-        let shown = shown(key);
-        let at = at.key(&shown);
-        errors.extend(attribute_name(key, &at));
-        errors.extend(attribute(value, &at));
+    let values = count(&device["attributes"]);
+    if since_1_36(features) && values > ATTRIBUTE_VALUES_MAX {
+        let detail = format!("the total number of attribute values must not exceed {ATTRIBUTE_VALUES_MAX}");
+        errors.push(FieldError::invalid(path, values, &detail));
     }
-    let at = path.child("capacity");
-    for (key, _) in entries(&device["capacity"]) {
-        errors.extend(attribute_name(key, &at.key(&shown(key))));
+    let is_shared = flag(&device["allowMultipleAllocations"]);
+    for field in ["attributes", "capacity"] {
+        let map = path.child(field);
+        for (key, value) in entries(&device[field]) {
+            let shown = shown(key);
+            let at = map.key(&shown);
+            let key_path = if since_1_36(features) { map } else { at };
+            errors.extend(attribute_name(key, &key_path, features));
+            errors.extend(match field {
+                "attributes" => attribute(value, &at, features),
+                _ => request_policy(value, is_shared, &at.child("requestPolicy")),
+            });
+        }
     }
-    errors.extend(each(&device["taints"], TAINTS_MAX, &path.child("taints"), taint));
+    let at = path.child("taints");
+    errors.extend(each(features, &device["taints"], TAINTS_MAX, &at, |one, at| {
+        taint(one, at, features)
+    }));
     let at = path.child("consumesCounters");
     errors.extend(each_once(
+        features,
         &device["consumesCounters"],
-        COUNTERS_MAX,
+        CONSUMPTIONS_MAX,
         "counterSet",
         &at,
         |one, at| counters(one, "counterSet", at),
     ));
     errors.extend(device_nodes(device, per_device, path));
-    errors.extend(binding_conditions(device, path));
+    errors.extend(binding_conditions(device, path, features));
     errors
 }
 
@@ -222,7 +257,7 @@ fn device_nodes(device: &Value, per_device: bool, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn attribute(attribute: &Value, path: &Path<'_>) -> Errors {
+fn attribute(attribute: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     if let Some(value) = optional_text(&attribute["string"])
         && value.len() > VALUE_BYTES_MAX
@@ -238,12 +273,17 @@ fn attribute(attribute: &Value, path: &Path<'_>) -> Errors {
             errors.push(FieldError::too_long(path.child("version"), VALUE_BYTES_MAX));
         }
     }
+    let shape = Shape::Struct(match since_1_36(features) {
+        true => ATTRIBUTE_FIELDS,
+        false => &ATTRIBUTE_FIELDS[..4],
+    });
     let values = ["bool", "int", "string", "version"];
     let detail = "exactly one value must be specified";
     match values.iter().filter(|key| given(&attribute[**key])).count() {
+        0 if since_1_36(features) => errors.push(FieldError::invalid(path, "", detail)),
         0 => errors.push(FieldError::required(path, detail)),
         1 => {}
-        _ => errors.push(gojson::invalid(path, &ATTRIBUTE, attribute, detail)),
+        _ => errors.push(gojson::invalid(path, &shape, attribute, detail)),
     }
     errors
 }
@@ -280,9 +320,10 @@ fn counters(set: &Value, key: &str, path: &Path<'_>) -> Errors {
     }
     if number > COUNTERS_MAX {
         errors.push(FieldError::too_many(at, number, COUNTERS_MAX));
+        return errors;
     }
     for (name, _) in entries(&set["counters"]) {
-        errors.extend(check(dns_label, name, &at.key(name)));
+        errors.extend(check(dns_label, name, &at));
     }
     errors
 }
@@ -302,18 +343,23 @@ mod tests {
     #[test]
     fn attribute_requires_exactly_one_valid_value() {
         let device = |attribute: Value| slice(json!({"devices": [{"name": "a", "attributes": {"x": attribute}}]}));
-        assert_eq!(create(&device(json!({"int": 1}))), []);
+        assert_eq!(create(&device(json!({"int": 1})), Features::default()), []);
         for bad in [json!({}), json!({"int": 1, "bool": true}), json!({"version": "1.02.3"})] {
-            assert_eq!(create(&device(bad.clone())).len(), 1, "{bad}");
+            assert_eq!(create(&device(bad.clone()), Features::default()).len(), 1, "{bad}");
         }
     }
 
     #[test]
     fn exactly_one_node_selection_is_required_and_driver_is_immutable() {
-        assert_eq!(create(&slice(json!({"nodeName": "n"}))).len(), 1);
-        assert_eq!(create(&slice(json!({"allNodes": false}))).len(), 2);
+        assert_eq!(create(&slice(json!({"nodeName": "n"})), Features::default()).len(), 1);
+        assert_eq!(create(&slice(json!({"allNodes": false})), Features::default()).len(), 2);
         assert_eq!(
-            update(&slice(json!({"driver": "e.example.com"})), &slice(json!({}))).len(),
+            update(
+                &slice(json!({"driver": "e.example.com"})),
+                &slice(json!({})),
+                Features::default()
+            )
+            .len(),
             1
         );
     }

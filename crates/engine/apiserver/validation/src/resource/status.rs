@@ -4,19 +4,22 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{given, items, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
+use super::capacity::share_id;
 use super::common::{
     CONFIGS_MAX, REQUESTS_MAX, binding_conditions, configuration, each, each_once, pool_name, raw_object,
     request_names, request_reference, request_references,
 };
 use super::shapes::ALLOCATION;
 use crate::core::pod::scheduling::node_selector;
-use crate::gojson;
+use crate::gojson::{self, Shape};
 use crate::labels::check;
 use crate::names::dns_label;
 use crate::scalars::addresses::parse_legacy_cidr;
 use crate::shared::{self, Errors, driver_name};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const RESERVED_MAX: usize = 256;
@@ -25,15 +28,22 @@ const DATA_BYTES_MAX: usize = 10 * 1024;
 const IPS_MAX: usize = 16;
 const INTERFACE_BYTES_MAX: usize = 256;
 const HARDWARE_BYTES_MAX: usize = 128;
+const DEVICE_ID: Shape = Shape::Struct(&[
+    ("Driver", "driver", Shape::Text),
+    ("Pool", "pool", Shape::Text),
+    ("Device", "device", Shape::Text),
+    ("ShareID", "shareID", Shape::Text),
+]);
 
 type Names<'a> = BTreeMap<&'a str, BTreeSet<&'a str>>;
 
 /// Validates a status update.
-pub(super) fn update(new: &Value, old: &Value) -> Errors {
+pub(super) fn update(new: &Value, old: &Value, features: Features) -> Errors {
     let (status, before) = (&new["status"], &old["status"]);
     let path = Path::Root.child("status");
     let reserved = path.child("reservedFor");
     let mut errors = each_once(
+        features,
         &status["reservedFor"],
         RESERVED_MAX,
         "uid",
@@ -46,7 +56,7 @@ pub(super) fn update(new: &Value, old: &Value) -> Errors {
         },
     );
     let allocation = &status["allocation"];
-    errors.extend(devices(status, &path.child("devices")));
+    errors.extend(devices(status, &path.child("devices"), features));
     if !items(&status["reservedFor"]).is_empty() {
         if !given(allocation) {
             let detail = "may not be specified when `allocated` is not set";
@@ -66,38 +76,56 @@ pub(super) fn update(new: &Value, old: &Value) -> Errors {
             errors.push(gojson::invalid(at, &ALLOCATION, allocation, "field is immutable"));
         }
     } else if given(allocation) {
-        errors.extend(allocated(allocation, &request_names(&new["spec"]["devices"]), &at));
+        errors.extend(allocated(
+            allocation,
+            &request_names(&new["spec"]["devices"]),
+            &at,
+            features,
+        ));
     }
     errors
 }
 
-fn allocated(allocation: &Value, names: &Names<'_>, path: &Path<'_>) -> Errors {
+fn allocated(allocation: &Value, names: &Names<'_>, path: &Path<'_>, features: Features) -> Errors {
     let above = path.child("devices");
     let devices = &allocation["devices"];
     let mut errors = each(
+        features,
         &devices["results"],
         REQUESTS_MAX,
         &above.child("results"),
         |result, at| {
             let mut errors = request_reference(text(&result["request"]), names, &at.child("request"));
-            errors.extend(device_name(result, at));
-            errors.extend(binding_conditions(result, at));
+            errors.extend(device_name(result, at, features));
+            errors.extend(binding_conditions(result, at, features));
+            errors.extend(share_id(&result["shareID"], &at.child("shareID")));
             errors
         },
     );
     let configs = above.child("config");
-    errors.extend(each(&devices["config"], 2 * CONFIGS_MAX, &configs, |config, at| {
-        let sources = ["FromClaim", "FromClass"];
-        let field = at.child("source");
-        let mut errors = match text(&config["source"]) {
-            "" => vec![FieldError::required(field, "")],
-            source if !sources.contains(&source) => vec![FieldError::not_supported(field, source, &sources)],
-            _ => Errors::new(),
-        };
-        errors.extend(request_references(&config["requests"], names, &at.child("requests")));
-        errors.extend(configuration(config, false, at));
-        errors
-    }));
+    errors.extend(each(
+        features,
+        &devices["config"],
+        2 * CONFIGS_MAX,
+        &configs,
+        |config, at| {
+            let sources = ["FromClaim", "FromClass"];
+            let field = at.child("source");
+            let mut errors = match text(&config["source"]) {
+                "" => vec![FieldError::required(field, "")],
+                source if !sources.contains(&source) => vec![FieldError::not_supported(field, source, &sources)],
+                _ => Errors::new(),
+            };
+            errors.extend(request_references(
+                &config["requests"],
+                names,
+                &at.child("requests"),
+                features,
+            ));
+            errors.extend(configuration(config, false, at, features));
+            errors
+        },
+    ));
     if given(&allocation["nodeSelector"]) {
         let at = path.child("nodeSelector");
         let rule = |errors: &mut _| node_selector(&allocation["nodeSelector"], false, &at, errors);
@@ -106,45 +134,52 @@ fn allocated(allocation: &Value, names: &Names<'_>, path: &Path<'_>) -> Errors {
     errors
 }
 
-fn device_name(device: &Value, path: &Path<'_>) -> Errors {
-    let mut errors = driver_name(text(&device["driver"]), &path.child("driver"));
+fn device_name(device: &Value, path: &Path<'_>, features: Features) -> Errors {
+    let mut errors = driver_name(text(&device["driver"]), &path.child("driver"), features);
     errors.extend(pool_name(text(&device["pool"]), &path.child("pool")));
     errors.extend(check(dns_label, text(&device["device"]), &path.child("device")));
     errors
 }
 
-/// Returns the cluster-wide ID of a device: driver, pool and name.
-fn identity(device: &Value) -> [&str; 3] {
-    ["driver", "pool", "device"].map(|key| text(&device[key]))
+/// Returns the cluster-wide ID of a device or of one share of it.
+fn identity(device: &Value) -> [&str; 4] {
+    ["driver", "pool", "device", "shareID"].map(|key| text(&device[key]))
 }
 
-fn devices(status: &Value, path: &Path<'_>) -> Errors {
-    let allocated: BTreeSet<[&str; 3]> = items(&status["allocation"]["devices"]["results"])
+fn devices(status: &Value, path: &Path<'_>, features: Features) -> Errors {
+    let allocated: BTreeSet<[&str; 4]> = items(&status["allocation"]["devices"]["results"])
         .iter()
         .map(identity)
         .collect();
-    let mut errors = each(&status["devices"], usize::MAX, path, |device, at| {
-        let mut errors = device_name(device, at);
+    let mut errors = each(features, &status["devices"], usize::MAX, path, |device, at| {
+        let mut errors = device_name(device, at, features);
+        errors.extend(share_id(&device["shareID"], &at.child("shareID")));
         let id = identity(device);
         if !allocated.contains(&id) {
             let detail = "must be an allocated device in the claim";
-            errors.push(FieldError::invalid(at, id.join("/"), detail));
+            errors.push(match since_1_36(features) {
+                true => gojson::invalid(at, &DEVICE_ID, device, detail),
+                false => FieldError::invalid(at, id[..3].join("/"), detail),
+            });
         }
-        errors.extend(device_status(device, at));
+        errors.extend(device_status(device, at, features));
         errors
     });
     let mut seen = BTreeSet::new();
     for (i, device) in items(&status["devices"]).iter().enumerate() {
         let id = identity(device);
         if !seen.insert(id) {
-            errors.push(FieldError::duplicate(path.index(i).child("deviceID"), id.join("/")));
+            errors.push(match since_1_36(features) {
+                true => FieldError::duplicate_printed(path.index(i), &gojson::text(&DEVICE_ID, device)),
+                false => FieldError::duplicate(path.index(i).child("deviceID"), id[..3].join("/")),
+            });
         }
     }
     errors
 }
 
 /// Validates the status that a driver reports for a device.
-fn device_status(device: &Value, path: &Path<'_>) -> Errors {
+fn device_status(device: &Value, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let conditions = path.child("conditions");
     let count = items(&device["conditions"]).len();
@@ -166,6 +201,7 @@ fn device_status(device: &Value, path: &Path<'_>) -> Errors {
         }
     }
     errors.extend(each_once(
+        features,
         &network["ips"],
         IPS_MAX,
         "",
@@ -208,16 +244,32 @@ mod tests {
     fn allocation_is_immutable() {
         let none = claim(json!({}));
         let one = claim(json!({"allocation": allocation("a")}));
-        assert_eq!(update(&one, &none), []);
-        assert_eq!(update(&claim(json!({"allocation": allocation("b")})), &one).len(), 1);
+        assert_eq!(update(&one, &none, Features::default()), []);
+        assert_eq!(
+            update(
+                &claim(json!({"allocation": allocation("b")})),
+                &one,
+                Features::default()
+            )
+            .len(),
+            1
+        );
     }
 
     #[test]
     fn reservation_and_device_status_require_allocation() {
         let consumer = json!({"resource": "pods", "name": "n", "uid": "u"});
-        assert_eq!(update(&claim(json!({"reservedFor": [consumer]})), &json!({})).len(), 1);
+        assert_eq!(
+            update(
+                &claim(json!({"reservedFor": [consumer]})),
+                &json!({}),
+                Features::default()
+            )
+            .len(),
+            1
+        );
         let device = json!({"driver": "d.example.com", "pool": "p", "device": "z"});
         let reported = claim(json!({"allocation": allocation("a"), "devices": [device]}));
-        assert_eq!(update(&reported, &reported).len(), 1);
+        assert_eq!(update(&reported, &reported, Features::default()).len(), 1);
     }
 }

@@ -4,8 +4,10 @@
 
 use std::net::IpAddr;
 
+use engenho_features::{Feature, Features};
 use ipnet::IpNet;
 
+const NOT_CANONICAL: &str = "must be in canonical form";
 const NOT_AN_ADDRESS: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 const NOT_A_NETWORK: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
@@ -50,7 +52,7 @@ pub fn ip(text: &str) -> Vec<String> {
     }
     match address.to_string() {
         canonical if canonical == text => Vec::new(),
-        canonical => vec![format!("must be in canonical form (\"{canonical}\")")],
+        canonical => vec![format!("{NOT_CANONICAL} (\"{canonical}\")")],
     }
 }
 
@@ -96,7 +98,39 @@ pub fn cidr(text: &str) -> Vec<String> {
     }
     match format!("{address}/{length}") {
         canonical if canonical == text => Vec::new(),
-        canonical => vec![format!("must be in canonical form (\"{canonical}\")")],
+        canonical => vec![format!("{NOT_CANONICAL} (\"{canonical}\")")],
+    }
+}
+
+/// Validates an IP address that all parsers must read alike, although it need not be canonical.
+pub(crate) fn strict_ip(text: &str) -> Vec<String> {
+    in_any_form(ip(text))
+}
+
+fn strict_cidr(text: &str) -> Vec<String> {
+    in_any_form(cidr(text))
+}
+
+fn in_any_form(mut messages: Vec<String>) -> Vec<String> {
+    messages.retain(|message| !message.starts_with(NOT_CANONICAL));
+    messages
+}
+
+/// Returns the check for an IP address in a legacy field. A stored value is exempt from strict validation.
+pub(crate) fn ip_check(is_stored: bool, features: Features) -> fn(&str) -> Vec<String> {
+    if !is_stored && features.enabled(Feature::StrictIPCIDRValidation) {
+        strict_ip
+    } else {
+        legacy_ip
+    }
+}
+
+/// Returns the check for a CIDR in a legacy field. A stored value is exempt from strict validation.
+pub(crate) fn cidr_check(is_stored: bool, features: Features) -> fn(&str) -> Vec<String> {
+    if !is_stored && features.enabled(Feature::StrictIPCIDRValidation) {
+        strict_cidr
+    } else {
+        legacy_cidr
     }
 }
 

@@ -5,10 +5,13 @@ mod tables;
 
 use engenho_apimachinery::json;
 use engenho_apimachinery::quote::html_safe;
+use engenho_features::Features;
 use serde_json::Value;
 
 use engenho_apimachinery::quantity::Quantity;
 use tables::SHAPES;
+
+use crate::versions::since_1_36;
 
 /// Maximum nesting depth of structs.
 const DEPTH_MAX: usize = 24;
@@ -273,6 +276,15 @@ pub fn pod_template(template: &Value) -> Value {
     };
     kept.insert("spec".to_owned(), pod_spec(&template["spec"]));
     Value::Object(kept)
+}
+
+/// Returns the name under which a version has the layout of a struct.
+pub(crate) fn versioned(shape: &str, features: Features) -> &str {
+    match (shape, since_1_36(features)) {
+        ("PodSpec", true) => "PodSpec136",
+        ("PodTemplateSpec", true) => "PodTemplateSpec136",
+        _ => shape,
+    }
 }
 
 #[cfg(test)]

@@ -19,13 +19,16 @@
 
 /// The name and fields of each struct.
 pub(super) const SHAPES: &[(&str, &str)] = &[
+    ("PodTemplateSpec", "@ObjectMeta@ Spec{PodSpec}"),
+    ("PodTemplateSpec136", "@ObjectMeta@ Spec{PodSpec136}"),
+    ("PodSpec136", "@PodSpec@ SchedulingGroup?"),
     (
-        "PodTemplateSpec",
+        "ObjectMeta",
         "name=name- generateName=generateName- namespace=namespace- selfLink=selfLink- uid=uid- \
          resourceVersion=resourceVersion- generation=generation?- creationTimestamp=creationTimestamp?- \
          deletionTimestamp=deletionTimestamp?- deletionGracePeriodSeconds=deletionGracePeriodSeconds?- labels=labels?- \
          annotations=annotations?- ownerReferences=ownerReferences?- finalizers=finalizers?- \
-         managedFields=managedFields?- Spec{PodSpec}",
+         managedFields=managedFields?-",
     ),
     (
         "PodSpec",

@@ -1,6 +1,7 @@
 //! VolumeAttachment validation.
 
 use engenho_apimachinery::json::{entries, given, int, optional_int, optional_text, same, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::core::persistent_volume::inline_spec;
@@ -9,6 +10,7 @@ use crate::labels::check;
 use crate::names::dns_subdomain;
 use crate::scalars::formats::range_text;
 use crate::shared::{Errors, driver_name};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const METADATA_BYTES_MAX: usize = 256 * 1024;
@@ -24,21 +26,31 @@ const SPEC: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a VolumeAttachment on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    let mut errors = validate(object);
-    let spec = Path::Root.child("spec");
-    errors.extend(driver_name(text(&object["spec"]["attacher"]), &spec.child("attacher")));
-    let source = spec.child("source");
-    if let Some(name) = optional_text(&object["spec"]["source"]["persistentVolumeName"]) {
-        errors.extend(check(dns_subdomain, name, &source.child("persistentVolumeName")));
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    let mut errors = validate(object, features);
+    if !since_1_36(features) {
+        errors.extend(attacher(&object["spec"], features));
+        errors.extend(volume_name(&object["spec"]));
     }
     errors
 }
 
-/// Validates an update of a VolumeAttachment or its status. As upstream, it checks the object twice.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = validate(new);
-    errors.extend(errors.clone());
+fn attacher(spec: &Value, features: Features) -> Errors {
+    driver_name(text(&spec["attacher"]), &Path::Root.child("spec.attacher"), features)
+}
+
+fn volume_name(spec: &Value) -> Errors {
+    let path = Path::Root.child("spec.source.persistentVolumeName");
+    let name = optional_text(&spec["source"]["persistentVolumeName"]);
+    name.map_or_else(Errors::new, |name| check(dns_subdomain, name, &path))
+}
+
+/// Validates an update of a VolumeAttachment or its status. Kubernetes 1.34 checks the object twice.
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = validate(new, features);
+    if !since_1_36(features) {
+        errors.extend(errors.clone());
+    }
     if !same(&new["spec"], &old["spec"]) {
         errors.push(gojson::invalid("spec", &SPEC, &new["spec"], "field is immutable"));
     }
@@ -46,24 +58,29 @@ pub(crate) fn update(new: &Value, old: &Value) -> Errors {
 }
 
 /// Validates a status update.
-pub(crate) fn update_status(new: &Value, old: &Value) -> Errors {
-    update(new, old)
+pub(crate) fn update_status(new: &Value, old: &Value, features: Features) -> Errors {
+    update(new, old, features)
 }
 
-fn validate(object: &Value) -> Errors {
+fn validate(object: &Value, features: Features) -> Errors {
     let mut errors = Errors::new();
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
-    if text(&spec["attacher"]).is_empty() {
+    if since_1_36(features) {
+        errors.extend(attacher(spec, features));
+    } else if text(&spec["attacher"]).is_empty() {
         errors.push(FieldError::required(path.child("attacher"), ""));
     }
-    errors.extend(source(&spec["source"], &path.child("source")));
+    errors.extend(source(&spec["source"], &path.child("source"), features));
     errors.extend(check(dns_subdomain, text(&spec["nodeName"]), &path.child("nodeName")));
     errors.extend(status(&object["status"]));
+    if since_1_36(features) {
+        errors.extend(volume_name(spec));
+    }
     errors
 }
 
-fn source(source: &Value, path: &Path<'_>) -> Errors {
+fn source(source: &Value, path: &Path<'_>, features: Features) -> Errors {
     let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
     let inline = &source["inlineVolumeSpec"];
     match (given(inline), optional_text(&source["persistentVolumeName"])) {
@@ -76,7 +93,7 @@ fn source(source: &Value, path: &Path<'_>) -> Errors {
         (false, Some(_)) => Errors::new(),
         (true, None) => {
             let at = path.child("inlineVolumeSpec");
-            crate::errors::Errors::of(|errors| inline_spec(inline, &at, errors))
+            crate::errors::Errors::with(features, |errors| inline_spec(inline, &at, errors))
         }
     }
 }
@@ -118,9 +135,9 @@ mod tests {
 
     #[test]
     fn spec_is_immutable() {
-        assert!(create(&attachment("n")).is_empty());
+        assert!(create(&attachment("n"), Features::default()).is_empty());
         assert_eq!(
-            update(&attachment("z"), &attachment("n"))[0].message,
+            update(&attachment("z"), &attachment("n"), Features::default())[0].message,
             r#"Invalid value: {"Attacher":"a.example.com","Source":{"PersistentVolumeName":"pv","InlineVolumeSpec":null},"NodeName":"z"}: field is immutable"#
         );
     }
@@ -129,9 +146,13 @@ mod tests {
     fn exactly_one_valid_source_is_required() {
         let mut both = attachment("n");
         both["spec"]["source"]["inlineVolumeSpec"] = json!({});
-        assert_eq!(create(&both).len(), 1);
+        assert_eq!(create(&both, Features::default()).len(), 1);
         let inline = json!({"spec": {"source": {"inlineVolumeSpec": {"capacity": {"a": "1"}}}}});
         let field = "spec.source.inlineVolumeSpec.capacity";
-        assert!(create(&inline).iter().any(|error| error.field == field));
+        assert!(
+            create(&inline, Features::default())
+                .iter()
+                .any(|error| error.field == field)
+        );
     }
 }

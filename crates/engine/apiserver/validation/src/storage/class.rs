@@ -3,11 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{count, entries, items, optional_text, same, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::labels::check;
 use crate::names::qualified;
 use crate::shared::{Errors, immutable, one_of};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 
 const PARAMETERS_BYTES_MAX: usize = 256 * 1024;
@@ -16,7 +18,7 @@ const PARAMETERS_MAX: usize = 512;
 const REPEATS_MAX: usize = 64;
 
 /// Validates a StorageClass on create.
-pub(crate) fn create(object: &Value) -> Errors {
+pub(crate) fn create(object: &Value, _features: Features) -> Errors {
     let root = Path::Root;
     let mut errors = provisioner(&object["provisioner"], &root.child("provisioner"));
     errors.extend(parameters(&object["parameters"], true, &root.child("parameters")));
@@ -37,16 +39,21 @@ pub(crate) fn create(object: &Value) -> Errors {
 }
 
 /// Validates a StorageClass update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    let mut errors = create(new);
-    errors.extend(unchanged(new, old, &["parameters", "provisioner", "reclaimPolicy"]));
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = create(new, features);
+    for key in ["parameters", "provisioner", "reclaimPolicy"] {
+        errors.extend(match since_1_36(features) {
+            true => immutable(&new[key], &old[key], &Path::Root.child(key)),
+            false => unchanged(new, old, &[key]),
+        });
+    }
     let key = "volumeBindingMode";
     errors.extend(immutable(&new[key], &old[key], &Path::Root.child(key)));
     errors
 }
 
 /// Validates a VolumeAttributesClass on create.
-pub(crate) fn create_attributes(object: &Value) -> Errors {
+pub(crate) fn create_attributes(object: &Value, _features: Features) -> Errors {
     let root = Path::Root;
     let mut errors = provisioner(&object["driverName"], &root.child("driverName"));
     errors.extend(parameters(&object["parameters"], false, &root.child("parameters")));
@@ -54,10 +61,13 @@ pub(crate) fn create_attributes(object: &Value) -> Errors {
 }
 
 /// Validates a VolumeAttributesClass update.
-pub(crate) fn update_attributes(new: &Value, old: &Value) -> Errors {
-    let mut errors = create_attributes(new);
+pub(crate) fn update_attributes(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = Errors::new();
+    if !since_1_36(features) {
+        errors.extend(create_attributes(new, features));
+    }
     errors.extend(unchanged(new, old, &["driverName", "parameters"]));
-    errors.extend(create_attributes(new));
+    errors.extend(create_attributes(new, features));
     errors
 }
 
@@ -144,11 +154,11 @@ mod tests {
 
     #[test]
     fn provisioner_and_binding_mode_are_immutable() {
-        assert!(create(&class()).is_empty());
+        assert!(create(&class(), Features::default()).is_empty());
         let mut new = class();
         new["provisioner"] = json!("b");
         new["volumeBindingMode"] = json!("WaitForFirstConsumer");
-        let errors = update(&new, &class());
+        let errors = update(&new, &class(), Features::default());
         assert_eq!(errors[0].message, "Forbidden: updates to provisioner are forbidden.");
         assert_eq!(
             errors[1].message,

@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_apimachinery::json::{given, items, optional_int, same, text, texts};
+use engenho_apimachinery::json::{given, items, optional_int, put, same, text, texts};
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use crate::gojson::{self, Shape};
@@ -10,10 +11,12 @@ use crate::labels::{check, has_invalid_value, selector};
 use crate::names::{dns_subdomain, qualified};
 use crate::scalars::timing::NEGATIVE;
 use crate::shared::{Errors, driver_name, immutable, not_negative, one_of};
+use crate::versions::since_1_36;
 use crate::{FieldError, Path};
 use engenho_apimachinery::quantity::Quantity;
 
 const NODE_ID_BYTES_MAX: usize = 256;
+const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 const FS_GROUP_POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
 const LIFECYCLE_MODES: [&str; 2] = ["Persistent", "Ephemeral"];
 const NODE_DRIVER: Shape = Shape::Struct(&[
@@ -28,7 +31,7 @@ const NODE_DRIVER: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a CSIDriver on create.
-pub(crate) fn create_driver(object: &Value) -> Errors {
+pub(crate) fn create_driver(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
     let mut errors = Errors::new();
@@ -55,12 +58,22 @@ pub(crate) fn create_driver(object: &Value) -> Errors {
     if !given(&spec["seLinuxMount"]) {
         errors.push(FieldError::required(path.child("seLinuxMount"), ""));
     }
+    let key = "nodeAllocatableUpdatePeriodSeconds";
+    if let Some(seconds) = optional_int(&spec[key]).filter(|seconds| *seconds < UPDATE_PERIOD_SECONDS_MIN) {
+        let detail = format!("must be greater than or equal to {UPDATE_PERIOD_SECONDS_MIN} seconds");
+        errors.push(FieldError::invalid(path.child(key), seconds, &detail));
+    }
+    let key = "serviceAccountTokenInSecrets";
+    if given(&spec[key]) && items(&spec["tokenRequests"]).is_empty() {
+        let detail = format!("{key} is set but no tokenRequests are specified");
+        errors.push(FieldError::invalid(path.child(key), spec[key].clone(), &detail));
+    }
     errors
 }
 
 /// Validates a CSIDriver update.
-pub(crate) fn update_driver(new: &Value, old: &Value) -> Errors {
-    let mut errors = create_driver(new);
+pub(crate) fn update_driver(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = create_driver(new, features);
     let path = Path::Root.child("spec");
     for (key, named) in [
         ("attachRequired", "attachedRequired"),
@@ -96,7 +109,7 @@ fn token_requests(requests: &Value, path: &Path<'_>) -> Errors {
 }
 
 /// Validates a CSINode on create.
-pub(crate) fn create_node(object: &Value) -> Errors {
+pub(crate) fn create_node(object: &Value, features: Features) -> Errors {
     let mut errors = Errors::new();
     let spec = Path::Root.child("spec");
     let path = spec.child("drivers");
@@ -104,7 +117,7 @@ pub(crate) fn create_node(object: &Value) -> Errors {
     for (i, driver) in items(&object["spec"]["drivers"]).iter().enumerate() {
         let at = path.index(i);
         let (name, id) = (text(&driver["name"]), text(&driver["nodeID"]));
-        errors.extend(driver_name(name, &at.child("name")));
+        errors.extend(driver_name(name, &at.child("name"), features));
         if id.is_empty() {
             errors.push(FieldError::required(at.child("nodeID"), ""));
         }
@@ -134,17 +147,26 @@ pub(crate) fn create_node(object: &Value) -> Errors {
     errors
 }
 
-/// Validates a CSINode update. As upstream, it checks the object twice.
-pub(crate) fn update_node(new: &Value, old: &Value) -> Errors {
-    let mut errors = create_node(new);
-    errors.extend(errors.clone());
-    let after: BTreeMap<&str, &Value> = items(&new["spec"]["drivers"])
+/// Validates a CSINode update. Kubernetes 1.34 checks the object twice.
+pub(crate) fn update_node(new: &Value, old: &Value, features: Features) -> Errors {
+    let mut errors = create_node(new, features);
+    if !since_1_36(features) {
+        errors.extend(errors.clone());
+    }
+    let immutable_part = |driver: &Value| {
+        let mut driver = driver.clone();
+        if features.enabled(Feature::MutableCSINodeAllocatableCount) {
+            put(&mut driver, "allocatable", &Value::Null);
+        }
+        driver
+    };
+    let after: BTreeMap<&str, Value> = items(&new["spec"]["drivers"])
         .iter()
-        .map(|driver| (text(&driver["name"]), driver))
+        .map(|driver| (text(&driver["name"]), immutable_part(driver)))
         .collect();
     for before in items(&old["spec"]["drivers"]) {
         match after.get(text(&before["name"])) {
-            Some(after) if !same(before, after) => {
+            Some(after) if !same(&immutable_part(before), after) => {
                 errors.push(gojson::invalid(
                     "spec.drivers",
                     &NODE_DRIVER,
@@ -159,12 +181,12 @@ pub(crate) fn update_node(new: &Value, old: &Value) -> Errors {
 }
 
 /// Validates a CSIStorageCapacity on create.
-pub(crate) fn create_capacity(object: &Value) -> Errors {
+pub(crate) fn create_capacity(object: &Value, _features: Features) -> Errors {
     capacity(object, false)
 }
 
 /// Validates a CSIStorageCapacity update.
-pub(crate) fn update_capacity(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update_capacity(new: &Value, old: &Value, _features: Features) -> Errors {
     let mut errors = capacity(new, has_invalid_value(&old["nodeTopology"]));
     if !same(&new["nodeTopology"], &old["nodeTopology"]) {
         let shape = &gojson::LABEL_SELECTOR;
@@ -203,19 +225,22 @@ mod tests {
         let spec =
             json!({"attachRequired": true, "podInfoOnMount": false, "storageCapacity": false, "seLinuxMount": false});
         let driver = json!({"spec": spec});
-        assert!(create_driver(&driver).is_empty());
+        assert!(create_driver(&driver, Features::default()).is_empty());
         let mut new = driver.clone();
         new["spec"]["attachRequired"] = json!(false);
-        assert_eq!(update_driver(&new, &driver)[0].field, "spec.attachedRequired");
-        assert_eq!(create_driver(&json!({})).len(), 4);
+        assert_eq!(
+            update_driver(&new, &driver, Features::default())[0].field,
+            "spec.attachedRequired"
+        );
+        assert_eq!(create_driver(&json!({}), Features::default()).len(), 4);
     }
 
     #[test]
     fn csi_node_driver_entry_is_immutable() {
         let node = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
-        assert!(update_node(&node("a"), &node("a")).is_empty());
+        assert!(update_node(&node("a"), &node("a"), Features::default()).is_empty());
         assert_eq!(
-            update_node(&node("b"), &node("a"))[0].message,
+            update_node(&node("b"), &node("a"), Features::default())[0].message,
             r#"Invalid value: {"Name":"d","NodeID":"b","TopologyKeys":null,"Allocatable":null}: field is immutable"#
         );
     }
@@ -223,6 +248,6 @@ mod tests {
     #[test]
     fn negative_capacity_is_rejected() {
         let capacity = json!({"storageClassName": "a", "capacity": "-1"});
-        assert_eq!(create_capacity(&capacity).len(), 1);
+        assert_eq!(create_capacity(&capacity, Features::default()).len(), 1);
     }
 }

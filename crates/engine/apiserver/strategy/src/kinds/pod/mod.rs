@@ -6,6 +6,7 @@ mod label_keys;
 mod qos;
 
 use engenho_apimachinery::json::{int, items, text};
+use engenho_features::Feature;
 use serde_json::{Value, json};
 
 pub(crate) use self::disabled::drop_disabled_fields;
@@ -18,38 +19,62 @@ use crate::{Request, json};
 const RESIZABLE_LISTS: &[&str] = &["containers", "initContainers"];
 const RESIZABLE_FIELDS: &[&str] = &["resources", "resizePolicy"];
 
+const STATUS: Subresource = Subresource {
+    keeps: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
+    on_update: Some(keep_omitted_status),
+    reset_fields: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
+    ..Subresource::STATUS
+};
+const EPHEMERAL_CONTAINERS: Subresource = Subresource {
+    name: "ephemeralcontainers",
+    keeps: &["status"],
+    keeps_metadata: true,
+    on_update: Some(keep_all_but_ephemeral_containers),
+    advances_generation: true,
+    // As in kube-apiserver, which does not use the filter of its strategy here or for /resize.
+    reset_fields: &[],
+};
+const RESIZE: Subresource = Subresource {
+    name: "resize",
+    keeps: &["status"],
+    keeps_metadata: true,
+    on_update: Some(keep_all_but_resources),
+    advances_generation: true,
+    reset_fields: &[],
+};
+
 pub(super) const POD: Kind = Kind {
+    variant: Some(|features| {
+        let is_enabled = features.enabled(Feature::InPlacePodLevelResourcesVerticalScaling);
+        is_enabled.then_some(&WITH_POD_LEVEL_RESIZE)
+    }),
+    ..BASE
+};
+
+const WITH_POD_LEVEL_RESIZE: Kind = Kind {
+    subresources: &[
+        STATUS,
+        EPHEMERAL_CONTAINERS,
+        Subresource {
+            on_update: Some(|new, old, request| {
+                let sent = new["spec"]["resources"].clone();
+                keep_all_but_resources(new, old, request);
+                json::put(new, "spec.resources", sent);
+            }),
+            ..RESIZE
+        },
+    ],
+    ..BASE
+};
+
+const BASE: Kind = Kind {
     // `prepare_for_create` replaces the status.
     status: Status::WritableOnCreate,
     generation: Generation::SPEC,
     pod_spec: Some("spec"),
     gates: disabled::STATUS_GATES,
     on_create: Some(prepare_for_create),
-    subresources: &[
-        Subresource {
-            keeps: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
-            on_update: Some(keep_omitted_status),
-            reset_fields: &["spec", "metadata.deletionTimestamp", "metadata.ownerReferences"],
-            ..Subresource::STATUS
-        },
-        Subresource {
-            name: "ephemeralcontainers",
-            keeps: &["status"],
-            keeps_metadata: true,
-            on_update: Some(keep_all_but_ephemeral_containers),
-            advances_generation: true,
-            // As in kube-apiserver, which does not use the filter of its strategy here or for /resize.
-            reset_fields: &[],
-        },
-        Subresource {
-            name: "resize",
-            keeps: &["status"],
-            keeps_metadata: true,
-            on_update: Some(keep_all_but_resources),
-            advances_generation: true,
-            reset_fields: &[],
-        },
-    ],
+    subresources: &[STATUS, EPHEMERAL_CONTAINERS, RESIZE],
     selectable: Selectable {
         aliases: &[("spec.host", "spec.nodeName")],
         ..Selectable::of(&[

@@ -11,6 +11,7 @@ use super::{env, probes, resources, security};
 use crate::errors::Errors;
 use crate::names::dns_label;
 use crate::scalars::formats::{port_name, port_number};
+use crate::versions::since_1_36;
 use crate::{Path, shapes};
 
 const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
@@ -94,7 +95,11 @@ impl<'a> PodContext<'a> {
             errors.required_one_of(name, &["cpu", "memory"], path);
             errors.required_one_of(restart, &["NotRequired", "RestartContainer"], path);
             if never && restart != "NotRequired" {
-                errors.invalid(path, restart, "must be 'NotRequired' when `restartPolicy` is 'Never'");
+                let detail = match since_1_36(errors.features()) {
+                    true => "must be 'NotRequired' when pod `restartPolicy` is 'Never'",
+                    false => "must be 'NotRequired' when `restartPolicy` is 'Never'",
+                };
+                errors.invalid(path, restart, detail);
             }
         }
     }
@@ -121,9 +126,7 @@ impl<'a> PodContext<'a> {
                 errors.duplicate(item.child("name"), text(&container["name"]));
             }
             self.handlers(container, &item, errors);
-            if given(&container["restartPolicy"]) {
-                errors.forbidden(item.child("restartPolicy"), "may not be set for non-init containers");
-            }
+            self.options.restarts.container(container, &item, errors);
         }
         host_ports(containers, path, errors);
     }
@@ -134,9 +137,7 @@ impl<'a> PodContext<'a> {
         for (i, container) in self.list("initContainers").iter().enumerate() {
             let (item, name) = (path.index(i), text(&container["name"]));
             self.common(container, &item, errors);
-            if let Some(policy) = optional_text(&container["restartPolicy"]) {
-                errors.one_of(policy, &["Always"], &item.child("restartPolicy"));
-            }
+            self.options.restarts.init_container(container, &item, errors);
             if names.contains(name) {
                 errors.duplicate(item.child("name"), name);
             } else if !name.is_empty() {
@@ -153,6 +154,9 @@ impl<'a> PodContext<'a> {
                     let detail = "may not be set for init containers without restartPolicy=Always";
                     errors.forbidden(item.child(field), detail);
                 }
+            }
+            if since_1_36(errors.features()) && !self.options.init_resize_restarts {
+                init_resize_policy(&container["resizePolicy"], &item.child("resizePolicy"), errors);
             }
         }
     }
@@ -181,12 +185,22 @@ impl<'a> PodContext<'a> {
     }
 }
 
+fn init_resize_policy(policies: &Value, path: &Path, errors: &mut Errors) {
+    for (i, policy) in items(policies).iter().enumerate() {
+        if policy["restartPolicy"] == "RestartContainer" {
+            let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
+            errors.invalid(path.index(i).child("restartPolicy"), "RestartContainer", detail);
+        }
+    }
+}
+
 fn ephemeral_fields(container: &Value, path: &Path, errors: &mut Errors) {
-    const FORBIDDEN: [&str; 8] = [
+    const FORBIDDEN: [&str; 9] = [
         "ports",
         "resources",
         "resizePolicy",
         "restartPolicy",
+        "restartPolicyRules",
         "livenessProbe",
         "readinessProbe",
         "startupProbe",
@@ -196,7 +210,7 @@ fn ephemeral_fields(container: &Value, path: &Path, errors: &mut Errors) {
     for field in FORBIDDEN {
         let value = &container[field];
         let set = match field {
-            "ports" | "resources" | "resizePolicy" => !is_nothing(value),
+            "ports" | "resources" | "resizePolicy" | "restartPolicyRules" => !is_nothing(value),
             _ => given(value),
         };
         if set {

@@ -1,12 +1,14 @@
 //! Validation of environment variables, and of the downward API references in variables and volumes.
 
 use engenho_apimachinery::json::{given, items, text};
+use engenho_features::Feature;
 use serde_json::Value;
 
 use crate::Path;
 use crate::errors::Errors;
-use crate::names::{dns_subdomain, qualified};
+use crate::names::{dns_label, dns_subdomain, qualified};
 use crate::scalars::formats::{config_key, env_name};
+use crate::scalars::paths::no_backsteps;
 use engenho_apimachinery::quantity::Quantity;
 
 const ENV_FIELDS: [&str; 9] = [
@@ -93,13 +95,36 @@ fn source(variable: &Value, path: &Path, errors: &mut Errors) {
             key_reference(&from[kind], &path.child(kind), errors);
         }
     }
+    if given(&from["fileKeyRef"]) {
+        sources += 1;
+        file_reference(&from["fileKeyRef"], &path.child("fileKeyRef"), errors);
+    }
     if sources == 0 {
-        let detail = "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`";
+        let detail = if errors.features().enabled(Feature::EnvFiles) {
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
+        } else {
+            "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef` or `secretKeyRef`"
+        };
         errors.invalid(path, "", detail);
     } else if !text(&variable["value"]).is_empty() {
         errors.invalid(path, "", "may not be specified when `value` is not empty");
     } else if sources > 1 {
         errors.invalid(path, "", "may not have more than one field specified at a time");
+    }
+}
+
+fn file_reference(reference: &Value, path: &Path, errors: &mut Errors) {
+    match text(&reference["key"]) {
+        "" => errors.required(path.child("key"), ""),
+        key => errors.check(env_name, key, &path.child("key")),
+    }
+    match text(&reference["volumeName"]) {
+        "" => errors.required(path.child("volumeName"), ""),
+        name => errors.check(dns_label, name, &path.child("volumeName")),
+    }
+    match text(&reference["path"]) {
+        "" => errors.required(path.child("path"), ""),
+        file => errors.extend(no_backsteps(file, &path.child("path"))),
     }
 }
 

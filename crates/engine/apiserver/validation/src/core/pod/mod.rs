@@ -8,6 +8,7 @@ pub(crate) mod options;
 pub(crate) mod probes;
 pub(crate) mod resize;
 pub(crate) mod resources;
+mod restart;
 pub(crate) mod scheduling;
 pub(crate) mod security;
 pub(crate) mod spec;
@@ -16,6 +17,7 @@ pub(crate) mod update;
 pub(crate) mod windows;
 
 use engenho_apimachinery::json::{given, is_nothing, items, text};
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::errors::Errors;
@@ -65,8 +67,8 @@ fn annotation_options(old: &Value) -> Options {
 }
 
 /// Validates a Pod on create.
-pub(crate) fn create(pod: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn create(pod: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         metadata_and_spec(pod, Options::new(true), errors);
         let path = Path::Root.child("spec");
         let spec = &pod["spec"];
@@ -130,8 +132,8 @@ pub(crate) fn printed_labels(template: &Value) -> Value {
 }
 
 /// Validates a PodTemplate on create.
-pub(crate) fn create_template(object: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn create_template(object: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         template(
             &object["template"],
             Options::new(false),
@@ -142,9 +144,11 @@ pub(crate) fn create_template(object: &Value) -> Vec<FieldError> {
 }
 
 /// Validates a PodTemplate update.
-pub(crate) fn update_template(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn update_template(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     let options = template_options(Some(&old["template"]));
-    Errors::of(|errors| template(&new["template"], options, &Path::Root.child("template"), errors))
+    Errors::with(features, |errors| {
+        template(&new["template"], options, &Path::Root.child("template"), errors)
+    })
 }
 
 /// Validates the labels and annotations of a pod template.

@@ -1,9 +1,11 @@
 //! Checks that an update relaxes because the old object already failed them (upstream `PodValidationOptions`).
 
-use engenho_apimachinery::json::{flag, given, items, optional_text, text};
+use engenho_apimachinery::json::{flag, given, items, optional_text, text, texts};
 use serde_json::Value;
 
+use super::restart::Restarts;
 use super::{resources, security};
+use crate::scalars::addresses::strict_ip;
 use crate::scalars::paths;
 use crate::{Path, labels};
 
@@ -30,6 +32,12 @@ pub(crate) struct Options {
     pub invalid_deletion_cost: bool,
     /// Allows block devices in a pod with its own user namespace.
     pub user_namespace_devices: bool,
+    /// Allows the resize policy `RestartContainer` for init containers that are not sidecars.
+    pub init_resize_restarts: bool,
+    /// Allows ambiguous IP addresses in host aliases and nameservers. Upstream rejects every update of such a pod.
+    pub ambiguous_ips: bool,
+    /// The restart features that are allowed even if their gates are off.
+    pub restarts: Restarts,
     /// True for the mirror pod of a static pod.
     pub is_mirror: bool,
 }
@@ -69,6 +77,15 @@ impl Options {
             invalid_deletion_cost: cost.is_some_and(|c| !is_deletion_cost(c)),
             user_namespace_devices: old["hostUsers"] == false
                 && containers(old).any(|c| !items(&c["volumeDevices"]).is_empty()),
+            init_resize_restarts: items(&old["initContainers"])
+                .iter()
+                .filter(|c| c["restartPolicy"] != "Always")
+                .flat_map(|c| items(&c["resizePolicy"]))
+                .any(|policy| policy["restartPolicy"] == "RestartContainer"),
+            ambiguous_ips: texts(&old["dnsConfig"]["nameservers"])
+                .chain(items(&old["hostAliases"]).iter().map(|alias| text(&alias["ip"])))
+                .any(|ip| !strict_ip(ip).is_empty()),
+            restarts: Restarts::used_by(old),
             is_mirror: false,
         }
     }

@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::options::Options;
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, label_value, qualified};
+use crate::versions::since_1_36;
 use crate::{Path, labels};
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -46,6 +47,10 @@ pub(crate) fn tolerations(tolerations: &Value, path: &Path, errors: &mut Errors)
             }
             "Exists" if value.is_empty() => {}
             "Exists" => errors.invalid(field, value, "value must be empty when `operator` is 'Exists'"),
+            // Upstream lists these operators although their gate is off.
+            "Lt" | "Gt" if since_1_36(errors.features()) => {
+                errors.not_supported(field, operator, &["Equal", "Exists", "Lt", "Gt"]);
+            }
             other => errors.not_supported(field, other, &["Equal", "Exists"]),
         }
         if !taint_effect.is_empty() {

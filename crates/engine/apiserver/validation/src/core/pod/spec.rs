@@ -1,6 +1,6 @@
 //! PodSpec validation, for pods and pod templates.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{flag, given, int, items, optional_int, optional_text, text, texts};
 use serde_json::Value;
@@ -11,10 +11,11 @@ use super::{resources, scheduling, security, windows};
 use crate::core::volumes;
 use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain, dns_subdomain_with_underscore, qualified};
-use crate::scalars::addresses::legacy_ip;
+use crate::scalars::addresses::ip_check;
 use crate::scalars::formats::in_range;
-use crate::{Path, labels};
+use crate::{FieldError, Path, labels};
 
+const HOSTNAME_BYTES_MAX: usize = 64;
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_CHARACTERS_MAX: usize = 2048;
@@ -52,7 +53,7 @@ pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Pa
     errors.extend(labels::labels(&spec["nodeSelector"], &path.child("nodeSelector")));
     security::pod(spec, options, &path.child("securityContext"), errors);
     scheduling::affinity(&spec["affinity"], options, &path.child("affinity"), errors);
-    dns(spec, &path.child("dnsConfig"), errors);
+    dns(spec, options, &path.child("dnsConfig"), errors);
     for (i, gate) in items(&spec["readinessGates"]).iter().enumerate() {
         let gates = path.child("readinessGates");
         errors.check(
@@ -66,12 +67,14 @@ pub(crate) fn spec(spec: &Value, name: Option<&str>, options: Options, path: &Pa
     scheduling::spread(&spec["topologySpreadConstraints"], options, &constraints, errors);
     windows::host_processes(spec, path, errors);
     host_users(spec, options, path, errors);
-    names(spec, path, errors);
+    hostname_override(spec, &path.child("hostnameOverride"), errors);
+    names(spec, options, path, errors);
     if given(&spec["overhead"]) {
         let limits = serde_json::json!({"limits": spec["overhead"]});
         resources::container(&limits, &[], options, &path.child("overhead"), errors);
     }
     windows::operating_system(spec, path, errors);
+    env_file_volumes(spec, path, errors);
 }
 
 fn host_network(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
@@ -99,7 +102,7 @@ fn policies(spec: &Value, path: &Path, errors: &mut Errors) {
     errors.required_one_of(text(&spec["dnsPolicy"]), &dns, &path.child("dnsPolicy"));
 }
 
-fn dns(spec: &Value, path: &Path, errors: &mut Errors) {
+fn dns(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let config = &spec["dnsConfig"];
     let servers = path.child("nameservers");
     if text(&spec["dnsPolicy"]) == "None" {
@@ -118,7 +121,8 @@ fn dns(spec: &Value, path: &Path, errors: &mut Errors) {
         errors.invalid(servers, config["nameservers"].clone(), &detail);
     }
     for (i, server) in texts(&config["nameservers"]).enumerate() {
-        errors.check(legacy_ip, server, &servers.index(i));
+        let check = ip_check(options.ambiguous_ips, errors.features());
+        errors.check(check, server, &servers.index(i));
     }
     let searches = path.child("searches");
     let list: Vec<&str> = texts(&config["searches"]).collect();
@@ -162,7 +166,7 @@ fn host_users(spec: &Value, options: Options, path: &Path, errors: &mut Errors) 
     });
 }
 
-fn names(spec: &Value, path: &Path, errors: &mut Errors) {
+fn names(spec: &Value, options: Options, path: &Path, errors: &mut Errors) {
     let named = |field: &'static str, check: fn(&str) -> Vec<String>, errors: &mut Errors| {
         let value = text(&spec[field]);
         if !value.is_empty() {
@@ -181,7 +185,8 @@ fn names(spec: &Value, path: &Path, errors: &mut Errors) {
     let aliases = path.child("hostAliases");
     for (i, alias) in items(&spec["hostAliases"]).iter().enumerate() {
         let item = aliases.index(i);
-        errors.check(legacy_ip, text(&alias["ip"]), &item.child("ip"));
+        let check = ip_check(options.ambiguous_ips, errors.features());
+        errors.check(check, text(&alias["ip"]), &item.child("ip"));
         for (j, name) in texts(&alias["hostnames"]).enumerate() {
             errors.check(dns_subdomain, name, &item.child("hostnames").index(j));
         }
@@ -194,4 +199,43 @@ fn names(spec: &Value, path: &Path, errors: &mut Errors) {
         let policies = ["PreemptLowerPriority", "Never"];
         errors.required_one_of(policy, &policies, &path.child("preemptionPolicy"));
     }
+}
+
+fn hostname_override(spec: &Value, path: &Path, errors: &mut Errors) {
+    let Some(name) = optional_text(&spec["hostnameOverride"]) else {
+        return;
+    };
+    for field in ["setHostnameAsFQDN", "hostNetwork"] {
+        if flag(&spec[field]) {
+            errors.forbidden(path, &format!("may not be specified when {field} is true"));
+        }
+    }
+    if name.len() > HOSTNAME_BYTES_MAX {
+        errors.push(FieldError::too_long(path, HOSTNAME_BYTES_MAX));
+    }
+    errors.check(dns_subdomain, name, path);
+}
+
+/// Checks that each `fileKeyRef` names an `emptyDir` volume.
+fn env_file_volumes(spec: &Value, path: &Path, errors: &mut Errors) {
+    let is_empty_dir: BTreeMap<&str, bool> = items(&spec["volumes"])
+        .iter()
+        .map(|volume| (text(&volume["name"]), given(&volume["emptyDir"])))
+        .collect();
+    visit(spec, path, |container, path| {
+        let list = path.child("env");
+        for (i, variable) in items(&container["env"]).iter().enumerate() {
+            let reference = &variable["valueFrom"]["fileKeyRef"];
+            if !given(reference) {
+                continue;
+            }
+            let (item, name) = (list.index(i), text(&reference["volumeName"]));
+            let field = item.child("valueFrom.fileKeyRef.volumeName");
+            match is_empty_dir.get(name).copied() {
+                None => errors.not_found(field, name),
+                Some(false) => errors.invalid(field, name, "referenced volume must be of type emptyDir"),
+                Some(true) => {}
+            }
+        }
+    });
 }

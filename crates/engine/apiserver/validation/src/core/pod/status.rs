@@ -1,22 +1,27 @@
 //! Validation of pod status updates.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use engenho_apimachinery::json::{entries, given, int, items, optional_text, text};
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 use super::annotation_options;
+use super::restart::{Restarts, can_restart_all, should_restart};
 use super::update::annotation_changes;
 use crate::core::dual_stack;
 use crate::errors::Errors;
-use crate::names::{dns_subdomain, qualified};
-use crate::scalars::addresses::legacy_ip;
+use crate::names::{dns_label, dns_subdomain, qualified};
+use crate::scalars::addresses::ip_check;
 use crate::scalars::formats::user_or_group;
+use crate::versions::since_1_36;
 use crate::{FieldError, Path, shapes};
 
+const HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
+
 /// Validates a status update.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         annotation_changes(new, old, annotation_options(old), errors);
         let path = Path::Root.child("status");
         conditions(&new["status"]["conditions"], &path.child("conditions"), errors);
@@ -26,6 +31,11 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         let nominated = text(&new["status"]["nominatedNodeName"]);
         if nominated != text(&old["status"]["nominatedNodeName"]) && !nominated.is_empty() {
             errors.check(dns_subdomain, nominated, &path.child("nominatedNodeName"));
+            let is_bound = !text(&old["spec"]["nodeName"]).is_empty();
+            if is_bound && features.enabled(Feature::ClearingNominatedNodeNameAfterBinding) {
+                let detail = "may not be set on pods that are already bound to a node";
+                errors.forbidden(path.child("nominatedNodeName"), detail);
+            }
         }
         observed_generation(&new["status"], &path, errors);
         errors.immutable(
@@ -35,8 +45,9 @@ pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
         );
         transitions(new, old, &path, errors);
         claims(new, &path.child("resourceClaimStatuses"), errors);
-        pod_ips(&new["status"], &path.child("podIPs"), errors);
-        host_ips(&new["status"], &path.child("hostIPs"), errors);
+        extended_claim(new, &path.child("extendedResourceClaimStatus"), errors);
+        pod_ips(&new["status"], &old["status"], &path.child("podIPs"), errors);
+        host_ips(&new["status"], &old["status"], &path.child("hostIPs"), errors);
         for list in [
             "containerStatuses",
             "initContainerStatuses",
@@ -81,26 +92,27 @@ fn conditions(conditions: &Value, path: &Path, errors: &mut Errors) {
 /// Checks that terminated containers stay terminated, unless the restart policy allows a restart.
 fn transitions(new: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let policy = text(&old["spec"]["restartPolicy"]);
-    let sidecars: HashSet<&str> = items(&old["spec"]["initContainers"])
-        .iter()
-        .filter(|c| super::containers::is_sidecar(c))
-        .map(|c| text(&c["name"]))
-        .collect();
-    let none = HashSet::new();
+    let has_rules = Restarts::used_by(&old["spec"]).allows_rules(errors.features());
+    let restarts_all = can_restart_all(&old["spec"]);
     let lists = [
-        ("containerStatuses", policy, &none),
-        ("initContainerStatuses", policy, &sidecars),
-        ("ephemeralContainerStatuses", "Never", &none),
+        ("containerStatuses", "containers", policy, restarts_all),
+        ("initContainerStatuses", "initContainers", policy, restarts_all),
+        ("ephemeralContainerStatuses", "ephemeralContainers", "Never", false),
     ];
-    for (list, policy, exempt) in lists {
-        if policy == "Always" {
+    for (list, containers, policy, is_exempt) in lists {
+        if is_exempt {
             continue;
         }
+        let containers = by_name(&old["spec"][containers]);
         let path = path.child(list);
         for (i, old) in items(&old["status"][list]).iter().enumerate() {
             let (ended, name) = (&old["state"]["terminated"], text(&old["name"]));
-            let may_restart = policy == "OnFailure" && int(&ended["exitCode"]) != 0;
-            if !given(ended) || may_restart || exempt.contains(name) {
+            let code = int(&ended["exitCode"]);
+            let may_restart = match containers.get(name) {
+                Some(container) => should_restart(container, policy, code),
+                None => !has_rules && should_restart(&Value::Null, policy, code),
+            };
+            if !given(ended) || may_restart {
                 continue;
             }
             let running = |new: &&Value| text(&new["name"]) == name && !given(&new["state"]["terminated"]);
@@ -128,8 +140,55 @@ fn claims(pod: &Value, path: &Path, errors: &mut Errors) {
             errors.duplicate(field, name);
         }
         if let Some(claim) = optional_text(&status["resourceClaimName"]) {
+            let field = match since_1_36(errors.features()) {
+                true => item.child("resourceClaimName"),
+                false => field,
+            };
             errors.check(dns_subdomain, claim, &field);
         }
+    }
+}
+
+fn by_name(containers: &Value) -> HashMap<&str, &Value> {
+    items(containers).iter().map(|c| (text(&c["name"]), c)).collect()
+}
+
+/// Validates the status of the claim that backs a pod's extended resources.
+fn extended_claim(pod: &Value, path: &Path, errors: &mut Errors) {
+    const UNKNOWN_CONTAINER: &str =
+        "must match the name of an entry in spec.initContainers.name or spec.containers.name";
+    const UNKNOWN_RESOURCE: &str = "must match the extended resource name of an entry in spec.initContainers.resources.requests or spec.containers.resources.requests";
+    const KEYS: [&str; 3] = ["containerName", "resourceName", "requestName"];
+    let status = &pod["status"]["extendedResourceClaimStatus"];
+    if !given(status) {
+        return;
+    }
+    let mut containers = by_name(&pod["spec"]["initContainers"]);
+    containers.extend(by_name(&pod["spec"]["containers"]));
+    let (mappings, list) = (items(&status["requestMappings"]), path.child("requestMappings"));
+    if mappings.is_empty() {
+        errors.required(list, "at least one request mapping is required");
+    }
+    let mut seen = HashSet::new();
+    for (i, mapping) in mappings.iter().enumerate() {
+        let item = list.index(i);
+        let [name, resource, request] = KEYS.map(|key| text(&mapping[key]));
+        match containers.get(name) {
+            None => errors.invalid(item.child("containerName"), name, UNKNOWN_CONTAINER),
+            Some(container) if given(&container["resources"]["requests"][resource]) => {}
+            Some(_) => errors.invalid(item.child("resourceName"), resource, UNKNOWN_RESOURCE),
+        }
+        // As upstream, this path has no index.
+        errors.check(dns_label, request, &path.child("requestName"));
+        if !seen.insert((name, resource, request)) {
+            for key in KEYS {
+                errors.duplicate(item.child(key), text(&mapping[key]));
+            }
+        }
+    }
+    match text(&status["resourceClaimName"]) {
+        "" => errors.required(path.child("resourceClaimName"), ""),
+        name => errors.check(dns_subdomain, name, &path.child("resourceClaimName")),
     }
 }
 
@@ -148,17 +207,22 @@ fn one_of_each_family(list: &Value, path: &Path, errors: &mut Errors) {
     errors.push(FieldError::invalid_printed(path, &printed, detail));
 }
 
-fn pod_ips(status: &Value, path: &Path, errors: &mut Errors) {
-    let list = &status["podIPs"];
+fn addresses(list: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     for (i, ip) in items(list).iter().enumerate() {
-        errors.check(legacy_ip, text(&ip["ip"]), &path.index(i));
+        let check = ip_check(items(old).contains(ip), errors.features());
+        errors.check(check, text(&ip["ip"]), &path.index(i));
     }
+}
+
+fn pod_ips(status: &Value, old: &Value, path: &Path, errors: &mut Errors) {
+    let list = &status["podIPs"];
+    addresses(list, &old["podIPs"], path, errors);
     if items(list).len() > 1 {
         one_of_each_family(list, path, errors);
     }
 }
 
-fn host_ips(status: &Value, path: &Path, errors: &mut Errors) {
+fn host_ips(status: &Value, old: &Value, path: &Path, errors: &mut Errors) {
     let list = &status["hostIPs"];
     let Some(first) = items(list).first().map(|ip| text(&ip["ip"])) else {
         return;
@@ -166,9 +230,7 @@ fn host_ips(status: &Value, path: &Path, errors: &mut Errors) {
     if text(&status["hostIP"]) != first {
         errors.invalid(path.index(0).child("ip"), first, "must be equal to `hostIP`");
     }
-    for (i, ip) in items(list).iter().enumerate() {
-        errors.check(legacy_ip, text(&ip["ip"]), &path.index(i));
-    }
+    addresses(list, &old["hostIPs"], path, errors);
     if items(list).len() > 1 {
         one_of_each_family(list, path, errors);
     }
@@ -215,6 +277,13 @@ fn allocated(statuses: &Value, containers: &Value, path: &Path, errors: &mut Err
                 let path = devices.index(k);
                 let health = ["Healthy", "Unhealthy", "Unknown"];
                 errors.one_of(text(&device["health"]), &health, &path.child("health"));
+                match optional_text(&device["message"]) {
+                    Some("") => errors.required(path.child("message"), "must be non-empty if specified"),
+                    Some(message) if message.len() > HEALTH_MESSAGE_BYTES_MAX => {
+                        errors.push(FieldError::too_long(path.child("message"), HEALTH_MESSAGE_BYTES_MAX));
+                    }
+                    _ => {}
+                }
                 let id = text(&device["resourceID"]);
                 if !ids.insert(id) {
                     errors.duplicate(path.child("resourceID"), id);

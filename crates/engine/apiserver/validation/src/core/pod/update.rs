@@ -4,6 +4,7 @@ use std::collections::HashSet;
 
 use engenho_apimachinery::json::{entries, int, is_nothing, items, optional_int, put, same, text};
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::annotations::{self, MIRROR};
@@ -36,8 +37,8 @@ pub(super) fn annotation_changes(new: &Value, old: &Value, options: Options, err
 }
 
 /// Validates a Pod update.
-pub(crate) fn update(new: &Value, old: &Value) -> Vec<FieldError> {
-    Errors::of(|errors| {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
+    Errors::with(features, |errors| {
         let options = common(new, old, errors);
         annotation_changes(new, old, options, errors);
         changes(&new["spec"], &old["spec"], errors);
@@ -70,7 +71,7 @@ fn changes(new: &Value, old: &Value, errors: &mut Errors) {
     }
     let (kept, old) = (shapes::pod_spec(&kept), shapes::pod_spec(old));
     if !shapes::same("PodSpec", &kept, &old) {
-        let difference = shapes::difference("PodSpec", &old, &kept);
+        let difference = shapes::difference(shapes::versioned("PodSpec", errors.features()), &old, &kept);
         let detail = format!("pod updates may not change fields other than {MUTABLE_FIELDS}\n{difference}");
         errors.forbidden(path, &detail);
     }
@@ -223,12 +224,12 @@ fn only_added(new: &Value, old: &Value) -> bool {
 }
 
 /// Validates an update through `ephemeralcontainers`. Containers may be added, but not changed or removed.
-pub(crate) fn ephemeral_containers(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn ephemeral_containers(new: &Value, old: &Value, features: Features) -> Vec<FieldError> {
     if !old["metadata"]["annotations"][MIRROR].is_null() {
         let detail = "static pods do not support ephemeral containers";
         return vec![FieldError::forbidden("[]", detail)];
     }
-    Errors::of(|errors| {
+    Errors::with(features, |errors| {
         let options = common(new, old, errors);
         annotation_changes(new, old, options, errors);
         let spec = Path::Root.child("spec");
@@ -273,14 +274,18 @@ mod tests {
         let old = pod(json!({"activeDeadlineSeconds": 9}));
         let mut new = pod(json!({"activeDeadlineSeconds": 3, "tolerations": [{"key": "k", "operator": "Exists"}]}));
         new["spec"]["containers"][0]["image"] = json!("other");
-        assert!(update(&new, &old).is_empty());
-        let later = update(&pod(json!({"activeDeadlineSeconds": 10})), &old);
+        assert!(update(&new, &old, Features::default()).is_empty());
+        let later = update(&pod(json!({"activeDeadlineSeconds": 10})), &old, Features::default());
         assert_eq!(later[0].field, "spec.activeDeadlineSeconds");
     }
 
     #[test]
     fn forbidden_change_is_reported_as_diff() {
-        let errors = update(&pod(json!({"restartPolicy": "Never"})), &pod(json!({})));
+        let errors = update(
+            &pod(json!({"restartPolicy": "Never"})),
+            &pod(json!({})),
+            Features::default(),
+        );
         assert_eq!(errors.len(), 1);
         assert!(
             errors[0]
@@ -293,8 +298,8 @@ mod tests {
     fn gated_pod_may_only_add_to_node_selector() {
         let old = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b"}}));
         let narrowed = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "b", "c": "d"}}));
-        assert!(update(&narrowed, &old).is_empty());
+        assert!(update(&narrowed, &old, Features::default()).is_empty());
         let moved = pod(json!({"schedulingGates": [{"name": "g"}], "nodeSelector": {"a": "x"}}));
-        assert_eq!(update(&moved, &old)[0].field, "spec.nodeSelector");
+        assert_eq!(update(&moved, &old, Features::default())[0].field, "spec.nodeSelector");
     }
 }

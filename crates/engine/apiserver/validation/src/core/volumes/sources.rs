@@ -9,6 +9,7 @@ use crate::errors::Errors;
 use crate::names::{dns_label, dns_subdomain};
 use crate::scalars::formats::in_range;
 use crate::scalars::paths::{local_descending, no_backsteps};
+use crate::versions::since_1_36;
 
 /// Upstream's message for an iSCSI volume whose name and portal are too long together.
 pub(crate) const PORTAL_TOO_LONG: &str = "Total length of <volume name>:<iscsi.targetPortal> must be under 64 characters if iscsi.initiatorName is specified.";
@@ -343,6 +344,9 @@ fn storage_os(value: &Value, of: Source, path: &Path, errors: &mut Errors) {
 pub(crate) fn csi_driver_name(name: &str, path: &Path, errors: &mut Errors) {
     if name.is_empty() {
         errors.required(path, "");
+        if since_1_36(errors.features()) {
+            return;
+        }
     }
     if name.len() > 63 {
         errors.push(crate::FieldError::too_long(path, 63));
