@@ -7,6 +7,32 @@ macro_rules! declared_cluster_kinds {
         $crate::select_declared_field! {
             $field;
 
+            ("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicies") {
+                strategy: &extensions::MUTATING_ADMISSION_POLICY,
+                defaults: Some(admission::policy),
+                validation: Validation {
+                    create: Some(admissionregistration::mutating_policies::create),
+                    update: Some(admissionregistration::mutating_policies::update),
+                    subresources: &[],
+                },
+                warnings: Warnings::NONE,
+                table: Some(misc::mutating_admission_policy),
+                hooks: Some(&policy_params::Policies),
+            }
+
+            ("admissionregistration.k8s.io", "v1", "mutatingadmissionpolicybindings") {
+                strategy: &extensions::ADMISSION_POLICY_BINDING,
+                defaults: Some(admission::policy_binding),
+                validation: Validation {
+                    create: Some(admissionregistration::mutating_policies::create_binding),
+                    update: Some(admissionregistration::mutating_policies::update_binding),
+                    subresources: &[],
+                },
+                warnings: Warnings::NONE,
+                table: Some(misc::admission_policy_binding),
+                hooks: Some(&policy_params::MUTATING_BINDINGS),
+            }
+
             ("admissionregistration.k8s.io", "v1", "mutatingwebhookconfigurations") {
                 strategy: &extensions::WEBHOOK_CONFIGURATION,
                 defaults: Some(admission::mutating_webhooks),
@@ -30,7 +56,7 @@ macro_rules! declared_cluster_kinds {
                 },
                 warnings: Warnings::NONE,
                 table: Some(misc::admission_policy),
-                hooks: None,
+                hooks: Some(&policy_params::Policies),
             }
 
             ("admissionregistration.k8s.io", "v1", "validatingadmissionpolicybindings") {
@@ -43,7 +69,7 @@ macro_rules! declared_cluster_kinds {
                 },
                 warnings: Warnings::NONE,
                 table: Some(misc::admission_policy_binding),
-                hooks: None,
+                hooks: Some(&policy_params::VALIDATING_BINDINGS),
             }
 
             ("admissionregistration.k8s.io", "v1", "validatingwebhookconfigurations") {

@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json::{items, text};
 use engenho_cel::Environment;
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::expressions::{self, Kind};
@@ -13,13 +14,13 @@ use crate::{FieldError, Path};
 const CONDITIONS_MAX: usize = 64;
 
 /// Validates a list of match conditions. `params` is true if the expressions may refer to `params`.
-pub(super) fn match_conditions(conditions: &Value, params: bool, path: &Path<'_>) -> Errors {
+pub(super) fn match_conditions(conditions: &Value, params: bool, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = Errors::new();
     let conditions = items(conditions);
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
-    let environment = Environment::admission(params, true);
+    let environment = Environment::admission(params, true).with_features(features);
     let mut seen = std::collections::BTreeSet::new();
     for (i, condition) in conditions.iter().enumerate() {
         let at = path.index(i);
@@ -50,8 +51,11 @@ mod tests {
     fn match_conditions_require_unique_names() {
         let path = Path::Root.child("c");
         let one = json!({"name": "a", "expression": "true"});
-        assert!(match_conditions(&json!([one]), false, &path).is_empty());
-        assert_eq!(match_conditions(&json!([one, one, {}]), false, &path).len(), 3);
+        assert!(match_conditions(&json!([one]), false, &path, Features::default()).is_empty());
+        assert_eq!(
+            match_conditions(&json!([one, one, {}]), false, &path, Features::default()).len(),
+            3
+        );
     }
 
     #[test]
@@ -63,9 +67,16 @@ mod tests {
             "authorizer.group('').resource('pods').check('get').allowed()",
             "namespaceObject == null || request.operation == 'CREATE'",
         ] {
-            assert_eq!(match_conditions(&of(fine), false, &path), [], "{fine}");
+            assert_eq!(
+                match_conditions(&of(fine), false, &path, Features::default()),
+                [],
+                "{fine}"
+            );
         }
-        assert_eq!(match_conditions(&of("params.a == 1"), true, &path), []);
+        assert_eq!(
+            match_conditions(&of("params.a == 1"), true, &path, Features::default()),
+            []
+        );
         for (bad, message) in [
             (
                 "params.a == 1",
@@ -74,7 +85,7 @@ mod tests {
             ("object.a", "must evaluate to bool but got dyn"),
             (" 'a' ", "must evaluate to bool but got string"),
         ] {
-            let errors = match_conditions(&of(bad), false, &path);
+            let errors = match_conditions(&of(bad), false, &path, Features::default());
             let [error] = errors.as_slice() else {
                 panic!("{bad}: {errors:?}")
             };

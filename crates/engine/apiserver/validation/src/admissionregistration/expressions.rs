@@ -1,6 +1,8 @@
 //! Compile and result type checks for the CEL expressions of admission policies and webhooks.
 
+use engenho_cel::mutation::PatchType;
 use engenho_cel::{CompileError, Environment, Type, compile_new};
+use engenho_features::Features;
 
 use crate::{FieldError, Path};
 
@@ -13,14 +15,17 @@ pub(super) enum Kind {
     Message,
     /// The `valueExpression` of an audit annotation.
     Annotation,
+    /// The expression of a mutation.
+    Mutation(PatchType),
 }
 
 impl Kind {
-    fn result_types(self) -> &'static [Type] {
+    fn result_types(self) -> Vec<Type> {
         match self {
-            Self::Condition => &[Type::Bool],
-            Self::Message => &[Type::String],
-            Self::Annotation => &[Type::String, Type::Null],
+            Self::Condition => vec![Type::Bool],
+            Self::Message => vec![Type::String],
+            Self::Annotation => vec![Type::String, Type::Null],
+            Self::Mutation(patch_type) => vec![patch_type.result_type()],
         }
     }
 }
@@ -38,7 +43,7 @@ pub(super) fn validate_as(
     kind: Kind,
     path: &Path<'_>,
 ) -> Option<FieldError> {
-    let program = compile_new(expression, environment).and_then(|program| program.expecting(kind.result_types()));
+    let program = compile_new(expression, environment).and_then(|program| program.expecting(&kind.result_types()));
     program.err().map(|error| invalid(written, &error, path))
 }
 
@@ -57,14 +62,14 @@ pub(super) struct Scope {
 
 impl Scope {
     /// Creates the environments. `params` and `variables` are true if the policy has a `paramKind` and variables.
-    pub fn new(params: bool, variables: bool) -> Self {
+    pub fn new(params: bool, variables: bool, features: Features) -> Self {
         let environment = match variables {
             true => Environment::admission_policy,
             false => Environment::admission,
         };
         Self {
-            all: environment(params, true),
-            messages: environment(params, false),
+            all: environment(params, true).with_features(features),
+            messages: environment(params, false).with_features(features),
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod conditions;
 mod expressions;
+pub(crate) mod mutating_policies;
 pub(crate) mod policies;
 mod rules;
 pub(crate) mod webhooks;

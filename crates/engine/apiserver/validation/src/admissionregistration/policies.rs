@@ -1,6 +1,7 @@
-//! ValidatingAdmissionPolicy and ValidatingAdmissionPolicyBinding validation.
+//! ValidatingAdmissionPolicy and ValidatingAdmissionPolicyBinding validation, and the parts that mutating policies share.
 
 use engenho_apimachinery::json::{given, items, optional_text, same, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::conditions::match_conditions;
@@ -22,21 +23,23 @@ const ANNOTATION: Shape = Shape::Struct(&[
 ]);
 
 /// Validates a ValidatingAdmissionPolicy on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    policy(object, true)
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    policy(object, true, features)
 }
 
 /// Validates a ValidatingAdmissionPolicy update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    policy(new, conditions_changed(new, old), features)
+}
+
+/// Returns whether an update must validate the match conditions again.
+pub(super) fn conditions_changed(new: &Value, old: &Value) -> bool {
     let keys = ["paramKind", "matchConditions"];
-    policy(
-        new,
-        keys.iter().any(|key| !same(&new["spec"][*key], &old["spec"][*key])),
-    )
+    keys.iter().any(|key| !same(&new["spec"][*key], &old["spec"][*key]))
 }
 
 /// Validates a status update of a policy.
-pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
+pub(crate) fn update_status(new: &Value, _old: &Value, _features: Features) -> Errors {
     let mut errors = Errors::new();
     let status = &new["status"];
     let path = Path::Root.child("status");
@@ -55,9 +58,8 @@ pub(crate) fn update_status(new: &Value, _old: &Value) -> Errors {
     errors
 }
 
-fn policy(object: &Value, with_conditions: bool) -> Errors {
-    let spec = &object["spec"];
-    let path = Path::Root.child("spec");
+/// Validates the `failurePolicy`, `paramKind` and `matchConstraints` of a policy.
+pub(super) fn policy_target(spec: &Value, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     errors.extend(required_one_of(
         &spec["failurePolicy"],
@@ -76,13 +78,20 @@ fn policy(object: &Value, with_conditions: bool) -> Errors {
     } else {
         errors.push(FieldError::required(constraints, ""));
     }
+    errors
+}
+
+fn policy(object: &Value, with_conditions: bool, features: Features) -> Errors {
+    let spec = &object["spec"];
+    let path = Path::Root.child("spec");
+    let mut errors = policy_target(spec, &path);
     let params = given(&spec["paramKind"]);
     if with_conditions {
         let at = path.child("matchConditions");
-        errors.extend(match_conditions(&spec["matchConditions"], params, &at));
+        errors.extend(match_conditions(&spec["matchConditions"], params, &at, features));
     }
     let variables = path.child("variables");
-    let mut scope = Scope::new(params, !items(&spec["variables"]).is_empty());
+    let mut scope = Scope::new(params, !items(&spec["variables"]).is_empty(), features);
     for (i, one) in items(&spec["variables"]).iter().enumerate() {
         errors.extend(variable(one, &mut scope, &variables.index(i)));
     }
@@ -175,7 +184,8 @@ fn is_identifier(name: &str) -> bool {
         && !engenho_cel::RESERVED.contains(&name)
 }
 
-fn variable(variable: &Value, scope: &mut Scope, path: &Path<'_>) -> Errors {
+/// Validates a variable and declares it in `scope`.
+pub(super) fn variable(variable: &Value, scope: &mut Scope, path: &Path<'_>) -> Errors {
     let mut errors = Errors::new();
     let name = text(&variable["name"]);
     if name.trim().is_empty() {
@@ -249,9 +259,16 @@ fn annotation(annotation: &Value, policy: &str, scope: &Scope, path: &Path<'_>) 
 }
 
 /// Validates a ValidatingAdmissionPolicyBinding on create.
-pub(crate) fn create_binding(object: &Value) -> Errors {
+pub(crate) fn create_binding(object: &Value, _features: Features) -> Errors {
     let spec = &object["spec"];
     let path = Path::Root.child("spec");
+    let mut errors = binding_target(spec, &path);
+    errors.extend(actions(&spec["validationActions"], &path.child("validationActions")));
+    errors
+}
+
+/// Validates the `policyName`, `paramRef` and `matchResources` of a binding.
+pub(super) fn binding_target(spec: &Value, path: &Path<'_>) -> Errors {
     let mut errors = match text(&spec["policyName"]) {
         "" => vec![FieldError::required(path.child("policyName"), "")],
         name => check(dns_subdomain, name, &path.child("policyName")),
@@ -262,13 +279,12 @@ pub(crate) fn create_binding(object: &Value) -> Errors {
     if given(&spec["matchResources"]) {
         errors.extend(match_resources(&spec["matchResources"], &path.child("matchResources")));
     }
-    errors.extend(actions(&spec["validationActions"], &path.child("validationActions")));
     errors
 }
 
 /// Validates a ValidatingAdmissionPolicyBinding update.
-pub(crate) fn update_binding(new: &Value, _old: &Value) -> Errors {
-    create_binding(new)
+pub(crate) fn update_binding(new: &Value, _old: &Value, features: Features) -> Errors {
+    create_binding(new, features)
 }
 
 fn param_reference(reference: &Value, path: &Path<'_>) -> Errors {
@@ -344,8 +360,11 @@ mod tests {
 
     #[test]
     fn policy_requires_failure_policy_constraints_and_validations() {
-        assert_eq!(create(&plain()), []);
-        let fields: Vec<String> = create(&json!({})).into_iter().map(|e| e.field).collect();
+        assert_eq!(create(&plain(), Features::default()), []);
+        let fields: Vec<String> = create(&json!({}), Features::default())
+            .into_iter()
+            .map(|e| e.field)
+            .collect();
         let expected = ["failurePolicy", "matchConstraints", "validations", "auditAnnotations"];
         assert_eq!(fields, expected.map(|field| format!("spec.{field}")));
     }
@@ -369,7 +388,7 @@ mod tests {
             {"key": "k", "valueExpression": "variables.d ? 'a' : 'b'"},
             {"key": "l", "valueExpression": " 1 "},
         ]);
-        let errors = create(&policy);
+        let errors = create(&policy, Features::default());
         let found: Vec<(&str, &str)> = errors
             .iter()
             .map(|error| (&*error.field, error.message.lines().next().unwrap()))
@@ -417,8 +436,17 @@ mod tests {
     #[test]
     fn binding_actions_and_param_ref_are_validated() {
         let binding = json!({"spec": {"policyName": "p", "validationActions": ["Deny"]}});
-        assert_eq!(create_binding(&binding), []);
+        assert_eq!(create_binding(&binding, Features::default()), []);
         let bad = json!({"spec": {"policyName": "p", "validationActions": ["Deny", "Warn", "X"], "paramRef": {}}});
-        assert_eq!(create_binding(&bad).len(), 4);
+        assert_eq!(create_binding(&bad, Features::default()).len(), 4);
+    }
+
+    #[test]
+    fn list_extension_is_available_from_1_36() {
+        let mut policy = plain();
+        policy["spec"]["validations"][0]["expression"] = json!("[2, 1].sort() == [1, 2]");
+        assert_eq!(create(&policy, Features::default()).len(), 1);
+        let features = Features::for_version(engenho_features::KubernetesVersion::V1_36);
+        assert_eq!(create(&policy, features), []);
     }
 }

@@ -1,6 +1,7 @@
 //! ValidatingWebhookConfiguration and MutatingWebhookConfiguration validation.
 
 use engenho_apimachinery::json::{given, items, optional_int, optional_text, same, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::conditions::match_conditions;
@@ -33,13 +34,13 @@ const ALL: ValidationOptions = ValidationOptions {
 };
 
 /// Validates a webhook configuration on create.
-pub(crate) fn create(object: &Value) -> Errors {
-    validate(object, ALL)
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
+    validate(object, ALL, features)
 }
 
 /// Validates a webhook configuration update.
-pub(crate) fn update(new: &Value, old: &Value) -> Errors {
-    validate(new, options(new, old))
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
+    validate(new, options(new, old), features)
 }
 
 fn options(new: &Value, old: &Value) -> ValidationOptions {
@@ -68,13 +69,13 @@ fn options(new: &Value, old: &Value) -> ValidationOptions {
     }
 }
 
-fn validate(object: &Value, options: ValidationOptions) -> Errors {
+fn validate(object: &Value, options: ValidationOptions, features: Features) -> Errors {
     let mut errors = Errors::new();
     let path = Path::Root.child("webhooks");
     let mut names = std::collections::BTreeSet::new();
     for (i, one) in items(&object["webhooks"]).iter().enumerate() {
         let at = path.index(i);
-        errors.extend(hook(one, options, &at));
+        errors.extend(hook(one, options, &at, features));
         let versions = at.child("admissionReviewVersions");
         errors.extend(review_versions(&one["admissionReviewVersions"], options, &versions));
         let name = text(&one["name"]);
@@ -85,7 +86,7 @@ fn validate(object: &Value, options: ValidationOptions) -> Errors {
     errors
 }
 
-fn hook(hook: &Value, options: ValidationOptions, path: &Path<'_>) -> Errors {
+fn hook(hook: &Value, options: ValidationOptions, path: &Path<'_>, features: Features) -> Errors {
     let mut errors = fully_qualified_name(text(&hook["name"]), &path.child("name"));
     errors.extend(rules(&hook["rules"], &path.child("rules")));
     errors.extend(one_of(
@@ -124,7 +125,7 @@ fn hook(hook: &Value, options: ValidationOptions, path: &Path<'_>) -> Errors {
     errors.extend(webhook_client(&hook["clientConfig"], &path.child("clientConfig")));
     if options.conditions {
         let at = path.child("matchConditions");
-        errors.extend(match_conditions(&hook["matchConditions"], false, &at));
+        errors.extend(match_conditions(&hook["matchConditions"], false, &at, features));
     }
     errors
 }
@@ -169,8 +170,8 @@ mod tests {
 
     #[test]
     fn minimal_webhook_is_valid_and_empty_one_is_not() {
-        assert_eq!(create(&configuration(json!({}))), []);
-        let fields: Vec<String> = create(&json!({"webhooks": [{}]}))
+        assert_eq!(create(&configuration(json!({})), Features::default()), []);
+        let fields: Vec<String> = create(&json!({"webhooks": [{}]}), Features::default())
             .into_iter()
             .map(|e| e.field)
             .collect();
@@ -186,7 +187,10 @@ mod tests {
             json!({"matchConditions": [{}]}),
         ] {
             let object = configuration(bad);
-            assert!(!create(&object).is_empty() && update(&object, &object).is_empty());
+            assert!(
+                !create(&object, Features::default()).is_empty()
+                    && update(&object, &object, Features::default()).is_empty()
+            );
         }
     }
 }
