@@ -4,10 +4,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_apimachinery::json::{flag, items, text};
+use engenho_features::KubernetesVersion;
 use engenho_validation::FieldError;
 use serde_json::Value;
 
-use crate::checks::evaluate;
+use crate::checks::evaluate_at;
 use crate::config::Config;
 use crate::level::{Level, LevelVersion, Policy, label};
 
@@ -96,9 +97,21 @@ struct ViolationGroup<'a> {
     count: usize,
 }
 
+/// Calls [`check_pods_at`] for Kubernetes 1.34.
+pub fn check_pods<'a>(
+    config: &Config,
+    namespace: &str,
+    enforce: LevelVersion,
+    pods: impl IntoIterator<Item = &'a Value>,
+    in_time: impl FnMut() -> bool,
+) -> Vec<String> {
+    check_pods_at(KubernetesVersion::V1_34, config, namespace, enforce, pods, in_time)
+}
+
 /// Returns the warnings about existing pods that violate the new `enforce` level. `in_time` is called after each pod,
 /// and the check stops when it returns false.
-pub fn check_pods<'a>(
+pub fn check_pods_at<'a>(
+    cluster: KubernetesVersion,
     config: &Config,
     namespace: &str,
     enforce: LevelVersion,
@@ -110,7 +123,7 @@ pub fn check_pods<'a>(
     let mut checked = 0;
     for pod in pods.iter().take(NAMESPACE_MAX_PODS_TO_CHECK) {
         checked += 1;
-        let violations = evaluate(enforce, &pod["metadata"], &pod["spec"]);
+        let violations = evaluate_at(cluster, enforce, &pod["metadata"], &pod["spec"]);
         if !violations.is_empty() {
             let name = text(&pod["metadata"]["name"]);
             let group = violating

@@ -1,9 +1,10 @@
 //! Evaluation of pods and of the pod templates of workloads.
 
 use engenho_apimachinery::json::{items, text};
+use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
-use crate::checks::{Violations, evaluate};
+use crate::checks::{Violations, evaluate_at};
 use crate::config::Config;
 use crate::level::{Level, LevelVersion, Policy};
 use crate::outcome::{Outcome, audit};
@@ -64,8 +65,19 @@ impl Request<'_> {
     }
 }
 
-/// Evaluates a pod on create, or on update if `old` is set.
+/// Calls [`evaluate_pod_at`] for Kubernetes 1.34.
 pub fn evaluate_pod(config: &Config, request: &Request<'_>, pod: &Value, old: Option<&Value>) -> Outcome {
+    evaluate_pod_at(KubernetesVersion::V1_34, config, request, pod, old)
+}
+
+/// Evaluates a pod on create, or on update if `old` is set.
+pub fn evaluate_pod_at(
+    cluster: KubernetesVersion,
+    config: &Config,
+    request: &Request<'_>,
+    pod: &Value,
+    old: Option<&Value>,
+) -> Outcome {
     if let Some(outcome) = request.exempt(config) {
         return outcome;
     }
@@ -76,11 +88,21 @@ pub fn evaluate_pod(config: &Config, request: &Request<'_>, pod: &Value, old: Op
     if old.is_some_and(|old| !is_significant_update(pod, old)) {
         return Outcome::default();
     }
-    evaluate_modes(config, &policy, &errors, pod, true)
+    evaluate_modes(cluster, config, &policy, &errors, pod, true)
+}
+
+/// Calls [`evaluate_template_at`] for Kubernetes 1.34.
+pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Value) -> Outcome {
+    evaluate_template_at(KubernetesVersion::V1_34, config, request, template)
 }
 
 /// Evaluates the pod template of a workload. Violations cause warnings and audit annotations, never a denial.
-pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Value) -> Outcome {
+pub fn evaluate_template_at(
+    cluster: KubernetesVersion,
+    config: &Config,
+    request: &Request<'_>,
+    template: &Value,
+) -> Outcome {
     if let Some(outcome) = request.exempt(config) {
         return outcome;
     }
@@ -89,15 +111,22 @@ pub fn evaluate_template(config: &Config, request: &Request<'_>, template: &Valu
     if template.is_null() || (errors.is_empty() && silent) {
         return Outcome::default();
     }
-    evaluate_modes(config, &policy, &errors, template, false)
+    evaluate_modes(cluster, config, &policy, &errors, template, false)
 }
 
-fn evaluate_modes(config: &Config, policy: &Policy, errors: &[FieldError], pod: &Value, enforce: bool) -> Outcome {
+fn evaluate_modes(
+    cluster: KubernetesVersion,
+    config: &Config,
+    policy: &Policy,
+    errors: &[FieldError],
+    pod: &Value,
+    enforce: bool,
+) -> Outcome {
     let spec = &pod["spec"];
     if config.exemptions.runtime_class(text(&spec["runtimeClassName"])) {
         return Outcome::annotated(audit::EXEMPT, "runtimeClass");
     }
-    let violations = |mode: LevelVersion| evaluate(mode, &pod["metadata"], spec);
+    let violations = |mode: LevelVersion| evaluate_at(cluster, mode, &pod["metadata"], spec);
     let mut outcome = Outcome::default();
     if !errors.is_empty() {
         let error = format!("Failed to parse policy: {}", aggregate(errors));

@@ -14,8 +14,8 @@ use serde_json::Value;
 use crate::level::{Level, LevelVersion, Version};
 use pod::Pod;
 
-/// The newest supported minor version. `latest` and newer versions use its rules.
-pub const NEWEST_MINOR: u64 = KubernetesVersion::V1_34.minor() as u64;
+/// The newest minor version whose rules are known.
+pub const NEWEST_MINOR: u64 = KubernetesVersion::KNOWN[KubernetesVersion::KNOWN.len() - 1].minor() as u64;
 
 /// A failed check.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -91,7 +91,13 @@ const BASELINE: [Check; 12] = [
     check("hostPorts", &[(0, host::ports)]),
     check("hostProbesAndHostLifecycle", &[(34, host::probes_and_lifecycle)]),
     check("privileged", &[(0, privileges::privileged)]),
-    check("procMount", &[(0, profiles::proc_mount)]),
+    check(
+        "procMount",
+        &[
+            (0, profiles::proc_mount),
+            (35, |pod| unless_user_namespace(pod, profiles::proc_mount)),
+        ],
+    ),
     check(
         "seLinuxOptions",
         &[(0, profiles::se_linux_1_0), (31, profiles::se_linux_1_31)],
@@ -113,7 +119,7 @@ const BASELINE: [Check; 12] = [
 ];
 
 /// The restricted checks, sorted by ID.
-const RESTRICTED: [Check; 6] = [
+const RESTRICTED: [Check; 7] = [
     check(
         "allowPrivilegeEscalation",
         &[
@@ -129,9 +135,19 @@ const RESTRICTED: [Check; 6] = [
             (25, |pod| unless_windows(pod, privileges::dropped_capabilities)),
         ],
     ),
+    instead_of("procMount", "procMount_restricted", &[(35, profiles::proc_mount)]),
     instead_of("hostPathVolumes", "restrictedVolumes", &[(0, volumes::restricted)]),
-    check("runAsNonRoot", &[(0, users::non_root)]),
-    check("runAsUser", &[(23, users::user)]),
+    check(
+        "runAsNonRoot",
+        &[
+            (0, users::non_root),
+            (35, |pod| unless_user_namespace(pod, users::non_root)),
+        ],
+    ),
+    check(
+        "runAsUser",
+        &[(23, users::user), (35, |pod| unless_user_namespace(pod, users::user))],
+    ),
     instead_of(
         "seccompProfile_baseline",
         "seccompProfile_restricted",
@@ -147,6 +163,15 @@ fn unless_windows(pod: &Pod<'_>, rule: Rule) -> Option<Violation> {
     if pod.is_windows() { None } else { rule(pod) }
 }
 
+/// Skips a rule for pods with their own user namespace, whose root has no privileges on the host.
+fn unless_user_namespace(pod: &Pod<'_>, rule: Rule) -> Option<Violation> {
+    if pod.spec["hostUsers"] == false {
+        None
+    } else {
+        rule(pod)
+    }
+}
+
 impl Check {
     /// Returns the rule that applies at a minor version.
     fn rule(&self, minor: u64) -> Option<Rule> {
@@ -155,11 +180,18 @@ impl Check {
     }
 }
 
-/// Evaluates a pod or pod template against a level and returns the violations.
+/// Calls [`evaluate_at`] for Kubernetes 1.34.
 pub fn evaluate(policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
+    evaluate_at(KubernetesVersion::V1_34, policy, metadata, spec)
+}
+
+/// Evaluates a pod or pod template against a level and returns the violations. `latest`, and versions that are newer
+/// than the cluster's, mean the cluster's version.
+pub fn evaluate_at(cluster: KubernetesVersion, policy: LevelVersion, metadata: &Value, spec: &Value) -> Violations {
+    let latest = u64::from(cluster.minor());
     let minor = match policy.version {
-        Version::Latest => NEWEST_MINOR,
-        Version::Minor(minor) => minor.min(NEWEST_MINOR),
+        Version::Latest => latest,
+        Version::Minor(minor) => minor.min(latest),
     };
     let restricted: &[Check] = match policy.level {
         Level::Privileged => return Violations::default(),

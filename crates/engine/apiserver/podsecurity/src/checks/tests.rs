@@ -453,3 +453,22 @@ fn restricted_allows_only_listed_volume_types() {
         "restricted volume types (volumes \"a\", \"b\", \"c\" use restricted volume types \"rbd\", \"unknown\")"
     );
 }
+
+#[test]
+fn user_namespaces_relax_checks_from_1_35() {
+    let security = json!({
+        "procMount": "Unmasked", "runAsUser": 0, "allowPrivilegeEscalation": false,
+        "capabilities": {"drop": ["ALL"]}, "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let strict = ["procMount", "procMount, runAsNonRoot != true, runAsUser=0"];
+    for (cluster, version, host_users, expected) in [
+        (KubernetesVersion::V1_36, Version::Latest, false, ["", "procMount"]),
+        (KubernetesVersion::V1_36, Version::Latest, true, strict),
+        (KubernetesVersion::V1_36, Version::Minor(34), false, strict),
+        (KubernetesVersion::V1_34, Version::Minor(35), false, strict),
+    ] {
+        let spec = json!({"hostUsers": host_users, "containers": [{"name": "c", "securityContext": security}]});
+        let reasons = |level| evaluate_at(cluster, LevelVersion { level, version }, &Value::Null, &spec).reasons();
+        assert_eq!([Level::Baseline, Level::Restricted].map(reasons), expected);
+    }
+}

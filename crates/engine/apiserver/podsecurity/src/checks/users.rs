@@ -5,9 +5,6 @@ use serde_json::Value;
 use super::Violation;
 use super::pod::{Pod, containers_named, setters};
 
-// Pods with their own user namespace (`hostUsers: false`) are not exempt. Kubernetes 1.34 relaxes these checks only
-// behind a feature gate that is off.
-
 pub fn non_root(pod: &Pod<'_>) -> Option<Violation> {
     const REASON: &str = "runAsNonRoot != true";
     let run_as_non_root = |security: &Value| security["runAsNonRoot"].as_bool();
