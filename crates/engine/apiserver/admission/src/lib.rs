@@ -1,9 +1,9 @@
-//! The built-in admission plugins of Kubernetes 1.34, as pure functions over JSON.
+//! The built-in admission plugins of Kubernetes, as pure functions over JSON.
 //!
 //! A write passes through [`mutate`] after defaulting and before object validation. It then passes through
-//! [`authorization`], [`validate_first`] and [`validate_last`]. Last, just before the object is stored, [`quota::plan`]
-//! returns the quota updates to write first. Plugins read other objects through [`Lookup`]. None of them returns
-//! warnings.
+//! [`authorization`], [`validate_first`], [`validate_last`] and [`validate_resize`]. Last, just before the object is
+//! stored, [`quota::plan`] returns the quota updates to write first. Plugins read other objects through [`Lookup`].
+//! None of them returns warnings.
 
 mod amounts;
 mod certificates;
@@ -15,6 +15,7 @@ mod ingress_class;
 mod limit_ranger;
 mod lookup;
 mod meta;
+mod node_fit;
 mod node_restriction;
 mod pod;
 mod pod_resources;
@@ -38,6 +39,7 @@ pub use certificates::{Attributes, Authorization};
 pub use compat::{Gates, Refusal};
 pub use error::AdmissionError;
 pub use lookup::Lookup;
+pub use node_fit::{ResizeDenial, validate_resize};
 pub use node_restriction::is_restricted_node_label;
 pub use request::{FeatureGates, Operation, Request};
 
@@ -99,7 +101,8 @@ pub fn validate_last<L: Lookup>(
     priority::validate(request, object, lookup)?;
     claim_resize::validate(request, object, old, lookup)?;
     runtime_class::validate(request, object, lookup)?;
-    certificates::validate(request, object)
+    certificates::validate(request, object)?;
+    node_fit::validate_declared_features(request, object, old, lookup)
 }
 
 /// Returns the additional authorization check that a write requires, if any. Approving or signing a CSR requires one.

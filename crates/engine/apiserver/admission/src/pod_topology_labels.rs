@@ -30,7 +30,7 @@ pub(crate) fn mutate<L: Lookup>(request: &Request<'_>, object: &mut Value, looku
         };
         let labels = ensure_object(object, "metadata").and_then(|metadata| ensure_object(metadata, "labels"));
         if let Some(labels) = labels.and_then(Value::as_object_mut) {
-            labels.entry(label).or_insert_with(|| value.clone());
+            labels.insert(label.to_owned(), value.clone());
         }
     }
     Ok(())
@@ -51,6 +51,7 @@ mod tests {
             let mut request = pods(Operation::Create, subresource);
             request.gates = FeatureGates {
                 pod_topology_labels: is_on,
+                ..FeatureGates::default()
             };
             mutate(&request, &mut object, &stored).unwrap();
             object["metadata"]["labels"].take()
@@ -58,7 +59,7 @@ mod tests {
         let binding = json!({"metadata": {"labels": {LABELS[0]: "mine"}}, "target": {"kind": "Node", "name": "m"}});
         assert_eq!(
             of("binding", true, binding.clone()),
-            json!({LABELS[0]: "mine", LABELS[1]: "r"})
+            json!({LABELS[0]: "z", LABELS[1]: "r"})
         );
         assert_eq!(of("binding", false, binding), json!({LABELS[0]: "mine"}));
         let pod = json!({"spec": {"nodeName": "m"}});

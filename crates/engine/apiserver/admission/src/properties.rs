@@ -1,5 +1,6 @@
 //! Property tests: no JSON makes a plugin panic, mutation is idempotent, and quotas are exact.
 
+use engenho_features::{Features, KubernetesVersion};
 use proptest::prelude::*;
 use serde_json::{Map, Value, json};
 
@@ -91,7 +92,7 @@ proptest! {
         let request = Request {
             operation, group, version: "v1", resource: plural, subresource, namespace: "n", name: "p",
             user: if is_node { "system:node:p" } else { "jane" },
-            groups: &groups, dry_run: false, gates: FeatureGates { pod_topology_labels: true },
+            groups: &groups, dry_run: false, gates: Features::for_version(KubernetesVersion::V1_36).into(),
         };
         let of = |plural, namespace| ("", plural, named(other.clone(), "p", namespace));
         let mut quota_object = named(other.clone(), "q", "n");

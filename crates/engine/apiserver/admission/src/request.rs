@@ -1,6 +1,7 @@
 //! The attributes of an admission request.
 
 use engenho_apimachinery::json::text;
+use engenho_features::{Feature, Features};
 use serde_json::Value;
 
 /// The operation of an admission request.
@@ -25,11 +26,22 @@ impl Operation {
     }
 }
 
-/// Feature gates of admission plugins that are off by default in Kubernetes 1.34.
+/// Feature gates of admission plugins. The default is that of Kubernetes 1.34.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct FeatureGates {
     /// `PodTopologyLabelsAdmission`: pods get the zone and region labels of their node.
     pub pod_topology_labels: bool,
+    /// The Kubernetes version and all other gates.
+    pub features: Features,
+}
+
+impl From<Features> for FeatureGates {
+    fn from(features: Features) -> Self {
+        Self {
+            pod_topology_labels: features.enabled(Feature::PodTopologyLabelsAdmission),
+            features,
+        }
+    }
 }
 
 /// A write request and its user (upstream `admission.Attributes`).

@@ -13,7 +13,7 @@ use super::{pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
 use crate::context::extension::{Admitter, Write};
-use crate::protocol::status::{GroupResource, Status};
+use crate::protocol::status::{Cause, GroupResource, Status};
 use crate::storage::TxnExtras;
 use crate::strategy::fields;
 
@@ -157,7 +157,7 @@ impl<'a> Admission<'a> {
             user: &context.identity.user,
             groups: &context.identity.groups,
             dry_run: self.dry_run,
-            gates: FeatureGates::default(),
+            gates: FeatureGates::from(context.features()),
         }
     }
 
@@ -387,7 +387,15 @@ impl<'a> Admission<'a> {
         self.timed("PodSecurity", || {
             pod_security::check(self.context, self.operation, self.subresource, object, old)
         })?;
-        engenho_admission::validate_last(&request, object, old, &lookup).map_err(refused)
+        engenho_admission::validate_last(&request, object, old, &lookup).map_err(refused)?;
+        let Some(denial) = engenho_admission::validate_resize(&request, object, old, &lookup).map_err(refused)? else {
+            return Ok(());
+        };
+        let cause = Cause {
+            reason: denial.cause.to_owned(),
+            ..Cause::default()
+        };
+        Err(Status::forbidden(self.context.gr(), self.name, &denial.message).with_causes(vec![cause]))
     }
 
     /// Runs only webhooks and policies. Built-in plugins do not apply to virtual objects such as a Scale.

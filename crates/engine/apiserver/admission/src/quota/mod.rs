@@ -1,5 +1,6 @@
 //! The ResourceQuota admission plugin: charges a write against the quotas of its namespace before it is stored.
 
+mod extended;
 mod scopes;
 mod usage;
 
@@ -11,6 +12,7 @@ use crate::amounts::growth;
 use crate::meta::name;
 use crate::{AdmissionError, Lookup, Operation, Request};
 use engenho_apimachinery::quantity::amounts::{Amounts, add, read, written};
+pub use extended::ExtendedResources;
 use usage::Evaluator;
 
 /// Resources that no quota counts: Events, and those that are not stored.
@@ -48,11 +50,17 @@ pub fn plan<L: Lookup>(
     old: Option<&Value>,
     lookup: &L,
 ) -> Result<Vec<QuotaUpdate>, AdmissionError<L::Error>> {
-    let kind = Evaluator::of(request.group, request.resource);
+    let features = request.gates.features;
+    let mut extended = ExtendedResources::new(features);
+    let kind = Evaluator::of(request.group, request.resource, &extended);
     if !is_counted(request) || !kind.counts(request.operation, request.subresource, object, old) {
         return Ok(Vec::new());
     }
     let quotas = lookup.list("", "resourcequotas", request.namespace)?;
+    if matches!(kind, Evaluator::DeviceClaims(_)) {
+        extended = ExtendedResources::load(features, &quotas, Some(object), lookup)?;
+    }
+    let kind = Evaluator::of(request.group, request.resource, &extended);
     let mut matching = Vec::new();
     for quota in &quotas {
         if !kind.is_matched_by(quota, object) {
@@ -106,7 +114,18 @@ pub fn used<'a>(
     plural: &str,
     objects: impl Iterator<Item = &'a Value>,
 ) -> Map<String, Value> {
-    let kind = Evaluator::of(group, plural);
+    used_with(quota, group, plural, objects, &ExtendedResources::default())
+}
+
+/// Like [`used`], and also counts the extended resources that DRA devices provide.
+pub fn used_with<'a>(
+    quota: &Value,
+    group: &str,
+    plural: &str,
+    objects: impl Iterator<Item = &'a Value>,
+    extended: &ExtendedResources,
+) -> Map<String, Value> {
+    let kind = Evaluator::of(group, plural, extended);
     let hard = read(&quota["spec"]["hard"]);
     let mut total: Amounts = hard
         .keys()

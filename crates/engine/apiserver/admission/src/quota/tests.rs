@@ -288,3 +288,34 @@ fn pod_that_enters_a_scope_is_charged() {
     );
     assert_eq!(of("1", &old), Ok(Value::Null));
 }
+
+#[test]
+fn devices_are_charged_once_under_each_extended_resource_name() {
+    use engenho_features::{Features, KubernetesVersion};
+
+    let amounts = |explicit: &str, implicit: &str| json!({"requests.a.b/gpu": explicit, "requests.deviceclass.resource.kubernetes.io/gpu": implicit});
+    let mut stored = quota(json!({}), amounts("9", "9"), amounts("0", "0"));
+    let class = json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "a.b/gpu"}});
+    let mut owner = pod(json!({"deviceclass.resource.kubernetes.io/gpu": "2"}), json!({}));
+    owner["metadata"] = json!({"name": "p", "namespace": "n", "uid": "u"});
+    stored
+        .0
+        .extend([("resource.k8s.io", "deviceclasses", class), ("", "pods", owner.clone())]);
+    let mut claim = json!({"spec": {"devices": {"requests": [{"exactly": {"deviceClassName": "gpu", "count": 2}}]}}});
+    let (mut of_pod, mut of_claim) = (create("", "pods"), create("resource.k8s.io", "resourceclaims"));
+    assert_eq!(planned(&of_pod, &owner, None, &stored), Ok(Value::Null));
+    assert_eq!(planned(&of_claim, &claim, None, &stored), Ok(Value::Null));
+
+    of_pod.gates = Features::for_version(KubernetesVersion::V1_36).into();
+    of_claim.gates = of_pod.gates;
+    assert_eq!(planned(&of_pod, &owner, None, &stored), Ok(amounts("0", "2")));
+    assert_eq!(planned(&of_claim, &claim, None, &stored), Ok(amounts("2", "2")));
+    claim["metadata"] = json!({
+        "name": "first", "namespace": "n", "annotations": {"resource.kubernetes.io/extended-resource-claim": "true"},
+        "ownerReferences": [{"apiVersion": "v1", "kind": "Pod", "name": "p", "uid": "u", "controller": true}],
+    });
+    assert_eq!(planned(&of_claim, &claim, None, &stored), Ok(amounts("2", "0")));
+    stored.0.push(("resource.k8s.io", "resourceclaims", claim.clone()));
+    claim["metadata"]["name"] = json!("second");
+    assert_eq!(planned(&of_claim, &claim, None, &stored), Ok(amounts("2", "2")));
+}

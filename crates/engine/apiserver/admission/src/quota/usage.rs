@@ -6,19 +6,16 @@ use engenho_apimachinery::json::{fields, items, text};
 use engenho_apimachinery::quantity::Quantity;
 use serde_json::Value;
 
+use super::extended::{DEVICES, ExtendedResources, REQUESTS};
 use super::scopes::{Scope, is_terminating};
 use crate::Operation;
 use crate::claim_resize::class;
 use crate::pod_resources::{List, effective, has_pod_level};
 use engenho_apimachinery::quantity::amounts::{Amounts, add, largest, read};
 
-/// Prefix of the quota names for requests.
-const REQUESTS: &str = "requests.";
 const HUGE_PAGES: &str = "hugepages-";
 /// Follows a StorageClass name in the quota names for claims of that class.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// Follows a DeviceClass name in the quota name for devices of that class.
-const DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
 /// Maximum number of devices in one allocation. Allocation mode `All` is charged this many.
 const DEVICES_MAX: i64 = 32;
 /// Compute resources, whose requests are charged both under their own name and with `requests.`.
@@ -37,10 +34,10 @@ const LEGACY_COUNTED: [&str; 4] = ["configmaps", "replicationcontrollers", "reso
 
 /// The quota evaluator for a resource.
 pub(super) enum Evaluator<'a> {
-    Pods,
+    Pods(&'a ExtendedResources),
     Claims,
     Services,
-    DeviceClaims,
+    DeviceClaims(&'a ExtendedResources),
     /// Any other resource, for which only objects are counted.
     Other {
         group: &'a str,
@@ -49,12 +46,12 @@ pub(super) enum Evaluator<'a> {
 }
 
 impl<'a> Evaluator<'a> {
-    pub fn of(group: &'a str, plural: &'a str) -> Self {
+    pub fn of(group: &'a str, plural: &'a str, extended: &'a ExtendedResources) -> Self {
         match (group, plural) {
-            ("", "pods") => Self::Pods,
+            ("", "pods") => Self::Pods(extended),
             ("", "persistentvolumeclaims") => Self::Claims,
             ("", "services") => Self::Services,
-            ("resource.k8s.io", "resourceclaims") => Self::DeviceClaims,
+            ("resource.k8s.io", "resourceclaims") => Self::DeviceClaims(extended),
             _ => Self::Other { group, plural },
         }
     }
@@ -63,14 +60,14 @@ impl<'a> Evaluator<'a> {
     pub fn counts(&self, operation: Operation, subresource: &str, new: &Value, old: Option<&Value>) -> bool {
         match (self, operation) {
             (_, Operation::Delete) => false,
-            (Self::Pods, Operation::Create) => subresource.is_empty(),
+            (Self::Pods(_), Operation::Create) => subresource.is_empty(),
             // Setting a deadline moves a pod into the Terminating scope.
-            (Self::Pods, Operation::Update) if subresource.is_empty() => {
+            (Self::Pods(_), Operation::Update) if subresource.is_empty() => {
                 old.is_some_and(|old| is_terminating(&old["spec"]) != is_terminating(&new["spec"]))
             }
-            (Self::Pods, Operation::Update) => subresource == "resize",
+            (Self::Pods(_), Operation::Update) => subresource == "resize",
             (Self::Claims, _) => subresource.is_empty() || (subresource == "status" && operation == Operation::Update),
-            (Self::Services | Self::DeviceClaims, _) => subresource.is_empty(),
+            (Self::Services | Self::DeviceClaims(_), _) => subresource.is_empty(),
             (Self::Other { .. }, _) => subresource.is_empty() && operation == Operation::Create,
         }
     }
@@ -78,10 +75,10 @@ impl<'a> Evaluator<'a> {
     /// Returns the quota name of the object count, such as `count/pods`.
     fn count_name(&self) -> String {
         match self {
-            Self::Pods => "count/pods".to_owned(),
+            Self::Pods(_) => "count/pods".to_owned(),
             Self::Claims => "count/persistentvolumeclaims".to_owned(),
             Self::Services => "count/services".to_owned(),
-            Self::DeviceClaims => "count/resourceclaims.resource.k8s.io".to_owned(),
+            Self::DeviceClaims(_) => "count/resourceclaims.resource.k8s.io".to_owned(),
             Self::Other { group: "", plural } => format!("count/{plural}"),
             Self::Other { group, plural } => format!("count/{plural}.{group}"),
         }
@@ -92,14 +89,15 @@ impl<'a> Evaluator<'a> {
         if resource == self.count_name() {
             return true;
         }
+        let requested = resource.strip_prefix(REQUESTS).unwrap_or_default();
         match self {
-            Self::Pods => is_of_pods(resource),
+            Self::Pods(extended) => is_of_pods(resource) || extended.is_implicit(requested),
             Self::Claims => ["persistentvolumeclaims", "requests.storage"].iter().any(|name| {
                 let rest = resource.strip_suffix(name);
                 rest.is_some_and(|rest| rest.is_empty() || rest.ends_with(STORAGE_CLASS))
             }),
             Self::Services => matches!(resource, "services" | "services.nodeports" | "services.loadbalancers"),
-            Self::DeviceClaims => resource.ends_with(DEVICES),
+            Self::DeviceClaims(extended) => resource.ends_with(DEVICES) || extended.is_provided(requested),
             Self::Other { group, plural } => group.is_empty() && resource == *plural && LEGACY_COUNTED.contains(plural),
         }
     }
@@ -107,7 +105,7 @@ impl<'a> Evaluator<'a> {
     /// Returns true if an object matches all scopes of a quota.
     pub fn is_in_scope(&self, quota: &Value, object: &Value) -> bool {
         Scope::of(quota).all(|scope| match self {
-            Self::Pods => scope.matches_pod(object),
+            Self::Pods(_) => scope.matches_pod(object),
             Self::Claims => scope.matches_claim(object),
             _ => false,
         })
@@ -123,10 +121,10 @@ impl<'a> Evaluator<'a> {
     /// Returns the usage of an object.
     pub fn usage(&self, object: &Value) -> Amounts {
         let mut used = match self {
-            Self::Pods => pod(object),
+            Self::Pods(extended) => pod(object, extended),
             Self::Claims => claim(object),
             Self::Services => service(object),
-            Self::DeviceClaims => devices(object),
+            Self::DeviceClaims(extended) => extended.extend(object, devices(object)),
             Self::Other { group: "", plural } if LEGACY_COUNTED.contains(plural) => one(plural),
             Self::Other { .. } => Amounts::new(),
         };
@@ -136,7 +134,8 @@ impl<'a> Evaluator<'a> {
 
     /// Returns an error message if a pod's containers omit a request or limit that a quota requires.
     pub fn missing_constraints(&self, limited: &[String], pod: &Value) -> Option<String> {
-        if !matches!(self, Self::Pods) || has_pod_level(pod) {
+        let Self::Pods(extended) = self else { return None };
+        if has_pod_level(pod) {
             return None;
         }
         let spec = &pod["spec"];
@@ -144,7 +143,7 @@ impl<'a> Evaluator<'a> {
         let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for container in containers {
             let resources = &container["resources"];
-            let stated = compute(&read(&resources["requests"]), &read(&resources["limits"]));
+            let stated = compute(&read(&resources["requests"]), &read(&resources["limits"]), extended);
             let required = limited
                 .iter()
                 .filter(|name| REQUIRED_IN_CONTAINERS.contains(&name.as_str()));
@@ -182,14 +181,14 @@ fn is_native(resource: &str) -> bool {
 }
 
 /// Converts a pod's requests and limits to usage by quota name.
-fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
+fn compute(requests: &Amounts, limits: &Amounts, extended: &ExtendedResources) -> Amounts {
     let mut used = one("pods");
     for (name, amount) in requests {
         let is_compute = COMPUTE.contains(&name.as_str()) || name.starts_with(HUGE_PAGES);
         if is_compute {
             used.insert(name.clone(), *amount);
         }
-        if is_compute || !(is_native(name) || name.starts_with(REQUESTS)) {
+        if is_compute || extended.is_implicit(name) || !(is_native(name) || name.starts_with(REQUESTS)) {
             used.insert(format!("{REQUESTS}{name}"), *amount);
         }
     }
@@ -200,10 +199,10 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
 }
 
 /// Returns the usage of a pod. A terminated pod uses nothing.
-fn pod(pod: &Value) -> Amounts {
+fn pod(pod: &Value, extended: &ExtendedResources) -> Amounts {
     match text(&pod["status"]["phase"]) {
         "Failed" | "Succeeded" => Amounts::new(),
-        _ => compute(&effective(pod, List::Requests), &effective(pod, List::Limits)),
+        _ => compute(&effective(pod, List::Requests), &effective(pod, List::Limits), extended),
     }
 }
 
