@@ -1,9 +1,10 @@
-//! The admission chain: NamespaceLifecycle, the other built-in plugins, ValidatingAdmissionPolicies and webhooks.
+//! The admission chain: NamespaceLifecycle, the other built-in plugins, admission policies and webhooks.
 
 mod lookup;
 mod plugins;
 mod pod_security;
 mod policies;
+mod reinvocation;
 mod webhooks;
 
 pub(crate) use plugins::{Admission, connect};

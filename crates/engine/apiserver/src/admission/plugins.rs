@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 
 use super::lookup::StoreLookup;
-use super::webhooks::Reinvocation;
+use super::reinvocation::Reinvocation;
 use super::{pod_security, policies, webhooks};
 use crate::base::{object, random};
 use crate::context::Context;
@@ -61,11 +61,9 @@ pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: 
         dry_run: false,
         options: &Value::Null,
     };
-    let mut reinvocation = Reinvocation::default();
-    Box::pin(webhooks::mutate(&attributes, &mut object, &mut reinvocation)).await?;
-    if reinvocation.is_changed() {
-        reinvocation.again(&object);
-        Box::pin(webhooks::mutate(&attributes, &mut object, &mut reinvocation)).await?;
+    let mut rounds = Rounds::default();
+    if Box::pin(rounds.run(0, &attributes, &mut object)).await? {
+        Box::pin(rounds.run(1, &attributes, &mut object)).await?;
     }
     let attributes = policies::Attributes {
         object: &object,
@@ -75,7 +73,32 @@ pub(crate) async fn connect(context: &Context, subresource: &Subresource, path: 
     Box::pin(webhooks::validate(&attributes)).await
 }
 
-/// Server-assigned metadata of a new object, which is hidden from mutating webhooks.
+/// The rounds of mutating policies and webhooks of one request.
+#[derive(Default)]
+struct Rounds {
+    policies: Reinvocation,
+    webhooks: Reinvocation,
+}
+
+impl Rounds {
+    /// Runs the policies and then the webhooks. Returns whether one has changed the object.
+    async fn run(
+        &mut self,
+        round: usize,
+        attributes: &policies::Attributes<'_>,
+        object: &mut Value,
+    ) -> Result<bool, Status> {
+        self.policies.begin(round, object);
+        policies::mutate(attributes, object, &mut self.policies).await?;
+        self.policies.end(object);
+        self.webhooks.begin(round, object);
+        Box::pin(webhooks::mutate(attributes, object, &mut self.webhooks)).await?;
+        self.webhooks.end(object);
+        Ok(self.policies.is_changed() || self.webhooks.is_changed())
+    }
+}
+
+/// Server-assigned metadata of a new object, which is hidden from mutating policies and webhooks.
 struct SystemFields(Vec<(&'static str, Value)>);
 
 impl SystemFields {
@@ -208,7 +231,7 @@ impl<'a> Admission<'a> {
         policies::options(self.context, self.operation())
     }
 
-    /// Runs mutating admission: built-in plugins, then webhooks.
+    /// Runs mutating admission: built-in plugins, then policies, then webhooks.
     pub async fn mutate(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let begun = Instant::now();
         let mutated = self.mutate_all(object, old).await;
@@ -219,9 +242,9 @@ impl<'a> Admission<'a> {
 
     async fn mutate_all(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         self.plugins(object, old)?;
-        if webhooks::may_call_webhooks(self.context)? {
+        if policies::may_mutate(self.context)? || webhooks::may_call_webhooks(self.context)? {
             let options = self.options();
-            Box::pin(self.webhooks(object, old, &options, true)).await?;
+            Box::pin(self.mutate_dynamic(object, old, &options, true)).await?;
         }
         for admitter in self.admitters() {
             admitter.mutate(&self.write(old), object).await?;
@@ -255,9 +278,9 @@ impl<'a> Admission<'a> {
             .map_err(|refusal| self.refused(refusal, object))
     }
 
-    /// Calls the mutating webhooks. If one changes the object, reinvokes the plugins (if `plugins`) and then the
-    /// webhooks.
-    async fn webhooks(
+    /// Runs the mutating policies and webhooks. If one changes the object, reinvokes the plugins (if `plugins`) and
+    /// then both again.
+    async fn mutate_dynamic(
         &self,
         object: &mut Value,
         old: Option<&Value>,
@@ -272,9 +295,8 @@ impl<'a> Admission<'a> {
         let given = is_new.then(|| SystemFields::take(object, self.generated));
         let give = |object: &mut Value| given.iter().for_each(|given| given.put(object));
         let managed_fields = object.pointer("/metadata/managedFields").cloned();
-        let mut reinvocation = Reinvocation::default();
-        webhooks::mutate(&attributes, object, &mut reinvocation).await?;
-        if reinvocation.is_changed() {
+        let mut rounds = Rounds::default();
+        if rounds.run(0, &attributes, object).await? {
             if plugins {
                 give(object);
                 self.plugins(object, old)?;
@@ -282,8 +304,7 @@ impl<'a> Admission<'a> {
                     SystemFields::take(object, self.generated);
                 }
             }
-            reinvocation.again(object);
-            webhooks::mutate(&attributes, object, &mut reinvocation).await?;
+            rounds.run(1, &attributes, object).await?;
         }
         give(object);
         if object.is_object() {
@@ -401,8 +422,8 @@ impl<'a> Admission<'a> {
     /// Runs only webhooks and policies. Built-in plugins do not apply to virtual objects such as a Scale.
     pub async fn review(&self, object: &mut Value, old: Option<&Value>) -> Result<(), Status> {
         let options = self.options();
-        if webhooks::may_call_webhooks(self.context)? {
-            Box::pin(self.webhooks(object, old, &options, false)).await?;
+        if policies::may_mutate(self.context)? || webhooks::may_call_webhooks(self.context)? {
+            Box::pin(self.mutate_dynamic(object, old, &options, false)).await?;
         }
         self.validate_dynamic(object, old, &options).await
     }
@@ -415,7 +436,7 @@ impl<'a> Admission<'a> {
             return Ok(());
         }
         if webhooks::may_call_webhooks(self.context)? {
-            Box::pin(self.webhooks(&mut nothing, Some(old), options, true)).await?;
+            Box::pin(self.mutate_dynamic(&mut nothing, Some(old), options, true)).await?;
         }
         self.validate_dynamic(&Value::Null, Some(old), options).await
     }

@@ -2,11 +2,9 @@
 
 mod review;
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use engenho_admission::Lookup;
-use engenho_catalog::Resource;
 use engenho_cel::Bindings;
 use engenho_patch::json_patch;
 use futures_util::future::join_all;
@@ -16,15 +14,14 @@ use review::ReviewVersion;
 
 use super::lookup::StoreLookup;
 use super::policies::{
-    Attributes, CachingAuthorizer, Matched, by_rules, conditions_hold, in_namespace, selects_object,
+    Attributes, CachingAuthorizer, Matched, by_rules, conditions_hold, in_namespace, selects_object, versions,
 };
+use super::reinvocation::Reinvocation;
 use crate::admission_config::webhook::Webhook;
 use crate::base::random;
 use crate::context::Context;
-use crate::protocol::codec::{self, Expected, Format};
 use crate::protocol::options::FieldValidation;
 use crate::protocol::status::{GroupResource, Status};
-use crate::strategy::{self, custom};
 
 /// Resources that are exempt from webhooks. Otherwise a webhook that denies everything could never be removed.
 const EXEMPT: [&str; 6] = [
@@ -58,39 +55,6 @@ pub(crate) fn may_call_webhooks(context: &Context) -> Result<bool, Status> {
     Ok(server.webhooks.mutating(storage)?.iter().any(about) || server.webhooks.validating(storage)?.iter().any(about))
 }
 
-/// Reinvocation state of the mutating webhooks for one request, which runs them in one or two rounds.
-#[derive(Default)]
-pub(super) struct Reinvocation {
-    round: usize,
-    /// The object after the last webhook of the previous round.
-    left: Value,
-    /// Called webhooks that have `reinvocationPolicy: IfNeeded`.
-    called: BTreeSet<String>,
-    /// Webhooks to reinvoke.
-    wanted: BTreeSet<String>,
-    /// True if a webhook changed the object.
-    changed: bool,
-}
-
-impl Reinvocation {
-    /// Returns whether a webhook changed the object, which requires a second round.
-    pub fn is_changed(&self) -> bool {
-        self.changed
-    }
-
-    /// Starts the second round with the current object.
-    pub fn again(&mut self, object: &Value) {
-        self.round = 1;
-        if self.left != *object {
-            self.want_again();
-        }
-    }
-
-    fn want_again(&mut self) {
-        self.wanted.append(&mut self.called);
-    }
-}
-
 /// Failure or denial of a webhook.
 enum Failure {
     /// The call failed or the response is invalid. The failure policy applies.
@@ -114,13 +78,7 @@ async fn versioned<'a>(
     let Some(matched) = matches(webhook, attributes)? else {
         return Ok(None);
     };
-    let context = attributes.context;
-    let own = attributes.kind().name == context.resource.kind.as_ref();
-    let (mut object, mut old) = (attributes.object.clone(), attributes.old.clone());
-    if let Some(version) = matched.version.filter(|_| own) {
-        object = custom::between(context, &context.resource, version, object).await?;
-        old = custom::between(context, &context.resource, version, old).await?;
-    }
+    let (object, old) = versions::to_matched(attributes, &matched).await?;
     let versioned = VersionedAttributes { matched, object, old };
     Ok(holds(webhook, attributes, &versioned).await?.then_some(versioned))
 }
@@ -162,20 +120,17 @@ async fn holds(
     let requested = attributes.requested();
     let request = attributes.request(&requested, &versioned.matched.kind);
     let authorizer = CachingAuthorizer::new(context);
-    loop {
-        let held = {
-            let bindings = Bindings::new()
-                .with("object", &versioned.object)
-                .with("oldObject", &versioned.old)
-                .with("request", &request)
-                .with("namespaceObject", &Value::Null)
-                .with_authorizer(&authorizer, attributes.check());
-            conditions_hold(&webhook.conditions, !webhook.ignores_failure, &bindings)
-        };
-        if !authorizer.resolve_pending().await {
-            return held.map_err(|error| Status::forbidden(context.gr(), attributes.name, &error));
-        }
-    }
+    let evaluate = || {
+        let bindings = Bindings::new()
+            .with("object", &versioned.object)
+            .with("oldObject", &versioned.old)
+            .with("request", &request)
+            .with("namespaceObject", &Value::Null)
+            .with_authorizer(&authorizer, attributes.check());
+        conditions_hold(&webhook.conditions, !webhook.ignores_failure, &bindings)
+    };
+    let held = authorizer.settle(evaluate).await;
+    held.map_err(|error| Status::forbidden(context.gr(), attributes.name, &error))
 }
 
 /// Sends an AdmissionReview to a webhook.
@@ -252,7 +207,7 @@ pub(super) async fn mutate(
         return Ok(());
     }
     let webhooks = context.server.webhooks.mutating(&context.server.storage)?;
-    let round = reinvocation.round;
+    let round = reinvocation.round();
     for (i, webhook) in webhooks.iter().enumerate() {
         let changed = {
             let now = Attributes {
@@ -262,7 +217,7 @@ pub(super) async fn mutate(
             let Some(versioned) = versioned(webhook, &now).await? else {
                 continue;
             };
-            if round > 0 && !reinvocation.wanted.contains(&webhook.uid) {
+            if !reinvocation.is_due(&webhook.uid) {
                 continue;
             }
             let called = Box::pin(change(webhook, &now, &versioned, (round, i))).await;
@@ -271,11 +226,10 @@ pub(super) async fn mutate(
             let key = format!("mutation.webhook.admission.k8s.io/round_{round}_index_{i}");
             context.annotate(key, note.to_string());
             if mutated {
-                reinvocation.want_again();
-                reinvocation.changed = true;
+                reinvocation.record_change();
             }
             if webhook.reinvoked {
-                reinvocation.called.insert(webhook.uid.clone());
+                reinvocation.record_call(webhook.uid.clone());
             }
             match called {
                 Ok(changed) => changed,
@@ -290,7 +244,6 @@ pub(super) async fn mutate(
             *object = changed.object;
         }
     }
-    reinvocation.left = object.clone();
     Ok(())
 }
 
@@ -331,10 +284,9 @@ async fn change(
         .apply(versioned.object.clone())
         .map_err(|error| internal(error.to_string()))?;
     let context = attributes.context;
-    let of = versioned.matched.version.unwrap_or(&context.resource);
-    let own = attributes.kind().name == context.resource.kind.as_ref();
-    let mut object =
-        decode(context, of, &versioned.matched, own, patched).map_err(|status| internal(status.message))?;
+    let matched = &versioned.matched;
+    let mut object = versions::decode(attributes, matched, patched.to_string(), FieldValidation::Ignore)
+        .map_err(|status| internal(status.message))?;
     let mutated = object != versioned.object;
     let note = json!({
         "configuration": webhook.configuration,
@@ -344,35 +296,11 @@ async fn change(
     });
     let key = format!("patch.webhook.admission.k8s.io/round_{round}_index_{index}");
     context.annotate(key, note.to_string());
-    if own {
-        if let Some(there) = context.for_resource(&of.group, &of.version, &of.plural) {
-            strategy::default(&there, &mut object);
-        }
-        if versioned.matched.version.is_some() {
-            let back = custom::between(context, of, &context.resource, object).await;
-            object = back.map_err(|status| internal(status.message))?;
-        }
-    }
+    versions::default(attributes, matched, &mut object);
+    let object = versions::to_requested(attributes, matched, object)
+        .await
+        .map_err(|status| internal(status.message))?;
     Ok(Some(Changed { object, mutated }))
-}
-
-/// Decodes a patched object against the schema of its kind.
-fn decode(context: &Context, of: &Resource, matched: &Matched<'_>, own: bool, patched: Value) -> Result<Value, Status> {
-    let expected = Expected {
-        group: &matched.kind.group,
-        version: &matched.kind.version,
-        kind: &matched.kind.name,
-    };
-    let bytes = patched.to_string().into();
-    let (catalog, ignore) = (&context.catalog, FieldValidation::Ignore);
-    let custom = own.then(|| context.served.custom(of)).flatten();
-    match custom.and_then(|custom| Some((custom, custom.version()?))) {
-        Some((custom, version)) => {
-            let of = (&*custom.definition, version);
-            codec::decode_custom(&bytes, Format::Json, &expected, catalog, of, ignore, &mut Vec::new())
-        }
-        None => codec::decode_object(&bytes, Format::Json, &expected, catalog, ignore, &mut Vec::new()),
-    }
 }
 
 /// Calls the validating webhooks concurrently. Returns the first denial.

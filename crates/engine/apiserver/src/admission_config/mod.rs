@@ -1,4 +1,4 @@
-//! Cache of the active admission webhooks and ValidatingAdmissionPolicies, compiled once per revision.
+//! Cache of the active admission webhooks and policies, compiled once per revision.
 
 pub(crate) mod policies;
 pub(crate) mod policy;

@@ -1,4 +1,4 @@
-//! Cache of the active ValidatingAdmissionPolicies and their bindings. After a change, the next request reloads it from
+//! Cache of the active admission policies and their bindings. After a change, the next request reloads it from
 //! the local replica. Each revision of a policy is compiled once.
 
 use std::collections::BTreeMap;
@@ -13,10 +13,10 @@ use crate::protocol::status::Status;
 use crate::storage::change_detector::ChangeDetector;
 use crate::storage::{Storage, parse_stored};
 
-/// Common key prefix of policies and bindings.
-const PREFIX: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolic";
-const POLICIES: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicies/";
-const BINDINGS: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolicybindings/";
+/// Common key prefix of the validating policies and their bindings.
+const VALIDATING: &str = "/registry/admissionregistration.k8s.io/validatingadmissionpolic";
+/// Common key prefix of the mutating policies and their bindings.
+const MUTATING: &str = "/registry/admissionregistration.k8s.io/mutatingadmissionpolic";
 
 /// A policy with its bindings.
 #[derive(Debug)]
@@ -30,7 +30,8 @@ pub(crate) struct PolicyHook {
 /// The active policies.
 #[derive(Default)]
 pub(crate) struct Policies {
-    state: Mutex<State>,
+    validating: Mutex<State>,
+    mutating: Mutex<State>,
 }
 
 #[derive(Default)]
@@ -48,30 +49,38 @@ impl fmt::Debug for Policies {
 }
 
 impl Policies {
-    /// Returns the policies that have a binding, as of the local replica's latest revision.
+    /// Returns the validating policies that have a binding, as of the local replica's latest revision.
     ///
     /// # Errors
     /// The store cannot be read. The caller must then fail the request.
     pub(crate) fn current(&self, storage: &Storage) -> Result<Arc<Vec<PolicyHook>>, Status> {
-        let mut state = self.state.lock();
-        let unchanged = state.change_detector.is_unchanged(&storage.client().store);
-        if !unchanged {
-            read(&mut state, storage)?;
-        }
-        Ok(state.hooks.clone())
+        hooks(&mut self.validating.lock(), storage, VALIDATING)
+    }
+
+    /// Like [`Self::current`], for the mutating policies.
+    pub(crate) fn mutating(&self, storage: &Storage) -> Result<Arc<Vec<PolicyHook>>, Status> {
+        hooks(&mut self.mutating.lock(), storage, MUTATING)
     }
 }
 
-fn read(state: &mut State, storage: &Storage) -> Result<(), Status> {
-    let found = storage.list(PREFIX)?;
+fn hooks(state: &mut State, storage: &Storage, prefix: &'static str) -> Result<Arc<Vec<PolicyHook>>, Status> {
+    if !state.change_detector.is_unchanged(&storage.client().store) {
+        read(state, storage, prefix)?;
+    }
+    Ok(state.hooks.clone())
+}
+
+fn read(state: &mut State, storage: &Storage, prefix: &'static str) -> Result<(), Status> {
+    let found = storage.list(prefix)?;
+    let (of_policies, of_bindings) = (format!("{prefix}ies/"), format!("{prefix}ybindings/"));
     let mut compiled = BTreeMap::new();
     let mut bindings: BTreeMap<String, Vec<Binding>> = BTreeMap::new();
     for kv in &found.kvs {
         let object = || -> Result<Value, Status> { parse_stored(&storage.open(kv)?.bytes) };
-        if kv.key.starts_with(BINDINGS.as_bytes()) {
+        if kv.key.starts_with(of_bindings.as_bytes()) {
             let binding = Binding::new(&object()?);
             bindings.entry(binding.policy.clone()).or_default().push(binding);
-        } else if kv.key.starts_with(POLICIES.as_bytes()) {
+        } else if kv.key.starts_with(of_policies.as_bytes()) {
             let known = state.compiled.remove(&kv.key[..]);
             let policy = match known.filter(|(revision, _)| *revision == kv.mod_revision) {
                 Some((_, policy)) => policy,
@@ -89,6 +98,6 @@ fn read(state: &mut State, storage: &Storage) -> Result<(), Status> {
     state.compiled = compiled;
     state
         .change_detector
-        .follow(&storage.client().store, PREFIX, found.revision);
+        .follow(&storage.client().store, prefix, found.revision);
     Ok(())
 }

@@ -1,6 +1,7 @@
-//! A ValidatingAdmissionPolicy and its binding in compiled form, shared by all requests.
+//! An admission policy and its binding in compiled form, shared by all requests.
 
 use engenho_apimachinery::json::{items, text};
+use engenho_cel::mutation::PatchType;
 use engenho_cel::{CompileError, Environment, Program, Type, compile};
 use serde_json::Value;
 
@@ -48,7 +49,7 @@ pub(crate) struct ParamKind {
     pub kind: String,
 }
 
-/// A ValidatingAdmissionPolicy.
+/// A ValidatingAdmissionPolicy or a MutatingAdmissionPolicy. The fields of the other kind are empty.
 #[derive(Debug)]
 pub(crate) struct Policy {
     /// `metadata.name`.
@@ -67,6 +68,10 @@ pub(crate) struct Policy {
     pub validations: Vec<Validation>,
     /// `spec.auditAnnotations`: keys and value expressions.
     pub annotations: Vec<(String, Expression)>,
+    /// `spec.mutations`.
+    pub mutations: Vec<(PatchType, Expression)>,
+    /// True for `reinvocationPolicy: IfNeeded`.
+    pub reinvoked: bool,
 }
 
 impl Policy {
@@ -113,6 +118,15 @@ impl Policy {
             let value = Expression::new(text(&one["valueExpression"]), &all, &[Type::String, Type::Null]);
             (text(&one["key"]).to_owned(), value)
         };
+        let patches = all.clone().with_patch_types();
+        let mutation = |one: &Value| {
+            let patch_type = PatchType::from_name(text(&one["patchType"]))?;
+            let source = text(&one[patch_type.field()]["expression"]);
+            Some((
+                patch_type,
+                Expression::new(source, &patches, &[patch_type.result_type()]),
+            ))
+        };
         let conditions = items(&spec["matchConditions"]).iter();
         Self {
             name: text(&object["metadata"]["name"]).to_owned(),
@@ -121,13 +135,15 @@ impl Policy {
             conditions: conditions.map(|one| condition(&one["expression"])).collect(),
             validations: items(&spec["validations"]).iter().map(validation).collect(),
             annotations: items(&spec["auditAnnotations"]).iter().map(annotation).collect(),
+            mutations: items(&spec["mutations"]).iter().filter_map(mutation).collect(),
+            reinvoked: spec["reinvocationPolicy"] == "IfNeeded",
             param_kind,
             variables,
         }
     }
 }
 
-/// A ValidatingAdmissionPolicyBinding.
+/// A ValidatingAdmissionPolicyBinding or a MutatingAdmissionPolicyBinding.
 #[derive(Debug)]
 pub(crate) struct Binding {
     /// `metadata.name`.

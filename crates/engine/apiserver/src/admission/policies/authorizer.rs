@@ -31,8 +31,18 @@ impl<'a> CachingAuthorizer<'a> {
         }
     }
 
+    /// Repeats an evaluation until all its checks are decided.
+    pub async fn settle<T>(&self, evaluate: impl Fn() -> T) -> T {
+        loop {
+            let result = evaluate();
+            if !self.resolve_pending().await {
+                return result;
+            }
+        }
+    }
+
     /// Runs the pending check. Returns true if there was one; the caller must then evaluate again.
-    pub async fn resolve_pending(&self) -> bool {
+    async fn resolve_pending(&self) -> bool {
         let Some(open) = self.state.lock().open.take() else {
             return false;
         };

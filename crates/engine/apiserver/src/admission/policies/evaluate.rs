@@ -1,7 +1,8 @@
-//! CEL evaluation of one ValidatingAdmissionPolicy: match conditions, validations, messages and audit annotations.
+//! CEL evaluation of one admission policy: match conditions, mutations, validations, messages and audit annotations.
 
 use std::sync::LazyLock;
 
+use engenho_cel::mutation::PatchType;
 use engenho_cel::{Authorizer, Bindings, Budget, EvalError, ResourceCheck, Value as Given};
 use serde_json::{Value, json};
 
@@ -148,8 +149,23 @@ pub(super) fn evaluate(policy: &Policy, inputs: &Inputs<'_>) -> Outcome {
     }
 }
 
+/// Evaluates a mutation, which has a cost budget of its own, and returns its patch.
+pub(super) fn mutation(
+    policy: &Policy,
+    patch_type: PatchType,
+    expression: &Expression,
+    inputs: &Inputs<'_>,
+) -> Result<Value, String> {
+    if let Err(why) = &expression.program {
+        return Err(why.clone());
+    }
+    let bindings = inputs.bindings(policy, true);
+    let result = run(expression, &bindings, &mut Budget::per_call()).map_err(|error| error.to_string())??;
+    patch_type.patch(&result).map_err(|error| error.to_string())
+}
+
 /// Evaluates a policy's `matchConditions`.
-fn applies(policy: &Policy, inputs: &Inputs<'_>) -> Result<bool, String> {
+pub(super) fn applies(policy: &Policy, inputs: &Inputs<'_>) -> Result<bool, String> {
     if policy.conditions.is_empty() {
         return Ok(true);
     }
