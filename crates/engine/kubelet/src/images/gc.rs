@@ -7,6 +7,7 @@ use engenho_cri::{Runtime, v1};
 use engenho_features::Feature;
 
 use super::gc_policy::{ImageGcPolicy, ImageRecord, excess, plan, update_records};
+use super::name::canonical;
 use super::verifier::Verifier;
 use crate::events::{Kind, Recorder};
 use crate::node_state::NodeState;
@@ -110,6 +111,7 @@ impl ImageGc {
             .flat_map(|view| view.pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten()));
         volumes
             .filter_map(|volume| volume.image.as_ref()?.reference.clone())
+            .flat_map(|reference| canonical(&reference).into_iter().chain([reference]))
             .collect()
     }
 }

@@ -42,6 +42,16 @@ pub(super) fn parse(image: &str) -> Result<ImageName, String> {
     })
 }
 
+/// Returns a reference as runtimes list it in `repo_digests` or `repo_tags`, or `None` if it is invalid.
+pub(super) fn canonical(image: &str) -> Option<String> {
+    let reference: Reference = image.parse().ok()?;
+    let repository = format!("{}/{}", reference.registry(), reference.repository());
+    Some(match reference.digest() {
+        Some(digest) => format!("{repository}@{digest}"),
+        None => format!("{repository}:{}", reference.tag().unwrap_or("latest")),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -68,5 +78,15 @@ mod tests {
         for image in ["", "UPPER", "a:b:c", "http://a/b"] {
             assert!(parse(image).is_err(), "{image}");
         }
+    }
+
+    #[test]
+    fn canonical_reference_has_a_registry_and_a_tag_or_a_digest() {
+        assert_eq!(canonical("busybox").unwrap(), "docker.io/library/busybox:latest");
+        let digest = format!("sha256:{}", "a".repeat(64));
+        assert_eq!(
+            canonical(&format!("a.example/b:1@{digest}")),
+            Some(format!("a.example/b@{digest}"))
+        );
     }
 }

@@ -8,6 +8,8 @@ use http::Response;
 use serde_json::{Value, json};
 
 use super::response::{self, Body, RequestError};
+use crate::backoff::LONGEST_MS;
+use crate::clock;
 use crate::eviction::{Signal, ThresholdValue};
 use crate::options::Tuning;
 
@@ -67,6 +69,21 @@ pub(super) fn handle(settings: &NodeSettings, tuning: &Tuning) -> Result<Respons
         if !policy.allowlist().is_empty() {
             config["preloadedImagesVerificationAllowlist"] = json!(policy.allowlist());
         }
+    }
+    if let Some(period_us) = settings.cpu_period_us {
+        config["cpuCFSQuotaPeriod"] = json!(format!("{period_us}us"));
+    }
+    if settings.features.enabled(Feature::KubeletCrashLoopBackOffMax) {
+        let delay_ms = tuning.restart_delay_max.map_or(LONGEST_MS, clock::millis);
+        config["crashLoopBackOff"] = json!({"maxContainerRestartPeriod": format!("{delay_ms}ms")});
+    }
+    if !tuning.shutdown_by_priority.is_empty() {
+        let groups = tuning.shutdown_by_priority.iter();
+        config["shutdownGracePeriodByPodPriority"] = groups
+            .map(|(priority, period)| json!({"priority": priority, "shutdownGracePeriodSeconds": period.as_secs()}))
+            .collect();
+        config["shutdownGracePeriod"] = json!("0s");
+        config["shutdownGracePeriodCriticalPods"] = json!("0s");
     }
     response::json(&json!({"kubeletconfig": config}))
 }
