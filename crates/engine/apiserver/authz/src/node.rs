@@ -407,6 +407,6 @@ mod tests {
 
     #[test]
     fn system_node_rules_are_loaded() {
-        assert!(node_rules().len() > 10);
+        assert!(node_rules(IMPLIED).len() > 10);
     }
 }

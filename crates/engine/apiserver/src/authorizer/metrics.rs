@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use prometheus::proto::MetricFamily;
 use prometheus::{HistogramVec, IntCounterVec, Registry};
 
-use crate::metrics::{Family, Kind, RegistryBuilder};
+use crate::metrics::{Family, Kind, RegistryBuilder, hash_label};
 
 /// Buckets of webhook latency, in seconds.
 const WEBHOOK_BUCKETS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
@@ -160,10 +160,7 @@ impl AuthorizerMetrics {
 
 /// Hashes a label value, as upstream does for values that may be sensitive.
 fn hash(text: &str) -> String {
-    use sha2::{Digest as _, Sha256};
-    let digest = Sha256::digest(text.as_bytes());
-    let hex: String = digest.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("sha256:{hex}")
+    hash_label(text.as_bytes())
 }
 
 #[cfg(test)]

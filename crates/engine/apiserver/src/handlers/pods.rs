@@ -1,5 +1,7 @@
 //! The `binding` and `eviction` subresources of pods.
 
+use engenho_apimachinery::json;
+use engenho_features::{Feature, Features};
 use engenho_strategy::binding;
 use http::Response;
 use serde_json::Value;
@@ -55,10 +57,27 @@ pub(super) async fn bind(context: &Context, binding: &Value, options: &WriteOpti
             resource: "pods/binding",
         };
         binding::bind(&mut pod, binding, &now).map_err(|text| Status::conflict(resource, name, &text))?;
+        complete_binding(&mut pod, binding, context.features());
         Ok(pod)
     })
     .await?;
     Ok(context.created())
+}
+
+/// Clears the bound pod's nomination and copies the Binding's labels, if their feature gates are on.
+fn complete_binding(pod: &mut Value, binding: &Value, features: Features) {
+    if features.enabled(Feature::ClearingNominatedNodeNameAfterBinding)
+        && let Some(Value::Object(status)) = pod.get_mut("status")
+    {
+        status.remove("nominatedNodeName");
+    }
+    if features.enabled(Feature::PodTopologyLabelsAdmission) {
+        for (key, value) in json::fields(&binding["metadata"]["labels"]) {
+            if let Some(labels) = json::ensure_object(&mut pod["metadata"], "labels") {
+                json::set(labels, key, value.clone());
+            }
+        }
+    }
 }
 
 /// Serves a POST to `pods/NAME/eviction`: deletes the pod if its PodDisruptionBudget allows it.

@@ -8,13 +8,17 @@ use engenho_apiserver::outbound::Https;
 use engenho_apiserver::{Endpoint, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens};
 use engenho_authn::TokenKeys;
 use engenho_authn::structured::AuthenticationConfig;
+use engenho_features::Features;
+use engenho_store::StoreClient;
 use http::Response;
 use http_body_util::BodyExt as _;
 use parking_lot::Mutex;
 use revoada_core::env::Clock;
 use serde_json::{Value, json};
 
+use crate::harness::{self, World};
 use crate::tls_server::TlsServer;
+use crate::versions::VERSIONS;
 
 const NOW_S: u64 = 1_700_000_000;
 
@@ -97,6 +101,18 @@ async fn jwks_is_cached_and_refetched_after_key_rotation() {
     *keys.lock() = TokenKeys::generate().expect("keys");
     clock.0.fetch_add(10_000, Ordering::SeqCst);
     assert_eq!(reason(send_request(&token("jane")).await), signature);
+
+    let (w, tokens) = (World::new().await, Arc::new(tokens));
+    for (version, is_new) in VERSIONS {
+        let store = StoreClient::new(w.store.clone(), w.consensus.clone());
+        let mut deps = harness::deps(store, harness::options_with(Features::for_version(version)));
+        deps.further_tokens.push(tokens.clone());
+        let api = engenho_apiserver::ApiServer::new(deps);
+        let response = api.handle(harness::request("GET", "/metrics", "", None)).await;
+        let bytes = response.into_body().collect().await.expect("a body").to_bytes();
+        let series = String::from_utf8_lossy(&bytes).matches("jwt_issuer_hash=").count();
+        assert_eq!(series, if is_new { 3 } else { 0 }, "success, failure and the key set");
+    }
 }
 
 fn issue(issuer: &str) -> String {

@@ -13,6 +13,7 @@ use engenho_apiserver::{
 use engenho_authn::Accepted;
 use http::{Request, Response};
 use http_body_util::BodyExt as _;
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 use revoada_core::consensus::ProposeError;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -426,4 +427,36 @@ async fn front_proxy_headers_are_trusted_only_from_allowed_proxies() {
         401,
         "the proxy sent no user"
     );
+}
+
+#[tokio::test]
+async fn http2_connection_closes_after_an_unauthenticated_request() {
+    let w = World::new().await;
+    let listener = listen(Arc::new(Local(w.api.clone(), None))).await;
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(listener.authority.der.clone()).unwrap();
+    let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .unwrap()
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    config.alpn_protocols = vec![b"h2".to_vec()];
+    let connector = TlsConnector::from(Arc::new(config));
+    for last in [("", 200), ("Bearer bad", 401)] {
+        let stream = TcpStream::connect(listener.address).await.unwrap();
+        let name = ServerName::try_from("localhost").unwrap();
+        let stream = TokioIo::new(connector.connect(name, stream).await.unwrap());
+        let (mut sender, connection) =
+            hyper::client::conn::http2::handshake::<_, _, String>(TokioExecutor::new(), stream)
+                .await
+                .unwrap();
+        let connection = tokio::spawn(connection);
+        for (authorization, code) in [("Bearer good", 200), ("Bearer good", 200), last] {
+            let request = Request::get("https://localhost/version").header("authorization", authorization);
+            let response = sender.send_request(request.body(String::new()).unwrap()).await.unwrap();
+            assert_eq!(response.status().as_u16(), code);
+            response.into_body().collect().await.unwrap();
+        }
+        assert!(tokio::time::timeout(Duration::from_secs(30), connection).await.is_ok());
+    }
 }

@@ -64,7 +64,7 @@ pub(super) fn complete(
         let default = given.unwrap_or(if free { REQUIRE } else { SINGLE }).to_owned();
         set(new, "ipFamilyPolicy", default);
     }
-    let related = Validator::new(features).service_addresses(new);
+    let related = Validator::new(features).service_addresses(new, old);
     if !related.is_empty() {
         return Err(related);
     }

@@ -1,0 +1,183 @@
+//! The finer permissions of Kubernetes 1.36: impersonation, streams, claim status and nodes' Events.
+
+use engenho_apiserver::{Body, Identity};
+use engenho_features::KubernetesVersion;
+use http::Request;
+use http_body_util::BodyExt as _;
+use serde_json::{Value, json};
+
+use crate::harness::{World, request};
+use crate::versions::VERSIONS;
+
+const AGENT: &str = "system:serviceaccount:default:agent";
+const AUTHN: &str = "authentication.k8s.io";
+
+/// Allows the agent one verb on one resource.
+async fn grant(w: &World, verb: &str, group: &str, resource: &str) {
+    let name = format!("{verb}-{resource}").replace('/', "-");
+    let rule = json!({"verbs": [verb], "apiGroups": [group], "resources": [resource]});
+    let role = json!({"metadata": {"name": name}, "rules": [rule]});
+    let binding = json!({
+        "metadata": {"name": name},
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
+        "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "agent"}],
+    });
+    for (plural, object) in [("clusterroles", role), ("clusterrolebindings", binding)] {
+        let path = format!("/apis/rbac.authorization.k8s.io/v1/{plural}");
+        assert_eq!(w.call("POST", &path, Some(object)).await.0, 201);
+    }
+}
+
+/// Sends a request as the agent, whose token is bound to the node `n1`.
+async fn as_agent(w: &World, mut request: Request<Body>) -> (u16, Value) {
+    request.extensions_mut().insert(Identity {
+        user: AGENT.into(),
+        extra: [(
+            "authentication.kubernetes.io/node-name".to_owned(),
+            vec!["n1".to_owned()],
+        )]
+        .into(),
+        ..Identity::default()
+    });
+    let (head, body) = w.send(request).await.into_parts();
+    let bytes = body.collect().await.unwrap().to_bytes();
+    (head.status.as_u16(), serde_json::from_slice(&bytes).unwrap())
+}
+
+async fn who_am_i(w: &World, user: &str, groups: &[&str]) -> (u16, Value) {
+    let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
+    let mut review = request("POST", path, "application/json", Some(json!({})));
+    review.headers_mut().insert("impersonate-user", user.parse().unwrap());
+    for group in groups {
+        review.headers_mut().append("impersonate-group", group.parse().unwrap());
+    }
+    as_agent(w, review).await
+}
+
+#[track_caller]
+fn assert_refused((code, status): (u16, Value), expected: u16, part: &str) {
+    assert_eq!(code, expected, "{status}");
+    assert!(status["message"].as_str().unwrap().contains(part), "{status}");
+}
+
+#[tokio::test]
+async fn constrained_impersonation_needs_the_action_and_the_identity() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        for (mode, resource, user) in [
+            ("user-info", "users", "bob"),
+            ("serviceaccount", "serviceaccounts", "system:serviceaccount:a:b"),
+            ("associated-node", "nodes", "system:node:n1"),
+            ("arbitrary-node", "nodes", "system:node:n2"),
+        ] {
+            for (verb, resource) in [
+                (format!("impersonate-on:{mode}:create"), "selfsubjectreviews"),
+                (format!("impersonate:{mode}"), resource),
+            ] {
+                let missing = if is_new { verb.as_str() } else { "impersonate" };
+                assert_refused(
+                    who_am_i(&w, user, &[]).await,
+                    403,
+                    &format!("cannot {missing} resource"),
+                );
+                grant(&w, &verb, AUTHN, resource).await;
+            }
+            let (_, review) = who_am_i(&w, user, &[]).await;
+            assert_eq!(review["status"]["userInfo"]["username"] == user, is_new, "{review}");
+            assert_eq!(
+                review["status"]["userInfo"]["groups"][0] == "system:nodes",
+                is_new && resource == "nodes"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_legacy_impersonation_grants_the_masters_group() {
+    let w = World::at(KubernetesVersion::V1_36).await;
+    grant(&w, "impersonate-on:user-info:create", AUTHN, "selfsubjectreviews").await;
+    grant(&w, "impersonate:user-info", AUTHN, "users").await;
+    assert_refused(
+        who_am_i(&w, "bob", &["a", "b", "c", "d"]).await,
+        403,
+        "\"a\" is forbidden",
+    );
+    grant(&w, "impersonate:user-info", AUTHN, "groups").await;
+    assert_eq!(who_am_i(&w, "bob", &["a"]).await.0, 201);
+    assert_refused(
+        who_am_i(&w, "bob", &["system:masters"]).await,
+        403,
+        "impersonating the system:masters group is not allowed",
+    );
+    assert_refused(
+        who_am_i(&w, "", &["a"]).await,
+        400,
+        r#"Groups:[]string{"a"}, Extra:map[string][]string(nil)} without"#,
+    );
+    grant(&w, "impersonate", "", "*").await;
+    assert_eq!(who_am_i(&w, "bob", &["system:masters"]).await.0, 201);
+}
+
+#[tokio::test]
+async fn websocket_streams_need_the_create_verb() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        for stream in ["exec", "attach", "portforward"] {
+            let path = format!("/api/v1/namespaces/default/pods/missing/{stream}");
+            for (verb, code) in [("get", if is_new { 403 } else { 404 }), ("create", 404)] {
+                grant(&w, verb, "", &format!("pods/{stream}")).await;
+                assert_eq!(
+                    as_agent(&w, request("GET", &path, "application/json", None)).await.0,
+                    code
+                );
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn claim_status_needs_binding_and_driver_permissions() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let claims = "/apis/resource.k8s.io/v1/namespaces/default/resourceclaims";
+        let requests = json!([{"name": "r", "exactly": {"deviceClassName": "gpu"}}]);
+        let claim = json!({"metadata": {"name": "c"}, "spec": {"devices": {"requests": requests}}});
+        assert_eq!(w.call("POST", claims, Some(claim)).await.0, 201);
+        grant(&w, "patch", "resource.k8s.io", "resourceclaims/status").await;
+        let node = json!({"key": "metadata.name", "operator": "In", "values": ["n1"]});
+        let allocation = json!({"allocation": {
+            "devices": {"results": [{"request": "r", "driver": "d.io", "pool": "p", "device": "x"}]},
+            "nodeSelector": {"nodeSelectorTerms": [{"matchFields": [node]}]},
+        }});
+        let devices = json!({"devices": [{"driver": "d.io", "pool": "p", "device": "x"}]});
+        for (status, verb, resource) in [
+            (allocation, "patch", "resourceclaims/binding"),
+            (devices, "associated-node:patch", "resourceclaims/driver"),
+        ] {
+            let (path, body) = (format!("{claims}/c/status"), json!({"status": status}));
+            let patch = || request("PATCH", &path, "application/merge-patch+json", Some(body.clone()));
+            if is_new {
+                assert_refused(
+                    as_agent(&w, patch()).await,
+                    422,
+                    &format!("cannot {verb} resource {resource:?}"),
+                );
+                grant(&w, verb, "resource.k8s.io", resource).await;
+            }
+            let (code, claim) = as_agent(&w, patch()).await;
+            assert_eq!(code, 200, "{claim}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn nodes_may_write_to_the_events_group() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let action = json!({"verb": "create", "group": "events.k8s.io", "resource": "events"});
+        let spec = json!({"user": "system:node:n1", "groups": ["system:nodes"], "resourceAttributes": action});
+        let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
+        let (_, review) = w.call("POST", path, Some(json!({"spec": spec}))).await;
+        assert_eq!(review["status"]["allowed"], is_new, "{review}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Differences in the served API between Kubernetes versions.
+
+use engenho_apiserver::{ApiServer, bootstrap};
+use engenho_features::{Features, KubernetesVersion};
+use engenho_protobuf::Codec;
+use engenho_store::StoreClient;
+use http_body_util::BodyExt as _;
+use serde_json::json;
+
+use crate::harness::{World, deps, options_with, request};
+
+/// The versions, and whether each has the behaviour of 1.36.
+pub const VERSIONS: [(KubernetesVersion, bool); 2] =
+    [(KubernetesVersion::V1_34, false), (KubernetesVersion::V1_36, true)];
+
+#[tokio::test]
+async fn paths_follow_the_version() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let (_, info) = w.call("GET", "/version", None).await;
+        assert_eq!(info["minor"], version.minor().to_string().as_str());
+        for path in [
+            "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies",
+            "/flagz",
+            "/statusz",
+        ] {
+            assert_eq!(
+                w.call("GET", path, None).await.0,
+                if is_new { 200 } else { 404 },
+                "{path}"
+            );
+        }
+        let (code, _) = w.call("DELETE", "/api/v1/nodes/n1", Some(json!({"kind": "Pod"}))).await;
+        assert_eq!(code, if is_new { 400 } else { 500 });
+    }
+}
+
+#[tokio::test]
+async fn beta_aggregated_discovery_is_not_served() {
+    let w = World::new().await;
+    let beta = "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList";
+    for (accept, code) in [(beta.to_owned(), 406), (format!("{beta},application/json"), 200)] {
+        let mut get = request("GET", "/apis", "application/json", None);
+        get.headers_mut().insert("accept", accept.parse().unwrap());
+        let response = w.send(get).await;
+        assert_eq!(response.status().as_u16(), code);
+        assert_eq!(response.headers()["content-type"], "application/json");
+    }
+}
+
+#[tokio::test]
+async fn new_field_survives_protobuf() {
+    let w = World::at(KubernetesVersion::V1_36).await;
+    let codec = Codec::for_version(KubernetesVersion::V1_36);
+    let spec = json!({"tokenRequests": [{"audience": "a"}], "serviceAccountTokenInSecrets": true});
+    let driver =
+        json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSIDriver", "metadata": {"name": "d"}, "spec": spec});
+    let mut create = request(
+        "POST",
+        "/apis/storage.k8s.io/v1/csidrivers",
+        engenho_protobuf::MEDIA_TYPE,
+        None,
+    );
+    *create.body_mut() = engenho_apiserver::body::full(codec.encode(&driver).unwrap());
+    create
+        .headers_mut()
+        .insert("accept", engenho_protobuf::MEDIA_TYPE.parse().unwrap());
+    let bytes = w.send(create).await.into_body().collect().await.unwrap().to_bytes();
+    let created = codec.decode(&bytes, None).unwrap();
+    assert_eq!(created["spec"]["serviceAccountTokenInSecrets"], true, "{created}");
+}
+
+#[tokio::test]
+async fn raised_version_reconciles_roles_once() {
+    let w = World::new().await;
+    let role = |name: &str| format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:{name}");
+    let pin = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": "false"}}});
+    let (code, pinned) = w
+        .call_typed("PATCH", &role("monitoring"), "application/merge-patch+json", Some(pin))
+        .await;
+    assert_eq!(code, 200);
+    let options = options_with(Features::for_version(KubernetesVersion::V1_36));
+    let raised = ApiServer::new(deps(StoreClient::new(w.store.clone(), w.consensus.clone()), options));
+    assert!(bootstrap(&raised, None).await.unwrap() > 0);
+    assert_eq!(bootstrap(&w.api, None).await, Ok(0), "a lagging server undoes nothing");
+    assert_eq!(bootstrap(&raised, None).await, Ok(0));
+    let (_, scheduler) = w.call("GET", &role("kube-scheduler"), None).await;
+    assert!(scheduler.to_string().contains("resourceclaims/binding"));
+    assert_eq!(
+        w.call("GET", &role("monitoring"), None).await.1["rules"],
+        pinned["rules"]
+    );
+}
+
+#[tokio::test]
+async fn binding_clears_the_nomination_and_copies_labels() {
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let pods = "/api/v1/namespaces/default/pods";
+        let pod = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+        assert_eq!(w.call("POST", pods, Some(pod)).await.0, 201);
+        let nominate = json!({"status": {"nominatedNodeName": "n1"}});
+        let (code, _) = w
+            .call_typed(
+                "PATCH",
+                &format!("{pods}/p/status"),
+                "application/merge-patch+json",
+                Some(nominate),
+            )
+            .await;
+        assert_eq!(code, 200);
+        let binding = json!({"metadata": {"name": "p", "labels": {"a.io/b": "c"}}, "target": {"name": "n1"}});
+        assert_eq!(w.call("POST", &format!("{pods}/p/binding"), Some(binding)).await.0, 201);
+        let (_, pod) = w.call("GET", &format!("{pods}/p"), None).await;
+        assert_eq!(pod["status"]["nominatedNodeName"].is_null(), is_new);
+        assert_eq!(pod["metadata"]["labels"]["a.io/b"] == "c", is_new);
+    }
+}
