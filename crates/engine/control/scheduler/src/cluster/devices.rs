@@ -357,7 +357,7 @@ impl Devices {
             .collect()
     }
 
-    /// Returns the slices with devices that a node can reach. `per_device` includes those with `perDeviceNodeSelection`.
+    /// Returns the slices that a node can reach. `per_device` includes those with `perDeviceNodeSelection`.
     pub(crate) fn slices_of<'a>(&'a self, node: &NodeInfo, per_device: bool) -> Vec<&'a SliceInfo> {
         let under = |key: &str| {
             let names = self.by_node.get(key).into_iter().flatten();

@@ -101,7 +101,8 @@ fn shares_consume_capacity_once_until_they_are_released() {
 
 #[test]
 fn distinct_attribute_skips_equal_values() {
-    let spec = |count: usize| json!({"requests": [exactly("r", count, "")], "constraints": [{"distinctAttribute": "gpu.test/numa"}]});
+    let constraints = json!([{"distinctAttribute": "gpu.test/numa"}]);
+    let spec = |count: usize| json!({"requests": [exactly("r", count, "")], "constraints": constraints});
     let mut world = one_node(&[0, 0, 1, 0]);
     assert!(try_claim(&mut world, spec(2)).contains("empty constraint"));
     let mut world = raised(world);
