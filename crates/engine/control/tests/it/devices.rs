@@ -295,3 +295,40 @@ async fn extended_resource_claim_is_deleted_when_its_pod_finishes() {
     gone(&world, &format!("{CLAIMS}/c")).await;
     running.stop().await;
 }
+
+#[tokio::test]
+async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
+    let (world, running) = cluster_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    let class = object("DeviceClass", "named", json!({"extendedResourceName": "a.test/gpu"}));
+    world.create(&format!("{GROUP}/deviceclasses"), class).await;
+    let device = json!({"name": "d", "bindingConditions": ["Ready"], "bindingFailureConditions": ["Broken"]});
+    let pool = json!({"name": "n2", "generation": 1, "resourceSliceCount": 1});
+    let spec = json!({"driver": "gpu.test", "nodeName": "n2", "pool": pool, "devices": [device]});
+    world
+        .create(&format!("{GROUP}/resourceslices"), object("ResourceSlice", "n2", spec))
+        .await;
+    let mut user = pod("p", "resourceClaimName", "");
+    user["spec"]["resourceClaims"] = json!([]);
+    user["spec"]["containers"][0]["resources"] = json!({"limits": {"a.test/gpu": "1"}});
+    world.create(PODS, user).await;
+
+    let waiting = wait(&world, "the generated claim", &format!("{PODS}/p"), |pod| {
+        pod["status"]["extendedResourceClaimStatus"].is_object()
+    })
+    .await;
+    assert_eq!(waiting["status"]["nominatedNodeName"], "n2");
+    assert!(waiting["spec"]["nodeName"].is_null());
+    let name = &waiting["status"]["extendedResourceClaimStatus"]["resourceClaimName"];
+    let claim = format!("{CLAIMS}/{}", name.as_str().unwrap());
+    let at = "2026-01-01T00:00:00Z";
+    let ready = json!({"type": "Ready", "status": "True", "reason": "Up", "message": "up", "lastTransitionTime": at});
+    let reported = json!({"driver": "gpu.test", "pool": "n2", "device": "d", "conditions": [ready]});
+    let patch = json!({"status": {"devices": [reported]}});
+    assert_eq!(world.send("PATCH", &format!("{claim}/status"), patch).await.0, 200);
+    assert_eq!(scheduled(&world, "p").await["spec"]["nodeName"], "n2");
+
+    let done = json!({"status": {"phase": "Succeeded"}});
+    assert_eq!(world.send("PATCH", &format!("{PODS}/p/status"), done).await.0, 200);
+    gone(&world, &claim).await;
+    running.stop().await;
+}
