@@ -7,6 +7,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = "../../../proto";
     let files = [
         "deviceplugin/v1beta1/api.proto",
+        "dra-health/v1alpha1/api.proto",
         "dra/v1/api.proto",
         "dra/v1beta1/api.proto",
     ];

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use crate::eviction::{Signal, SoftThreshold, ThresholdValue, Thresholds};
+use crate::images::verification::{PullVerification, check_pattern};
 use crate::options::Tuning;
 use crate::shutdown::ShutdownGrace;
 
@@ -90,6 +91,10 @@ struct RawConfig {
     images_low_percent: Option<u8>,
     #[serde(rename = "imageMinimumGCAge")]
     image_age_min: Option<kube::core::Duration>,
+    #[serde(rename = "imageMaximumGCAge")]
+    image_age_max: Option<kube::core::Duration>,
+    image_pull_credentials_verification_policy: Option<String>,
+    preloaded_images_verification_allowlist: Option<Vec<String>>,
     container_log_max_size: Option<Value>,
     container_log_max_files: Option<usize>,
     max_parallel_image_pulls: Option<usize>,
@@ -135,6 +140,7 @@ impl KubeletConfig {
         }
         let mut config = Self::default();
         config.tuning.eviction = raw.eviction()?;
+        config.tuning.pull_verification = raw.pull_verification()?;
         config.tuning.shutdown = raw.shutdown()?;
         config.tuning.shutdown_by_priority = raw.shutdown_by_priority()?;
         config.tuning.restart_delay_max = raw.restart_delay_max()?;
@@ -178,6 +184,13 @@ impl KubeletConfig {
         if let Some(age) = raw.image_age_min {
             images.age_ms_min = millis("imageMinimumGCAge", age)?;
         }
+        if let Some(age) = raw.image_age_max {
+            images.age_ms_max = match millis("imageMaximumGCAge", age)? {
+                0 => None,
+                age_ms if age_ms > images.age_ms_min => Some(age_ms),
+                _ => return Err(invalid("imageMaximumGCAge", "must be greater than imageMinimumGCAge")),
+            };
+        }
         if let Some(size) = raw.container_log_max_size {
             let size = Quantity::read(&size).map_err(|error| invalid("containerLogMaxSize", error.to_string()))?;
             let bytes = u64::try_from(size.value()).ok().filter(|bytes| *bytes > 0);
@@ -200,6 +213,28 @@ impl KubeletConfig {
 }
 
 impl RawConfig {
+    fn pull_verification(&self) -> Result<PullVerification, ConfigError> {
+        const POLICY: &str = "imagePullCredentialsVerificationPolicy";
+        const ALLOWLIST: &str = "preloadedImagesVerificationAllowlist";
+        const NAMES: &str = "NeverVerify, NeverVerifyPreloadedImages, NeverVerifyAllowlistedImages, AlwaysVerify";
+        let allowlist = self
+            .preloaded_images_verification_allowlist
+            .as_deref()
+            .unwrap_or_default();
+        let policy = match self.image_pull_credentials_verification_policy.as_deref() {
+            None | Some("") => PullVerification::default(),
+            Some(name) => PullVerification::from_name(name, allowlist)
+                .ok_or_else(|| invalid(POLICY, format!("must be one of {NAMES}")))?,
+        };
+        if policy.allowlist() != allowlist {
+            return Err(invalid(ALLOWLIST, "needs the policy NeverVerifyAllowlistedImages"));
+        }
+        for pattern in allowlist {
+            check_pattern(pattern).map_err(|reason| invalid(ALLOWLIST, reason))?;
+        }
+        Ok(policy)
+    }
+
     fn eviction(&self) -> Result<Thresholds, ConfigError> {
         let mut eviction = Thresholds::default();
         if let Some(value) = &self.eviction_hard {
@@ -455,5 +490,24 @@ mod tests {
         tuning.drop_disabled(Features::default());
         assert_eq!((tuning.cpu_period_us, tuning.restart_delay_max), (None, None));
         assert_eq!(tuning.shutdown_by_priority, BTreeMap::from([(7, period)]));
+    }
+
+    #[test]
+    fn image_age_and_verification_policy_are_validated() {
+        let config = read(json!({
+            "imageMaximumGCAge": "1h",
+            "imagePullCredentialsVerificationPolicy": "NeverVerifyAllowlistedImages",
+            "preloadedImagesVerificationAllowlist": ["r.example/*"],
+        }));
+        let tuning = config.unwrap().tuning;
+        assert_eq!(tuning.images.age_ms_max, Some(3_600_000));
+        assert_eq!(tuning.pull_verification.allowlist(), ["r.example/*"]);
+        for (field, value) in [
+            ("imageMaximumGCAge", json!("2m")),
+            ("imagePullCredentialsVerificationPolicy", json!("Sometimes")),
+            ("preloadedImagesVerificationAllowlist", json!(["r.example/*"])),
+        ] {
+            assert!(read(json!({field: value})).unwrap_err().starts_with(field));
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engenho_cri::Runtime;
+use engenho_features::Feature;
 use engenho_mounts::{VolumeError, VolumeEvent, Volumes, VolumesOptions};
 use engenho_podspec::CgroupVersion;
 use foundation::task;
@@ -26,6 +27,7 @@ use crate::handle::{KubeletHandle, ServerDeps};
 use crate::housekeeping::Housekeeping;
 use crate::images::ImageManager;
 use crate::images::gc::ImageGc;
+use crate::images::verifier::Verifier;
 use crate::instrumented::Instrumented;
 use crate::logs::LogRotator;
 use crate::metrics::Metrics;
@@ -142,6 +144,7 @@ struct Components {
     volumes: Volumes,
     devices: Arc<DeviceManager>,
     dra: Arc<Dra>,
+    verifier: Option<Arc<Verifier>>,
     cgroups: Cgroups,
     qos: Arc<QosCgroups>,
     stats: Arc<StatsProvider>,
@@ -172,6 +175,7 @@ impl Components {
         })?;
         let dra = Dra::start(DraOptions {
             client: client.clone(),
+            features: settings.features,
             dir: &dir,
             node: objects.node(),
             registry: &metrics.registry,
@@ -179,6 +183,8 @@ impl Components {
             stop: stop.clone(),
         })?;
         let runtime: Arc<dyn Runtime> = Arc::new(Instrumented::new(options.runtime, Arc::clone(&metrics)));
+        let verifies = settings.features.enabled(Feature::KubeletEnsureSecretPulledImages);
+        let verifier = verifies.then(|| Verifier::load(&dir, options.tuning.pull_verification.clone()));
         let cgroups = Cgroups::new(settings.cgroup_version, settings.cgroup_driver);
         let node = Arc::new(NodeState::new(settings));
         let (pod_cache, mirror_pods) = (Arc::new(PodCache::default()), Arc::new(MirrorPods::default()));
@@ -209,6 +215,7 @@ impl Components {
             volumes,
             devices,
             dra,
+            verifier,
             cgroups,
             tasks,
             stop,
@@ -227,7 +234,8 @@ impl Components {
             self.recorder.clone(),
             self.dir.join("config.json"),
             self.tuning.parallel_pulls,
-        );
+        )
+        .with_verifier(self.verifier.clone());
         let images = Arc::new(images.with_providers(self.tuning.credential_providers.clone()));
         let user_namespaces = Arc::new(UserNamespaces::default());
         let capacity_freed = Arc::new(Notify::new());
@@ -307,6 +315,7 @@ impl Components {
                 manager: self.status_manager.clone(),
                 pod_cache: self.pod_cache.clone(),
                 dra: self.dra.clone(),
+                devices: self.devices.clone(),
             }),
             checkpoint: Arc::new(CheckpointDeps {
                 store,
@@ -420,6 +429,7 @@ impl Components {
             pod_cache: self.pod_cache.clone(),
             recorder: self.recorder.clone(),
             policy: self.tuning.images,
+            verifier: self.verifier.clone(),
             records: tokio::sync::Mutex::default(),
         });
         let pod_resources = pod_resources::Lister {
@@ -488,6 +498,20 @@ impl Components {
             lister.run(dir, stop)
         });
         self.restarting("kubelet QoS cgroup updater", self.qos.clone(), QosCgroups::run);
+        if self.node.features().enabled(Feature::MutableCSINodeAllocatableCount) {
+            self.restarting(
+                "kubelet CSI attach limit updater",
+                self.volumes.clone(),
+                Volumes::update_attach_limits,
+            );
+        }
+        if self.node.features().enabled(Feature::ResourceHealthStatus) {
+            self.restarting(
+                "kubelet device health loop",
+                workers.clone(),
+                PodWorkers::follow_device_health,
+            );
+        }
         self.restarting("kubelet resize retry loop", workers, PodWorkers::retry_deferred_resizes);
         let state = (self.recorder.clone(), self.node.name());
         self.restarting("kubelet OOM watcher", state, |(recorder, node)| {

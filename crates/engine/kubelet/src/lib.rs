@@ -83,6 +83,7 @@ pub use handle::KubeletHandle;
 pub use images::gc_policy::ImageGcPolicy;
 pub use images::keyring::Keyring;
 pub use images::providers::CredentialProvider;
+pub use images::verification::PullVerification;
 pub use kubelet::{Kubelet, KubeletError};
 pub use logs::LogRotation;
 pub use node_report::{NodeStatusReport, Pressure};

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 use crate::eviction::Thresholds;
 use crate::images::gc_policy::ImageGcPolicy;
 use crate::images::providers::CredentialProvider;
+use crate::images::verification::PullVerification;
 use crate::logs::LogRotation;
 use crate::shutdown::ShutdownGrace;
 
@@ -47,6 +48,8 @@ pub struct Tuning {
     pub logs: LogRotation,
     /// Maximum number of parallel image pulls.
     pub parallel_pulls: usize,
+    /// The cached images that need a pod's credentials.
+    pub pull_verification: PullVerification,
     /// Grace periods for graceful node shutdown.
     pub shutdown: ShutdownGrace,
     /// Grace periods by lowest pod priority (`shutdownGracePeriodByPodPriority`). If set, they replace `shutdown`.
@@ -66,6 +69,7 @@ impl Default for Tuning {
             images: ImageGcPolicy::default(),
             logs: LogRotation::default(),
             parallel_pulls: 4,
+            pull_verification: PullVerification::default(),
             shutdown: ShutdownGrace::default(),
             shutdown_by_priority: BTreeMap::new(),
             restart_delay_max: None,
@@ -90,6 +94,15 @@ impl Tuning {
             .take_if(|_| is_ignored("crashLoopBackOff", Feature::KubeletCrashLoopBackOffMax));
         self.cpu_period_us
             .take_if(|_| is_ignored("cpuCFSQuotaPeriod", Feature::CustomCPUCFSQuotaPeriod));
+        self.images
+            .age_ms_max
+            .take_if(|_| is_ignored("imageMaximumGCAge", Feature::ImageMaximumGCAge));
+        let gate = Feature::KubeletEnsureSecretPulledImages;
+        if self.pull_verification != PullVerification::default()
+            && is_ignored("imagePullCredentialsVerificationPolicy", gate)
+        {
+            self.pull_verification = PullVerification::default();
+        }
         let gate = Feature::GracefulNodeShutdownBasedOnPodPriority;
         if !self.shutdown_by_priority.is_empty() && is_ignored("shutdownGracePeriodByPodPriority", gate) {
             self.shutdown_by_priority.clear();

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use engenho_cri::{Runtime, v1};
-use engenho_features::Feature;
 
 use super::gc_policy::{ImageGcPolicy, ImageRecord, excess, plan, update_records};
 use super::name::canonical;
@@ -71,11 +70,9 @@ impl ImageGc {
         };
         // Plan all candidates, because the runtime may refuse to remove some.
         let mut planned = plan(&images, &used, &records, u64::MAX, self.policy.age_ms_min, now_ms);
-        let has_age_max = self.node.settings().features.enabled(Feature::ImageMaximumGCAge);
-        let age_ms_max = self.policy.age_ms_max.filter(|_| has_age_max);
         let expired: BTreeSet<String> = records
             .iter()
-            .filter(|(_, record)| record.is_expired(age_ms_max, now_ms))
+            .filter(|(_, record)| record.is_expired(self.policy.age_ms_max, now_ms))
             .map(|(id, _)| id.clone())
             .collect();
         planned.sort_by_key(|image| !expired.contains(&image.id));

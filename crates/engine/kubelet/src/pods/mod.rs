@@ -270,6 +270,23 @@ impl PodWorkers {
         }
     }
 
+    /// Wakes the workers of pods with devices whenever the health of a device may have changed.
+    pub async fn follow_device_health(self: Arc<Self>) {
+        let (devices, dra) = (&self.deps.devices, &self.deps.status.dra);
+        let mut counts = devices.counts();
+        loop {
+            for (uid, worker) in self.workers.lock().iter() {
+                if dra.has_claims(uid) || !devices.held(uid).is_empty() {
+                    worker.wakeup.notify.notify_one();
+                }
+            }
+            tokio::select! {
+                Ok(()) = counts.changed() => {}
+                () = dra.health_changed() => {}
+            }
+        }
+    }
+
     /// Handles the removal of a pod from its source. `last` is its final state, if that is known.
     ///
     /// A static pod gets its grace period. A pod that is gone from the API has none left, whatever its last known state

@@ -493,6 +493,14 @@ impl PodWorker {
             }
             Some(Err(error)) => {
                 for failure in error.failures {
+                    if failure.rejects_pod() && !self.runtime.status().is_alive() {
+                        self.reject(&AdmissionError {
+                            reason: failure.reason.to_owned(),
+                            message: failure.message,
+                            shortages: Vec::new(),
+                        });
+                        return false;
+                    }
                     self.deps.recorder.warning(&self.pod, failure.reason, failure.message);
                 }
                 self.retries.failed(MOUNT);

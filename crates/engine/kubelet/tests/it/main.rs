@@ -6,6 +6,7 @@ mod api;
 mod deletion;
 mod devices;
 mod dra;
+mod images;
 mod measure;
 mod resize;
 mod runtime;

@@ -53,6 +53,21 @@ pub(super) fn counted(resource: &str, amount: Quantity) -> i64 {
     }
 }
 
+/// Returns a pod's requests, except the extended resources for which the scheduler allocated DRA devices.
+fn requests_without_dra(pod: &Pod) -> Amounts {
+    let mut asked = requests(pod);
+    let claim = pod
+        .status
+        .as_ref()
+        .and_then(|status| status.extended_resource_claim_status.as_ref());
+    for mapping in claim.into_iter().flat_map(|claim| &claim.request_mappings) {
+        if is_extended(&mapping.resource_name) {
+            asked.remove(&mapping.resource_name);
+        }
+    }
+    asked
+}
+
 /// Returns the insufficient resources, with the pod count first.
 pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<InsufficientResource> {
     let has = read(node.status.as_ref().and_then(|status| status.allocatable.as_ref()));
@@ -69,8 +84,8 @@ pub(super) fn shortages(pod: &Pod, others: &[&Pod], node: &Node) -> Vec<Insuffic
             capacity: most,
         });
     }
-    let held: Vec<Amounts> = others.iter().map(|other| requests(other)).collect();
-    let asked = requests(pod);
+    let held: Vec<Amounts> = others.iter().map(|other| requests_without_dra(other)).collect();
+    let asked = requests_without_dra(pod);
     let common = ["cpu", "memory", "ephemeral-storage"];
     let more = asked.keys().map(String::as_str).filter(|name| {
         // An extended resource that the node does not advertise is a cluster-level resource.

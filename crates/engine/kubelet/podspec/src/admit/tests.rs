@@ -227,3 +227,14 @@ fn critical_pod_preempts_others() {
     let refusal = admit(&critical, &others, &node, &NodeSettings::default()).unwrap_err();
     assert_eq!((refusal.reason.as_str(), refusal.shortages.len()), ("NodeAffinity", 0));
 }
+
+#[test]
+fn extended_resource_from_dra_needs_no_allocatable() {
+    let (node, resources) = (node(|_| {}), json!({"requests": {"example.com/gpu": "2"}}));
+    let mut pod = pod("a", json!({"containers": [{"name": "c", "resources": resources}]}));
+    assert_eq!(refused(&pod, &[], &node).0, "OutOfexample.com/gpu");
+    let mapping = json!({"containerName": "c", "resourceName": "example.com/gpu", "requestName": "r"});
+    let claim = json!({"resourceClaimName": "e", "requestMappings": [mapping]});
+    pod.status = serde_json::from_value(json!({"extendedResourceClaimStatus": claim})).unwrap();
+    assert_eq!(admit(&pod, &[], &node, &NodeSettings::default()), Ok(()));
+}

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use engenho_content::{ContentError, Credentials, Image};
-use engenho_cri::{RuntimeError, v1};
+use engenho_cri::{IMPORTED_ANNOTATION, RuntimeError, v1};
 
 use super::{Embedded, state};
 
@@ -24,7 +24,13 @@ impl Embedded {
     }
 
     pub(super) fn find_image(&self, image: &v1::ImageSpec) -> Option<v1::Image> {
-        self.0.options.images.find(&image.image).map(|image| message(&image))
+        let stored = self.0.options.images.find(&image.image)?;
+        let mut found = message(&stored);
+        if stored.is_imported_as(&image.user_specified_image) {
+            let annotations = &mut found.spec.get_or_insert_default().annotations;
+            annotations.insert(IMPORTED_ANNOTATION.to_owned(), "true".to_owned());
+        }
+        Some(found)
     }
 
     /// Pulls an image and returns its ID. Containers use the ID because a tag can move.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Instant;
 
+use engenho_features::Feature;
 use engenho_podspec::AdmissionError;
 use engenho_podspec::status::{self, pod_status};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
@@ -12,6 +13,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use super::{Inbox, ProbeState, ResizeState, RestartState, RuntimeState, TerminationState};
 use crate::clock;
+use crate::devices::DeviceManager;
 use crate::dra::Dra;
 use crate::metrics::Metrics;
 use crate::node_state::NodeState;
@@ -32,6 +34,7 @@ pub(crate) struct StatusDeps {
     pub manager: Arc<StatusManager>,
     pub pod_cache: Arc<PodCache>,
     pub dra: Arc<Dra>,
+    pub devices: Arc<DeviceManager>,
 }
 
 /// The state from which a pod status is generated.
@@ -113,7 +116,7 @@ impl StatusState {
         let status = if self.is_final || is_unobserved {
             self.current.clone()
         } else {
-            self.delay_terminal_phase(input.uid, self.generate(input))
+            self.delay_terminal_phase(input.uid, self.with_device_health(input, self.generate(input)))
         };
         let is_changed = status != self.current;
         if is_changed {
@@ -173,6 +176,30 @@ impl StatusState {
             is_finished: termination.is_some() && !observed.is_alive(),
             now: Timestamp::now(),
         })
+    }
+
+    /// Sets `allocatedResourcesStatus`. The last health stays after the devices are released, since it may explain why
+    /// the pod failed.
+    fn with_device_health(&self, input: &StatusInput<'_>, mut status: PodStatus) -> PodStatus {
+        if !self.deps.node.features().enabled(Feature::ResourceHealthStatus) {
+            return status;
+        }
+        for own in status.container_statuses.iter_mut().flatten() {
+            let mut health = self.deps.devices.health(input.uid, &own.name);
+            let mut containers = input.pod.spec.iter().flat_map(|spec| &spec.containers);
+            if let Some(container) = containers.find(|container| container.name == own.name) {
+                health.extend(self.deps.dra.health(input.uid, container));
+            }
+            own.allocated_resources_status = if health.is_empty() {
+                let mut previous = self.current.container_statuses.iter().flatten();
+                previous
+                    .find(|old| old.name == own.name)
+                    .and_then(|old| old.allocated_resources_status.clone())
+            } else {
+                Some(health)
+            };
+        }
+        status
     }
 
     /// Holds back a terminal phase until the pod's claims are unprepared. The claim controller deallocates the claims
