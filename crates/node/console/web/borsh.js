@@ -22,6 +22,8 @@ const oneOf = (...values) => (value) => (values.includes(value) ? [values.indexO
 const list = (item) => (values) => [...u32(values.length), ...values.flatMap(item)];
 /** @type {Encoder} */
 const text = (value) => list(u8)([...new TextEncoder().encode(value)]);
+/** @type {Encoder} */
+const textMap = (map) => list((name) => [...text(name), ...text(map[name])])(Object.keys(map).sort());
 /** @type {(some: Encoder) => Encoder} */
 const option = (some) => (value) => (value === null ? [0] : [1, ...some(value)]);
 /** @type {(fields: Record<string, Encoder>) => Encoder} */
@@ -76,6 +78,7 @@ const event = tagged({
   upgrade: { step: upgrade },
   admitNode: { member: id, name: text },
   access: { change: access, by: id },
+  application: { config: struct({ version: u32, settings: textMap }) },
 });
 
 export const genesis = struct({ founder: id, founderName: text, createdMs: u64, salt: id });

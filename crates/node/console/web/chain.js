@@ -17,7 +17,8 @@ function describe(value, names) {
   if (Array.isArray(value)) return value.map((item) => describe(item, names)).join(" + ");
   if (typeof value !== "object" || value === null) return names.get(String(value)) ?? String(value ?? "unset").replace(/^([0-9a-f]{10})[0-9a-f]{22,}$/, "$1");
   const words = Object.entries(value).map(([key, field]) => {
-    if (key === "type") return field === "access" ? "" : field.replace(/[A-Z]/g, " $&").toLowerCase();
+    if (key === "type") return ["access", "application"].includes(field) ? "" : field.replace(/[A-Z]/g, " $&").toLowerCase();
+    if (key === "config") return `Kubernetes 1.${field.version} ${describe(field.settings, names)}`;
     if (key === "expiresMs") return `until ${new Date(field).toLocaleString()}`;
     if (["name", "signature"].includes(key) || (["witness", "replaces"].includes(key) && !field)) return "";
     return `${["member", "change", "step", "formation", "level", "hold", "ticket"].includes(key) ? "" : `${key} `}${describe(field, names)}`;

@@ -37,11 +37,18 @@ async fn inspect(args: &SnapshotFileArgs, data_dir: &Path) -> Result<(), Command
     let passphrases = Passphrases::read(&args.passphrase_file, data_dir)?;
     let remote = S3Object::fetch(args).await?;
     let path = remote.as_ref().map_or(&args.file, |remote| &remote.path);
-    let (manifest, is_earlier) = engenho_backup::inspect_with(path, &passphrases)?;
+    let (manifest, is_earlier, view) = engenho_backup::inspect_with_view(path, &passphrases)?;
     if is_earlier {
         note("this snapshot needs an earlier passphrase: keep the output of `engenho keys passphrase --all` with it");
     }
-    report(args, &manifest, "verified")
+    let kubernetes = format!("1.{}", engenho_member::settings::minor_version(&view));
+    if args.output.output == Output::Json {
+        let mut value = json!(manifest);
+        value["kubernetesVersion"] = json!(kubernetes);
+        return print_json(&value);
+    }
+    report(args, &manifest, "verified")?;
+    print(&format!("API       Kubernetes {kubernetes}"))
 }
 
 /// An S3 object, and the temporary file through which it is transferred.

@@ -127,7 +127,7 @@ pub async fn bootstrap(
                 )?)?;
             }
             let marker = config.data_dir.join(FOUNDING_FILE);
-            file::replace(&marker, "".as_bytes(), file::PRIVATE)
+            file::replace(&marker, "", file::PRIVATE)
                 .with_context(|| format!("failed to write {}", marker.display()))?;
             let known = MembershipView::founding(&genesis)
                 .map_err(|reason| anyhow::anyhow!("failed to create the cluster: {reason}"))?;

@@ -23,7 +23,9 @@ fn single_member_keeps_its_data_across_stop_and_kill() {
         let api = member.api()?;
         let version = api.get("/version").await?.want(200)?.json()?;
         ensure!(
-            version["gitVersion"].as_str().is_some_and(|of| of.starts_with("v1.34")),
+            version["gitVersion"]
+                .as_str()
+                .is_some_and(|of| of.starts_with(engenho_member::KUBERNETES_VERSION)),
             "{version}"
         );
         for namespace in ["default", "kube-system", "kube-public", "kube-node-lease"] {

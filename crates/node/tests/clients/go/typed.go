@@ -89,7 +89,7 @@ func discoveryAndMapping(ctx context.Context, w *world) error {
 	if len(models.ListModels()) < 500 || len(document) < 10_000 || len(preferred) < 10 || len(groups) < 15 {
 		return fmt.Errorf("little of it: %d bytes, %d groups", len(document), len(groups))
 	}
-	return all(want("minor version", version.Minor, "34"), want("resource", mapping.Resource.Resource, "deployments"))
+	return all(want("minor version", version.Minor, version.GitVersion[3:5]), want("resource", mapping.Resource.Resource, "deployments"))
 }
 
 func template(labels map[string]string) corev1.PodTemplateSpec {

@@ -75,6 +75,7 @@ fn sample_blocks() -> Result<Vec<Value>> {
         json!({"type": "formation", "formation": {"voters": 3, "standbys": null, "spread": "zone"}}),
         json!({"type": "recover", "epoch": 2, "survivor": id, "keep": [id], "signature": id.repeat(2)}),
         json!({"type": "level", "level": 4}),
+        json!({"type": "application", "config": {"version": 36, "settings": {"b": "c", "ab": ""}}}),
     ];
     events.extend(upgrades.map(|step| json!({"type": "upgrade", "step": step})));
     events.extend(

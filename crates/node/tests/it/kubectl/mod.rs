@@ -56,7 +56,11 @@ async fn session(kubectl: &Kubectl, member: &MemberProcess, turn: usize) -> anyh
         ensure!(text.contains(part), "{what} printed no {part}:\n{text}");
         Ok(())
     };
-    wants("version", ok(&["version"]).await?, "Server Version: v1.34")?;
+    wants(
+        "version",
+        ok(&["version"]).await?,
+        &format!("Server Version: {}", engenho_member::KUBERNETES_VERSION),
+    )?;
     wants("get nodes", ok(&["get", "nodes"]).await?, "Ready")?;
     let mut watching = kubectl.watch(&config, &["get", "configmaps", "--watch"])?;
     ok(&["create", "configmap", &name, "--from-literal=key=created"]).await?;

@@ -41,7 +41,10 @@ fn data_of_every_level_opens() {
             start(&mut member).await?;
             verify(&member).await?;
             ensure!(member.cli(&["image", "list"]).await?.ok()?.contains(IMAGE));
-            ensure!(cli_json(&member, &["status"]).await?["formatLevel"] == level);
+            let status = cli_json(&member, &["status"]).await?;
+            ensure!(status["formatLevel"] == level);
+            let version = if level < format::APPLICATION { "1.34" } else { "1.36" };
+            ensure!(status["kubernetes"]["version"] == version, "{status}");
             let bundle = cluster.root().join("chain.json");
             member
                 .cli(&["chain", "verify", "--bundle", &bundle.to_string_lossy()])
@@ -59,7 +62,10 @@ fn data_of_every_level_opens() {
 #[ignore = "writes the fixture of the highest level that ENGENHO_TEST_BINARY supports"]
 fn write_fixture() {
     side_by_side(async || {
-        let mut cluster = Cluster::found(binary()).await?;
+        let mut cluster = Cluster::empty(binary())?;
+        cluster
+            .add(&["--kubernetes-version=1.36", "--cluster-domain=fixture.test"])
+            .await?;
         let (root, member) = (cluster.root().to_owned(), &mut cluster.members[0]);
         let level = cli_json(member, &["version"]).await?["formatLevels"]["max"]
             .as_u64()

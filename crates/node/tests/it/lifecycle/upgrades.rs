@@ -96,6 +96,10 @@ fn previous_release_is_replaced_one_member_at_a_time() {
         } else {
             let refusal = early.refused(4)?;
             ensure!(refusal.contains("install this version there first"), "{refusal}");
+            let early = cluster.members[2]
+                .cli(&["upgrade", "kubernetes", "1.36", "--yes"])
+                .await?;
+            ensure!(early.refused(4)?.contains("does not serve it"));
         }
         // The old binary can be put back as long as it supports the cluster's level.
         for (number, source) in [(1, binary()), (1, &previous), (1, binary()), (0, binary())] {
@@ -197,6 +201,7 @@ fn upgrade_rolls_back_a_bad_binary_and_rolls_out_a_good_one() {
             blake3::hash(&fs::read(&good)?),
         );
         ensure!(chain.contains(&format!("n2 runs {}", &hash.to_hex()[..10])), "{chain}");
+        ensure!(cli_json(first, &["status"]).await?["formatLevel"] == revoada_core::format::IMPLICIT_MAX);
         let has_snapshot = |member: &MemberProcess| member.data_dir().join("snapshots").exists();
         ensure!(cluster.members.iter().any(has_snapshot));
         cluster.finish().await

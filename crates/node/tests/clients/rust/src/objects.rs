@@ -46,7 +46,10 @@ fn code<T: std::fmt::Debug>(result: kube::Result<T>) -> anyhow::Result<(u16, Str
 /// Checks legacy and aggregated discovery.
 pub async fn discovery(world: &World) -> anyhow::Result<()> {
     let version = world.client.apiserver_version().await?;
-    ensure!(version.minor == "34", "{version:?}");
+    ensure!(
+        version.git_version.starts_with(&format!("v1.{}.", version.minor)),
+        "{version:?}"
+    );
     let each = Discovery::new(world.client.clone()).run().await?;
     let aggregated = Discovery::new(world.client.clone()).run_aggregated().await?;
     for discovered in [&each, &aggregated] {
