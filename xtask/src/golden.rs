@@ -143,6 +143,8 @@ async fn replay(args: &Args, from: &std::path::Path, binary: &std::path::Path) -
     let mut member = cluster.next_member();
     member.flags = vec!["--token-auth-file".into(), tokens.to_string_lossy().into_owned()];
     member.flags.extend(["--service-cidr".into(), "10.96.0.0/16".into()]);
+    // The responses were recorded from this version.
+    member.flags.push("--kubernetes-version=1.34".into());
     // The recorded server ran without a controller manager or scheduler.
     member
         .flags

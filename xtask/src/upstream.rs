@@ -104,6 +104,16 @@ impl Upstream {
         self.processes.iter().filter_map(|(_, process)| process.id()).collect()
     }
 
+    /// Returns the server's Kubernetes version.
+    pub async fn version(&self) -> anyhow::Result<KubernetesVersion> {
+        let info = self.client.get("/version").await?.want(200)?.json()?;
+        let version = info["gitVersion"].as_str().context("/version has no gitVersion")?;
+        let minor = version.split('.').take(2).collect::<Vec<_>>().join(".");
+        minor.parse::<KubernetesVersion>().with_context(|| {
+            format!("kube-apiserver is {version}; see \"Add a Kubernetes version\" in CONTRIBUTING.md")
+        })
+    }
+
     /// Kills the processes and removes their files. Fails if one has already exited.
     pub async fn stop(mut self) -> anyhow::Result<()> {
         ensure!(!self.has_exited(), "an upstream program exited\n{}", self.log_tails());

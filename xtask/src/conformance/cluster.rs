@@ -78,6 +78,9 @@ impl Cluster {
             let mut member = MemberProcess::new(&binary, root, &host.name);
             member.runtime = "embedded".to_owned();
             member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
+            member
+                .flags
+                .push(format!("--kubernetes-version={}", plan.args.kubernetes_version));
             if plan.args.pod_encryption {
                 member.flags.extend(["--pod-encryption", "on"].map(str::to_owned));
             }

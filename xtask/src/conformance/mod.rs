@@ -11,6 +11,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, bail, ensure};
+use engenho_features::KubernetesVersion;
 use engenho_harness::NetnsTestbed;
 use engenho_harness::images::TestImage;
 
@@ -31,10 +32,13 @@ const PROGRAMS: [&str; 6] = [
 /// Arguments of `conformance`.
 #[derive(clap::Args)]
 pub struct Args {
-    /// Directory with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 from Kubernetes 1.34, and
+    /// Directory with e2e.test, ginkgo, agnhost, sample-apiserver and regression-issue-74839 from Kubernetes, and
     /// an unpatched busybox
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
+    /// Kubernetes version of the cluster, which must be that of the programs
+    #[arg(long, value_name = "VERSION", default_value = "1.34")]
+    kubernetes_version: KubernetesVersion,
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,

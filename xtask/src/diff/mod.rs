@@ -43,7 +43,7 @@ pub struct Args {
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
-    /// kube-apiserver 1.34 binary to compare with
+    /// kube-apiserver binary to compare with; engenho runs at its version
     #[arg(long, value_name = "FILE", env = "ENGENHO_KUBE_APISERVER")]
     kube_apiserver: PathBuf,
     /// etcd binary for kube-apiserver

@@ -114,11 +114,13 @@ impl Servers {
             "--token-auth-file={}",
             upstream::write_token_file(cluster.root())?.display()
         );
+        let version = format!("--kubernetes-version={}", upstream.version().await?);
         let cidr = format!("--service-cidr={}", upstream::SERVICE_CIDR);
         cluster
             .add(&[
                 &tokens,
                 &cidr,
+                &version,
                 "--disable=controllers,core-controllers,scheduler",
                 "--no-discovery",
             ])

@@ -22,12 +22,7 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
         client: &upstream.client,
         root,
     };
-    let version = upstream.client.get("/version").await?.want(200)?.json()?;
-    let version = text(&version, "gitVersion")?;
-    let minor = version.split('.').take(2).collect::<Vec<_>>().join(".");
-    let kubernetes = minor
-        .parse::<KubernetesVersion>()
-        .with_context(|| format!("kube-apiserver is {version}; see \"Add a Kubernetes version\" in CONTRIBUTING.md"))?;
+    let kubernetes = upstream.version().await?;
     // A controller inside the server writes this status, possibly after the server is ready.
     eventually("every FlowSchema has a status", Duration::from_secs(60), async || {
         let schemas = upstream
