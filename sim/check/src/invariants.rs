@@ -25,6 +25,7 @@ pub mod revisions;
 pub mod split_brain;
 pub mod state_machine;
 pub mod supervision;
+pub mod versions;
 pub mod voters;
 pub mod watch;
 pub mod workloads;
@@ -70,7 +71,7 @@ impl fmt::Display for Violation {
 type Check = fn(&History<'_>) -> Result<(), Violation>;
 
 /// All checks. Those closest to a root cause come first.
-const ALL: [Check; 28] = [
+const ALL: [Check; 29] = [
     integrity::check,
     confidentiality::check,
     availability::check,
@@ -99,6 +100,7 @@ const ALL: [Check; 28] = [
     supervision::check,
     progress::check,
     liveness::check,
+    versions::check,
 ];
 
 /// The names of all invariants, in the order in which they are checked.
@@ -131,6 +133,7 @@ pub const NAMES: &[&str] = &[
     supervision::NAME,
     progress::NAME,
     liveness::NAME,
+    versions::NAME,
 ];
 
 /// Returns the first violation of each violated invariant, in the order of [`NAMES`].

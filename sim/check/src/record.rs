@@ -356,6 +356,17 @@ pub struct Binary {
     pub level: u32,
 }
 
+/// A member's Kubernetes minor version at the end of the run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct FinalVersion {
+    /// Time of the observation.
+    pub at: Timestamp,
+    /// The version in the member's chain.
+    pub recorded: u32,
+    /// The version of its API server, if it has one.
+    pub served: Option<u32>,
+}
+
 /// An injected fault or operator action.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FaultEvent {
@@ -498,6 +509,10 @@ pub struct ByzantineRecord {
 pub struct Record {
     /// Seed of the run.
     pub seed: u64,
+    /// The Kubernetes minor version of the last acknowledged upgrade.
+    pub upgraded_to: Option<u32>,
+    /// Kubernetes versions at the end, by machine.
+    pub final_versions: BTreeMap<u16, FinalVersion>,
     /// Single-key operations.
     pub ops: Vec<Op>,
     /// Lists.

@@ -171,6 +171,7 @@ fn blocks(history: &History<'_>, lines: &mut Vec<(Timestamp, String)>) {
                         formation.voters, formation.standbys
                     )
                 }
+                Event::Application { config } => format!("Kubernetes 1.{}", config.version),
                 Event::Level { level } => format!("format level {level}"),
                 Event::AdmitNode { member, name: called } => {
                     format!("{} is admitted as the node {called}", name(history, member))

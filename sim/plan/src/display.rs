@@ -171,6 +171,7 @@ impl fmt::Display for Action {
             Action::SlowDisks { by_ms } => write!(f, "all disks slow by {by_ms} ms"),
             Action::ExpectWrite { within_ms } => write!(f, "expect a write within {within_ms} ms"),
             Action::Upgrade { machine } => write!(f, "upgrade m{machine}"),
+            Action::UpgradeKubernetes { target } => write!(f, "upgrade Kubernetes on {target}"),
             Action::Finalize { target } => write!(f, "finalize on {target}"),
             Action::LoseLog { target, damage } => write!(f, "lose the log of {target}: {damage:?}"),
             Action::Corrupt { machine } => write!(f, "m{machine} turns dishonest"),

@@ -107,7 +107,7 @@ impl Action {
             Action::Recover { .. } => "recover",
             Action::SlowDisks { .. } => "disks-slow",
             Action::ExpectWrite { .. } => "expect-write",
-            Action::Upgrade { .. } => "upgrade",
+            Action::Upgrade { .. } | Action::UpgradeKubernetes { .. } => "upgrade",
             Action::Finalize { .. } => "finalize",
             Action::LoseLog { .. } => "lose-log",
             Action::Corrupt { .. } => "corrupt",

@@ -298,6 +298,11 @@ pub enum Action {
         /// Machine number.
         machine: u16,
     },
+    /// Requests that the Kubernetes version be raised to the newest.
+    UpgradeKubernetes {
+        /// Affected member.
+        target: Target,
+    },
     /// Requests that the format level be raised.
     Finalize {
         /// Affected member.

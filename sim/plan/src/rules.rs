@@ -102,6 +102,7 @@ pub(crate) fn machines(action: &Action) -> Vec<u16> {
         | Action::Drain { target }
         | Action::Undrain { target }
         | Action::Finalize { target }
+        | Action::UpgradeKubernetes { target }
         | Action::LoseLog { target, .. }
         | Action::Restore { target }
         | Action::Snapshot { target } => number(target).into_iter().collect(),

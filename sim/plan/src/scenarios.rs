@@ -71,6 +71,7 @@ scenarios! {
     fair_weather
     flapping_voter
     gossip_lost
+    kubernetes_upgrade
     leader_dies_in_each_phase
     leader_dies_mid_rollout
     leader_is_killed

@@ -281,6 +281,11 @@ impl World<'_> {
                 let (target, down_ms) = (Target::Machine(*machine), 300);
                 self.effect(&Action::Restart { target, down_ms }, now)
             }
+            Action::UpgradeKubernetes { target } => {
+                let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
+                self.hosts[usize::from(machine)].send(HostCommand::UpgradeKubernetes);
+                Some(vec![machine])
+            }
             Action::Finalize { target } => {
                 let machine = self.resolve(*target).filter(|machine| self.is_running(*machine))?;
                 self.hosts[usize::from(machine)].send(HostCommand::Finalize);

@@ -53,6 +53,7 @@ pub async fn execute(host: &Host, recorder: &Recorder, member: &Member, command:
         HostCommand::Recover => format_result(&member.recover(false).await),
         HostCommand::Backup => format_result(&lifecycle::back_up(host, member).await),
         HostCommand::Finalize => format_result(&member.raise_level().await),
+        HostCommand::UpgradeKubernetes => format_result(&lifecycle::upgrade_kubernetes(recorder, member).await),
         HostCommand::Join(_) => "already a member".into(),
         HostCommand::Leave | HostCommand::Report | HostCommand::Stop => return,
     };

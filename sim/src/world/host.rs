@@ -19,7 +19,7 @@ use engenho_member::api::{self, ApiRouter, LocalApi, MeshApi, Stores};
 use engenho_member::certificates::{self, Certificates};
 use engenho_member::etcd::EtcdProxy;
 use engenho_member::keys::{ClusterKeys, KeyStore};
-use engenho_member::{announce, serve_requests};
+use engenho_member::serve_requests;
 use foundation::task;
 use parking_lot::Mutex;
 use revoada::{
@@ -94,6 +94,8 @@ pub enum HostCommand {
     Backup,
     /// Raise the format level.
     Finalize,
+    /// Raise the Kubernetes version.
+    UpgradeKubernetes,
     /// Stop gracefully.
     Stop,
     /// Report the final state.
@@ -505,7 +507,7 @@ async fn run(
             zone: host.plan.zone.clone(),
             version: VERSION.into(),
             commit: String::new(),
-            extra: serde_json::to_string(&announce::NodeAnnouncement::default())?,
+            extra: serde_json::to_string(&host.lifecycle.announcement())?,
         },
         timing: Timing {
             lease_reads: host.lease_reads,
@@ -735,6 +737,7 @@ async fn serve(
                 });
             }
             HostCommand::Report => {
+                lifecycle::record_version(host, recorder, member, &local);
                 let report = observe::report(host, member, &stores, &gate).await;
                 *host.report.lock() = Some(report);
             }

@@ -6,13 +6,19 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context;
+use engenho_features::{Features, KubernetesVersion};
+use engenho_member::announce::NodeAnnouncement;
+use engenho_member::api::LocalApi;
+use engenho_member::{kubernetes, settings};
 use parking_lot::Mutex;
 use revoada::Member;
 use revoada_core::Role;
 use revoada_core::format::{self, Levels};
+use sim_check::record::FinalVersion;
 use sim_plan::plan::{Action, DiskFate, LogDamage, Plan, Target};
 
 use super::host::{Host, HostCommand};
+use super::recorder::Recorder;
 use super::runner::World;
 
 /// Timeout of one step of a procedure.
@@ -30,6 +36,8 @@ const MEETING_MS: u64 = 5_000;
 /// Per-machine lifecycle state that survives restarts.
 pub struct State {
     has_old_binary: AtomicBool,
+    /// True if the plan raises the Kubernetes version. Other plans gossip no versions.
+    upgrades_kubernetes: bool,
     /// True if the machine must recover, or has recovered, as a separate cluster.
     is_separate: AtomicBool,
     has_recovered: AtomicBool,
@@ -42,6 +50,10 @@ impl State {
         let upgrade = Action::Upgrade { machine };
         Self {
             has_old_binary: AtomicBool::new(plan.steps.iter().any(|step| step.action == upgrade)),
+            upgrades_kubernetes: plan
+                .steps
+                .iter()
+                .any(|step| matches!(step.action, Action::UpgradeKubernetes { .. })),
             is_separate: AtomicBool::new(false),
             has_recovered: AtomicBool::new(false),
             backup: Mutex::default(),
@@ -61,6 +73,15 @@ impl State {
         }
     }
 
+    /// Returns the installed binary's announcement.
+    pub fn announcement(&self) -> NodeAnnouncement {
+        let has_versions = self.upgrades_kubernetes && !self.has_old_binary.load(Ordering::Relaxed);
+        NodeAnnouncement {
+            kubernetes: has_versions.then(|| kubernetes::report(Features::default().version().minor())),
+            ..NodeAnnouncement::default()
+        }
+    }
+
     pub fn is_separate(&self) -> bool {
         self.is_separate.load(Ordering::Relaxed)
     }
@@ -73,6 +94,26 @@ pub async fn back_up(host: &Host, member: &Member) -> anyhow::Result<()> {
     image.export(&mut saved)?;
     *host.lifecycle.backup.lock() = Some((image.membership_view()?.version().epoch, saved));
     Ok(())
+}
+
+/// Raises the Kubernetes version to the newest, and records the acknowledgement.
+pub async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow::Result<()> {
+    let newest = *KubernetesVersion::SERVED.last().context("no version is served")?;
+    kubernetes::raise(member, newest, "told to".to_owned()).await?;
+    recorder.add(|record| record.upgraded_to = Some(newest.minor()));
+    Ok(())
+}
+
+/// Records the member's Kubernetes version at the end of the run.
+pub fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: &LocalApi) {
+    let end = FinalVersion {
+        at: recorder.stamp(),
+        recorded: settings::minor_version(&member.membership_view()),
+        served: local.minor_version(),
+    };
+    recorder.add(|record| {
+        record.final_versions.insert(host.number, end);
+    });
 }
 
 /// Runs a forced recovery and stays on the mesh. The member serves no clients.

@@ -1,0 +1,38 @@
+//! Kubernetes versions: an acknowledged upgrade is never lost, and every API server ends at its chain's version. See
+//! docs/UPGRADES.md.
+
+use super::Violation;
+use crate::history::History;
+
+/// Name of the invariant.
+pub const NAME: &str = "versions: every member ends at the cluster's Kubernetes version";
+
+pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    for (machine, end) in &history.record.final_versions {
+        let expected = history.record.upgraded_to.unwrap_or(end.recorded);
+        for (part, version) in [("chain", Some(end.recorded)), ("API server", end.served)] {
+            if let Some(version) = version.filter(|version| *version != expected) {
+                let message = format!("the {part} of machine {machine} is at 1.{version}, not 1.{expected}");
+                return Err(Violation::new(NAME, end.at, message));
+            }
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::record::{FinalVersion, Timestamp};
+    use crate::testing::{assert_only, valid_record};
+
+    #[test]
+    fn lost_upgrade_and_stale_api_server_are_detected() {
+        for (upgraded_to, recorded, served) in [(Some(36), 34, None), (None, 36, Some(34))] {
+            let (mut record, at) = (valid_record(), Timestamp::default());
+            record.upgraded_to = upgraded_to;
+            record.final_versions.insert(0, FinalVersion { at, recorded, served });
+            assert_only(&record, NAME);
+        }
+    }
+}
