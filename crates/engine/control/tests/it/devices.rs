@@ -332,3 +332,22 @@ async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
     gone(&world, &claim).await;
     running.stop().await;
 }
+
+#[tokio::test]
+async fn quota_on_an_extended_resource_follows_its_device_class() {
+    let (world, running) = cluster_with(Features::for_version(KubernetesVersion::V1_36)).await;
+    world.create(CLAIMS, object("ResourceClaim", "c", one_gpu())).await;
+    let quotas = "/api/v1/namespaces/dra/resourcequotas";
+    let hard = json!({"requests.example.com/gpu": "9", "gpu.deviceclass.resource.k8s.io/devices": "9"});
+    world
+        .create(quotas, json!({"metadata": {"name": "q"}, "spec": {"hard": hard}}))
+        .await;
+    for (name, used) in [(None, "0"), (Some("example.com/gpu"), "1"), (None, "0")] {
+        let patch = json!({"spec": {"extendedResourceName": name}});
+        let (code, answer) = world.send("PATCH", &format!("{GROUP}/deviceclasses/gpu"), patch).await;
+        assert_eq!(code, 200, "{answer}");
+        let is_counted = |quota: &Value| quota["status"]["used"]["requests.example.com/gpu"] == used;
+        wait(&world, "the quota's usage", &format!("{quotas}/q"), is_counted).await;
+    }
+    running.stop().await;
+}

@@ -3,6 +3,7 @@
 //! Admission increases the usage in the transaction that creates an object. This controller corrects it, mostly
 //! downwards: when objects are deleted, Pods terminate, or the quota changes.
 
+mod lookup;
 mod plan;
 
 use engenho_controller_runtime::{Client, ControlDeps, ControlError, Controller, Requeue, segment};
@@ -11,13 +12,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use engenho_admission::quota::ExtendedResources;
 use engenho_store::{KeyRange, RangeRequest};
 use revoada_core::env::Clock;
 use serde_json::Value;
 
+use self::lookup::StoreLookup;
 use self::plan::{Amounts, CountedResource};
 
 const PREFIX: &str = "/registry/core/resourcequotas/";
+const DEVICE_CLASSES: &str = "/registry/resource.k8s.io/deviceclasses/";
+const RESOURCE_CLAIMS: &str = "/registry/resource.k8s.io/resourceclaims/";
 /// Interval of the periodic recalculation.
 const RESYNC: Duration = Duration::from_secs(300);
 /// Maximum number of watched key ranges. Beyond that, each resource is watched across all Namespaces.
@@ -38,6 +43,8 @@ pub(crate) struct Quotas {
 struct QuotaUsage {
     /// The quota spec for which the usage was calculated.
     spec: Value,
+    /// The state of DeviceClasses and Pods with which the ResourceClaims were counted.
+    extended: ExtendedResources,
     objects: BTreeMap<Bytes, ObjectUsage>,
 }
 
@@ -64,6 +71,19 @@ impl Quotas {
         }
     }
 
+    /// Reloads `tally.extended`. If it has changed, the ResourceClaims must be counted again.
+    fn load_extended(&self, quota: &Value, tally: &mut QuotaUsage) -> Result<(), ControlError> {
+        let quotas = std::slice::from_ref(quota);
+        let extended = ExtendedResources::load(self.client.features(), quotas, None, &StoreLookup(&self.client))?;
+        if extended != tally.extended {
+            tally
+                .objects
+                .retain(|key, _| !key.starts_with(RESOURCE_CLAIMS.as_bytes()));
+            tally.extended = extended;
+        }
+        Ok(())
+    }
+
     /// Updates `tally` from the objects in the quota's Namespace and returns the total.
     fn count(
         &self,
@@ -80,7 +100,7 @@ impl Quotas {
         }
         let mut total = Amounts::new();
         for of in counted {
-            plan::add(&mut total, &plan::zero_usage(quota, of));
+            plan::add(&mut total, &plan::zero_usage(quota, of, &tally.extended));
             let mut request = RangeRequest::new(KeyRange::prefix(of.prefix_in(namespace)));
             request.keys_only = true;
             for kv in self.client.api().storage().range(&request)?.kvs {
@@ -88,7 +108,7 @@ impl Quotas {
                 let share = match known.filter(|share| share.is_current(kv.mod_revision, now_unix_ms)) {
                     Some(share) => share,
                     None => match self.client.stored_at(&kv.key)? {
-                        Some((revision, object)) => share(quota, of, revision, &object, now_unix_ms),
+                        Some((revision, object)) => share(quota, of, revision, &object, &tally.extended, now_unix_ms),
                         None => continue,
                     },
                 };
@@ -164,9 +184,13 @@ impl Controller for Quotas {
         for quota in &quotas {
             let field = |name: &str| quota["metadata"][name].as_str().unwrap_or_default().to_owned();
             let (namespace, name) = (field("namespace"), field("name"));
-            let counted = plan::counted_by(quota, &countable);
-            homes.extend(counted.iter().map(|of| (*of, namespace.clone())));
             let mut tally = before.remove(&(namespace.clone(), name.clone())).unwrap_or_default();
+            if let Err(error) = self.load_extended(quota, &mut tally) {
+                errors.push(error);
+                continue;
+            }
+            let counted = plan::counted_by(quota, &countable, &tally.extended);
+            homes.extend(counted.iter().map(|of| (*of, namespace.clone())));
             let result = match self.count(quota, &namespace, &counted, now, &mut tally) {
                 Ok(used) => self.update_status(&namespace, &name, quota, &used).await,
                 Err(error) => Err(error),
@@ -178,6 +202,9 @@ impl Controller for Quotas {
             .into_iter()
             .map(KeyRange::prefix)
             .collect();
+        if self.tallies.values().any(|tally| tally.extended.depends_on_classes()) {
+            self.ranges.push(KeyRange::prefix(DEVICE_CLASSES));
+        }
         match ControlError::partial("ResourceQuotas", quotas.len(), errors) {
             Some(error) => Err(error),
             None => Ok(self.next(now)),
@@ -189,12 +216,19 @@ fn is_past(at_unix_ms: Option<u64>, now_unix_ms: u64) -> bool {
     at_unix_ms.is_some_and(|at| now_unix_ms > at)
 }
 
-fn share(quota: &Value, of: &CountedResource, revision: u64, object: &Value, now_unix_ms: u64) -> ObjectUsage {
+fn share(
+    quota: &Value,
+    of: &CountedResource,
+    revision: u64,
+    object: &Value,
+    extended: &ExtendedResources,
+    now_unix_ms: u64,
+) -> ObjectUsage {
     let overdue_unix_ms = plan::overdue_unix_ms(of, object);
     let is_overdue = is_past(overdue_unix_ms, now_unix_ms);
     ObjectUsage {
         revision,
-        used: plan::usage(quota, of, object, is_overdue),
+        used: plan::usage(quota, of, object, is_overdue, extended),
         overdue_unix_ms,
         is_overdue,
     }

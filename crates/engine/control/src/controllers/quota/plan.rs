@@ -3,7 +3,7 @@
 use engenho_controller_runtime::times;
 use std::collections::{BTreeMap, BTreeSet};
 
-use engenho_admission::quota::used;
+use engenho_admission::quota::{ExtendedResources, used_with};
 use engenho_apimachinery::quantity::Quantity;
 use engenho_catalog::{Catalog, Resource, Verb};
 use serde_json::{Map, Value, json};
@@ -48,8 +48,12 @@ pub(super) fn countable(catalog: &Catalog) -> Vec<CountedResource> {
 }
 
 /// Returns the resources that a quota limits.
-pub(super) fn counted_by<'a>(quota: &Value, countable: &'a [CountedResource]) -> Vec<&'a CountedResource> {
-    let names = |of: &&CountedResource| !used(quota, &of.group, &of.plural, [].iter()).is_empty();
+pub(super) fn counted_by<'a>(
+    quota: &Value,
+    countable: &'a [CountedResource],
+    extended: &ExtendedResources,
+) -> Vec<&'a CountedResource> {
+    let names = |of: &&CountedResource| !zero_usage(quota, of, extended).is_empty();
     countable.iter().filter(names).collect()
 }
 
@@ -75,7 +79,13 @@ pub(super) fn overdue_unix_ms(of: &CountedResource, object: &Value) -> Option<u6
 }
 
 /// Returns one object's usage of a quota.
-pub(super) fn usage(quota: &Value, of: &CountedResource, object: &Value, is_overdue: bool) -> Amounts {
+pub(super) fn usage(
+    quota: &Value,
+    of: &CountedResource,
+    object: &Value,
+    is_overdue: bool,
+    extended: &ExtendedResources,
+) -> Amounts {
     let ended;
     let object = if is_overdue {
         // Treat the Pod as terminated: it counts only toward the object count.
@@ -91,12 +101,18 @@ pub(super) fn usage(quota: &Value, of: &CountedResource, object: &Value, is_over
     } else {
         object
     };
-    amounts(&used(quota, &of.group, &of.plural, std::iter::once(object)))
+    amounts(&used_with(
+        quota,
+        &of.group,
+        &of.plural,
+        std::iter::once(object),
+        extended,
+    ))
 }
 
 /// Returns zero for each quota resource name that applies to the resource.
-pub(super) fn zero_usage(quota: &Value, of: &CountedResource) -> Amounts {
-    amounts(&used(quota, &of.group, &of.plural, [].iter()))
+pub(super) fn zero_usage(quota: &Value, of: &CountedResource, extended: &ExtendedResources) -> Amounts {
+    amounts(&used_with(quota, &of.group, &of.plural, [].iter(), extended))
 }
 
 /// Adds one object's usage to a total.

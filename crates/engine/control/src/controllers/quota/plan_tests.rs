@@ -5,6 +5,14 @@ use proptest::prelude::*;
 
 use super::*;
 
+fn usage(quota: &Value, of: &CountedResource, object: &Value, is_overdue: bool) -> Amounts {
+    super::usage(quota, of, object, is_overdue, &ExtendedResources::default())
+}
+
+fn zero_usage(quota: &Value, of: &CountedResource) -> Amounts {
+    super::zero_usage(quota, of, &ExtendedResources::default())
+}
+
 fn of(group: &str, plural: &str) -> CountedResource {
     CountedResource {
         group: group.to_owned(),
@@ -35,7 +43,7 @@ fn quota_counts_only_the_resources_it_limits() {
     let named = |hard: &[&str]| {
         let hard: Map<String, Value> = hard.iter().map(|name| ((*name).to_owned(), json!("1"))).collect();
         let quota = json!({"spec": {"hard": hard}});
-        let counted = counted_by(&quota, &countable);
+        let counted = counted_by(&quota, &countable, &ExtendedResources::default());
         let names = counted.iter().map(|of| format!("{}.{}", of.plural, of.group));
         names.collect::<Vec<_>>()
     };
