@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use engenho_features::KubernetesVersion;
 use engenho_harness::etcd::free_address;
 use engenho_harness::{Access, ApiClient, eventually};
 use serde_json::json;

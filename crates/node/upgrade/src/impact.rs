@@ -55,7 +55,7 @@ fn objections(features: Features, resource: &Resource, object: &Value) -> Vec<St
     let mut all = Vec::from_iter(
         errors
             .iter()
-            .map(|error| format!("could not be created again: {error}")),
+            .map(|error| format!("could not be created again: {}: {}", error.field, error.message)),
     );
     all.extend(warnings.iter().map(|warning| format!("gets a warning: {warning}")));
     if group == "rbac.authorization.k8s.io"

@@ -36,7 +36,7 @@ pub(crate) fn handle(
     let document = if path == KEYS {
         issuer.keys().jwks()
     } else {
-        let uri = format!("{}{KEYS}", issuer.name());
+        let uri = format!("{}{KEYS}", issuer.name().trim_end_matches('/'));
         issuer.keys().openid_configuration(issuer.name(), &uri)
     };
     let mut response = respond::bytes(StatusCode::OK, media, document);

@@ -9,7 +9,45 @@ use crate::table::Feature;
 use crate::version::KubernetesVersion;
 
 /// The gates that engenho honours in both positions, in every version that has them unlocked.
-const SWITCHABLE: &[Feature] = &[Feature::ContainerRestartRules];
+const SWITCHABLE: &[Feature] = &[
+    Feature::AuthorizePodWebsocketUpgradeCreatePermission,
+    Feature::CRDObservedGenerationTracking,
+    Feature::ChangeContainerStatusOnKubeletRestart,
+    Feature::ClearingNominatedNodeNameAfterBinding,
+    Feature::ComponentFlagz,
+    Feature::ComponentStatusz,
+    Feature::ConstrainedImpersonation,
+    Feature::ContainerRestartRules,
+    Feature::CustomCPUCFSQuotaPeriod,
+    Feature::DRAConsumableCapacity,
+    Feature::DRADeviceBindingConditions,
+    Feature::DRADeviceTaints,
+    Feature::DRAExtendedResource,
+    Feature::DRAPartitionableDevices,
+    Feature::DRAResourceClaimGranularStatusAuthorization,
+    Feature::DeploymentReplicaSetTerminatingReplicas,
+    Feature::EnvFiles,
+    Feature::ExtendWebSocketsToKubelet,
+    Feature::HPAConfigurableTolerance,
+    Feature::HostnameOverride,
+    Feature::InPlacePodLevelResourcesVerticalScaling,
+    Feature::InPlacePodVerticalScalingInitContainers,
+    Feature::KubeletCrashLoopBackOffMax,
+    Feature::KubeletEnsureSecretPulledImages,
+    Feature::MutableCSINodeAllocatableCount,
+    Feature::MutablePodResourcesForSuspendedJobs,
+    Feature::MutableSchedulingDirectivesForSuspendedJobs,
+    Feature::NodeDeclaredFeatures,
+    Feature::NominatedNodeNameForExpectation,
+    Feature::PodTopologyLabelsAdmission,
+    Feature::PreventStaticPodAPIReferences,
+    Feature::RelaxedServiceNameValidation,
+    Feature::ResourceHealthStatus,
+    Feature::ResourceHealthStatusMessage,
+    Feature::RestartAllContainersOnContainerExits,
+    Feature::ServiceCIDRStatusFieldWiping,
+    Feature::StrictIPCIDRValidation,
+];
 
 /// Upstream's dependencies between unlocked gates that can be on: the first of a pair needs the second.
 const DEPENDENCIES: &[(Feature, Feature)] = &[
