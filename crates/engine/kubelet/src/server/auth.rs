@@ -28,11 +28,13 @@ const CACHE_CAPACITY: u64 = 1024;
 const AUTHENTICATED: &str = "system:authenticated";
 
 /// Node subresources for each kubelet path.
-const SUBRESOURCES: [(&str, &[&str]); 8] = [
+const SUBRESOURCES: [(&str, &[&str]); 10] = [
     ("/pods", &["pods", "proxy"]),
     ("/runningpods", &["pods", "proxy"]),
     ("/healthz", &["healthz", "proxy"]),
     ("/configz", &["configz", "proxy"]),
+    ("/flagz", &["configz"]),
+    ("/statusz", &["statusz"]),
     ("/stats", &["stats"]),
     ("/metrics", &["metrics"]),
     ("/logs", &["log"]),

@@ -18,9 +18,11 @@ mod request_metrics;
 mod response;
 mod route;
 mod streams;
+mod zpages;
 
 use std::sync::Arc;
 
+use engenho_features::Feature;
 use http::{Request, Response};
 use k8s_openapi::api::core::v1::Pod;
 use rustls::pki_types::CertificateDer;
@@ -31,6 +33,7 @@ use self::request_metrics::RequestMetrics;
 pub use self::response::Body;
 use self::response::RequestError;
 use self::route::Route;
+use crate::clock;
 use crate::handle::{KubeletHandle, ServerDeps};
 use crate::pod_view::PodView;
 
@@ -61,6 +64,7 @@ pub struct Server(Arc<Inner>);
 
 struct Inner {
     kubelet: KubeletHandle,
+    start_unix_ms: u64,
     auth: Auth,
     request_metrics: RequestMetrics,
     streams: Arc<Semaphore>,
@@ -75,6 +79,7 @@ impl Server {
     pub fn new(options: ServerOptions) -> Result<Self, prometheus::Error> {
         let client = options.kubelet.server.client.clone();
         Ok(Self(Arc::new(Inner {
+            start_unix_ms: clock::now_ms(),
             auth: Auth::new(client),
             request_metrics: RequestMetrics::new()?,
             kubelet: options.kubelet,
@@ -96,6 +101,15 @@ impl Server {
                 self.0.auth.check(&node, &request, certificate.as_ref()).await?;
             }
             let route = Route::read(request.method(), request.uri().path())?;
+            if self
+                .0
+                .kubelet
+                .settings()
+                .features
+                .enabled(Feature::ExtendWebSocketsToKubelet)
+            {
+                self.0.request_metrics.websocket(&request);
+            }
             self.0.dispatch(route, &mut request).await
         };
         handled.await.unwrap_or_else(RequestError::into_response)
@@ -116,6 +130,8 @@ impl Inner {
             Route::Summary => metrics::summary(&self.kubelet, &query).await,
             Route::Metrics(kind) => self.metrics(kind).await,
             Route::Config => config::handle(&self.kubelet.settings(), &self.deps().tuning),
+            Route::Flagz => zpages::flagz(&self.kubelet.settings(), request.headers()),
+            Route::Statusz => zpages::statusz(&self.kubelet.settings(), self.start_unix_ms, request.headers()),
             Route::ContainerLogs(target) => self.container_logs(&target, &query).await,
             Route::Run(target) => self.run(&target, &query).await,
             Route::Exec(target) => self.exec(&target, &query, request),

@@ -2,16 +2,17 @@
 
 use std::time::Instant;
 
-use http::{Method, Request};
+use http::{Method, Request, header};
 use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGaugeVec, Opts, Registry};
 
 const LABELS: [&str; 4] = ["method", "path", "server_type", "long_running"];
 /// Values of the `path` label. Other paths are counted as `other`.
-const PATHS: [&str; 17] = [
+const PATHS: [&str; 19] = [
     "attach",
     "configz",
     "containerLogs",
     "exec",
+    "flagz",
     "healthz",
     "logs",
     "metrics",
@@ -25,6 +26,7 @@ const PATHS: [&str; 17] = [
     "runningpods",
     "stats",
     "stats/summary",
+    "statusz",
 ];
 /// Paths of long-running requests.
 const LONG_RUNNING: [&str; 3] = ["exec", "attach", "portForward"];
@@ -35,6 +37,7 @@ pub(super) struct RequestMetrics {
     requests: IntCounterVec,
     running: IntGaugeVec,
     seconds: HistogramVec,
+    websockets: IntCounterVec,
 }
 
 /// Counts a request as in flight until dropped.
@@ -67,6 +70,12 @@ impl RequestMetrics {
             "Time from an HTTP request to the kubelet until its response headers",
         );
         let seconds = HistogramVec::new(seconds, &LABELS)?;
+        let websockets = Opts::new(
+            "kubelet_websocket_streaming_requests_total",
+            "Number of exec, attach and port-forward requests over WebSocket",
+        );
+        let websockets = IntCounterVec::new(websockets, &["subresource"])?;
+        registry.register(Box::new(websockets.clone()))?;
         registry.register(Box::new(requests.clone()))?;
         registry.register(Box::new(running.clone()))?;
         registry.register(Box::new(seconds.clone()))?;
@@ -75,7 +84,17 @@ impl RequestMetrics {
             requests,
             running,
             seconds,
+            websockets,
         })
+    }
+
+    /// Counts a streaming request if it is a WebSocket handshake.
+    pub fn websocket<B>(&self, request: &Request<B>) {
+        let path = bucket(request.uri().path());
+        let upgrade = request.headers().get(header::UPGRADE);
+        if LONG_RUNNING.contains(&path) && upgrade.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket")) {
+            self.websockets.with_label_values(&[path.to_lowercase().as_str()]).inc();
+        }
     }
 
     /// Counts a request.

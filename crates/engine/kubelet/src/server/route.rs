@@ -31,6 +31,8 @@ pub(super) enum Route {
     Summary,
     Metrics(Kind),
     Config,
+    Flagz,
+    Statusz,
     ContainerLogs(Target),
     Run(Target),
     Exec(Target),
@@ -71,6 +73,8 @@ impl Route {
             ["metrics", "probes"] => only(read, Self::Metrics(Kind::Probes)),
             ["metrics", "slis"] => only(read, Self::Metrics(Kind::Slis)),
             ["configz"] => only(read, Self::Config),
+            ["flagz"] => Ok(Self::Flagz),
+            ["statusz"] => Ok(Self::Statusz),
             ["containerLogs", namespace, pod, container] => {
                 only(read, Self::ContainerLogs(target(namespace, pod, None, container)))
             }
@@ -113,7 +117,8 @@ fn only(is_allowed: bool, route: Route) -> Result<Route, RequestError> {
     is_allowed.then_some(route).ok_or_else(refused)
 }
 
-fn nothing() -> RequestError {
+/// Returns the 404 for an unknown path.
+pub(super) fn nothing() -> RequestError {
     RequestError::not_found("404: Page Not Found")
 }
 
