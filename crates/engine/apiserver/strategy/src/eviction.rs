@@ -1,6 +1,7 @@
 //! `pods/eviction`: charging a PodDisruptionBudget, and the pod's `DisruptionTarget` condition.
 
-use engenho_apimachinery::json::{count, int, items};
+use engenho_apimachinery::json::{count, int, items, text};
+use engenho_features::KubernetesVersion;
 use engenho_patch::meta;
 use serde_json::{Value, json};
 
@@ -49,6 +50,39 @@ pub fn ignores_budgets(pod: &Value) -> bool {
 /// # Errors
 /// If the budgets do not allow the eviction.
 pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value>, EvictionError> {
+    charge_for_version(KubernetesVersion::V1_34, pod, budgets, now)
+}
+
+/// Explains why a budget allows no disruption.
+fn cause(kubernetes: KubernetesVersion, budget: &Value) -> String {
+    let (name, status) = (meta::name(budget), &budget["status"]);
+    let (healthy, desired) = (int(&status["currentHealthy"]), int(&status["desiredHealthy"]));
+    let unhealthy = format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently");
+    let refused = format!("The disruption budget {name} does not allow evicting pods currently");
+    let explanation = items(&status["conditions"])
+        .iter()
+        .find(|condition| condition["type"] == "DisruptionAllowed" && condition["status"] == "False")
+        .map(|condition| (text(&condition["reason"]), text(&condition["message"])))
+        .filter(|(_, message)| !message.is_empty());
+    match explanation {
+        _ if kubernetes < KubernetesVersion::V1_36 => unhealthy,
+        Some(("SyncFailed", message)) => format!("{refused} because it failed sync: {message}"),
+        _ if healthy <= desired => unhealthy,
+        Some((reason, message)) => format!("{refused} ({reason}): {message}"),
+        None => refused,
+    }
+}
+
+/// Like [`charge`], with the messages of the given Kubernetes version instead of 1.34's.
+///
+/// # Errors
+/// If the budgets do not allow the eviction.
+pub fn charge_for_version(
+    kubernetes: KubernetesVersion,
+    pod: &Value,
+    budgets: &[&Value],
+    now: &str,
+) -> Result<Option<Value>, EvictionError> {
     let budget = match budgets {
         _ if ignores_budgets(pod) => return Ok(None),
         [] => return Ok(None),
@@ -83,7 +117,7 @@ pub fn charge(pod: &Value, budgets: &[&Value], now: &str) -> Result<Option<Value
     }
     if allowed == 0 {
         return Err(EvictionError::TooManyRequests {
-            cause: format!("The disruption budget {name} needs {desired} healthy pods and has {healthy} currently"),
+            cause: cause(kubernetes, budget),
             retry_after_s: 0,
         });
     }
@@ -178,5 +212,13 @@ mod tests {
         assert_eq!(conditions.len(), 2);
         assert_eq!(conditions[1]["reason"], "EvictionByEvictionAPI");
         assert_eq!(conditions[1]["lastTransitionTime"], "t1");
+    }
+
+    #[test]
+    fn failed_sync_is_the_cause_from_1_36() {
+        let condition = json!({"type": "DisruptionAllowed", "status": "False", "reason": "SyncFailed", "message": "m"});
+        let budget = json!({"status": {"conditions": [condition]}});
+        assert!(cause(KubernetesVersion::V1_34, &budget).ends_with("has 0 currently"));
+        assert!(cause(KubernetesVersion::V1_36, &budget).ends_with("because it failed sync: m"));
     }
 }
