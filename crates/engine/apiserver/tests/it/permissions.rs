@@ -32,6 +32,7 @@ async fn grant(w: &World, verb: &str, group: &str, resource: &str) {
 async fn as_agent(w: &World, mut request: Request<Body>) -> (u16, Value) {
     request.extensions_mut().insert(Identity {
         user: AGENT.into(),
+        groups: vec!["system:authenticated".into()],
         extra: [(
             "authentication.kubernetes.io/node-name".to_owned(),
             vec!["n1".to_owned()],

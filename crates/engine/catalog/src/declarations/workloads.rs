@@ -214,7 +214,7 @@ macro_rules! declared_workloads_kinds {
                 },
                 warnings: Warnings::NONE,
                 table: Some(misc::resource_claim),
-                hooks: None,
+                hooks: Some(&claims::ResourceClaims),
             }
 
             ("resource.k8s.io", "v1", "resourceclaimtemplates") {

@@ -196,7 +196,7 @@ impl World {
             store: client.clone(),
             clock: clock.clone(),
             entropy: Arc::new(Counter(AtomicU64::new(1))),
-            authorizer: Arc::new(StoreAuthorizer::new(store)),
+            authorizer: Arc::new(StoreAuthorizer::new(store).with_features(options.features)),
             heartbeats: Arc::new(NoHeartbeats),
             encryption: EncryptionPolicy::secrets(Arc::new(Flip)),
             tokens: None,
