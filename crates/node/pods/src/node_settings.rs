@@ -114,6 +114,8 @@ pub fn settings(deps: &KubeletDeps, cluster: &ClusterSettings, dns_address: IpAd
         allowed_sysctls: config.allowed_sysctls.clone(),
         kernel: kernel(&extra.kernel),
         masked_paths: thermal_counters(),
+        // The kubelet sets it from its configuration, if the feature gate is on.
+        cpu_period_us: None,
     }
 }
 
