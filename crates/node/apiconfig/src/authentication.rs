@@ -6,7 +6,8 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow, ensure};
 use engenho_apiserver::outbound::Outbound;
 use engenho_apiserver::{
-    Anonymous, ClientRoots, FrontProxy, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings, WebhookTokens,
+    Anonymous, ClientRoots, FrontProxy, JwksFetches, OidcTokens, TokenAuthenticator, TokenError, WebhookSettings,
+    WebhookTokens,
 };
 use engenho_authn::Accepted;
 use engenho_authn::structured::AuthenticationConfig;
@@ -69,6 +70,10 @@ impl TokenAuthenticator for Authenticators {
             }
         }
         Err(TokenError::Unknown)
+    }
+
+    fn jwks_fetches(&self) -> Vec<JwksFetches> {
+        self.0.read().iter().flat_map(|one| one.jwks_fetches()).collect()
     }
 }
 

@@ -357,7 +357,7 @@ fn deps(
         store: StoreClient::new(Arc::clone(&store), member.consensus()),
         clock: member.clock(),
         entropy: member.entropy(),
-        authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers)),
+        authorizer: Arc::new(StoreAuthorizer::with_chain(store, config.authorizers).with_features(cluster.features)),
         heartbeats: Arc::new(GossipHeartbeats(member.clone())),
         encryption: encryption::policy(Arc::clone(key_store), member.entropy(), config.encrypted_resources),
         member_name: Arc::new(move |id: &MemberId| member_name(&names, id)),
