@@ -142,8 +142,9 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     extras.and(hooks.begin_create(context, object)?);
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
-    errors.extend(meta::validate(object, resource));
-    errors.extend(Validator::new(context.features()).create(
+    let validator = Validator::new(context.features());
+    errors.extend(meta::validate(object, resource, validator));
+    errors.extend(validator.create(
         &resource.group,
         &resource.version,
         &resource.plural,

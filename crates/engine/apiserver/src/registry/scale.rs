@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json_selector;
 use engenho_crd::scale::ScaleError;
+use engenho_validation::Validator;
 use serde_json::{Value, json};
 
 use super::validate::meta;
@@ -42,7 +43,7 @@ pub(crate) fn put(context: &Context, target: &mut Value, scale: &Value, live: &V
         return paths.put(target, scale, was_set).map_err(bad_request);
     }
     let replicas = scale["spec"]["replicas"].as_i64().unwrap_or(0);
-    let mut errors = meta::shared(scale, &context.resource);
+    let mut errors = Validator::new(context.features()).reworded(meta::shared(scale, &context.resource));
     if replicas < 0 {
         errors.push(FieldError::invalid(
             "spec.replicas",

@@ -241,10 +241,10 @@ fn validate_canonical(
 fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value, denied: &[FieldError]) -> Result<(), Status> {
     let resource = &context.resource;
     let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
-    let mut errors = meta::validate_update(new, old, resource);
+    let validator = Validator::new(context.features());
+    let mut errors = validator.reworded(meta::validate_update(new, old, resource));
     errors.extend(validate_against_namespace(context, plan.subresource, new, Some(old))?);
     errors.extend_from_slice(denied);
-    let validator = Validator::new(context.features());
     errors.extend(match (plan.input, plan.subresource) {
         (Input::Scale | Input::Admitted, _) => Vec::new(),
         (_, "") => {

@@ -77,8 +77,8 @@ macro_rules! declared_auth_kinds {
                 strategy: &cluster::RBAC,
                 defaults: Some(rbac::binding),
                 validation: Validation {
-                    create: Some(|object| rbac::create("clusterrolebindings", object)),
-                    update: Some(|new, old| rbac::update("clusterrolebindings", new, old)),
+                    create: Some(|object, _| rbac::create("clusterrolebindings", object)),
+                    update: Some(|new, old, features| rbac::update("clusterrolebindings", new, old, features)),
                     subresources: &[],
                 },
                 warnings: Warnings::NONE,
@@ -90,8 +90,8 @@ macro_rules! declared_auth_kinds {
                 strategy: &cluster::RBAC,
                 defaults: None,
                 validation: Validation {
-                    create: Some(|object| rbac::create("clusterroles", object)),
-                    update: Some(|new, old| rbac::update("clusterroles", new, old)),
+                    create: Some(|object, _| rbac::create("clusterroles", object)),
+                    update: Some(|new, old, features| rbac::update("clusterroles", new, old, features)),
                     subresources: &[],
                 },
                 warnings: Warnings::NONE,
@@ -103,8 +103,8 @@ macro_rules! declared_auth_kinds {
                 strategy: &cluster::RBAC,
                 defaults: Some(rbac::binding),
                 validation: Validation {
-                    create: Some(|object| rbac::create("rolebindings", object)),
-                    update: Some(|new, old| rbac::update("rolebindings", new, old)),
+                    create: Some(|object, _| rbac::create("rolebindings", object)),
+                    update: Some(|new, old, features| rbac::update("rolebindings", new, old, features)),
                     subresources: &[],
                 },
                 warnings: Warnings::NONE,
@@ -116,8 +116,8 @@ macro_rules! declared_auth_kinds {
                 strategy: &cluster::RBAC,
                 defaults: None,
                 validation: Validation {
-                    create: Some(|object| rbac::create("roles", object)),
-                    update: Some(|new, old| rbac::update("roles", new, old)),
+                    create: Some(|object, _| rbac::create("roles", object)),
+                    update: Some(|new, old, features| rbac::update("roles", new, old, features)),
                     subresources: &[],
                 },
                 warnings: Warnings::NONE,

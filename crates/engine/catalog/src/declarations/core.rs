@@ -51,8 +51,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(network::endpoints),
-                    update: Some(|new, _| network::endpoints(new)),
+                    create: Some(|new, _| network::endpoints(new)),
+                    update: Some(|new, _, _| network::endpoints(new)),
                     subresources: &[],
                 },
                 table: Some(core::endpoints),
@@ -110,8 +110,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[("status", core::node::update_status)],
                 },
                 warnings: Warnings {
-                    create: Some(cluster::node),
-                    update: Some(|new, _| cluster::node(new)),
+                    create: Some(|new, _| cluster::node(new)),
+                    update: Some(|new, _, _| cluster::node(new)),
                     subresources: &[],
                 },
                 table: Some(core::node),
@@ -127,8 +127,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[("status", core::claim::update_status)],
                 },
                 warnings: Warnings {
-                    create: Some(storage::claim),
-                    update: Some(|new, _| storage::claim(new)),
+                    create: Some(|new, _| storage::claim(new)),
+                    update: Some(|new, _, _| storage::claim(new)),
                     subresources: &[],
                 },
                 table: Some(core::claim),
@@ -144,8 +144,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(storage::volume),
-                    update: Some(|new, _| storage::volume(new)),
+                    create: Some(|new, _| storage::volume(new)),
+                    update: Some(|new, _, _| storage::volume(new)),
                     subresources: &[],
                 },
                 table: Some(core::volume),
@@ -166,7 +166,7 @@ macro_rules! declared_core_kinds {
                     ],
                 },
                 warnings: Warnings {
-                    create: Some(pod::create),
+                    create: Some(|new, _| pod::create(new)),
                     update: None,
                     subresources: &[("status", pod::update_status)],
                 },
@@ -183,8 +183,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(workloads::create_pod_template),
-                    update: Some(workloads::update_pod_template),
+                    create: Some(|new, _| workloads::create_pod_template(new)),
+                    update: Some(|new, old, _| workloads::update_pod_template(new, old)),
                     subresources: &[],
                 },
                 table: Some(core::pod_template),
@@ -200,8 +200,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[("scale", core::scale), ("status", core::replication::update_status)],
                 },
                 warnings: Warnings {
-                    create: Some(workloads::create),
-                    update: Some(workloads::update_replication_controller),
+                    create: Some(|new, _| workloads::create(new)),
+                    update: Some(|new, old, _| workloads::update_replication_controller(new, old)),
                     subresources: &[],
                 },
                 table: Some(core::replication_controller),
@@ -216,7 +216,11 @@ macro_rules! declared_core_kinds {
                     update: Some(core::limits::update_quota),
                     subresources: &[("status", core::limits::update_quota_status)],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings {
+                    create: Some(cluster::create_quota),
+                    update: None,
+                    subresources: &[],
+                },
                 table: Some(core::resource_quota),
                 hooks: None,
             }
@@ -230,8 +234,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(secret::warnings),
-                    update: Some(|new, _| secret::warnings(new)),
+                    create: Some(|new, _| secret::warnings(new)),
+                    update: Some(|new, _, _| secret::warnings(new)),
                     subresources: &[],
                 },
                 table: Some(core::secret),
@@ -247,8 +251,8 @@ macro_rules! declared_core_kinds {
                     subresources: &[("token", core::token)],
                 },
                 warnings: Warnings {
-                    create: Some(cluster::create_account),
-                    update: Some(cluster::update_account),
+                    create: Some(|new, _| cluster::create_account(new)),
+                    update: Some(|new, old, _| cluster::update_account(new, old)),
                     subresources: &[],
                 },
                 table: Some(core::service_account),
@@ -265,7 +269,7 @@ macro_rules! declared_core_kinds {
                 },
                 warnings: Warnings {
                     create: Some(network::service),
-                    update: Some(|new, _| network::service(new)),
+                    update: Some(|new, _, features| network::service(new, features)),
                     subresources: &[("status", network::load_balancer_status)],
                 },
                 table: Some(core::service),

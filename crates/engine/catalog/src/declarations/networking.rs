@@ -29,7 +29,7 @@ macro_rules! declared_networking_kinds {
                     subresources: &[("status", networking::ingress::update_status)],
                 },
                 warnings: Warnings {
-                    create: Some(network::create_ingress),
+                    create: Some(|new, _| network::create_ingress(new)),
                     update: None,
                     subresources: &[("status", network::load_balancer_status)],
                 },
@@ -59,8 +59,8 @@ macro_rules! declared_networking_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(network::policy),
-                    update: Some(|new, _| network::policy(new)),
+                    create: Some(|new, _| network::policy(new)),
+                    update: Some(|new, _, _| network::policy(new)),
                     subresources: &[],
                 },
                 table: Some(networking::network_policy),
@@ -89,8 +89,8 @@ macro_rules! declared_networking_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(network::create_slice),
-                    update: Some(|new, _| network::slice_addresses(new)),
+                    create: Some(|new, _| network::create_slice(new)),
+                    update: Some(|new, _, _| network::slice_addresses(new)),
                     subresources: &[],
                 },
                 table: Some(networking::endpoint_slice),

@@ -15,7 +15,11 @@ macro_rules! declared_storage_kinds {
                     update: Some(storage::csi::update_driver),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings {
+                    create: Some(|new, features| storage::driver(new, &Value::Null, features)),
+                    update: Some(storage::driver),
+                    subresources: &[],
+                },
                 table: Some(storage::csi_driver),
                 hooks: None,
             }
@@ -42,8 +46,8 @@ macro_rules! declared_storage_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(storage::capacity),
-                    update: Some(|new, _| storage::capacity(new)),
+                    create: Some(|new, _| storage::capacity(new)),
+                    update: Some(|new, _, _| storage::capacity(new)),
                     subresources: &[],
                 },
                 table: Some(misc::name_and_creation_time),
@@ -59,8 +63,8 @@ macro_rules! declared_storage_kinds {
                     subresources: &[],
                 },
                 warnings: Warnings {
-                    create: Some(storage::class),
-                    update: Some(|new, _| storage::class(new)),
+                    create: Some(|new, _| storage::class(new)),
+                    update: Some(|new, _, _| storage::class(new)),
                     subresources: &[],
                 },
                 table: Some(storage::storage_class),

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_catalog::Resource;
-use engenho_validation::names;
+use engenho_validation::{Validator, names};
 use serde_json::Value;
 
 use crate::base::object;
@@ -26,9 +26,9 @@ const ANY_FINALIZER_GROUPS: [&str; 6] = [
 ];
 
 /// Validates the metadata of a new object.
-pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
+pub fn validate(object: &Value, resource: &Resource, validator: Validator) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let check = names::check_of(&resource.group, &resource.plural);
+    let check = validator.name_check(&resource.group, &resource.plural);
     let generate = object::generate_name(object);
     // A prefix may end with a dash, unlike a name.
     for wrong in check(&mask_trailing_dash(generate))
@@ -73,7 +73,7 @@ pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
         ));
     }
     errors.extend(shared(object, resource));
-    errors
+    validator.reworded(errors)
 }
 
 /// Validates labels, annotations, owner references and finalizers.
