@@ -143,7 +143,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
     let validator = Validator::new(context.features());
-    errors.extend(meta::validate(object, resource, validator));
+    errors.extend(meta::validate_with(object, resource, validator));
     errors.extend(validator.create(
         &resource.group,
         &resource.version,

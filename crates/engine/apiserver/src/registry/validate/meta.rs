@@ -25,8 +25,13 @@ const ANY_FINALIZER_GROUPS: [&str; 6] = [
     "policy",
 ];
 
+/// Validates the metadata of a new object by the rules of Kubernetes 1.34.
+pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
+    validate_with(object, resource, Validator::default())
+}
+
 /// Validates the metadata of a new object.
-pub fn validate(object: &Value, resource: &Resource, validator: Validator) -> Vec<FieldError> {
+pub(crate) fn validate_with(object: &Value, resource: &Resource, validator: Validator) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let check = validator.name_check(&resource.group, &resource.plural);
     let generate = object::generate_name(object);
