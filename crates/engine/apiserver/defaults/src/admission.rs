@@ -45,7 +45,7 @@ fn rules(owner: &mut Fields, list: &str) {
     }
 }
 
-/// Applies the defaults of a ValidatingAdmissionPolicy.
+/// Applies the defaults of a mutating or validating admission policy.
 pub fn policy(policy: &mut Fields) {
     if let Some(spec) = object_or_insert(policy, "spec") {
         set_if_missing(spec, "failurePolicy", "Fail");
@@ -53,7 +53,7 @@ pub fn policy(policy: &mut Fields) {
     }
 }
 
-/// Applies the defaults of a ValidatingAdmissionPolicyBinding.
+/// Applies the defaults of an admission policy's binding.
 pub fn policy_binding(binding: &mut Fields) {
     if let Some(spec) = object(binding, "spec") {
         match_resources(spec, "matchResources");

@@ -48,7 +48,7 @@ pub(crate) struct ServerState {
     /// Serialises creations in a namespace that has quotas, by namespace, and updates, by storage key. The
     /// locks only save retries: the transaction checks whatever must hold.
     pub write_locks: KeyedMutex<String>,
-    /// The active ValidatingAdmissionPolicies.
+    /// The active admission policies.
     pub policies: Policies,
     /// The active admission webhooks.
     pub webhooks: Webhooks,

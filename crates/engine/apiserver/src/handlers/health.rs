@@ -112,6 +112,7 @@ impl Probe {
                 let mutating = server.webhooks.mutating(storage);
                 let validating = mutating.and_then(|_| server.webhooks.validating(storage));
                 let policies = validating.and_then(|_| server.policies.current(storage));
+                let policies = policies.and_then(|_| server.policies.mutating(storage));
                 policies.map(drop).map_err(|status| status.message)
             }
             Self::CustomResources => any_key(server, "apiextensions.k8s.io/customresourcedefinitions/").map(drop),

@@ -124,6 +124,8 @@ pub struct Metrics {
     lists: [IntCounterVec; 4],
     admission: HistogramVec,
     plugins: HistogramVec,
+    policy_mutations: IntCounterVec,
+    policy_mutation_durations: HistogramVec,
     authorizations: IntCounterVec,
     authorization_durations: HistogramVec,
     /// Start of the last outage and number of outages, by APIService name.
@@ -259,6 +261,17 @@ impl Default for Metrics {
                 "Latency of admission plugins in seconds",
                 &["name", "type", "operation", "rejected"],
                 ADMISSION_DURATIONS,
+            ),
+            policy_mutations: builder.counters(
+                "apiserver_mutating_admission_policy_check_total",
+                "Number of mutations that MutatingAdmissionPolicies evaluated, by policy, binding and error type",
+                &["policy", "policy_binding", "error_type"],
+            ),
+            policy_mutation_durations: builder.histograms(
+                "apiserver_mutating_admission_policy_check_duration_seconds",
+                "Latency of one mutation of a MutatingAdmissionPolicy in seconds",
+                &["policy", "policy_binding", "error_type"],
+                &[5e-7, 0.001, 0.01, 0.1, 1.0],
             ),
             authorizations: builder.counters(
                 "authorization_attempts_total",
@@ -522,6 +535,14 @@ impl Metrics {
         let rejected = if rejected { "true" } else { "false" };
         let plugin = self.plugins.with_label_values(&[name, step, operation, rejected]);
         plugin.observe(took.as_secs_f64());
+    }
+
+    /// Records one mutation of a MutatingAdmissionPolicy.
+    pub(crate) fn policy_mutation(&self, policy: &str, binding: &str, error_type: &str, took: Duration) {
+        let labels = [policy, binding, error_type];
+        self.policy_mutations.with_label_values(&labels).inc();
+        let durations = self.policy_mutation_durations.with_label_values(&labels);
+        durations.observe(took.as_secs_f64());
     }
 
     /// Records an authorization decision and its latency.

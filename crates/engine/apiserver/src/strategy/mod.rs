@@ -9,6 +9,7 @@ pub(crate) mod custom;
 pub(crate) mod fields;
 pub(crate) mod leases;
 mod pods;
+mod policy_params;
 mod protected;
 mod rbac;
 pub(crate) mod services;

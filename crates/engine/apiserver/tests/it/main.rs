@@ -14,6 +14,7 @@ mod harness;
 mod identity_providers;
 mod large_lists;
 mod listener;
+mod mutating_policies;
 mod node_access;
 mod objects;
 mod outbound;

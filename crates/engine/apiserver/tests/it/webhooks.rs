@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::harness::{World, request};
+use crate::mutating_policies::{bind, create, policy};
 use crate::tls_server::TlsServer;
 
 pub fn base64(bytes: &[u8]) -> String {
@@ -273,4 +274,19 @@ async fn service_reference_and_equivalent_versions_are_resolved() {
     let wanted = "Internal error occurred: admission webhook \"one.example.com\" attempted to modify the object, which is not supported for this operation";
     assert_eq!((code, &response["message"]), (500, &json!(wanted)));
     assert_eq!(log.lock()[0].1["request"]["oldObject"]["metadata"]["name"], "h");
+}
+
+#[tokio::test]
+async fn policy_and_webhook_are_reinvoked_after_each_other() {
+    for (reinvocation, seen, calls) in [("Never", "no", 1), ("IfNeeded", "yes", 2)] {
+        let (server, log) = hooks().await;
+        let world = World::at(engenho_features::KubernetesVersion::V1_36).await;
+        let label = webhook(&server, "label", "/label/a", json!({"reinvocationPolicy": "IfNeeded"}));
+        configure(&world, MUTATING, "a", vec![label]).await;
+        let mut policy = policy(&["Object{data: {'seen': object.metadata.?labels.?a.orValue('no')}}"]);
+        policy["spec"]["reinvocationPolicy"] = json!(reinvocation);
+        bind(&world, policy).await;
+        assert_eq!(create(&world, MAPS, map("m")).await["data"]["seen"], seen);
+        assert_eq!(log.lock().len(), calls);
+    }
 }

@@ -65,6 +65,14 @@ pub(super) fn webhook_configuration(row: &Row<'_>) -> Vec<Value> {
 
 /// Prints a validating or a mutating policy. Each has only one of the two lists.
 pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
+    policy_cells(row, "spec.validations")
+}
+
+pub(super) fn mutating_admission_policy(row: &Row<'_>) -> Vec<Value> {
+    policy_cells(row, "spec.mutations")
+}
+
+fn policy_cells(row: &Row<'_>, counted: &str) -> Vec<Value> {
     let (version, kind) = (row.text("spec.paramKind.apiVersion"), row.text("spec.paramKind.kind"));
     let shown = if kind.is_empty() {
         String::new()
@@ -73,7 +81,7 @@ pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
     };
     vec![
         row.name(),
-        (count(row.at("spec.validations")) + count(row.at("spec.mutations"))).into(),
+        (count(row.at(counted)) + count(row.at("spec.mutations"))).into(),
         or_unset(&shown),
         row.age(),
     ]

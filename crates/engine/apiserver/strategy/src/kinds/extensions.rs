@@ -109,6 +109,9 @@ pub(super) const ADMISSION_POLICY_BINDING: Kind = Kind {
     ..Kind::DEFAULT
 };
 
+/// Unlike a validating policy, it has no status.
+pub(super) const MUTATING_ADMISSION_POLICY: Kind = ADMISSION_POLICY_BINDING;
+
 pub(super) const ADMISSION_POLICY: Kind = Kind {
     status: Status::EMPTY,
     subresources: &[Subresource::STATUS_ONLY],
