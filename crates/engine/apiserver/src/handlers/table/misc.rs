@@ -63,7 +63,6 @@ pub(super) fn webhook_configuration(row: &Row<'_>) -> Vec<Value> {
     vec![row.name(), count(row.at("webhooks")).into(), row.age()]
 }
 
-/// Prints a validating or a mutating policy. Each has only one of the two lists.
 pub(super) fn admission_policy(row: &Row<'_>) -> Vec<Value> {
     policy_cells(row, "spec.validations")
 }
@@ -79,12 +78,7 @@ fn policy_cells(row: &Row<'_>, counted: &str) -> Vec<Value> {
     } else {
         format!("{version}/{kind}")
     };
-    vec![
-        row.name(),
-        (count(row.at(counted)) + count(row.at("spec.mutations"))).into(),
-        or_unset(&shown),
-        row.age(),
-    ]
+    vec![row.name(), count(row.at(counted)).into(), or_unset(&shown), row.age()]
 }
 
 pub(super) fn admission_policy_binding(row: &Row<'_>) -> Vec<Value> {
