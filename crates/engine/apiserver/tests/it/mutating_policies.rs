@@ -4,6 +4,7 @@ use engenho_authz::Identity;
 use engenho_features::KubernetesVersion;
 use serde_json::{Value, json};
 
+use crate::custom::settle_definition;
 use crate::harness::{World, config_map, request};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/mutatingadmissionpolicies";
@@ -136,6 +137,7 @@ async fn custom_resource_is_mutated_in_the_matched_version() {
         definition,
     )
     .await;
+    settle_definition(&world, "a.example", "things").await;
     let mut policy = policy(&["Object{spec: Object.spec{seen: object.apiVersion}}"]);
     policy["spec"]["matchConstraints"]["resourceRules"][0]["apiVersions"] = json!(["v2"]);
     bind(&world, policy).await;
