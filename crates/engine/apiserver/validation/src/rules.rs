@@ -8,6 +8,7 @@ pub use engenho_cel::Budget;
 use engenho_cel::{
     Bindings, CompileError, Environment, EvalError, Program, Type, Value as Result, compile, compile_new,
 };
+use engenho_features::Features;
 use serde_json::Value;
 
 use crate::apiextensions::field_path;
@@ -41,10 +42,12 @@ impl Scope {
     }
 
     /// Returns the scope for new rules, which are checked more strictly than stored ones.
-    pub(crate) fn for_new_rules(of: Type) -> Self {
+    pub(crate) fn for_new_rules(of: Type, features: Features) -> Self {
+        let stored = Self::of(of);
         Self {
+            plain: stored.plain.with_features(features),
+            optional: stored.optional.with_features(features),
             compile: compile_new,
-            ..Self::of(of)
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use engenho_apimachinery::json::{flag, given, items, text};
 use engenho_cel::{Type, escape, max_cardinality, type_of_schema};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::internal::RULE;
@@ -22,6 +23,7 @@ const HINT: &str = "try simplifying the rule, or adding maxItems, maxProperties,
 /// Accumulates the estimated cost and the errors of all rules in a schema.
 #[derive(Debug, Default)]
 pub(super) struct RuleChecker {
+    features: Features,
     errors: Errors,
     /// Number of rules visited.
     count: usize,
@@ -98,6 +100,13 @@ fn elements_max(schema: &Value) -> Option<u64> {
 }
 
 impl RuleChecker {
+    pub fn new(features: Features) -> Self {
+        Self {
+            features,
+            ..Self::default()
+        }
+    }
+
     /// Checks the rules of a node. `uncorrelatable` is the outermost ancestor below which old values cannot be
     /// correlated with new ones.
     pub fn check(&mut self, schema: &Value, cel: &CelContext, uncorrelatable: Option<&Path<'_>>, path: &Path<'_>) {
@@ -120,7 +129,7 @@ impl RuleChecker {
             }
             return;
         }
-        let scope = Scope::for_new_rules(of.clone());
+        let scope = Scope::for_new_rules(of.clone(), self.features);
         for (i, rule) in rules.iter().enumerate() {
             let here = at.index(i);
             let field = here.child("rule");

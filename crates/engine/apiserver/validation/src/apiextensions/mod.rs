@@ -50,7 +50,7 @@ const ALL: ValidationOptions = ValidationOptions {
 };
 
 /// Validates a CustomResourceDefinition on create.
-pub(crate) fn create(object: &Value, _features: Features) -> Errors {
+pub(crate) fn create(object: &Value, features: Features) -> Errors {
     let mut errors = Errors::new();
     let spec = &object["spec"];
     let name = text(&object["metadata"]["name"]);
@@ -58,7 +58,7 @@ pub(crate) fn create(object: &Value, _features: Features) -> Errors {
         let detail = "must be spec.names.plural+\".\"+spec.group";
         errors.push(FieldError::invalid("metadata.name", name, detail));
     }
-    errors.extend(spec::validate(spec, None, ALL));
+    errors.extend(spec::validate(spec, None, ALL, features));
     errors.extend(stored_versions(spec, with_storage_version(spec, &Value::Null)));
     errors.extend(approval(object, None));
     errors.extend(preserves(spec, None));
@@ -66,9 +66,9 @@ pub(crate) fn create(object: &Value, _features: Features) -> Errors {
 }
 
 /// Validates a CustomResourceDefinition update.
-pub(crate) fn update(new: &Value, old: &Value, _features: Features) -> Errors {
+pub(crate) fn update(new: &Value, old: &Value, features: Features) -> Errors {
     let (spec, before) = (&new["spec"], &old["spec"]);
-    let mut errors = spec::validate(spec, Some(before), options(old));
+    let mut errors = spec::validate(spec, Some(before), options(old), features);
     let path = Path::Root.child("spec");
     let names = path.child("names");
     if condition_is_true(old, "Established") {

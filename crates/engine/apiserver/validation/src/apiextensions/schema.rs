@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{entries, flag, given, is_empty, items, optional_text, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::expressions::{CelContext, RuleChecker};
@@ -52,6 +53,7 @@ const SHOWN_MAX: usize = 64;
 /// Options for validating a schema.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SchemaOptions {
+    pub features: Features,
     pub options: ValidationOptions,
     pub structural: bool,
 }
@@ -129,7 +131,7 @@ pub(super) fn validation(
     let mut walk = Walk {
         options: rules.options,
         errors: &mut errors,
-        expressions: RuleChecker::default(),
+        expressions: RuleChecker::new(rules.features),
     };
     open_api(schema, context, &at, &mut walk);
     let expressions = walk.expressions;

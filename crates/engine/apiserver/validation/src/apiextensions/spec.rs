@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{flag, given, items, optional_text, text, texts};
+use engenho_features::Features;
 use serde_json::Value;
 
 use super::internal::Spec;
@@ -16,7 +17,7 @@ const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const WARNING_BYTES_MAX: usize = 256;
 
 /// Validates a spec. `before` is the old spec on update.
-pub(super) fn validate(spec: &Value, before: Option<&Value>, options: ValidationOptions) -> Errors {
+pub(super) fn validate(spec: &Value, before: Option<&Value>, options: ValidationOptions, features: Features) -> Errors {
     let path = Path::Root.child("spec");
     let internal = Spec::of(spec);
     let validation = internal.shared("validation");
@@ -57,6 +58,7 @@ pub(super) fn validate(spec: &Value, before: Option<&Value>, options: Validation
     }
     let has_extensions = schemas().any(|schema| super::walk::any(schema, schema::has_extension));
     let rules = schema::SchemaOptions {
+        features,
         options,
         structural: !preserves || has_defaults || has_extensions,
     };
