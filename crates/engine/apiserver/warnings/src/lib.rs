@@ -3,6 +3,7 @@
 //! deprecated kinds and versions.
 
 mod addresses;
+mod admission;
 mod amounts;
 mod cluster;
 mod custom;
@@ -40,6 +41,13 @@ impl Warnings {
     const NONE: Self = Self {
         create: None,
         update: None,
+        subresources: &[],
+    };
+
+    /// The warnings of every kind in `admissionregistration.k8s.io`.
+    const ADMISSION: Self = Self {
+        create: Some(admission::reserved_name),
+        update: Some(|new, _, features| admission::reserved_name(new, features)),
         subresources: &[],
     };
 }

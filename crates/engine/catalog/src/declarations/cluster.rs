@@ -15,7 +15,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::mutating_policies::update),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::mutating_admission_policy),
                 hooks: Some(&policy_params::Policies),
             }
@@ -28,7 +28,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::mutating_policies::update_binding),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::admission_policy_binding),
                 hooks: Some(&policy_params::MUTATING_BINDINGS),
             }
@@ -41,7 +41,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::webhooks::update),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::webhook_configuration),
                 hooks: None,
             }
@@ -54,7 +54,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::policies::update),
                     subresources: &[("status", admissionregistration::policies::update_status)],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::admission_policy),
                 hooks: Some(&policy_params::Policies),
             }
@@ -67,7 +67,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::policies::update_binding),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::admission_policy_binding),
                 hooks: Some(&policy_params::VALIDATING_BINDINGS),
             }
@@ -80,7 +80,7 @@ macro_rules! declared_cluster_kinds {
                     update: Some(admissionregistration::webhooks::update),
                     subresources: &[],
                 },
-                warnings: Warnings::NONE,
+                warnings: Warnings::ADMISSION,
                 table: Some(misc::webhook_configuration),
                 hooks: None,
             }
