@@ -427,6 +427,19 @@ samples:
 - {apiVersion: admissionregistration.k8s.io/v1, kind: MutatingWebhookConfiguration, webhooks: [*webhook]}
 - {apiVersion: admissionregistration.k8s.io/v1, kind: ValidatingWebhookConfiguration, webhooks: [*webhook]}
 - apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingAdmissionPolicy
+  spec:
+    paramKind: {apiVersion: v1, kind: ConfigMap}
+    matchConstraints: {resourceRules: [*rule]}
+    reinvocationPolicy: Never
+    variables: [{name: name, expression: object.metadata.name}]
+    mutations:
+    - {patchType: ApplyConfiguration, applyConfiguration: {expression: "Object{spec: Object.spec{size: variables.name}}"}}
+    - {patchType: JSONPatch, jsonPatch: {expression: "[JSONPatch{op: 'remove', path: '/' + jsonpatch.escapeKey('a/b')}]"}}
+- apiVersion: admissionregistration.k8s.io/v1
+  kind: MutatingAdmissionPolicyBinding
+  spec: {policyName: absent, paramRef: {name: a, parameterNotFoundAction: Deny}, matchResources: {objectSelector: *nothing}}
+- apiVersion: admissionregistration.k8s.io/v1
   kind: ValidatingAdmissionPolicy
   spec:
     paramKind: {apiVersion: v1, kind: ConfigMap}
