@@ -11,7 +11,11 @@ use crate::support::{SETTLED, binary, side_by_side};
 
 const NAMESPACE: &str = "verbs";
 /// One object of each kind: the built-in ones, and the custom resources of Gateway API.
-const KINDS: [&str; 2] = [include_str!("../kinds.yaml"), include_str!("../gateway_kinds.yaml")];
+const KINDS: [&str; 3] = [
+    include_str!("../kinds.yaml"),
+    include_str!("../newer_kinds.yaml"),
+    include_str!("../gateway_kinds.yaml"),
+];
 /// Kinds that need `kubectl replace --force`, because fields that the server filled in are immutable.
 const REPLACED_BY_FORCE: [&str; 2] = ["Job", "Pod"];
 const SCALED: [&str; 4] = ["Deployment", "ReplicaSet", "ReplicationController", "StatefulSet"];
