@@ -113,8 +113,9 @@ pub(crate) fn below(seed: u64, end: usize) -> usize {
 }
 
 /// Returns the number of feasible nodes at which filtering stops (`percentageOfNodesToScore`).
-fn feasible_nodes_to_find(profile: &Profile, state: &CycleState, nodes: usize) -> usize {
-    let scores_devices = state.device_claims.is_some() && profile.device_score_weight.is_some();
+fn feasible_nodes_to_find(cluster: &Cluster, profile: &Profile, state: &CycleState, nodes: usize) -> usize {
+    let scores_devices =
+        state.device_claims.is_some() && profile.device_score_weight.is_some() && dynamic_resources::is_scored(cluster);
     if profile.at(ExtensionPoint::Score).is_empty() && !scores_devices {
         return 1;
     }
@@ -221,7 +222,7 @@ fn find_feasible_nodes(
     });
     let nodes = only.as_deref().unwrap_or(cluster.order());
     let (count, total) = (nodes.len(), cluster.order().len());
-    let feasible_nodes_to_find = feasible_nodes_to_find(profile, state, count);
+    let feasible_nodes_to_find = feasible_nodes_to_find(cluster, profile, state, count);
     let start = if count == 0 { 0 } else { cluster.next_start % count };
     for id in nodes[start..].iter().chain(&nodes[..start]) {
         let Some(node) = cluster.node(*id) else {

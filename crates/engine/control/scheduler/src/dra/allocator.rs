@@ -11,8 +11,8 @@ use std::sync::Arc;
 
 use engenho_apimachinery::quantity::amounts::Amounts;
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, CapacityRequirements, Device, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceTaint,
-    DeviceToleration, ResourceClaim,
+    AllocationResult, CapacityRequirements, Device, DeviceConstraint, DeviceRequest, DeviceSelector, DeviceToleration,
+    ResourceClaim,
 };
 
 use super::gates::Gates;
@@ -72,24 +72,17 @@ pub(super) struct Constraint {
     pub is_distinct: bool,
 }
 
-fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let covers = |own: Option<&str>, other: &str| own.is_none_or(|own| own.is_empty() || own == other);
-    let value_matches = match toleration.operator.as_deref().unwrap_or_default() {
-        "" | "Equal" => toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
-        operator => operator == "Exists",
-    };
-    value_matches
-        && covers(toleration.effect.as_deref(), &taint.effect)
-        && covers(toleration.key.as_deref(), &taint.key)
-}
-
 impl Alternative {
     /// Returns whether all NoSchedule and NoExecute taints of a device are tolerated.
     pub fn tolerates(&self, device: &Device) -> bool {
         let taints = device.taints.iter().flatten();
         taints
             .filter(|taint| matches!(taint.effect.as_str(), "NoSchedule" | "NoExecute"))
-            .all(|taint| self.tolerations.iter().any(|toleration| tolerates(toleration, taint)))
+            .all(|taint| {
+                self.tolerations
+                    .iter()
+                    .any(|toleration| claims::tolerates(toleration, taint))
+            })
     }
 
     /// Returns whether the `requests` of a constraint or configuration cover this alternative. Empty covers all.

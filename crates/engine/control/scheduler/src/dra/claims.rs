@@ -2,7 +2,8 @@
 
 use k8s_openapi::api::core::v1::{Pod, PodResourceClaim};
 use k8s_openapi::api::resource::v1::{
-    AllocationResult, DeviceRequest, DeviceRequestAllocationResult, ResourceClaim, ResourceClaimConsumerReference,
+    AllocationResult, DeviceRequest, DeviceRequestAllocationResult, DeviceTaint, DeviceToleration, ResourceClaim,
+    ResourceClaimConsumerReference,
 };
 
 /// Keeps an allocated claim from being deleted while pods use it.
@@ -100,12 +101,24 @@ pub(crate) fn requests(claim: &ResourceClaim) -> &[DeviceRequest] {
 }
 
 /// Returns the allocated devices.
-pub(crate) fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
+pub fn results(allocation: &AllocationResult) -> &[DeviceRequestAllocationResult] {
     let results = allocation
         .devices
         .as_ref()
         .and_then(|devices| devices.results.as_deref());
     results.unwrap_or_default()
+}
+
+/// Returns whether a claim's toleration matches a device's taint.
+pub fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
+    let covers = |own: Option<&str>, other: &str| own.is_none_or(|own| own.is_empty() || own == other);
+    let value_matches = match toleration.operator.as_deref().unwrap_or_default() {
+        "" | "Equal" => toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
+        operator => operator == "Exists",
+    };
+    value_matches
+        && covers(toleration.effect.as_deref(), &taint.effect)
+        && covers(toleration.key.as_deref(), &taint.key)
 }
 
 /// Returns `status.allocation`.

@@ -249,11 +249,15 @@ impl DeviceClaims {
     }
 }
 
+/// Returns whether the plugin scores nodes in this cluster.
+pub fn is_scored(cluster: &Cluster) -> bool {
+    let features = cluster.features();
+    features.version() >= KubernetesVersion::V1_36 && features.enabled(Feature::DRAPrioritizedList)
+}
+
 /// Returns the scorer that prefers nodes on which earlier subrequests are satisfied.
 pub fn pre_score(cluster: &Cluster, state: &Rc<DeviceClaims>) -> Option<Box<dyn Score>> {
-    let features = cluster.features();
-    let scores = features.version() >= KubernetesVersion::V1_36 && features.enabled(Feature::DRAPrioritizedList);
-    scores.then(|| Box::new(Rc::clone(state)) as Box<dyn Score>)
+    is_scored(cluster).then(|| Box::new(Rc::clone(state)) as Box<dyn Score>)
 }
 
 fn preference(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {

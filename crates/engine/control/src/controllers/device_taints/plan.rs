@@ -14,9 +14,8 @@ const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// Returns the devices that are allocated to a claim.
 pub(super) fn allocated(claim: &ResourceClaim) -> &[DeviceRequestAllocationResult] {
-    let devices = resource_claims::allocation(claim).and_then(|allocation| allocation.devices.as_ref());
-    devices
-        .and_then(|devices| devices.results.as_deref())
+    resource_claims::allocation(claim)
+        .map(resource_claims::results)
         .unwrap_or_default()
 }
 
@@ -59,12 +58,7 @@ fn tolerated_until(taint: &DeviceTaint, tolerations: &[DeviceToleration]) -> Opt
 
 /// As upstream, a toleration without an effect permits the allocation, but does not prevent the eviction.
 fn tolerates(toleration: &DeviceToleration, taint: &DeviceTaint) -> bool {
-    let key = toleration.key.as_deref().unwrap_or_default();
-    let matches_value = match toleration.operator.as_deref().unwrap_or_default() {
-        "" | "Equal" => toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default(),
-        operator => operator == "Exists",
-    };
-    toleration.effect.as_deref() == Some(NO_EXECUTE) && (key.is_empty() || key == taint.key) && matches_value
+    toleration.effect.as_deref() == Some(NO_EXECUTE) && resource_claims::tolerates(toleration, taint)
 }
 
 /// Returns the strategic merge patch that sets the pod's `DisruptionTarget` condition.
