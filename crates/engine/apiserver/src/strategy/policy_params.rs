@@ -4,7 +4,6 @@
 use async_trait::async_trait;
 use engenho_apimachinery::json::text;
 use engenho_authz::GROUP_MASTERS;
-use engenho_features::KubernetesVersion;
 use serde_json::Value;
 
 use super::Hooks;
@@ -107,10 +106,9 @@ impl Hooks for Bindings {
     }
 }
 
-/// Returns whether a write needs no check. A cluster at 1.34 keeps accepting the writes that earlier releases accepted.
+/// Returns whether a write needs no check.
 fn is_exempt(context: &Context, new: &Value, old: Option<&Value>, fields: &[&str]) -> bool {
-    context.features().version() < KubernetesVersion::V1_36
-        || context.identity.in_group(GROUP_MASTERS)
+    context.identity.in_group(GROUP_MASTERS)
         || old.is_some_and(|old| fields.iter().all(|field| new["spec"][*field] == old["spec"][*field]))
 }
 

@@ -1,4 +1,4 @@
-//! The finer permissions of Kubernetes 1.36: impersonation, streams, claim status and nodes' Events.
+//! Permissions in each Kubernetes version: impersonation, streams, claim status, policy parameters and nodes' Events.
 
 use engenho_apiserver::{Body, Identity};
 use engenho_features::KubernetesVersion;
@@ -180,5 +180,34 @@ async fn nodes_may_write_to_the_events_group() {
         let path = "/apis/authorization.k8s.io/v1/subjectaccessreviews";
         let (_, review) = w.call("POST", path, Some(json!({"spec": spec}))).await;
         assert_eq!(review["status"]["allowed"], is_new, "{review}");
+    }
+}
+
+#[tokio::test]
+async fn validating_policy_needs_read_access_to_its_params() {
+    let group = "admissionregistration.k8s.io";
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]});
+    let policy = json!({
+        "paramKind": {"apiVersion": "v1", "kind": "Secret"},
+        "matchConstraints": {"resourceRules": [rule]},
+        "validations": [{"expression": "true"}],
+    });
+    let reference = json!({"selector": {"matchLabels": {"a": "b"}}, "parameterNotFoundAction": "Deny"});
+    let binding = json!({"policyName": "p", "paramRef": reference, "validationActions": ["Deny"]});
+    for (version, _) in VERSIONS {
+        let w = World::at(version).await;
+        for (plural, spec, verb) in [
+            ("validatingadmissionpolicies", &policy, "get"),
+            ("validatingadmissionpolicybindings", &binding, "list"),
+        ] {
+            grant(&w, "create", group, plural).await;
+            let path = format!("/apis/{group}/v1/{plural}");
+            let object = json!({"metadata": {"name": "p"}, "spec": spec});
+            let create = || request("POST", &path, "application/json", Some(object.clone()));
+            assert_refused(as_agent(&w, create()).await, 422, &format!("have {verb:?} permission"));
+            grant(&w, verb, "", "secrets").await;
+            let (code, created) = as_agent(&w, create()).await;
+            assert_eq!(code, 201, "{created}");
+        }
     }
 }
