@@ -143,7 +143,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     strategy::prepare_for_create(context, object);
     let mut errors = Vec::from_iter(validate_against_namespace(context, "", object, None)?);
     let validator = Validator::new(context.features());
-    errors.extend(meta::validate_with(object, resource, validator));
+    errors.extend(meta::validate_with(object, resource, context.features()));
     errors.extend(validator.create(
         &resource.group,
         &resource.version,
@@ -153,7 +153,7 @@ async fn prepare(context: &Context, object: &mut Value, dry_run: bool, generated
     if let Some((custom, version)) = context.custom_version() {
         let found = engenho_crd::instance::create(&custom.definition, version, object);
         context.warn_all(found.warnings);
-        errors.extend(found.errors);
+        errors.extend(meta::reword_embedded(found.errors, validator));
     }
     if !errors.is_empty() {
         return Err(context.invalid_object(&name, object, &errors));

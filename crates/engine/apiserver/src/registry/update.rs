@@ -259,7 +259,7 @@ fn validate(context: &Context, plan: &Plan<'_>, new: &Value, old: &Value, denied
             _ => engenho_crd::instance::update(&custom.definition, version, new, old),
         };
         context.warn_all(found.warnings);
-        errors.extend(found.errors);
+        errors.extend(meta::reword_embedded(found.errors, validator));
     }
     if errors.is_empty() {
         Ok(())

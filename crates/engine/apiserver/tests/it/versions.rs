@@ -7,6 +7,7 @@ use engenho_store::StoreClient;
 use http_body_util::BodyExt as _;
 use serde_json::json;
 
+use crate::custom::settle_definition;
 use crate::harness::{World, deps, options_with, request};
 
 /// The versions, and whether each has the behaviour of 1.36.
@@ -114,5 +115,46 @@ async fn binding_clears_the_nomination_and_copies_labels() {
         let (_, pod) = w.call("GET", &format!("{pods}/p"), None).await;
         assert_eq!(pod["status"]["nominatedNodeName"].is_null(), is_new);
         assert_eq!(pod["metadata"]["labels"]["a.io/b"] == "c", is_new);
+    }
+}
+
+#[tokio::test]
+async fn device_class_has_a_long_name_from_1_36() {
+    let classes = "/apis/resource.k8s.io/v1/deviceclasses";
+    let class = |name: &str, prefix: &str| json!({"metadata": {"name": name, "generateName": prefix}, "spec": {}});
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let (_, status) = w.call("POST", classes, Some(class(&"a".repeat(254), ""))).await;
+        let limit = if is_new { "253 bytes" } else { "253 characters" };
+        assert!(status.to_string().contains(limit), "{status}");
+        for (prefix, code) in [("a/", 422), ("A", if is_new { 201 } else { 422 })] {
+            assert_eq!(w.call("POST", classes, Some(class("a", prefix))).await.0, code);
+        }
+    }
+}
+
+#[tokio::test]
+async fn label_errors_in_selectors_and_embedded_metadata_follow_the_version() {
+    let spec =
+        json!({"type": "object", "x-kubernetes-embedded-resource": true, "x-kubernetes-preserve-unknown-fields": true});
+    let schema = json!({"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}});
+    let definition = json!({"metadata": {"name": "things.a.example"}, "spec": {
+        "group": "a.example", "scope": "Cluster", "names": {"plural": "things", "kind": "Thing"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+    }});
+    let (things, long) = ("/apis/a.example/v1/things", "a".repeat(64));
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"labels": {"k": long}}});
+    let thing = json!({"apiVersion": "a.example/v1", "kind": "Thing", "metadata": {"name": "t"}, "spec": pod});
+    for (version, is_new) in VERSIONS {
+        let w = World::at(version).await;
+        let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+        assert_eq!(w.call("POST", definitions, Some(definition.clone())).await.0, 201);
+        settle_definition(&w, "a.example", "things").await;
+        let (_, listed) = w.call("GET", &format!("{things}?labelSelector=k%3D{long}"), None).await;
+        let (_, created) = w.call("POST", things, Some(thing.clone())).await;
+        let limit = if is_new { "63 bytes" } else { "63 characters" };
+        for status in [listed, created] {
+            assert!(status.to_string().contains(limit), "{status}");
+        }
     }
 }

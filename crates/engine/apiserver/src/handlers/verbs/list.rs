@@ -5,6 +5,7 @@ mod token;
 
 use bytes::Bytes;
 use engenho_store::{KeyRange, KeyValue, RangeRequest, RangeResponse, StoreError};
+use engenho_validation::Validator;
 use http::{Response, StatusCode};
 use serde_json::{Map, Value, json};
 
@@ -19,7 +20,7 @@ use crate::protocol::body::Body;
 use crate::protocol::negotiate::Shape;
 use crate::protocol::options::{ListOptions, RevisionMatch};
 use crate::protocol::respond;
-use crate::protocol::status::Status;
+use crate::protocol::status::{FieldError, Status};
 use crate::storage::parse_stored;
 use crate::strategy::{self, custom};
 
@@ -30,7 +31,7 @@ const BATCH: usize = 500;
 pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
     let query = &context.info.query;
     let labels = LabelSelector::parse(query.get("labelSelector"));
-    let labels = labels.map_err(|error| Status::bad_request(error.to_string()))?;
+    let labels = labels.map_err(|error| invalid_label_selector(context, error.to_string()))?;
     let selectable = context.custom_version().map(|(_, version)| &version.selectable);
     let strategy = context.strategy("");
     let fields = FieldSelector::parse(query.get("fieldSelector"), |label| {
@@ -41,6 +42,17 @@ pub(crate) fn selector(context: &Context) -> Result<Selector, Status> {
     });
     let fields = fields.map_err(|error| Status::bad_request(error.to_string()))?;
     Ok(Selector::new(labels, fields))
+}
+
+/// Returns the 400 for a label selector, in the wording of the served Kubernetes version.
+fn invalid_label_selector(context: &Context, message: String) -> Status {
+    let error = FieldError {
+        reason: "FieldValueInvalid",
+        field: "selector".into(),
+        message,
+    };
+    let reworded = Validator::new(context.features()).reworded(vec![error]).pop();
+    Status::bad_request(reworded.map(|error| error.message).unwrap_or_default())
 }
 
 /// Returns the storage key prefix of the requested collection.

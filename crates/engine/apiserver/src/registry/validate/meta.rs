@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use engenho_catalog::Resource;
+use engenho_features::{Features, KubernetesVersion};
 use engenho_validation::{Validator, names};
 use serde_json::Value;
 
@@ -24,21 +25,30 @@ const ANY_FINALIZER_GROUPS: [&str; 6] = [
     "node.k8s.io",
     "policy",
 ];
+/// Groups and resources whose names have the format `k8s-long-name` from Kubernetes 1.36.
+const LONG_NAMES: [(&str, &str); 2] = [("", "replicationcontrollers"), ("resource.k8s.io", "deviceclasses")];
 
 /// Validates the metadata of a new object by the rules of Kubernetes 1.34.
 pub fn validate(object: &Value, resource: &Resource) -> Vec<FieldError> {
-    validate_with(object, resource, Validator::default())
+    validate_with(object, resource, Features::default())
 }
 
 /// Validates the metadata of a new object.
-pub(crate) fn validate_with(object: &Value, resource: &Resource, validator: Validator) -> Vec<FieldError> {
+pub(crate) fn validate_with(object: &Value, resource: &Resource, features: Features) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let check = validator.name_check(&resource.group, &resource.plural);
+    let validator = Validator::new(features);
+    let (group, plural) = (&*resource.group, &*resource.plural);
+    let is_long_name = features.version() >= KubernetesVersion::V1_36 && LONG_NAMES.contains(&(group, plural));
+    let check: names::NameCheck = if is_long_name {
+        long_name
+    } else {
+        validator.name_check(group, plural)
+    };
     let generate = object::generate_name(object);
     // A prefix may end with a dash, unlike a name.
     for wrong in check(&mask_trailing_dash(generate))
         .into_iter()
-        .filter(|_| !generate.is_empty())
+        .filter(|_| !generate.is_empty() && !is_long_name)
     {
         errors.push(FieldError::invalid("metadata.generateName", generate, &wrong));
     }
@@ -78,7 +88,33 @@ pub(crate) fn validate_with(object: &Value, resource: &Resource, validator: Vali
         ));
     }
     errors.extend(shared(object, resource));
+    // The prefix of a long name only has to fit into a path, which upstream checks last.
+    if is_long_name && errors.is_empty() && !matches!(generate, "." | "..") {
+        for wrong in names::path_segment(generate) {
+            errors.push(FieldError::invalid("metadata.generateName", generate, &wrong));
+        }
+    }
     validator.reworded(errors)
+}
+
+/// Validates a `k8s-long-name`: a DNS subdomain whose limit is given in bytes.
+fn long_name(name: &str) -> Vec<String> {
+    let errors = names::dns_subdomain(name).into_iter();
+    errors
+        .map(|error| error.replace("253 characters", "253 bytes"))
+        .collect()
+}
+
+/// Rewords a custom resource's errors about embedded metadata. Other errors may hold messages from its CRD.
+pub(crate) fn reword_embedded(errors: Vec<FieldError>, validator: Validator) -> impl Iterator<Item = FieldError> {
+    errors.into_iter().flat_map(move |error| {
+        let field = error.field.rsplit_once(".metadata.");
+        if matches!(field, Some((_, "labels" | "annotations" | "finalizers"))) {
+            validator.reworded(vec![error])
+        } else {
+            vec![error]
+        }
+    })
 }
 
 /// Validates labels, annotations, owner references and finalizers.
