@@ -4,12 +4,13 @@ use std::collections::BTreeSet;
 
 use engenho_apimachinery::json::{entries, items, text, texts};
 use engenho_apimachinery::quote::go_quoted;
+use engenho_features::{Features, KubernetesVersion};
 use engenho_validation::names::qualified;
 use serde_json::Value;
 
 /// Maximum depth to which schemas are traversed. The API cannot decode deeper ones.
 const DEPTH_MAX: usize = 400;
-/// Recognised string formats. The newest are left out: a format counts from the release after the one that added it, so
+/// String formats that Kubernetes 1.34 recognises. A format counts from the release after the one that added it, so
 /// that servers of both releases can run together.
 const FORMATS: [&str; 24] = [
     "bsonobjectid",
@@ -41,38 +42,52 @@ const FORMATS: [&str; 24] = [
 const FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes"];
 
 /// Returns the warnings for a CRD on create.
-pub(crate) fn create_definition(definition: &Value) -> Vec<String> {
-    update_definition(definition, &Value::Null)
+pub(crate) fn create_definition(definition: &Value, features: Features) -> Vec<String> {
+    update_definition(definition, &Value::Null, features)
 }
 
 /// Returns the warnings for a CRD update. Formats that the old CRD already used are not reported.
-pub(crate) fn update_definition(new: &Value, old: &Value) -> Vec<String> {
-    let known: BTreeSet<&str> = unrecognized(old).into_iter().collect();
-    unrecognized(new)
+pub(crate) fn update_definition(new: &Value, old: &Value, features: Features) -> Vec<String> {
+    let known: BTreeSet<&str> = unrecognized(old, features.version()).into_iter().collect();
+    unrecognized(new, features.version())
         .into_iter()
         .filter(|format| !known.contains(format))
         .map(|format| format!("unrecognized format {}", go_quoted(format)))
         .collect()
 }
 
-fn unrecognized(definition: &Value) -> Vec<&str> {
+fn unrecognized(definition: &Value, kubernetes: KubernetesVersion) -> Vec<&str> {
     let mut formats = Vec::new();
     for version in items(&definition["spec"]["versions"]) {
-        schema(&version["schema"]["openAPIV3Schema"], 0, &mut formats);
+        schema(&version["schema"]["openAPIV3Schema"], kubernetes, 0, &mut formats);
     }
     formats
 }
 
-fn schema<'a>(value: &'a Value, depth: usize, formats: &mut Vec<&'a str>) {
+/// Returns whether a format fits a type. Kubernetes 1.34 checks only strings.
+fn is_recognized(format: &str, kind: &str, kubernetes: KubernetesVersion) -> bool {
+    let normal = format.replace('-', "");
+    let is_listed = FORMATS.contains(&normal.as_str());
+    if kubernetes < KubernetesVersion::V1_36 {
+        return is_listed || kind != "string";
+    }
+    match kind {
+        "" | "string" => is_listed || matches!(normal.as_str(), "k8sshortname" | "k8slongname"),
+        "integer" => matches!(format, "int32" | "int64"),
+        "number" => matches!(format, "float" | "double"),
+        _ => false,
+    }
+}
+
+fn schema<'a>(value: &'a Value, kubernetes: KubernetesVersion, depth: usize, formats: &mut Vec<&'a str>) {
     if !value.is_object() || depth > DEPTH_MAX {
         return;
     }
     let format = text(&value["format"]);
-    let normal = format.replace('-', "");
-    if !format.is_empty() && text(&value["type"]) == "string" && !FORMATS.contains(&normal.as_str()) {
+    if !format.is_empty() && !is_recognized(format, text(&value["type"]), kubernetes) {
         formats.push(format);
     }
-    let mut below = |inner: &'a Value| schema(inner, depth + 1, formats);
+    let mut below = |inner: &'a Value| schema(inner, kubernetes, depth + 1, formats);
     below(&value["items"]);
     for list in ["items", "allOf", "anyOf", "oneOf"] {
         items(&value[list]).iter().for_each(&mut below);
@@ -126,17 +141,34 @@ mod tests {
             "a": {"type": "string", "format": "date-time"}, "b": {"type": "integer", "format": "int32"},
             "c": {"type": "string", "format": "ipv4"}, "d": {"format": "anything"}, "e": {"type": "string"},
         }));
-        assert!(create_definition(&plain).is_empty());
+        assert!(create_definition(&plain, Features::default()).is_empty());
         let odd = definition(json!({
             "a": {"type": "array", "items": {"type": "string", "format": "ip"}},
             "b": {"type": "string", "format": "k8s-short-name"},
         }));
         assert_eq!(
-            create_definition(&odd),
+            create_definition(&odd, Features::default()),
             ["unrecognized format \"ip\"", "unrecognized format \"k8s-short-name\""]
         );
-        assert!(update_definition(&odd, &odd).is_empty());
-        assert_eq!(update_definition(&odd, &plain).len(), 2);
+        assert!(update_definition(&odd, &odd, Features::default()).is_empty());
+        assert_eq!(update_definition(&odd, &plain, Features::default()).len(), 2);
+    }
+
+    #[test]
+    fn format_must_fit_its_type_from_1_36() {
+        for (kind, format, expected) in [
+            ("string", "k8s-short-name", [1, 0]),
+            ("integer", "int32", [0, 0]),
+            ("integer", "uint32", [0, 1]),
+            ("number", "double", [0, 0]),
+            ("array", "date", [0, 1]),
+            ("", "anything", [0, 1]),
+        ] {
+            let object = definition(json!({"a": {"type": kind, "format": format}}));
+            let counts = [KubernetesVersion::V1_34, KubernetesVersion::V1_36]
+                .map(|version| create_definition(&object, Features::for_version(version)).len());
+            assert_eq!(counts, expected, "{kind} {format}");
+        }
     }
 
     #[test]

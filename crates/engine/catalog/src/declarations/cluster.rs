@@ -94,8 +94,8 @@ macro_rules! declared_cluster_kinds {
                     subresources: &[("status", apiextensions::update_status)],
                 },
                 warnings: Warnings {
-                    create: Some(|new, _| custom::create_definition(new)),
-                    update: Some(|new, old, _| custom::update_definition(new, old)),
+                    create: Some(custom::create_definition),
+                    update: Some(custom::update_definition),
                     subresources: &[],
                 },
                 table: Some(misc::name_and_creation_time),
