@@ -23,6 +23,7 @@ use crate::pleg::LastRelist;
 use crate::pod_cache::PodCache;
 use crate::pod_view::{ContainerView, LookupError, PodView};
 use crate::shutdown::ShutdownManager;
+use crate::sources::static_pod_reference;
 use crate::stats::{StatsProvider, Summary};
 
 /// Dependencies of the server beyond the public methods of [`KubeletHandle`].
@@ -88,6 +89,17 @@ impl KubeletHandle {
             key(one).cmp(&key(other))
         });
         views
+    }
+
+    /// Returns the namespace, name and first referenced resource of each static pod that refers to API objects, sorted.
+    pub fn static_pod_references(&self) -> Vec<(String, String, String)> {
+        let reference = |view: Arc<PodView>| {
+            let (resource, metadata) = (static_pod_reference(&view.pod)?, &view.pod.metadata);
+            Some((metadata.namespace.clone()?, metadata.name.clone()?, resource.to_owned()))
+        };
+        let mut all = Vec::from_iter(self.pod_cache.all().into_iter().filter_map(reference));
+        all.sort();
+        all
     }
 
     /// Looks up a pod by name and, if given, by UID. A static pod also matches the UID of its mirror pod.

@@ -159,6 +159,35 @@ pub struct KubeletReport {
     /// The Kubernetes minor version that the kubelet runs. `None` before it has started, and from older releases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<u32>,
+    /// The static pods that refer to API objects, if there are any. They may have no mirror pods.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub static_pod_references: Option<StaticPodReferences>,
+}
+
+/// A member's static pods that refer to API objects.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct StaticPodReferences {
+    /// Namespace, name and first referenced resource of each pod.
+    pub pods: Vec<(String, String, String)>,
+    /// Number of further pods.
+    pub omitted: usize,
+}
+
+impl StaticPodReferences {
+    /// Maximum size of the listed texts. Peers ignore an announcement that is too large.
+    const BYTES_MAX: usize = 512;
+
+    /// Lists as many pods as fit, and counts the rest. Returns `None` if there are none.
+    pub fn new(mut pods: Vec<(String, String, String)>) -> Option<Self> {
+        let (count, mut bytes) = (pods.len(), 0);
+        pods.retain(|(namespace, name, resource)| {
+            bytes += namespace.len() + name.len() + resource.len();
+            bytes <= Self::BYTES_MAX
+        });
+        let omitted = count - pods.len();
+        (count > 0).then_some(Self { pods, omitted })
+    }
 }
 
 impl NodeAnnouncement {

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use engenho_engine::apimachinery::quantity::Quantity;
 use engenho_engine::apimachinery::quantity::amounts::{self, Amounts};
-use engenho_engine::kubelet::NodeStatusReport;
+use engenho_engine::kubelet::{KubeletHandle, NodeStatusReport};
 use engenho_engine::podspec::{NodeSettings, allocatable_changes};
-use engenho_member::announce::KubeletReport;
+use engenho_member::announce::{KubeletReport, StaticPodReferences};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -38,7 +38,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
         let now = facts.borrow_and_update().clone();
         is_starting &= now.not_ready.is_some();
         let settings = kubelet.settings();
-        announce(deps, report(&now, &settings, is_starting, port, deps.content.summary()));
+        announce(deps, report(&now, kubelet, is_starting, port, deps.content.summary()));
         let (status, own) = (status(&now, &settings), allocatable(&now, &settings));
         let seen = node.borrow_and_update().clone();
         let seen = seen.unwrap_or_default();
@@ -86,7 +86,7 @@ pub(super) async fn report_status(deps: &KubeletDeps, running: &RunningKubelet) 
 
 fn report(
     facts: &NodeStatusReport,
-    settings: &NodeSettings,
+    kubelet: &KubeletHandle,
     starting: bool,
     port: u16,
     images: Vec<(String, u64)>,
@@ -100,7 +100,8 @@ fn report(
         runtime: facts.runtime_version.clone(),
         port,
         images,
-        kubernetes: Some(settings.features.version().minor()),
+        kubernetes: Some(kubelet.settings().features.version().minor()),
+        static_pod_references: StaticPodReferences::new(kubelet.static_pod_references()),
     }
 }
 

@@ -1,12 +1,17 @@
 //! The effects of a Kubernetes upgrade on a cluster and on its stored objects. Pure.
 
+use engenho_admin::kubernetes::ObjectChange;
 use engenho_apimachinery::json::{items, text, texts};
 use engenho_catalog::{Catalog, Resource};
 use engenho_features::{Feature, Features};
+use engenho_member::announce::KubeletReport;
 use engenho_member::settings::ClusterSettings;
 use engenho_validation::Validator;
 use engenho_warnings::Warner;
 use serde_json::Value;
+
+/// Start of the message for an error in a pod template.
+pub const PODS_REFUSED: &str = "will have its new pods refused";
 
 /// Returns the changes to the served kinds and to the operator's feature gates.
 pub fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
@@ -38,6 +43,35 @@ pub fn on_cluster(old: &ClusterSettings, new: &ClusterSettings) -> Vec<String> {
     changes
 }
 
+/// Returns the changes for the static pods of a node with this kubelet.
+pub fn on_static_pods(new: Features, node: &str, kubelet: KubeletReport) -> Vec<ObjectChange> {
+    if !new.enabled(Feature::PreventStaticPodAPIReferences) {
+        return Vec::new();
+    }
+    let references = kubelet.static_pod_references.unwrap_or_default();
+    let mut changes = Vec::new();
+    for (namespace, name, resource) in references.pods {
+        changes.push(ObjectChange {
+            kind: "Pod".to_owned(),
+            namespace,
+            name,
+            message: format!("will be stopped: static pods may not reference {resource}; edit its manifest on {node}"),
+        });
+    }
+    let message = match references.omitted {
+        0 if kubelet.kubernetes.is_some() && !kubelet.starting => return changes,
+        0 => "has not reported its static pods: any that reference API objects will be stopped".to_owned(),
+        count => format!("will stop {count} more of its static pods, which reference API objects: see its log"),
+    };
+    changes.push(ObjectChange {
+        kind: "Node".to_owned(),
+        namespace: String::new(),
+        name: node.to_owned(),
+        message,
+    });
+    changes
+}
+
 /// Returns the errors and warnings that only the new version has for a stored object.
 pub fn on_object(old: Features, new: Features, resource: &Resource, object: &Value) -> Vec<String> {
     let mut found = objections(new, resource, object);
@@ -52,11 +86,13 @@ fn objections(features: Features, resource: &Resource, object: &Value) -> Vec<St
     let (group, version, plural) = (&*resource.group, &*resource.version, &*resource.plural);
     let errors = Validator::new(features).create(group, version, plural, object);
     let warnings = Warner::new(features).create(group, version, plural, object);
-    let mut all = Vec::from_iter(
-        errors
-            .iter()
-            .map(|error| format!("could not be created again: {}: {}", error.field, error.message)),
-    );
+    let mut all = Vec::from_iter(errors.iter().map(|error| {
+        let effect = match error.field.contains("template.spec.") {
+            true => PODS_REFUSED,
+            false => "could not be created again",
+        };
+        format!("{effect}: {}: {}", error.field, error.message)
+    }));
     all.extend(warnings.iter().map(|warning| format!("gets a warning: {warning}")));
     if group == "rbac.authorization.k8s.io"
         && features.enabled(Feature::AuthorizePodWebsocketUpgradeCreatePermission)
@@ -92,9 +128,67 @@ fn grants(role: &Value, verb: &str, subresource: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use engenho_features::KubernetesVersion;
+    use engenho_member::announce::StaticPodReferences;
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn static_pods_with_api_references_are_listed_or_counted() {
+        let new = Features::for_version(KubernetesVersion::V1_36);
+        let pod = ("default".to_owned(), "web-n1".to_owned(), "secrets".to_owned());
+        let kubelet = |count: usize| KubeletReport {
+            kubernetes: Some(34),
+            static_pod_references: StaticPodReferences::new(vec![pod.clone(); count]),
+            ..KubeletReport::default()
+        };
+        for (report, count, last) in [
+            (kubelet(1), 1, "may not reference secrets"),
+            (kubelet(30), 26, "will stop 5 more"),
+            (KubeletReport::default(), 1, "has not reported"),
+        ] {
+            let changes = on_static_pods(new, "n1", report);
+            assert_eq!(changes.len(), count);
+            assert!(changes[count - 1].message.contains(last), "{changes:?}");
+        }
+        assert!(on_static_pods(new, "n1", kubelet(0)).is_empty());
+        let allowed = new.with(Feature::PreventStaticPodAPIReferences, false);
+        assert!(on_static_pods(allowed, "n1", kubelet(1)).is_empty());
+    }
+
+    #[test]
+    fn templates_whose_pods_would_be_refused_are_listed() {
+        let new = Features::for_version(KubernetesVersion::V1_36);
+        let policy = json!({"resourceName": "cpu", "restartPolicy": "RestartContainer"});
+        let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {
+            "containers": [{"name": "main", "image": "a"}],
+            "initContainers": [{"name": "init", "image": "a", "resizePolicy": [policy]}],
+            "hostAliases": [{"ip": "::ffff:192.0.2.1"}],
+            "dnsConfig": {"nameservers": ["192.0.2.01"]},
+        }});
+        let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": template});
+        let cron = json!({"schedule": "* * * * *", "jobTemplate": {"spec": {"template": template}}});
+        let controller = json!({"selector": {"a": "b"}, "template": template});
+        for (group, plural, spec) in [
+            ("", "replicationcontrollers", &controller),
+            ("apps", "daemonsets", &spec),
+            ("apps", "deployments", &spec),
+            ("apps", "replicasets", &spec),
+            ("apps", "statefulsets", &spec),
+            ("batch", "cronjobs", &cron),
+            ("batch", "jobs", &spec),
+        ] {
+            let resource = Catalog::builtin().resource(group, "v1", plural).unwrap();
+            let object = json!({"metadata": {"name": "a"}, "spec": spec});
+            let found = on_object(Features::default(), new, resource, &object);
+            for field in ["resizePolicy", "hostAliases", "nameservers"] {
+                let is_listed = found
+                    .iter()
+                    .any(|message| message.starts_with(PODS_REFUSED) && message.contains(field));
+                assert!(is_listed, "{plural} {field}: {found:?}");
+            }
+        }
+    }
 
     #[test]
     fn role_is_listed_only_if_it_loses_exec() {

@@ -9,6 +9,7 @@ use engenho_apiserver::{ApiServer, Status};
 use engenho_catalog::Catalog;
 use engenho_features::Features;
 use engenho_host::failure::refused;
+use engenho_member::announce::NodeAnnouncement;
 use engenho_member::api::{LocalApi, member_name};
 use engenho_member::kubernetes;
 use engenho_member::settings::{ClusterSettings, parse_version};
@@ -64,6 +65,9 @@ pub fn upgrade<'a>(
         report.changes = impact::on_cluster(&old, &new);
         let scanning = tokio::task::spawn_blocking(move || scan(&server, old.features, new.features));
         (report.objects, report.objects_omitted) = scanning.await??;
+        report.objects = [static_pods(member, new.features), report.objects].concat();
+        report.objects_omitted += report.objects.len().saturating_sub(LISTED_MAX);
+        report.objects.truncate(LISTED_MAX);
         if !request.dry_run {
             snapshots
                 .save_automatic()
@@ -80,10 +84,26 @@ pub fn upgrade<'a>(
     })
 }
 
-/// Returns the changes for the stored objects of built-in kinds, and the number of those that are not listed. Blocks.
+/// Returns the changes for static pods, according to each member's last announcement.
+fn static_pods(member: &Member, new: Features) -> Vec<ObjectChange> {
+    let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+    let mut changes = Vec::new();
+    for (id, admitted) in view.chain().admitted() {
+        if let Some(kubelet) = peers
+            .get(id)
+            .and_then(|peer| NodeAnnouncement::of(&peer.announcement).agent)
+        {
+            changes.extend(impact::on_static_pods(new, &admitted.name, kubelet));
+        }
+    }
+    changes
+}
+
+/// Returns the changes for the stored objects of built-in kinds, and the number of those that are not listed. Templates
+/// whose pods are refused come first. Blocks.
 fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectChange>, usize)> {
     let (loopback, mut scanned) = (server.loopback(), BTreeSet::new());
-    let (mut listed, mut omitted) = (Vec::new(), 0);
+    let (mut templates, mut others, mut omitted) = (Vec::new(), Vec::new(), 0);
     for resource in Catalog::for_version(old.version()).resources() {
         let prefix = resource.storage_prefix();
         let is_stored_form =
@@ -96,6 +116,10 @@ fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectC
         for object in loopback.list(&prefix).map_err(unreadable)? {
             let object = object.map_err(unreadable)?;
             for message in impact::on_object(old, new, resource, &object) {
+                let listed = match message.starts_with(impact::PODS_REFUSED) {
+                    true => &mut templates,
+                    false => &mut others,
+                };
                 if listed.len() == LISTED_MAX {
                     omitted += 1;
                     continue;
@@ -109,5 +133,6 @@ fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectC
             }
         }
     }
-    Ok((listed, omitted))
+    templates.append(&mut others);
+    Ok((templates, omitted))
 }

@@ -1,5 +1,7 @@
 //! References from a static pod to API objects (`PreventStaticPodAPIReferences`).
 
+use engenho_podspec::is_static;
+use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 
 /// Volume types that need an API object, with upstream's name for it.
@@ -32,6 +34,12 @@ pub(super) fn first(spec: &Value) -> Option<&'static str> {
         .into_iter()
         .find_map(|(is_used, resource)| is_used.then_some(resource));
     found.or_else(|| items(&spec["volumes"]).find_map(of_volume))
+}
+
+/// Like [`first`], for a decoded pod. Returns `None` if it is not static.
+pub(crate) fn of_static_pod(pod: &Pod) -> Option<&'static str> {
+    let spec = pod.spec.as_ref().filter(|_| is_static(pod))?;
+    first(&serde_json::to_value(spec).ok()?)
 }
 
 fn of_volume(volume: &Value) -> Option<&'static str> {

@@ -161,7 +161,10 @@ mod tests {
     #[test]
     fn api_references_are_refused_from_1_36() {
         let text = format!("{MANIFEST}  serviceAccountName: a\n");
-        assert!(read(text.as_bytes(), "n", Features::default()).is_ok());
+        let mut pod = read(text.as_bytes(), "n", Features::default()).unwrap();
+        assert_eq!(api_references::of_static_pod(&pod), Some("serviceaccounts"));
+        pod.metadata.annotations = None;
+        assert_eq!(api_references::of_static_pod(&pod), None);
         let error = read(text.as_bytes(), "n", Features::for_version(KubernetesVersion::V1_36)).unwrap_err();
         assert_eq!(error.to_string(), "static pods may not reference serviceaccounts");
     }

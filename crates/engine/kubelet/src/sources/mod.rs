@@ -6,4 +6,5 @@ mod files;
 mod manifest;
 
 pub(crate) use self::api::ApiSource;
+pub(crate) use self::api_references::of_static_pod as static_pod_reference;
 pub(crate) use self::files::FileSource;
