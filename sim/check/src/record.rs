@@ -511,6 +511,8 @@ pub struct Record {
     pub seed: u64,
     /// The Kubernetes minor version of the last acknowledged upgrade.
     pub upgraded_to: Option<u32>,
+    /// The Kubernetes minor version that the plan must reach, if it has an upgrade.
+    pub planned_version: Option<u32>,
     /// Kubernetes versions at the end, by machine.
     pub final_versions: BTreeMap<u16, FinalVersion>,
     /// Single-key operations.

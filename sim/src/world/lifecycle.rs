@@ -104,7 +104,7 @@ pub async fn upgrade_kubernetes(recorder: &Recorder, member: &Member) -> anyhow:
     Ok(())
 }
 
-/// Records the member's Kubernetes version at the end of the run.
+/// Records the member's Kubernetes version at the end of the run, and the one that the plan must reach.
 pub fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: &LocalApi) {
     let end = FinalVersion {
         at: recorder.stamp(),
@@ -112,6 +112,9 @@ pub fn record_version(host: &Host, recorder: &Recorder, member: &Member, local: 
         served: local.minor_version(),
     };
     recorder.add(|record| {
+        if host.lifecycle.upgrades_kubernetes {
+            record.planned_version = KubernetesVersion::SERVED.last().map(|newest| newest.minor());
+        }
         record.final_versions.insert(host.number, end);
     });
 }

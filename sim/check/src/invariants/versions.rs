@@ -1,5 +1,5 @@
-//! Kubernetes versions: an acknowledged upgrade is never lost, and every API server ends at its chain's version. See
-//! docs/UPGRADES.md.
+//! Kubernetes versions: a planned upgrade happens, an acknowledged one is never lost, and every API server ends at its
+//! chain's version. See docs/UPGRADES.md.
 
 use super::Violation;
 use crate::history::History;
@@ -8,8 +8,9 @@ use crate::history::History;
 pub const NAME: &str = "versions: every member ends at the cluster's Kubernetes version";
 
 pub(super) fn check(history: &History<'_>) -> Result<(), Violation> {
+    let required = history.record.upgraded_to.or(history.record.planned_version);
     for (machine, end) in &history.record.final_versions {
-        let expected = history.record.upgraded_to.unwrap_or(end.recorded);
+        let expected = required.unwrap_or(end.recorded);
         for (part, version) in [("chain", Some(end.recorded)), ("API server", end.served)] {
             if let Some(version) = version.filter(|version| *version != expected) {
                 let message = format!("the {part} of machine {machine} is at 1.{version}, not 1.{expected}");
@@ -25,6 +26,14 @@ mod tests {
     use super::*;
     use crate::record::{FinalVersion, Timestamp};
     use crate::testing::{assert_only, valid_record};
+
+    #[test]
+    fn planned_upgrade_that_never_happened_is_detected() {
+        let mut record = valid_record();
+        record.planned_version = Some(36);
+        record.final_versions.entry(0).or_default().recorded = 34;
+        assert_only(&record, NAME);
+    }
 
     #[test]
     fn lost_upgrade_and_stale_api_server_are_detected() {
