@@ -194,6 +194,16 @@ mod tests {
             (NEW, "Teleport=true", "unrecognized feature gate: Teleport"),
             (NEW, "ImageMaximumGCAge=false", "locked to true"),
             (NEW, "CBORServingAndStorage=true", "cannot switch"),
+            (NEW, "AllowServiceExternalIPs=false", "cannot switch"),
+            (NEW, "StaleControllerConsistencyDaemonSet=false", "cannot switch"),
+            (NEW, "StaleControllerConsistencyJob=false", "cannot switch"),
+            (NEW, "StaleControllerConsistencyReplicaSet=false", "cannot switch"),
+            (NEW, "StaleControllerConsistencyStatefulSet=false", "cannot switch"),
+            (
+                KubernetesVersion::V1_34,
+                "AllowServiceExternalIPs=false",
+                "cannot switch",
+            ),
             (NEW, "ContainerRestartRules=false", "disabled: [ContainerRestartRules]"),
             (
                 KubernetesVersion::V1_34,
