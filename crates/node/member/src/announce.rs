@@ -1,6 +1,8 @@
 //! Re-exports of the announcement's types, which `engenho-announce` defines.
 
-pub use engenho_announce::{ContractReport, KubeletReport, NodeAnnouncement, OwnAddresses, PodKey, TrafficReport};
+pub use engenho_announce::{
+    ContractReport, KubeletReport, NodeAnnouncement, OwnAddresses, PodKey, StaticPodReferences, TrafficReport,
+};
 
 #[allow(deprecated)]
 pub use crate::compat::{AgentReport, Extra, Own};
