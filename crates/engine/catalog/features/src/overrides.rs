@@ -8,7 +8,8 @@ use crate::gate::Features;
 use crate::table::Feature;
 use crate::version::KubernetesVersion;
 
-/// The gates that engenho honours in both positions, in every version that has them unlocked.
+/// The gates that engenho honours in both positions, in every version that has them unlocked, but see
+/// [`NEED_ROLES_OF_1_36`].
 const SWITCHABLE: &[Feature] = &[
     Feature::AuthorizePodWebsocketUpgradeCreatePermission,
     Feature::CRDObservedGenerationTracking,
@@ -49,6 +50,9 @@ const SWITCHABLE: &[Feature] = &[
     Feature::StrictIPCIDRValidation,
 ];
 
+/// The gates whose controllers need permissions that the bootstrap roles have only from 1.36.
+const NEED_ROLES_OF_1_36: &[Feature] = &[Feature::DRADeviceTaints, Feature::DRAExtendedResource];
+
 /// Upstream's dependencies between unlocked gates that can be on: the first of a pair needs the second.
 const DEPENDENCIES: &[(Feature, Feature)] = &[
     (Feature::ExtendWebSocketsToKubelet, Feature::NodeDeclaredFeatures),
@@ -87,6 +91,8 @@ pub enum GateError {
     NotSwitchable(Feature, bool, KubernetesVersion),
     #[error("{0} is enabled, but depends on features that are disabled: [{1}]")]
     Dependency(Feature, Feature),
+    #[error("feature gate {0} needs Kubernetes 1.36 or later: the bootstrap roles of {1} lack its permissions")]
+    MissingRoles(Feature, KubernetesVersion),
 }
 
 /// Feature gates with the values that a user gave them.
@@ -153,6 +159,9 @@ fn check(feature: Feature, enabled: bool, version: KubernetesVersion) -> Result<
         None => Err(GateError::NotInVersion(feature, version)),
         Some(spec) if spec.default == enabled => Ok(()),
         Some(spec) if spec.locked => Err(GateError::Locked(feature, spec.default, version)),
+        Some(_) if version < KubernetesVersion::V1_36 && NEED_ROLES_OF_1_36.contains(&feature) => {
+            Err(GateError::MissingRoles(feature, version))
+        }
         Some(_) if SWITCHABLE.contains(&feature) => Ok(()),
         Some(spec) => Err(GateError::NotSwitchable(feature, spec.default, version)),
     }
@@ -191,6 +200,16 @@ mod tests {
         };
         for (version, text, expected) in [
             (NEW, "EnvFiles", "not of the form"),
+            (
+                KubernetesVersion::V1_34,
+                "DRADeviceTaints=true",
+                "needs Kubernetes 1.36",
+            ),
+            (
+                KubernetesVersion::V1_34,
+                "DRAExtendedResource=true",
+                "needs Kubernetes 1.36",
+            ),
             (NEW, "Teleport=true", "unrecognized feature gate: Teleport"),
             (NEW, "ImageMaximumGCAge=false", "locked to true"),
             (NEW, "CBORServingAndStorage=true", "cannot switch"),
