@@ -12,6 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::Scheduler;
 use super::claims::Written;
+use super::slots::Slot;
 
 /// Timeout for volume binding (upstream's `bindTimeoutSeconds`).
 const BIND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -19,6 +20,7 @@ const BIND_TIMEOUT: Duration = Duration::from_secs(600);
 /// The input of a binding cycle.
 pub(super) struct BindingCycle {
     pub placement: Placement,
+    pub slot: Slot,
     pub extended: Option<Box<ExtendedClaim>>,
     /// Cancelled if the pod is preempted during PreBind. `None` if PreBind has no work.
     pub preempted: Option<CancellationToken>,
@@ -123,8 +125,9 @@ impl Scheduler {
         let mut written = Written::new();
         let mut result = Ok(());
         if cycle.placement.volumes != Volumes::default() {
-            let bound = Box::pin(self.bind_volumes(key, &cycle.placement));
+            let bound = Box::pin(self.bind_volumes(key, &cycle.placement, &mut cycle.slot));
             result = preempted.run_until_cancelled(bound).await.unwrap_or(Ok(()));
+            cycle.slot.reacquire().await;
         }
         // Writes to claims are never interrupted, because `written` must record each one.
         if result.is_ok() && !preempted.is_cancelled() {
@@ -132,8 +135,9 @@ impl Scheduler {
         }
         self.settle_claims(&cycle.placement.claims, &written).await;
         if result.is_ok() {
-            let ready = self.await_binding_conditions(pod, &cycle.placement, cycle.binding_timeout_ms);
+            let ready = self.await_binding_conditions(pod, &cycle.placement, cycle.binding_timeout_ms, &mut cycle.slot);
             result = preempted.run_until_cancelled(ready).await.unwrap_or(Ok(()));
+            cycle.slot.reacquire().await;
         }
         self.pre_binds
             .lock()
@@ -177,7 +181,7 @@ impl Scheduler {
 
     /// VolumeBinding's PreBind: pre-binds PVs, sets the selected node on PVCs to provision, and waits until all PVCs
     /// are bound.
-    async fn bind_volumes(&self, pod: &Key, placement: &Placement) -> Result<(), ControlError> {
+    async fn bind_volumes(&self, pod: &Key, placement: &Placement, slot: &mut Slot) -> Result<(), ControlError> {
         let Volumes { bind, provision } = &placement.volumes;
         for (volume, claim) in bind {
             self.set_claim_ref(volume, &Key::new(&pod.namespace, claim)).await?;
@@ -187,6 +191,7 @@ impl Scheduler {
             let claim = Key::new(&pod.namespace, claim);
             self.objects.merge::<PersistentVolumeClaim>(&claim, "", &patch).await?;
         }
+        slot.release();
         let mut changes = self.claims.subscribe();
         let bound = async {
             // Sync first. Otherwise a stale PVC would look as if the provisioner had removed its selected node.

@@ -10,6 +10,7 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::resource::v1::ResourceClaim;
 use serde_json::json;
 
+use super::slots::Slot;
 use super::{Scheduler, State, hash, split};
 
 /// Maximum number of attempts to update a claim on conflict.
@@ -113,6 +114,7 @@ impl Scheduler {
         pod: &Pod,
         placement: &Placement,
         timeout_ms: u64,
+        slot: &mut Slot,
     ) -> Result<(), ControlError> {
         let must_wait = placement
             .claims
@@ -123,6 +125,7 @@ impl Scheduler {
         }
         let message = format!("waiting for binding conditions for device on node {}", placement.node);
         self.recorder.normal(pod, "BindingConditionsPending", message);
+        slot.release();
         let mut changes = self.device_claims.subscribe();
         self.context.cache.wait_for_sync().await?;
         let started = tokio::time::Instant::now();

@@ -8,6 +8,7 @@ mod claims;
 mod event_handlers;
 mod extended;
 mod failure;
+mod slots;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,17 +25,17 @@ use engenho_scheduler::{
 use foundation::task;
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, watch};
+use tokio::sync::{Notify, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
+
+use self::slots::{IN_FLIGHT_MAX, Slot};
 
 /// Event source and field manager.
 const NAME: &str = "default-scheduler";
 /// The user that the scheduler acts as.
 const USER: &str = "system:kube-scheduler";
-/// Maximum number of concurrent bindings and failure handlers. More would only queue behind the Raft log.
-const IN_FLIGHT_MAX: usize = 256;
 /// Number of scheduling cycles after which the loop yields to other tasks. Each step of every write may wait for them.
 const YIELD_AFTER_CYCLES: usize = 32;
 /// Longest sleep while the queue is empty.
@@ -197,19 +198,18 @@ impl Scheduler {
         }
         self.context.health_registry().succeeded(NAME);
         let mut in_flight = JoinSet::new();
+        let slots = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
         let mut decisions = 0_usize;
         loop {
             while in_flight.try_join_next().is_some() {}
-            if in_flight.len() >= IN_FLIGHT_MAX {
-                in_flight.join_next().await;
-                continue;
-            }
+            let slot = Slot::acquire(&slots).await;
             let now = self.context.now_unix_ms();
             let (pod, next_ms) = {
                 let mut state = self.state.lock();
                 (state.pop(&self.config, now), state.queue.next_ms())
             };
             let Some(pod) = pod else {
+                drop(slot);
                 let wait = next_ms.map_or(IDLE, |at| Duration::from_millis(at.saturating_sub(now).max(1)));
                 let _ = tokio::time::timeout(wait.min(IDLE), self.wake.notified()).await;
                 continue;
@@ -217,7 +217,7 @@ impl Scheduler {
             if self.context.deps.store.consensus.status().term > self.context.deps.term {
                 return tracing::debug!(term = self.context.deps.term, "leader term ended; stopping scheduler");
             }
-            self.schedule_one(&pod, now, &mut in_flight);
+            self.schedule_one(&pod, now, slot, &mut in_flight);
             decisions += 1;
             if decisions.is_multiple_of(YIELD_AFTER_CYCLES) {
                 tokio::task::yield_now().await;
@@ -226,7 +226,7 @@ impl Scheduler {
     }
 
     /// Runs one scheduling cycle, then spawns the binding cycle or the failure handler.
-    fn schedule_one(self: &Arc<Self>, pod: &Arc<Pod>, now_unix_ms: u64, in_flight: &mut JoinSet<()>) {
+    fn schedule_one(self: &Arc<Self>, pod: &Arc<Pod>, now_unix_ms: u64, slot: Slot, in_flight: &mut JoinSet<()>) {
         let wanted = pod.spec.as_ref().and_then(|spec| spec.scheduler_name.as_deref());
         let Some(profile) = self.config.profile(wanted) else {
             return;
@@ -269,6 +269,7 @@ impl Scheduler {
                     preempted: self.enter_pre_bind(&pod, &placement),
                     binding_timeout_ms: profile.args.binding_timeout_ms,
                     placement,
+                    slot,
                 };
                 drop(state);
                 let binding = async move { this.bind(&pod, cycle).await };
@@ -284,7 +285,10 @@ impl Scheduler {
                     engenho_scheduler::Nominated::Unchanged => {}
                 }
                 drop(state);
-                let handler = async move { this.handle_failure(&pod, refusal).await };
+                let handler = async move {
+                    this.handle_failure(&pod, refusal).await;
+                    drop(slot);
+                };
                 task::isolated("scheduling failure handler", handler.instrument(span)).spawn_in(in_flight);
             }
         }
