@@ -6,6 +6,8 @@ global:
 - FlowSchema
 - IngressClass
 - IPAddress
+- MutatingAdmissionPolicy
+- MutatingAdmissionPolicyBinding
 - MutatingWebhookConfiguration
 - PriorityClass
 - PriorityLevelConfiguration
