@@ -11,7 +11,7 @@ use engenho_harness::images::{TestImage, TestRegistry};
 use engenho_harness::{MemberProcess, NetnsTestbed, StatusReport};
 use tokio::process::{Child, Command};
 
-use super::{Plan, Suite, debian};
+use super::{Plan, Suite, debian, upgrade};
 
 /// Number of members.
 pub const HOSTS: u8 = 3;
@@ -52,7 +52,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts the registry, the resolver and the members. Must be called in the network namespace outside the hosts.
+    /// Starts the registry, the resolver and the members, and upgrades those of a previous release. Must be called in
+    /// the network namespace outside the hosts.
     pub async fn start(
         plan: &Plan<'_>,
         ground: &NetnsTestbed,
@@ -78,9 +79,15 @@ impl Cluster {
             let mut member = MemberProcess::new(&binary, root, &host.name);
             member.runtime = "embedded".to_owned();
             member.flags = vec!["--registries".to_owned(), registries.to_string_lossy().into_owned()];
-            member
-                .flags
-                .push(format!("--kubernetes-version={}", plan.args.kubernetes_version));
+            if let Some(previous) = plan.previous {
+                // An upgrade replaces the file, so each member needs its own.
+                member.binary = root.join(format!("engenho-{}", host.name));
+                fs::copy(previous, &member.binary)?;
+            } else {
+                member
+                    .flags
+                    .push(format!("--kubernetes-version={}", plan.args.kubernetes_version));
+            }
             if plan.args.pod_encryption {
                 member.flags.extend(["--pod-encryption", "on"].map(str::to_owned));
             }
@@ -112,6 +119,16 @@ impl Cluster {
         match plan.args.through {
             EntryPoint::Node => ground.join_with(first, others, &["--node"]).await?,
             EntryPoint::Leader | EntryPoint::Worker => ground.join(first, others).await?,
+        }
+        if plan.previous.is_some() {
+            let image = format!("registry.k8s.io/pause:{}", plan.version.pause);
+            Box::pin(upgrade::perform(
+                &members,
+                &binary,
+                plan.args.kubernetes_version,
+                &image,
+            ))
+            .await?;
         }
         Ok(Self {
             members,

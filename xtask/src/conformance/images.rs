@@ -9,6 +9,7 @@ use engenho_harness::images::{ImageBuilder, TestImage, test_server};
 
 use super::debian;
 use super::rootfs::Rootfs;
+use super::versions::SuiteVersion;
 
 const PASSWD: &str = "root:x:0:0:root:/root:/bin/sh
 daemon:x:1:1:daemon:/usr/sbin:/bin/false
@@ -59,7 +60,12 @@ http { access_log /var/log/nginx/access.log; server { listen 80; root /usr/share
 ";
 
 /// Builds all images, each with its name below `registry.k8s.io`.
-pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<Vec<(String, TestImage)>> {
+pub fn build(
+    tags: &SuiteVersion,
+    programs: &Path,
+    debian: &Path,
+    scratch: &Path,
+) -> anyhow::Result<Vec<(String, TestImage)>> {
     let stand_in = test_server(scratch)?;
     let from = Sources {
         programs,
@@ -71,51 +77,73 @@ pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<V
     let e2e = |name: &str| format!("e2e-test-images/{name}");
 
     let pause = ImageBuilder::new().file("pause", 0o755, std::fs::read(&stand_in)?);
-    add("pause:3.10.1", pause.entrypoint(&["/pause"]).user("65535:65535"));
+    add(
+        &format!("pause:{}", tags.pause),
+        pause.entrypoint(&["/pause"]).user("65535:65535"),
+    );
     add(&e2e("busybox:1.37.0-1"), from.busybox()?.image.cmd(&["sh"]));
-    add(&e2e("nonroot:1.4"), from.bash()?.image.cmd(&["/bin/sh"]).user("1234"));
-    add(&e2e("jessie-dnsutils:1.7"), from.dnsutils()?.image.cmd(&["bash"]));
+    add(
+        &e2e(&format!("nonroot:{}", tags.nonroot)),
+        from.bash()?.image.cmd(&["/bin/sh"]).user("1234"),
+    );
+    add(&e2e(tags.dnsutils), from.dnsutils()?.image.cmd(&["bash"]));
 
     let mut root = from.distribution()?;
     root.copy(&stand_in, "usr/bin/nnp", 0o6755)?;
-    add(&e2e("nonewprivs:1.3"), root.image.cmd(&["nnp"]));
+    add(
+        &e2e(&format!("nonewprivs:{}", tags.nonewprivs)),
+        root.image.cmd(&["nnp"]),
+    );
 
     let mut root = from.distribution()?;
     for program in ["usr/bin/ipcmk", "usr/bin/ipcs", "usr/bin/ipcrm"] {
         root.packaged(program, program)?;
     }
-    add(&e2e("ipc-utils:1.3"), root.image.cmd(&["/bin/sh"]));
+    add(
+        &e2e(&format!("ipc-utils:{}", tags.ipc_utils)),
+        root.image.cmd(&["/bin/sh"]),
+    );
 
     let mut root = from.distribution()?;
     root.packaged("usr/bin/etcd", "usr/local/bin/etcd")?;
-    add("etcd:3.6.4-0", root.image);
+    add(&format!("etcd:{}", tags.etcd), root.image);
 
     let mut root = from.distribution()?;
     root.packaged("usr/sbin/conntrack", "usr/sbin/conntrack")?;
-    add("build-image/distroless-iptables:v0.8.11", root.image);
+    add(
+        &format!("build-image/distroless-iptables:{}", tags.iptables),
+        root.image,
+    );
 
-    for version in ["2.4.38", "2.4.39"] {
+    for version in tags.httpd.iter().copied() {
         let image = from.httpd()?.env("HTTPD_VERSION", version);
-        add(&e2e(&format!("httpd:{version}-4")), image);
+        add(&e2e(&format!("httpd:{version}")), image);
     }
-    for version in ["1.14", "1.15"] {
+    for version in tags.nginx.iter().copied() {
         let image = from.nginx()?.env("NGINX_VERSION", version);
-        add(&e2e(&format!("nginx:{version}-4")), image);
+        add(&e2e(&format!("nginx:{version}")), image);
     }
 
     let tls = rcgen::generate_simple_self_signed(["localhost", "127.0.0.1", "::1"].map(String::from))?;
     let (certificate, key) = (tls.cert.pem(), tls.signing_key.serialize_pem());
     let agnhost = || from.agnhost(&certificate, &key);
-    add(&e2e("agnhost:2.56"), agnhost()?.cmd(&["pause"]));
+    for version in tags.agnhost.iter().copied() {
+        // The variable gives each tag its own image ID.
+        let image = agnhost()?.env("AGNHOST_VERSION", version);
+        add(&e2e(&format!("agnhost:{version}")), image.cmd(&["pause"]));
+    }
     for pet in ["kitten", "nautilus"] {
         let data = format!("{{\n  \"image\": \"{pet}.jpg\"\n}}\n");
         let image = agnhost()?.layer().file("data.json", 0o644, data);
-        add(&e2e(&format!("{pet}:1.7")), image.cmd(&["test-webserver"]));
+        add(&e2e(&format!("{pet}:{}", tags.pets)), image.cmd(&["test-webserver"]));
     }
 
     for (name, program) in [
         (e2e("sample-apiserver:1.29.2"), "sample-apiserver"),
-        (e2e("regression-issue-74839:1.4"), "regression-issue-74839"),
+        (
+            e2e(&format!("regression-issue-74839:{}", tags.regression)),
+            "regression-issue-74839",
+        ),
     ] {
         let mut root = from.distribution()?;
         from.program(&mut root, program)?;
@@ -125,7 +153,7 @@ pub fn build(programs: &Path, debian: &Path, scratch: &Path) -> anyhow::Result<V
     let mut root = from.distribution()?;
     root.copy(&stand_in, "hostpathplugin", 0o755)?;
     let image = root.image.entrypoint(&["/hostpathplugin"]);
-    add("sig-storage/hostpathplugin:v1.16.1", image);
+    add(&format!("sig-storage/hostpathplugin:{}", tags.hostpathplugin), image);
     Ok(images)
 }
 
@@ -196,6 +224,7 @@ impl Sources<'_> {
         let mut root = self.dnsutils()?;
         for (from, path) in [
             ("usr/bin/curl", "usr/bin/curl"),
+            ("usr/bin/ipcs", "usr/bin/ipcs"),
             ("usr/bin/iperf", "usr/bin/iperf"),
             ("bin/nc.openbsd", "usr/bin/nc"),
             ("bin/ip", "sbin/ip"),

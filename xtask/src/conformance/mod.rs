@@ -6,6 +6,8 @@ mod images;
 mod report;
 mod rootfs;
 mod suite;
+mod upgrade;
+mod versions;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -18,6 +20,7 @@ use engenho_harness::images::TestImage;
 use self::cluster::{Cluster, EntryPoint};
 use self::report::Report;
 use self::suite::{Ginkgo, Suite};
+use self::versions::SuiteVersion;
 
 /// Programs that must be in the folder given with `--programs`.
 const PROGRAMS: [&str; 6] = [
@@ -37,11 +40,14 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     programs: PathBuf,
     /// Kubernetes version of the cluster, which must be that of the programs
-    #[arg(long, value_name = "VERSION", default_value = "1.34")]
+    #[arg(long, value_name = "VERSION", default_value_t = KubernetesVersion::DEFAULT)]
     kubernetes_version: KubernetesVersion,
     /// engenho binary to test [default: build with the `dev` profile]
     #[arg(long, value_name = "FILE")]
     binary: Option<PathBuf>,
+    /// Create the cluster with this binary of a previous release, and upgrade it under load before the tests
+    #[arg(long, value_name = "FILE")]
+    previous: Option<PathBuf>,
     /// Test suite to run
     #[arg(long, value_enum, default_value_t = Suite::Conformance)]
     suite: Suite,
@@ -81,6 +87,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         programs.display(),
         missing.join(", ")
     );
+    let version = SuiteVersion::of(args.kubernetes_version)?;
+    let previous = args.previous.as_deref().map(existing).transpose()?;
     let binary = match &args.binary {
         Some(path) => existing(path)?,
         None => crate::bench::build("dev")?,
@@ -91,7 +99,15 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
 
     let ginkgo = Ginkgo::new(&programs, &out)?;
-    let mut tests = args.suite.select(ginkgo.list()?);
+    let all = ginkgo.list()?;
+    let found = Suite::Conformance.select(all.clone()).len();
+    ensure!(
+        found == version.conformance_tests,
+        "e2e.test has {found} conformance tests, but Kubernetes {} has {}; check --kubernetes-version",
+        args.kubernetes_version,
+        version.conformance_tests
+    );
+    let mut tests = args.suite.select(all);
     tests.retain(|name| args.focus.as_ref().is_none_or(|focus| focus.is_match(name)));
     tests.retain(|name| !args.skip.as_ref().is_some_and(|skip| skip.is_match(name)));
     ensure!(!tests.is_empty(), "no test of the suite matches --focus and --skip");
@@ -103,6 +119,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let plan = Plan {
         args: &args,
         binary: &binary,
+        previous: previous.as_deref(),
+        version,
         programs: &programs,
         debian: &debian,
         root: &root,
@@ -120,6 +138,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 struct Plan<'a> {
     args: &'a Args,
     binary: &'a Path,
+    previous: Option<&'a Path>,
+    version: SuiteVersion,
     programs: &'a Path,
     /// The unpacked Debian packages.
     debian: &'a Path,
@@ -130,7 +150,7 @@ struct Plan<'a> {
 
 impl Plan<'_> {
     fn execute(&self, ground: &NetnsTestbed, ginkgo: &Ginkgo, tests: &[String]) -> anyhow::Result<Report> {
-        let images = images::build(self.programs, self.debian, self.root)?;
+        let images = images::build(&self.version, self.programs, self.debian, self.root)?;
         // The runtime's threads and their child processes inherit the network namespace of the creating thread.
         ground.outside().run(|| {
             tokio::runtime::Runtime::new()?.block_on(async {

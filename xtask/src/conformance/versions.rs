@@ -1,0 +1,77 @@
+//! What differs between the e2e suites of the Kubernetes versions.
+
+use anyhow::bail;
+use engenho_features::KubernetesVersion;
+
+/// The size of one version's suite, and its image tags from upstream's `test/utils/image/manifest.go`.
+pub struct SuiteVersion {
+    pub conformance_tests: usize,
+    pub agnhost: &'static [&'static str],
+    /// Name and tag.
+    pub dnsutils: &'static str,
+    pub etcd: &'static str,
+    pub hostpathplugin: &'static str,
+    pub httpd: &'static [&'static str],
+    pub ipc_utils: &'static str,
+    pub iptables: &'static str,
+    pub nginx: &'static [&'static str],
+    pub nonewprivs: &'static str,
+    pub nonroot: &'static str,
+    pub pause: &'static str,
+    /// kitten and nautilus.
+    pub pets: &'static str,
+    pub regression: &'static str,
+}
+
+impl SuiteVersion {
+    /// Returns the suite of a Kubernetes version.
+    pub fn of(version: KubernetesVersion) -> anyhow::Result<Self> {
+        Ok(match version.minor() {
+            34 => Self {
+                conformance_tests: 424,
+                agnhost: &["2.56"],
+                dnsutils: "jessie-dnsutils:1.7",
+                etcd: "3.6.4-0",
+                hostpathplugin: "v1.16.1",
+                httpd: &["2.4.38-4", "2.4.39-4"],
+                ipc_utils: "1.3",
+                iptables: "v0.8.11",
+                nginx: &["1.14-4", "1.15-4"],
+                nonewprivs: "1.3",
+                nonroot: "1.4",
+                pause: "3.10.1",
+                pets: "1.7",
+                regression: "1.4",
+            },
+            36 => Self {
+                conformance_tests: 446,
+                agnhost: &["2.55", "2.63.0"],
+                dnsutils: "glibc-dns-testing:2.0.0",
+                etcd: "3.6.8-0",
+                hostpathplugin: "v1.17.1",
+                httpd: &[],
+                ipc_utils: "1.4",
+                iptables: "v0.9.6",
+                nginx: &["1.15-4", "1.27-0"],
+                nonewprivs: "1.4",
+                nonroot: "1.5",
+                pause: "3.10.2",
+                pets: "1.8",
+                regression: "1.5",
+            },
+            _ => bail!("add Kubernetes {version} to {}", file!()),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_served_version_has_a_suite() {
+        for &version in KubernetesVersion::SERVED {
+            assert!(SuiteVersion::of(version).is_ok(), "{version}");
+        }
+    }
+}
