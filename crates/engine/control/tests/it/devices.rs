@@ -28,7 +28,14 @@ async fn cluster() -> (World, Term) {
 }
 
 async fn cluster_with(features: Features) -> (World, Term) {
-    let world = World::with_features(vec![member(1, Role::Voter), member(2, Role::Worker)], features);
+    cluster_in(World::with_features(
+        vec![member(1, Role::Voter), member(2, Role::Worker)],
+        features,
+    ))
+    .await
+}
+
+async fn cluster_in(world: World) -> (World, Term) {
     let running = start(&world, 1);
     world.settled(&running).await;
     world
@@ -330,6 +337,43 @@ async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
     let done = json!({"status": {"phase": "Succeeded"}});
     assert_eq!(world.send("PATCH", &format!("{PODS}/p/status"), done).await.0, 200);
     gone(&world, &claim).await;
+    running.stop().await;
+}
+
+#[tokio::test]
+async fn pods_that_wait_for_binding_conditions_do_not_stop_scheduling() {
+    let mut node = member(1, Role::Voter);
+    node.report.as_mut().unwrap().capacity.pods = 300;
+    let features = Features::for_version(KubernetesVersion::V1_36);
+    let (world, running) = cluster_in(World::with_features(vec![node], features)).await;
+    // 17 claims with 16 pods each: more than the scheduler's 256 slots.
+    let claims: Vec<String> = (0..17).map(|number| format!("c{number}")).collect();
+    let devices: Vec<Value> = claims
+        .iter()
+        .map(|name| json!({"name": name, "bindingConditions": ["Ready"], "bindingFailureConditions": ["Broken"]}))
+        .collect();
+    let pool = json!({"name": "n1", "generation": 1, "resourceSliceCount": 1});
+    let spec = json!({"driver": "gpu.test", "nodeName": "n1", "pool": pool, "devices": devices});
+    world
+        .create(&format!("{GROUP}/resourceslices"), object("ResourceSlice", "n1", spec))
+        .await;
+    for claim in &claims {
+        world.create(CLAIMS, object("ResourceClaim", claim, one_gpu())).await;
+        for number in 0..16_usize {
+            world
+                .create(PODS, pod(&format!("{claim}-{number}"), "resourceClaimName", claim))
+                .await;
+            let is_reserved = |found: &Value| found["status"]["reservedFor"][number].is_object();
+            wait(&world, "the reservation", &format!("{CLAIMS}/{claim}"), is_reserved).await;
+        }
+    }
+
+    let mut plain = pod("plain", "resourceClaimName", "");
+    plain["spec"]["resourceClaims"] = json!([]);
+    world.create(PODS, plain).await;
+    scheduled(&world, "plain").await;
+    let waiting = world.get(&format!("{PODS}/c0-0")).await.unwrap();
+    assert!(waiting["spec"]["nodeName"].is_null());
     running.stop().await;
 }
 
