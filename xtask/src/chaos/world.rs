@@ -59,6 +59,15 @@ pub struct World {
     names: std::cell::Cell<u32>,
 }
 
+fn highest_format_level(binary: &Path) -> anyhow::Result<u64> {
+    let output = std::process::Command::new(binary)
+        .args(["version", "-o", "json"])
+        .output()?;
+    let version = serde_json::from_slice::<Value>(&output.stdout).unwrap_or_default();
+    let level = version["formatLevels"]["max"].as_u64();
+    level.with_context(|| format!("{} reports no format levels", binary.display()))
+}
+
 impl World {
     /// Creates the machines. Nothing runs on them yet.
     pub fn new(
@@ -75,12 +84,15 @@ impl World {
             blake3::hash(root.as_os_str().as_encoded_bytes()).to_hex().as_str(),
         )?;
         fs::set_permissions(&key, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+        // A rollback needs a format level that the previous release supports.
+        let level = previous.map(highest_format_level).transpose()?;
         let mut machines = Vec::new();
         for (index, host) in testbed.hosts().iter().enumerate() {
             let mut machine = Machine::new(host, root, binary)?;
             let flags = &mut machine.member.flags;
             flags.push(format!("--kubelet-config={}", config.display()));
             flags.push(format!("--api-vip={API_VIP}"));
+            flags.extend(level.map(|level| format!("--format-level={level}")));
             flags.extend(layout.has_pool.then(|| format!("--lb-pool={POOL}")));
             flags.extend((index == layout.provider_at).then(|| format!("--key-provider=file:{}", key.display())));
             // The others keep the default of 12 hours.

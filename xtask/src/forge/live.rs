@@ -70,7 +70,7 @@ pub async fn download(kube_apiserver: &Path, etcd: &Path, root: &Path) -> anyhow
             )
             .await?;
     }
-    println!("forge: read the reference data from kube-apiserver {version}");
+    println!("forge: read the reference data from kube-apiserver {kubernetes}");
     upstream.stop().await?;
     Ok(kubernetes)
 }
