@@ -1,5 +1,6 @@
 //! Tests of ResourceQuota usage and status.
 
+use engenho_admission::quota::used;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
