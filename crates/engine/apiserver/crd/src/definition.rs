@@ -596,7 +596,7 @@ mod tests {
     fn nulls_are_pruned_from_a_body_but_not_from_an_applied_object() {
         let schema = serde_json::json!({"type": "object", "properties": {"spec": {"type": "object"}}});
         let version = serde_json::json!({"name": "v1", "schema": {"openAPIV3Schema": schema}});
-        let version = Version::compile(&Value::Null, &version);
+        let version = Version::compile(&Value::Null, &version, KubernetesVersion::V1_34);
         let mut object = serde_json::json!({"spec": null});
         version.decode_applied(&mut object, false).unwrap();
         assert_eq!(object.get("spec"), Some(&Value::Null));
