@@ -1,12 +1,13 @@
 //! Tests of certificate renewal and of rotation in a running TLS server.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use engenho_pki::{ClusterCa, IssuedCertificate, ServingCertificate, ServingNames, renewal_due, renewal_due_at_ms};
 use proptest::prelude::*;
 use rustls::crypto::ring::default_provider;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
+use rustls::time_provider::TimeProvider;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -33,16 +34,21 @@ fn renewal_is_due_at_two_thirds() {
     assert!(renewal_due(5, 5, 0, 5));
 }
 
-fn now_ms() -> u64 {
-    SystemTime::now()
-        .duration_since(UNIX_EPOCH)
-        .expect("after 1970")
-        .as_millis() as u64
+const START_MS: u64 = 1_800_000_000_000;
+
+/// The time at which a client verifies certificates, in milliseconds.
+#[derive(Debug)]
+struct FixedTime(u64);
+
+impl TimeProvider for FixedTime {
+    fn current_time(&self) -> Option<UnixTime> {
+        Some(UnixTime::since_unix_epoch(Duration::from_millis(self.0)))
+    }
 }
 
-fn leaf(ca: &ClusterCa, lifetime: Duration) -> IssuedCertificate {
+fn leaf(ca: &ClusterCa, lifetime: Duration, now_ms: u64) -> IssuedCertificate {
     let names = ServingNames::api_server("cluster.local", &[]).expect("names");
-    ca.issue_serving("engenho", &names, lifetime, now_ms()).expect("a leaf")
+    ca.issue_serving("engenho", &names, lifetime, now_ms).expect("a leaf")
 }
 
 async fn echo(listener: TcpListener, acceptor: TlsAcceptor) {
@@ -69,8 +75,8 @@ struct Fixture {
 }
 
 async fn fixture(lifetime: Duration) -> Fixture {
-    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("a CA");
-    let serving = Arc::new(ServingCertificate::new(&leaf(&ca, lifetime)).expect("usable"));
+    let ca = ClusterCa::generate("cluster-1", START_MS).expect("a CA");
+    let serving = Arc::new(ServingCertificate::new(&leaf(&ca, lifetime, START_MS)).expect("usable"));
     let mut config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
         .with_safe_default_protocol_versions()
         .expect("versions")
@@ -85,10 +91,10 @@ async fn fixture(lifetime: Duration) -> Fixture {
 }
 
 impl Fixture {
-    async fn connect(&self) -> std::io::Result<TlsStream<TcpStream>> {
+    async fn connect(&self, now_ms: u64) -> std::io::Result<TlsStream<TcpStream>> {
         let mut roots = RootCertStore::empty();
         roots.add(self.ca.certificate().clone()).expect("a root");
-        let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
+        let config = ClientConfig::builder_with_details(Arc::new(default_provider()), Arc::new(FixedTime(now_ms)))
             .with_safe_default_protocol_versions()
             .expect("versions")
             .with_root_certificates(roots)
@@ -118,26 +124,28 @@ fn peer_certificate(tls: &TlsStream<TcpStream>) -> Vec<u8> {
 async fn server_keeps_serving_across_certificate_rotations() {
     let lifetime = Duration::from_secs(3);
     let fixture = fixture(lifetime).await;
-    let first = leaf(&fixture.ca, lifetime);
+    let first = leaf(&fixture.ca, lifetime, START_MS);
     fixture.serving.replace(&first).expect("usable");
-    let mut open = fixture.connect().await.expect("connects");
+    let mut open = fixture.connect(START_MS).await.expect("connects");
     assert_eq!(peer_certificate(&open), first.certificate().to_vec());
+    let expired_ms = first.not_after_ms() + 1_000;
+    assert!(fixture.connect(expired_ms).await.is_err());
 
     // Rotate as a member does, until the first certificate has expired.
     let mut current = first.clone();
     let mut rotations = 0;
-    let deadline = Instant::now() + Duration::from_secs(20);
-    while now_ms() <= first.not_after_ms() {
-        assert!(Instant::now() < deadline, "the first certificate never expired");
-        if current.renewal_due(0, now_ms()) {
-            current = leaf(&fixture.ca, lifetime);
+    for now_ms in (START_MS..=expired_ms).step_by(100) {
+        if current.renewal_due(0, now_ms) {
+            current = leaf(&fixture.ca, lifetime, now_ms);
             fixture.serving.replace(&current).expect("usable");
             rotations += 1;
         }
-        let new = fixture.connect().await.expect("a new connection is served at any time");
+        let new = fixture
+            .connect(now_ms)
+            .await
+            .expect("a new connection is served at any time");
         assert_eq!(peer_certificate(&new), current.certificate().to_vec());
         ping(&mut open).await.expect("the open connection stays");
-        tokio::time::sleep(Duration::from_millis(100)).await;
     }
     assert!(rotations >= 1);
     ping(&mut open)
@@ -147,8 +155,8 @@ async fn server_keeps_serving_across_certificate_rotations() {
 
 #[test]
 fn certificate_with_a_mismatched_key_is_rejected() {
-    let ca = ClusterCa::generate("cluster-1", now_ms()).expect("a CA");
-    let (one, two) = (leaf(&ca, Duration::from_secs(60)), leaf(&ca, Duration::from_secs(60)));
+    let ca = ClusterCa::generate("cluster-1", START_MS).expect("a CA");
+    let [one, two] = [(); 2].map(|()| leaf(&ca, Duration::from_secs(60), START_MS));
     let mixed = format!("{}{}", one.certificate_pem(), *two.key_pem());
     assert!(IssuedCertificate::from_pem(&mixed).is_err());
 }
