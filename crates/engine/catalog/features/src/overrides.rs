@@ -93,6 +93,8 @@ pub enum GateError {
     Dependency(Feature, Feature),
     #[error("feature gate {0} needs Kubernetes 1.36 or later: the bootstrap roles of {1} lack its permissions")]
     MissingRoles(Feature, KubernetesVersion),
+    #[error("engenho cannot switch on the feature gate {0} in Kubernetes {1}, but it is on in {2}")]
+    OnInLaterVersion(Feature, KubernetesVersion, KubernetesVersion),
 }
 
 /// Feature gates with the values that a user gave them.
@@ -163,7 +165,16 @@ fn check(feature: Feature, enabled: bool, version: KubernetesVersion) -> Result<
             Err(GateError::MissingRoles(feature, version))
         }
         Some(_) if SWITCHABLE.contains(&feature) => Ok(()),
-        Some(spec) => Err(GateError::NotSwitchable(feature, spec.default, version)),
+        // Image volumes work in every version, whatever upstream's default.
+        Some(_) if enabled && feature == Feature::ImageVolume => Ok(()),
+        Some(spec) => {
+            let is_on_later =
+                |later: &KubernetesVersion| *later > version && Features::for_version(*later).enabled(feature);
+            Err(match KubernetesVersion::SERVED.iter().copied().find(is_on_later) {
+                Some(later) if enabled => GateError::OnInLaterVersion(feature, version, later),
+                _ => GateError::NotSwitchable(feature, spec.default, version),
+            })
+        }
     }
 }
 
@@ -210,6 +221,11 @@ mod tests {
                 "DRAExtendedResource=true",
                 "needs Kubernetes 1.36",
             ),
+            (
+                KubernetesVersion::V1_34,
+                "MutatingAdmissionPolicy=true",
+                "it is on in 1.36",
+            ),
             (NEW, "Teleport=true", "unrecognized feature gate: Teleport"),
             (NEW, "ImageMaximumGCAge=false", "locked to true"),
             (NEW, "CBORServingAndStorage=true", "cannot switch"),
@@ -233,6 +249,7 @@ mod tests {
             let error = set(version, text).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");
         }
+        set(KubernetesVersion::V1_34, "ImageVolume=true").unwrap();
         assert_eq!(
             set(NEW, "DRAAdminAccess=true, CBORServingAndStorage=0,"),
             Ok(Features::for_version(NEW))
