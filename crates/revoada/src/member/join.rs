@@ -529,9 +529,13 @@ fn check_levels(request: &pb::JoinRequest, level: u32, our_version: &str) -> Res
     if levels.contains(level) {
         return Ok(());
     }
+    let wanted = match version.as_str() == our_version {
+        true => "the same build of engenho as the cluster's members".to_owned(),
+        false => format!("engenho {our_version}"),
+    };
     Err(format!(
         "this machine runs engenho {version}, which supports format {levels}, and the cluster is at level {level}: \
-         install engenho {our_version}"
+         install {wanted}"
     ))
 }
 
@@ -550,6 +554,11 @@ mod tests {
             check_levels(&old, 2, "0.2.0")
                 .unwrap_err()
                 .contains("runs engenho 0.1.0")
+        );
+        assert!(
+            check_levels(&old, 2, "0.1.0")
+                .unwrap_err()
+                .contains("install the same build")
         );
         let future = pb::JoinRequest {
             release: "0.9.0".into(),
