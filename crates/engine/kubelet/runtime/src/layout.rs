@@ -6,7 +6,7 @@
 //! sandboxes/ID/record                    sandbox record, see records.rs
 //! sandboxes/ID/{hostname,hosts,resolv.conf}
 //! containers/ID/record                   container record
-//! containers/ID/exit                     exit status, written by the shim
+//! containers/ID/exit                     exit status, written by the shim, or by the runtime in its place
 //! containers/ID/started                  marker: the container was started
 //! containers/ID/{config.json,launch}     links to those files under `run_dir`
 //! containers/ID/{upper,work}             overlayfs writable layer
@@ -28,6 +28,7 @@
 //! ```
 
 use std::path::{Path, PathBuf};
+use std::time::UNIX_EPOCH;
 
 use crate::protocol::Exit;
 
@@ -129,6 +130,22 @@ impl ContainerDirs {
         self.persistent.join("started")
     }
 
+    /// Returns the time of the start marker in nanoseconds since the Unix epoch.
+    pub(crate) fn started_at(&self) -> Option<i64> {
+        let modified = std::fs::metadata(self.started()).ok()?.modified().ok()?;
+        i64::try_from(modified.duration_since(UNIX_EPOCH).ok()?.as_nanos()).ok()
+    }
+
+    /// Returns the recorded exit status. If there is none, records `assumed`, so that it is the same after a restart.
+    pub(crate) fn exit_or_record(&self, assumed: Exit) -> Exit {
+        self.read_exit().unwrap_or_else(|| {
+            if let Err(error) = crate::records::replace(&self.exit(), crate::protocol::line(&assumed)) {
+                tracing::warn!(dir = %self.persistent.display(), %error, "failed to write container exit status");
+            }
+            assumed
+        })
+    }
+
     pub(crate) fn upper(&self) -> PathBuf {
         self.persistent.join("upper")
     }
@@ -160,4 +177,32 @@ pub(crate) fn ids(dir: &Path) -> Vec<String> {
     let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
     let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
     names.filter(|name| is_id(name)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn lost_container_keeps_its_times() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let dirs = ContainerDirs {
+            persistent: dir.path().to_owned(),
+            run: PathBuf::new(),
+        };
+        let marker = std::fs::File::create(dirs.started()).expect("a marker");
+        marker
+            .set_modified(UNIX_EPOCH + Duration::from_secs(5))
+            .expect("a time");
+        assert_eq!(dirs.started_at(), Some(5_000_000_000));
+        for finished_at in [7, 8] {
+            let assumed = Exit {
+                finished_at,
+                ..Exit::default()
+            };
+            assert_eq!(dirs.exit_or_record(assumed).finished_at, 7);
+        }
+    }
 }

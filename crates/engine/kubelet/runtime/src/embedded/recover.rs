@@ -185,9 +185,8 @@ impl Embedded {
                 Some(exit) => self.ended(&container, exit),
                 None if sandbox.is_ready() => {}
                 None => {
-                    container
-                        .life
-                        .send_replace(Lifecycle::Running { pid: 0, started_at: 0 });
+                    let started_at = container.dirs.started_at().unwrap_or_default();
+                    container.life.send_replace(Lifecycle::Running { pid: 0, started_at });
                     self.handle_shim_exit(sandbox);
                 }
             }

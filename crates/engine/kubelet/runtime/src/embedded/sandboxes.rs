@@ -337,7 +337,7 @@ impl Embedded {
             let Lifecycle::Running { started_at, .. } = *container.life.borrow() else {
                 continue;
             };
-            let unknown = || Exit {
+            let unknown = Exit {
                 started_at,
                 finished_at: state::now(),
                 code: UNKNOWN_EXIT_CODE,
@@ -347,7 +347,7 @@ impl Embedded {
                         .to_owned(),
                 ..Exit::default()
             };
-            let exit = container.dirs.read_exit().unwrap_or_else(unknown);
+            let exit = container.dirs.exit_or_record(unknown);
             self.ended(&container, exit);
         }
     }
