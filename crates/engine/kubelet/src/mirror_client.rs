@@ -37,8 +37,8 @@ impl MirrorClient {
     /// Reconciles the mirror pods until the future is dropped.
     pub async fn run(self: Arc<Self>, progress: Arc<Progress>) {
         let mut synced = progress.subscribe();
-        // The existing mirror pods are unknown until the pod informer has synced.
-        if synced.wait_for(|synced| synced.api).await.is_err() {
+        // The existing mirror pods come from the pod informer, and the wanted ones from the manifests.
+        if synced.wait_for(|synced| synced.is_complete()).await.is_err() {
             return;
         }
         loop {
@@ -89,5 +89,46 @@ impl MirrorClient {
             }
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use futures_util::FutureExt;
+    use kube::client::Body;
+    use serde_json::json;
+
+    use super::*;
+    use crate::source_sync::Synced;
+
+    #[tokio::test]
+    async fn mirror_pod_is_deleted_only_after_the_manifests_are_read() {
+        let service = tower::service_fn(|_: http::Request<Body>| async {
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {}});
+            Ok::<_, Infallible>(http::Response::new(Body::from(pod.to_string().into_bytes())))
+        });
+        let client = kube::Client::new(service, "n");
+        let mirrors = Arc::new(MirrorClient {
+            status_manager: Arc::new(StatusManager::new(client.clone(), Arc::default())),
+            client,
+            mirror_pods: Arc::default(),
+            pod_cache: Arc::default(),
+            node_object: watch::channel(None).1,
+        });
+        let annotations = json!({"kubernetes.io/config.mirror": "h"});
+        let pod = json!({"metadata": {"name": "p", "namespace": "n", "uid": "u", "annotations": annotations}});
+        mirrors.observed(&serde_json::from_value::<Pod>(pod).unwrap());
+        for files in [false, true] {
+            let progress = Arc::new(watch::channel(Synced { api: true, files }).0);
+            let mut running = Box::pin(mirrors.clone().run(progress));
+            // Everything runs on this thread without I/O, so a request takes only a few turns.
+            for _ in 0..100 {
+                assert!(running.as_mut().now_or_never().is_none());
+                tokio::task::yield_now().await;
+            }
+            assert_eq!(mirrors.mirror_pods.plan().is_empty(), files);
+        }
     }
 }

@@ -274,7 +274,18 @@ fn is_urgent(status: &PodStatus) -> bool {
     status.phase.as_deref() != Some("Pending") || status.reason.is_some() || !containers(status).all(is_prepared)
 }
 
-/// Returns true if the API server's phase or readiness conditions differ from the kubelet's.
+/// Returns the ID, restart count and readiness of each container, and whether it is running.
+fn instances(status: &PodStatus) -> BTreeMap<&str, (&str, i32, bool, bool)> {
+    containers(status)
+        .map(|one| {
+            let id = one.container_id.as_deref().unwrap_or_default();
+            let is_running = one.state.as_ref().is_some_and(|state| state.running.is_some());
+            (one.name.as_str(), (id, one.restart_count, one.ready, is_running))
+        })
+        .collect()
+}
+
+/// Returns true if the API server's phase, readiness conditions or container instances differ from the kubelet's.
 fn differs(api: &PodStatus, own: &PodStatus) -> bool {
     let conditions = |status: &PodStatus| {
         let mine = ["Ready", "ContainersReady", "Initialized", "PodReadyToStartContainers"];
@@ -283,7 +294,7 @@ fn differs(api: &PodStatus, own: &PodStatus) -> bool {
             all.find(|one| one.type_ == name).map(|one| one.status.clone())
         })
     };
-    api.phase != own.phase || conditions(api) != conditions(own)
+    api.phase != own.phase || conditions(api) != conditions(own) || instances(api) != instances(own)
 }
 
 #[cfg(test)]

@@ -141,3 +141,18 @@ fn container_creating_status_is_not_urgent() {
     assert!(is_urgent(&status("Pending", waiting("ErrImagePull"))));
     assert!(is_urgent(&status("Running", json!({"running": {}}))));
 }
+
+#[test]
+fn status_of_an_earlier_container_differs() {
+    let status = |id: &str, restart_count| PodStatus {
+        container_statuses: Some(vec![ContainerStatus {
+            container_id: Some(id.to_owned()),
+            restart_count,
+            ..ContainerStatus::default()
+        }]),
+        ..phase("Running")
+    };
+    assert!(!differs(&status("a", 0), &status("a", 0)));
+    assert!(differs(&status("a", 0), &status("b", 0)));
+    assert!(differs(&status("a", 0), &status("a", 1)));
+}
