@@ -26,12 +26,14 @@ pub fn served_versions() -> String {
     Vec::from_iter(KubernetesVersion::SERVED.iter().map(ToString::to_string)).join(", ")
 }
 
-/// Parses a version that this build serves.
+/// Parses a version that this build serves: a minor version, or the patch release that it reports.
 pub fn parse_version(text: &str) -> Result<KubernetesVersion> {
-    let version = text
-        .parse::<KubernetesVersion>()
-        .ok()
-        .filter(|version| KubernetesVersion::SERVED.contains(version));
+    let release = text.split_once("+engenho").map_or(text, |(release, _)| release);
+    let number = release.strip_prefix('v').unwrap_or(release);
+    let version = KubernetesVersion::SERVED
+        .iter()
+        .copied()
+        .find(|version| version.to_string() == number || version.release().strip_prefix('v') == Some(number));
     version.with_context(|| {
         format!(
             "this engenho does not serve Kubernetes {text}: choose one of {}",
@@ -311,6 +313,18 @@ mod tests {
             };
             let error = RequestedSettings::default().check_history(&[&config]).unwrap_err();
             assert!(error.to_string().contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn reported_release_names_its_version() {
+        let release = KubernetesVersion::V1_36.release();
+        let of_node = format!("{release}+engenho0.2.0");
+        for text in ["1.36", "v1.36", release, &release[1..], of_node.as_str()] {
+            assert_eq!(parse_version(text).unwrap(), KubernetesVersion::V1_36);
+        }
+        for text in ["1.35", "1.36.99", "vv1.36", ""] {
+            assert!(parse_version(text).is_err(), "{text}");
         }
     }
 }

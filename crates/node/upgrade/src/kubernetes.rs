@@ -16,6 +16,7 @@ use engenho_member::settings::{ClusterSettings, parse_version};
 use engenho_snapshot::SnapshotSaver;
 use futures_util::future::BoxFuture;
 use revoada::Member;
+use serde_json::Value;
 
 use crate::impact;
 
@@ -36,6 +37,41 @@ pub fn status(member: &Member) -> Option<KubernetesStatus> {
         service_account_issuer: settings.issuer,
         pending: kubernetes::pending(member),
     })
+}
+
+/// Like [`status`], but a live member is also pending while its Node in the local replica shows another version.
+pub fn status_with_nodes(member: &Member, local: &LocalApi) -> Option<KubernetesStatus> {
+    let mut status = status(member)?;
+    let (Some(server), Some(nodes)) = (local.server(), Catalog::builtin().resource("", "v1", "nodes")) else {
+        return Some(status);
+    };
+    let (view, peers) = (member.membership_view(), member.watch_peer_states().borrow().clone());
+    for (id, admitted) in view.chain().admitted() {
+        if peers.get(id).is_some_and(|peer| peer.liveness.is_alive())
+            && let Ok(Some(node)) = server.loopback().get(&nodes.storage_key("", &admitted.name))
+            && shows_other_version(&node, &status.version)
+        {
+            status.pending.push(admitted.name.clone());
+        }
+    }
+    status.pending.sort();
+    status.pending.dedup();
+    Some(status)
+}
+
+fn shows_other_version(node: &Value, version: &str) -> bool {
+    let shown = text(&node["status"]["nodeInfo"]["kubeletVersion"]);
+    shown.contains("+engenho") && !shown.starts_with(&format!("v{version}."))
+}
+
+/// Refuses if another member is the only voter. It has a quorum by itself, so it would not follow a restore of `own`.
+fn require_restorable(own: &str, voters: &[String]) -> Result<()> {
+    match voters {
+        [voter] if voter.as_str() != own => Err(refused(format!(
+            "{voter} is the only voter, and would not follow a restore of a snapshot from {own}: run the command on {voter}"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 /// Lists the changes. Unless it is a dry run, then saves a snapshot and raises the version.
@@ -69,6 +105,14 @@ pub fn upgrade<'a>(
         report.objects_omitted += report.objects.len().saturating_sub(LISTED_MAX);
         report.objects.truncate(LISTED_MAX);
         if !request.dry_run {
+            let voters = Vec::from_iter(
+                member
+                    .membership_view()
+                    .chain()
+                    .voters()
+                    .map(|id| member_name(member, &id)),
+            );
+            require_restorable(&member_name(member, &member.id()), &voters)?;
             snapshots
                 .save_automatic()
                 .await
@@ -135,4 +179,32 @@ fn scan(server: &ApiServer, old: Features, new: Features) -> Result<(Vec<ObjectC
     }
     templates.append(&mut others);
     Ok((templates, omitted))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn node_with_the_old_version_is_pending() {
+        for (shown, expected) in [
+            ("v1.34.5+engenho0.2.0", true),
+            ("v1.36.3+engenho0.2.0", false),
+            ("", false),
+        ] {
+            let node = json!({"status": {"nodeInfo": {"kubeletVersion": shown}}});
+            assert_eq!(shows_other_version(&node, "1.36"), expected, "{shown}");
+        }
+    }
+
+    #[test]
+    fn only_voter_must_save_the_snapshot() {
+        let voters = ["n1", "n2", "n3"].map(String::from);
+        require_restorable("n1", &voters[..1]).unwrap();
+        require_restorable("n4", &voters).unwrap();
+        let error = require_restorable("n2", &voters[..1]).unwrap_err();
+        assert!(error.to_string().contains("run the command on n1"), "{error}");
+    }
 }

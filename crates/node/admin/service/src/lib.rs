@@ -476,7 +476,7 @@ impl AdminApi for AdminService {
     }
 
     fn kubernetes(&self) -> Option<KubernetesStatus> {
-        engenho_upgrade::kubernetes::status(&self.member)
+        engenho_upgrade::kubernetes::status_with_nodes(&self.member, &self.local)
     }
 
     async fn upgrade_kubernetes(&self, request: KubernetesRequest) -> Result<KubernetesUpgrade, Failure> {
