@@ -21,7 +21,7 @@ impl KubernetesVersion {
     /// The versions that a cluster can run, oldest first.
     pub const SERVED: &'static [Self] = &[Self::V1_34, Self::V1_36];
     /// The version of a new cluster.
-    pub const DEFAULT: Self = Self::V1_34;
+    pub const DEFAULT: Self = Self::V1_36;
 
     const fn new(minor: u32, release: &'static str) -> Self {
         Self { minor, release }
