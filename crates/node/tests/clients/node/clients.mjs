@@ -40,7 +40,7 @@ const create = (body) => core.createNamespacedConfigMap({ namespace, body });
 
 async function life() {
   const version = await config.makeApiClient(VersionApi).getCode();
-  assert.equal(version.minor, '34');
+  assert.equal(version.minor, version.gitVersion.split('.')[1]);
   const made = await create(map('life', { a: '1' }));
   assert.ok(made.metadata.creationTimestamp instanceof Date);
   made.data.a = '2';

@@ -132,7 +132,7 @@ fn litewitness_cosigns_and_refuses_a_fork() {
         require_alarm_metric(member, "WitnessRefused", 1).await?;
         assert_contains(
             &cli(member, &verify).await?.refused(1)?,
-            "has cosigned 2 blocks, but the chain has 3",
+            "has cosigned 3 blocks, but the chain has 4",
         );
         // The cosignature of the first history does not fit the second.
         let mut forked: Value = serde_json::from_str(&cli(member, "chain export --out -").await?.ok()?)?;

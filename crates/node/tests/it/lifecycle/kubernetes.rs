@@ -21,6 +21,8 @@ async fn require_version(member: &MemberProcess, version: &str) -> anyhow::Resul
     ensure!(status["kubernetes"]["version"] == version, "{status}");
     let served = get(member, "/version").await?;
     ensure!(served["minor"].as_str() == version.strip_prefix("1."), "{served}");
+    let release = served["gitVersion"].as_str().unwrap_or_default();
+    ensure!(release.starts_with(&format!("v{version}.")), "{served}");
     Ok(())
 }
 

@@ -94,7 +94,9 @@ async fn on_engenho(binary: &Path, members: usize, inputs: &loads::Inputs) -> an
     );
     let started = Instant::now();
     for _ in 0..members {
-        cluster.add(&[&tokens, "--no-discovery"]).await?;
+        cluster
+            .add(&[&tokens, "--no-discovery", "--kubernetes-version=1.34"])
+            .await?;
     }
     let ready = started.elapsed();
     cluster.settled(Duration::from_secs(90)).await?;
