@@ -169,12 +169,12 @@ async fn full_level_without_queues_returns_429() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn full_level_with_queues_delays_requests() {
     let w = world(queue()).await;
     let held = occupy(&w.api).await;
     // A request waits in a queue for at most a quarter of its timeout.
-    let begun = std::time::Instant::now();
+    let begun = tokio::time::Instant::now();
     let response = w.send(bob("GET", &format!("{CMS}?timeout=400ms"))).await;
     assert_eq!(response.status(), 429);
     assert!(begun.elapsed() >= Duration::from_millis(90));
@@ -195,7 +195,7 @@ async fn full_level_with_queues_delays_requests() {
     assert_eq!(cells, ["tiny", "0", "true", "false", "0", "0", "2", "1", "0", "1"]);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn raising_the_shares_dispatches_queued_requests() {
     let w = world(queue()).await;
     let held = occupy(&w.api).await;

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_apiserver::{
     ApiServer, Deps, EncryptionError, EncryptionPolicy, Encryptor, Fence, Identity, NoHeartbeats, Observers, Options,
@@ -22,6 +22,7 @@ use revoada_core::env::{Clock, Entropy};
 use revoada_core::{MemberId, Role};
 use serde_json::Value;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
@@ -310,6 +311,8 @@ impl World {
     }
 
     /// Waits until every controller has succeeded and writes have stopped. Returns the store's revision.
+    ///
+    /// Call it in paused time. In real time, a stalled process looks idle.
     pub async fn settled(&self, running: &Term) -> u64 {
         until("all controllers to succeed", || async {
             let rows = running.controllers.health();

@@ -13,7 +13,7 @@ fn available(object: &Value) -> (Value, Value) {
     (condition["status"].clone(), condition["reason"].clone())
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn api_services_follow_crds_and_report_availability() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -284,7 +284,7 @@ async fn no_execute_taint_evicts_the_pod_that_uses_the_device() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn extended_resource_claim_is_deleted_when_its_pod_finishes() {
     let (world, running) = cluster_with(Features::for_version(KubernetesVersion::V1_36)).await;
     let spec = json!({"nodeName": "n1", "containers": [{"name": "c", "image": "i"}]});
@@ -340,7 +340,7 @@ async fn extended_resource_pod_is_nominated_until_its_device_is_ready() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pods_that_wait_for_binding_conditions_do_not_stop_scheduling() {
     let mut node = member(1, Role::Voter);
     node.report.as_mut().unwrap().capacity.pods = 300;

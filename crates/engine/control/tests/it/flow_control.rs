@@ -8,7 +8,7 @@ use crate::world::{Start, World, condition, until};
 
 const FLOW: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn dangling_condition_follows_the_priority_level() {
     let world = World::new(Vec::new());
     let running = world.start(1);
@@ -43,7 +43,7 @@ async fn dangling_condition_follows_the_priority_level() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn deleted_mandatory_flow_schema_is_recreated() {
     let world = World::new(Vec::new());
     let running = world.start(1);

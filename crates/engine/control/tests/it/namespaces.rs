@@ -23,7 +23,7 @@ async fn namespace(world: &World, name: &str) {
     world.create("/api/v1/namespaces", object).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn namespace_is_deleted_with_its_content() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
@@ -69,7 +69,7 @@ async fn namespace_is_deleted_with_its_content() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn remaining_finalizers_block_deletion_and_are_reported() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
@@ -106,7 +106,7 @@ async fn remaining_finalizers_block_deletion_and_are_reported() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pods_are_deleted_before_other_content() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
@@ -145,7 +145,7 @@ async fn pods_are_deleted_before_other_content() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn aggregated_roles_gain_and_lose_rules() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -25,7 +25,7 @@ async fn ready(world: &World, name: &str, status: &str, tainted: usize) -> Value
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn node_follows_member_failure_recovery_and_removal() {
     let world = World::new(vec![
         member(1, Role::Voter),
@@ -150,7 +150,7 @@ async fn role_labels_are_managed_and_user_labels_are_kept() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn nothing_is_written_while_nothing_changes() {
     let world = World::new(vec![
         member(1, Role::Voter),
@@ -190,7 +190,7 @@ async fn nothing_is_written_while_nothing_changes() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn empty_membership_deletes_no_node() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -6,7 +6,7 @@ use crate::world::{Start, World, until};
 
 const POLICIES: &str = "/apis/admissionregistration.k8s.io/v1/validatingadmissionpolicies";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn type_errors_are_reported_in_policy_status() {
     let world = World::new(Vec::new());
     let running = world.start(1);

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::world::{Start, World, member, until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pvc_is_deleted_after_its_last_pod() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
@@ -33,7 +33,7 @@ async fn pvc_is_deleted_after_its_last_pod() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unbound_pv_is_deleted_immediately() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -51,7 +51,7 @@ async fn wait_for_usage(world: &World, name: &str, used: Value) -> Value {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn usage_tracks_created_completed_and_deleted_pods() {
     let (world, running) = tenant().await;
     pod(&world, "a").await;
@@ -93,7 +93,7 @@ async fn usage_tracks_created_completed_and_deleted_pods() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn quotas_are_calculated_independently() {
     let (world, running) = tenant().await;
     quota(&world, "maps", json!({"configmaps": "9", "count/secrets": "1"})).await;
@@ -131,7 +131,7 @@ async fn quotas_are_calculated_independently() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pod_past_its_grace_period_is_not_charged() {
     let (world, running) = tenant().await;
     quota(&world, "q", json!({"pods": "9", "count/pods": "9"})).await;
@@ -150,7 +150,7 @@ async fn pod_past_its_grace_period_is_not_charged() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn stale_status_update_conflicts() {
     let (world, running) = tenant().await;
     quota(&world, "q", json!({"pods": "9"})).await;

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::world::{ROOT_CA, Start, World, member, until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn root_ca_config_map_is_published_and_restored() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

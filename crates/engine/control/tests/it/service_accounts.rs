@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::world::{Start, World, member, until};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn default_service_account_is_created_and_recreated() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -11,7 +11,7 @@ fn config_map(name: &str) -> serde_json::Value {
     json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": name}})
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_fenced_request_is_refused_in_another_term() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);
@@ -49,7 +49,7 @@ async fn a_leader_of_another_term_writes_nothing() {
     running.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn controllers_stop_with_their_term_and_restart_in_the_next() {
     let world = World::new(vec![member(1, Role::Voter), member(2, Role::Voter)]);
     let old = world.start(1);
@@ -74,7 +74,7 @@ async fn controllers_stop_with_their_term_and_restart_in_the_next() {
     new.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn controllers_fail_without_quorum_and_recover() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

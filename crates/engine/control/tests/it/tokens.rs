@@ -24,7 +24,7 @@ async fn status_with(world: &World, token: &str) -> u16 {
     world.api.handle(request).await.status().as_u16()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn token_is_valid_until_its_service_account_is_deleted() {
     let world = World::new(vec![member(1, Role::Voter)]);
     let running = world.start(1);

@@ -197,7 +197,7 @@ fn pod(name: &str, spec: Value) -> Value {
     })
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn pod_starts_in_order_and_terminates_gracefully() {
     let Some(fixture) = Fixture::new() else { return };
     let kubelet = fixture.start();
@@ -223,7 +223,11 @@ async fn pod_starts_in_order_and_terminates_gracefully() {
     let stats = handle.statistics().await;
     assert_eq!(stats.pods[0].containers.len(), 2);
 
+    // The runtime is told what is left of the grace period, so real time must not count.
+    tokio::time::pause();
     fixture.delete("web", 7);
+    until("the containers have stopped", || fixture.runtime.running().is_empty()).await;
+    tokio::time::resume();
     until("the pod is gone", || fixture.api.get("pods", "default/web").is_none()).await;
     let calls = fixture.runtime.calls();
     let of_end: Vec<&str> = calls
@@ -494,7 +498,7 @@ async fn memory_limit_is_resized_in_place() {
     kubelet.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test]
 async fn node_shutdown_terminates_critical_pods_last() {
     let Some(fixture) = Fixture::new() else { return };
     let kubelet = fixture.start();
@@ -507,13 +511,13 @@ async fn node_shutdown_terminates_critical_pods_last() {
         fixture.is_ready("important") && fixture.is_ready("usual")
     })
     .await;
+    // The runtime is told what is left of the grace period, so real time must not count.
+    tokio::time::pause();
     kubelet.handle().shutdown().await;
+    tokio::time::resume();
     let stops: Vec<String> = fixture.runtime.calls();
     let stops: Vec<&String> = stops.iter().filter(|call| call.starts_with("stop web")).collect();
-    assert!(
-        stops[0].starts_with("stop web#0 in 19") || stops[0].starts_with("stop web#0 in 20"),
-        "{stops:?}"
-    );
+    assert_eq!(stops[0], "stop web#0 in 20");
     assert_eq!(stops[1], "stop web#0 in 3");
     for name in ["important", "usual"] {
         let status = fixture.api.get("pods", &format!("default/{name}")).unwrap()["status"].clone();

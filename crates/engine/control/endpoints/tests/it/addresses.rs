@@ -11,7 +11,7 @@ use crate::{list, node, patch, settled, wait_for, world};
 
 const RANGES: &str = "/apis/networking.k8s.io/v1/servicecidrs";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_node_gets_a_distinct_pod_cidr() {
     let (world, term) = world(vec![], 5).await;
     for number in 6..=20 {
@@ -38,7 +38,7 @@ async fn each_node_gets_a_distinct_pod_cidr() {
     term.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn kubernetes_service_has_endpoints() {
     let (world, term) = world(vec![member(1, Role::Voter), member(2, Role::Worker)], 0).await;
     let slice = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";

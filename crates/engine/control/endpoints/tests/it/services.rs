@@ -41,7 +41,7 @@ async fn has_endpoints(world: &World, what: &str, wanted: &[(&str, bool)]) {
     until(what, || async { (endpoints(world).await == wanted).then_some(()) }).await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn endpoints_follow_pods() {
     let (world, term) = world(vec![], 3).await;
     world.create(SERVICES, web(json!({}))).await;
@@ -112,7 +112,7 @@ async fn endpoints_follow_pods() {
     term.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pods_become_endpoints_when_their_node_appears() {
     let (world, term) = world(vec![], 0).await;
     world
@@ -138,7 +138,7 @@ async fn pods_become_endpoints_when_their_node_appears() {
     term.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn user_managed_endpoints_are_mirrored() {
     let (world, term) = world(vec![], 0).await;
     // Endpoints may be created before their Service. Only those present when a leader starts are deleted as leftovers.
@@ -190,7 +190,7 @@ async fn has_addresses(world: &World, name: &str, wanted: &[&str]) {
     .await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn load_balancer_publishes_node_addresses() {
     let (world, term) = world(vec![], 3).await;
     let all = ["192.168.0.1", "192.168.0.2", "192.168.0.3"];

@@ -6,7 +6,7 @@ use super::*;
 
 const CRONS: &str = "/apis/batch/v1/namespaces/ns/cronjobs";
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn each_minute_gets_a_job() {
     let (world, term) = world().await;
     let template = json!({"spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]}});

@@ -12,7 +12,7 @@ fn job(name: &str, spec: Value) -> Value {
     json!({"metadata": {"name": name}, "spec": spec})
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn a_job_completes() {
     let (world, term) = world().await;
     world
@@ -72,7 +72,7 @@ async fn failed_job_deletes_its_active_pods() {
     term.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn failed_pod_of_an_index_does_not_block_the_deletion_of_its_namespace() {
     let (world, term) = world().await;
     let spec = json!({"completions": 1, "completionMode": "Indexed", "backoffLimitPerIndex": 3});
@@ -184,7 +184,7 @@ async fn finished_job_is_deleted_after_its_ttl() {
     term.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn job_adopts_and_releases_pods() {
     let (world, term) = world().await;
     world.create(JOBS, job("keep", json!({}))).await;
@@ -205,7 +205,7 @@ async fn job_adopts_and_releases_pods() {
     term.stop().await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
+#[tokio::test(start_paused = true)]
 async fn highly_parallel_job_needs_few_status_writes() {
     const PODS_COUNT: usize = 120;
     let (world, term) = world().await;

@@ -5,11 +5,12 @@ mod budgets;
 mod crons;
 mod jobs;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, until};
 use engenho_features::Features;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 const PODS: &str = "/api/v1/namespaces/ns/pods";
 const JOBS: &str = "/apis/batch/v1/namespaces/ns/jobs";

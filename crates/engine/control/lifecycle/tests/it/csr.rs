@@ -56,7 +56,7 @@ async fn request(world: &World, name: &str, signer: &str, common_name: &str, gro
     format!("{REQUESTS}/{name}")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn kubelet_csr_is_auto_approved_and_others_need_approval() {
     let (world, term) = world().await;
     let signing = signer(&world);

@@ -6,10 +6,11 @@ mod leases;
 mod pods;
 mod tokens;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, until};
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 /// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(300);

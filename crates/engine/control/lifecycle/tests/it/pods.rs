@@ -92,7 +92,7 @@ async fn pods_on_an_unreachable_node_become_not_ready() {
     term.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn orphaned_and_unscheduled_pods_are_collected() {
     let (world, term) = world().await;
     // A Pod on a node that never existed.

@@ -21,7 +21,7 @@ async fn attachment(world: &World, node: &str) -> String {
     .await
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_volume_follows_its_pod() {
     let (world, running) = cluster().await;
     for name in ["n1", "n2"] {

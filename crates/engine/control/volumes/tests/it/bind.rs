@@ -10,7 +10,7 @@ fn volume(name: &str, size: &str, policy: &str) -> serde_json::Value {
         "persistentVolumeReclaimPolicy": policy, "nfs": {"server": "s", "path": "/"}}})
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_claim_gets_the_smallest_volume_and_leaves_it_released() {
     let (world, running) = cluster().await;
     world.create(CLAIMS, claim("c", Some("manual"))).await;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::{CLAIMS, CLASSES, PODS, VOLUMES, cluster, delete, event, node, patch, pod, wait, wait_until_idle};
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn ephemeral_volume_is_provisioned_and_deleted_with_its_claim() {
     let (world, running) = cluster().await;
     wait(&world, &format!("{CLASSES}/local-path"), "the first class", |_| true).await;

@@ -5,11 +5,12 @@ mod attach;
 mod bind;
 mod local;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use engenho_controller_runtime::testing::{Term, World, member, until};
 use revoada_core::Role;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 
 /// The store counts as idle after this long without a new revision.
 const REST: Duration = Duration::from_millis(200);

@@ -13,7 +13,7 @@ fn node(pod: &Value) -> String {
     field["values"][0].as_str().unwrap().to_owned()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn each_node_that_fits_has_a_pod() {
     let (world, term) = world().await;
     for name in ["n1", "n2"] {

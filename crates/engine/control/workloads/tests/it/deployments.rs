@@ -22,7 +22,7 @@ fn is_done(deployment: &serde_json::Value, replicas: i32) -> bool {
         && condition(deployment, "Progressing")["reason"] == "NewReplicaSetAvailable"
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_deployment_rolls_out_scales_and_rolls_back() {
     let (world, term) = world().await;
     world
@@ -122,7 +122,7 @@ async fn a_paused_deployment_waits() {
     term.stop().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_large_deployment_costs_few_writes() {
     const PODS: i32 = 200;
     let (world, term) = world().await;

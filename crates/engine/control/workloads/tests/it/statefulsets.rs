@@ -8,7 +8,7 @@ const SETS: &str = "/apis/apps/v1/namespaces/ns/statefulsets";
 const PATH: &str = "/apis/apps/v1/namespaces/ns/statefulsets/db";
 const CLAIMS: &str = "/api/v1/namespaces/ns/persistentvolumeclaims";
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn pods_have_names_and_claims_and_are_updated_from_the_last() {
     let (world, term) = world().await;
     let claim = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}});
