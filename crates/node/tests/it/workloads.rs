@@ -151,7 +151,7 @@ async fn rollouts(session: &Session<'_>) -> anyhow::Result<()> {
         .await?;
     let explained = session.member.cli(&["explain", "pod", name.trim()]).await?.ok()?;
     ensure!(
-        explained.contains("TaintToleration: node(s) had untolerated taint(s)") && explained.contains("fake-00000"),
+        explained.contains("no-runtime") && explained.contains("fake-00000"),
         "{explained}"
     );
     Ok(())

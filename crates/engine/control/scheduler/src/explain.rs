@@ -6,6 +6,7 @@ use serde::Serialize;
 use crate::cluster::{Cluster, NodeId};
 use crate::cycle_state::{CycleState, listed};
 use crate::framework::{IncomingPod, Plugin};
+use crate::plugins::untolerated_taint;
 use crate::profile::Profile;
 use crate::schedule_one::{refresh_indexes, scorers, scores};
 
@@ -82,6 +83,13 @@ pub fn explain(cluster: &mut Cluster, profile: &Profile, pod: &Pod) -> Vec<NodeV
             }
             Ok(state) => match state.check(cluster, node) {
                 Ok(()) => feasible.push(node.id),
+                Err((plugin @ Plugin::TaintToleration, _)) => {
+                    all.push(rejected(
+                        plugin,
+                        Vec::from_iter(untolerated_taint(pod.pod, node)),
+                        false,
+                    ));
+                }
                 Err((plugin, rejection)) => all.push(rejected(plugin, text(&rejection.reasons), rejection.resolvable)),
             },
         }

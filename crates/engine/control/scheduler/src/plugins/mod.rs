@@ -19,7 +19,7 @@ mod volume_zone;
 pub use dynamic_resources::awaits_claims;
 pub(crate) use node_affinity::topologies as selector_topologies;
 pub(crate) use pod_topology_spread::topologies as spread_topologies;
-pub(crate) use taint_toleration::tolerates_node;
+pub(crate) use taint_toleration::{tolerates_node, untolerated_taint};
 
 use crate::cluster::{Cluster, NodeId};
 use crate::framework::{IncomingPod, Plugin, PreFilterResult, Rejection, Score};

@@ -51,6 +51,15 @@ pub fn tolerates_node(pod: &Pod, node: &NodeInfo) -> bool {
     Tolerations::new(pod).kept_off(node).is_none()
 }
 
+/// Returns a reason that names the first untolerated taint. From 1.36, the reason in a pod's status hides it.
+pub fn untolerated_taint(pod: &Pod, node: &NodeInfo) -> Option<String> {
+    Tolerations::new(pod).kept_off(node).map(named_reason)
+}
+
+fn named_reason(taint: &Taint) -> String {
+    format!("node(s) had untolerated taint {{{}: {}}}", taint.key, taint.value)
+}
+
 #[derive(Clone)]
 struct Taints(Tolerations);
 
@@ -67,8 +76,7 @@ impl Filter for Taints {
             if cluster.features().version() >= KubernetesVersion::V1_36 {
                 return Err(Rejection::unresolvable("node(s) had untolerated taint(s)"));
             }
-            let reason = format!("node(s) had untolerated taint {{{}: {}}}", taint.key, taint.value);
-            Err(Rejection::unresolvable(reason))
+            Err(Rejection::unresolvable(named_reason(taint)))
         })
     }
 
