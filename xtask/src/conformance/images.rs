@@ -135,6 +135,8 @@ pub fn build(
     for pet in ["kitten", "nautilus"] {
         let data = format!("{{\n  \"image\": \"{pet}.jpg\"\n}}\n");
         let image = agnhost()?.layer().file("data.json", 0o644, data);
+        // Upstream's images are based on Alpine, and the image volume test reads this file.
+        let image = image.file("etc/os-release", 0o644, "NAME=\"Alpine Linux\"\n");
         add(&e2e(&format!("{pet}:{}", tags.pets)), image.cmd(&["test-webserver"]));
     }
 
