@@ -140,13 +140,18 @@ pub fn build(
         add(&e2e(&format!("{pet}:{}", tags.pets)), image.cmd(&["test-webserver"]));
     }
 
-    for (name, program) in [
+    let mut single_programs = vec![
         (e2e("sample-apiserver:1.29.2"), "sample-apiserver"),
         (
             e2e(&format!("regression-issue-74839:{}", tags.regression)),
             "regression-issue-74839",
         ),
-    ] {
+    ];
+    // Only the DRA tests of 1.36 use it.
+    if programs.join("sample-device-plugin").exists() {
+        single_programs.push((e2e("sample-device-plugin:1.7"), "sample-device-plugin"));
+    }
+    for (name, program) in single_programs {
         let mut root = from.distribution()?;
         from.program(&mut root, program)?;
         add(&name, root.image.entrypoint(&[&format!("/{program}")]));
