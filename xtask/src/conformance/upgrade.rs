@@ -14,7 +14,7 @@ const NAMESPACE: &str = "upgrade";
 /// Timeout of an upgrade command.
 const COMMAND: Duration = Duration::from_secs(1200);
 const SETTLED: Duration = Duration::from_secs(300);
-/// How long the pods must stay unchanged after a step. Kubelets and controllers act some time after they start.
+/// Time for which the pods must stay unchanged after a step. Kubelets and controllers act some time after they start.
 const OBSERVATION: Duration = Duration::from_secs(30);
 const WORKLOADS: [&str; 3] = ["DaemonSet", "Deployment", "StatefulSet"];
 
