@@ -11,8 +11,10 @@ const HOSTS: u8 = 3;
 const SETTLED: Duration = Duration::from_secs(90);
 const POOL: &str = "192.168.77.100-192.168.77.199";
 /// The flags of the suite. The usable address is the last of the pool, and the other one is outside it.
-const FLAGS: [&str; 11] = [
+const FLAGS: [&str; 12] = [
     "-test.v",
+    // The program also has unit tests of its options, which need the files of its source directory.
+    "-test.run=^TestConformance$",
     "-test.timeout=1h",
     "--gateway-class=engenho",
     "--conformance-profiles=GATEWAY-HTTP,GATEWAY-GRPC,GATEWAY-TLS,GATEWAY-TCP,GATEWAY-UDP",
