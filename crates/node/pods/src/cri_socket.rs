@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 
@@ -25,11 +25,23 @@ pub const COMMAND: &str = "cri-server";
 
 /// Serves the socket until `stop`. The kubelet does not use it, so a failure is only logged.
 pub(crate) fn serve(paths: &Paths, runtime: &Embedded, stop: &CancellationToken) {
-    let socket = paths.run.join(CriServer::SOCKET_NAME);
-    match CriServer::bind(&paths.run) {
+    let (dir, runtime, stop) = (paths.run.clone(), runtime.clone(), stop.clone());
+    task::restarting("CRI server", stop.clone(), move || {
+        bind_and_serve(dir.clone(), runtime.clone(), stop.clone())
+    })
+    .spawn();
+}
+
+async fn bind_and_serve(dir: PathBuf, runtime: Embedded, stop: CancellationToken) {
+    // The socket may already belong to the next server.
+    if stop.is_cancelled() {
+        return;
+    }
+    let socket = dir.join(CriServer::SOCKET_NAME);
+    match CriServer::bind(&dir) {
         Ok(server) => {
-            task::isolated("CRI server", server.serve(Arc::new(runtime.clone()), stop.clone())).spawn();
             tracing::info!(socket = %socket.display(), "serving CRI");
+            server.serve(Arc::new(runtime), stop).await;
         }
         Err(error) => tracing::warn!(socket = %socket.display(), %error, "failed to bind the CRI socket"),
     }

@@ -40,6 +40,7 @@ const EXPECTED: &[&str] = &[
     "kubelet eviction manager",
     "kubelet housekeeping",
     "pod shim watch",
+    "CRI server",
     "overlay follower",
     "Service syncer",
     "NetworkPolicy syncer",
