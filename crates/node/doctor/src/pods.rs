@@ -2,7 +2,7 @@
 //! tried and cleaned up.
 
 use std::io;
-use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 use std::path::Path;
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ pub fn checks(args: &CheckOptions) -> Vec<Check> {
             for found in network::interfering_managers(&options).await {
                 checks.push(Check::new("network manager", Level::Warn, found, ""));
             }
-            checks.extend(ports(&options).into_iter().filter(|_| !running));
+            checks.extend(ports(args, &options).into_iter().filter(|_| !running));
         }
         checks
     };
@@ -181,7 +181,11 @@ async fn network(options: &Options) -> Vec<Check> {
 }
 
 /// Checks the fixed ports, which another kubelet or flannel may be using.
-fn ports(options: &Options) -> Vec<Check> {
+fn ports(args: &CheckOptions, options: &Options) -> Vec<Check> {
+    let wildcard = match args.mesh.ip() {
+        IpAddr::V4(_) => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        IpAddr::V6(_) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+    };
     let check = |name, port: String, bound: io::Result<()>, without| match bound {
         Ok(()) => Check::ok(name, format!("{port} is free")),
         Err(error) => Check::new(name, Level::Warn, format!("failed to bind {port}: {error}"), without),
@@ -189,7 +193,7 @@ fn ports(options: &Options) -> Vec<Check> {
     let mut checks = vec![check(
         "agent port",
         format!("TCP {KUBELET_PORT} (kubelet)"),
-        TcpListener::bind((Ipv4Addr::UNSPECIFIED, KUBELET_PORT)).map(drop),
+        TcpListener::bind((wildcard, KUBELET_PORT)).map(drop),
         "metrics scrapers cannot reach this node's kubelet: stop the other kubelet that uses the port",
     )];
     // A stopped member leaves its VXLAN interface in place for its pods, and that interface holds the port.
@@ -199,7 +203,7 @@ fn ports(options: &Options) -> Vec<Check> {
         check(
             "tunnel port",
             format!("UDP {} (VXLAN)", tunnel.port),
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, tunnel.port)).map(drop),
+            UdpSocket::bind((wildcard, tunnel.port)).map(drop),
             "pods may not reach other nodes: remove a leftover VXLAN interface (`ip link show type vxlan`)",
         )
     }));
@@ -211,7 +215,7 @@ fn ports(options: &Options) -> Vec<Check> {
         check(
             "WireGuard port",
             format!("UDP {}", encryption.port),
-            UdpSocket::bind((Ipv4Addr::UNSPECIFIED, encryption.port)).map(drop),
+            UdpSocket::bind((wildcard, encryption.port)).map(drop),
             "pods cannot reach other nodes: stop the program that uses the port",
         )
     }));

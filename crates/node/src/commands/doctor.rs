@@ -8,13 +8,14 @@ use serde_json::json;
 
 use super::print_json;
 use crate::cli::values::Switch;
-use crate::cli::{DoctorArgs, Output, hostname_label};
+use crate::cli::{DoctorArgs, EffectiveConfig, Output, hostname_label};
 use crate::output::{CommandError, plural, print, table};
+use crate::run::ip_family;
 
 /// Runs all checks and prints the results. Fails if a problem would prevent a member from running.
-pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
+pub fn doctor(args: &DoctorArgs, data_dir: &Path, flags: &EffectiveConfig) -> Result<(), CommandError> {
     let ranges = args.pod_cidr.iter().chain(&args.service_cidr);
-    let checks = engenho_doctor::run(&CheckOptions {
+    let mut options = CheckOptions {
         data_dir: data_dir.to_owned(),
         is_member_running: is_answered(data_dir),
         default_name: hostname_label(),
@@ -25,7 +26,9 @@ pub fn doctor(args: &DoctorArgs, data_dir: &Path) -> Result<(), CommandError> {
         cluster_ranges: ranges.copied().collect(),
         cni: args.cni.clone(),
         is_encrypted: args.pod_encryption == Switch::On,
-    });
+    };
+    ip_family::adapt_checks(&mut options, flags);
+    let checks = engenho_doctor::run(&options);
     let failed = checks.iter().filter(|check| check.level == Level::Fail).count();
     match args.output.output {
         Output::Json => print_json(&json!({ "ok": failed == 0, "checks": checks }))?,

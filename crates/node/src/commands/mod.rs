@@ -113,7 +113,7 @@ fn dispatch(cli: Cli) -> Result<(), CommandError> {
         Command::Recover(args) => block_on(recover::recover(args, data_dir)),
         Command::Snapshot { command } => block_on(snapshot::snapshot(command, data_dir)),
         Command::Upgrade(args) => block_on(upgrade::upgrade(args, target)),
-        Command::Doctor(args) => doctor::doctor(&args, data_dir),
+        Command::Doctor(args) => doctor::doctor(&args, data_dir, &cli.effective),
         Command::Reset(args) => reset::reset(&args, data_dir),
         Command::Dev(args) => block_on(dev::dev(args)),
         Command::Completion(args) => print(&completion(args.shell())),

@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
+use engenho_doctor::CheckOptions;
 use engenho_host::addresses;
 use engenho_member::keys::KeyStore;
 use foundation::file;
@@ -29,14 +30,12 @@ pub(super) async fn adapt(
     key_store: &KeyStore,
     is_new: bool,
 ) -> Result<()> {
-    // A member that is bound to IPv4 addresses, such as 127.0.0.1, does not depend on the host's others.
-    if !config.api.ip().is_unspecified() && !config.mesh.ip().is_unspecified() && config.mesh.is_ipv4() {
+    if is_bound_to_ipv4(config.api, config.mesh) {
         return Ok(());
     }
     let marker = config.data_dir.join(MARKER);
     if is_new && first_start_needs_ipv6(config).await {
-        let is_default = |flag: &str| flags.origin(flag) == Origin::Default;
-        if is_default("pod-cidr") && is_default("service-cidr") {
+        if has_default_cidrs(flags) {
             (config.pod_cidr, config.service_cidr) = (POD_CIDR.to_owned(), SERVICE_CIDR.to_owned());
         }
         file::replace(&marker, "", file::PRIVATE).with_context(|| format!("failed to write {}", marker.display()))?;
@@ -56,6 +55,35 @@ pub(super) async fn adapt(
     Ok(())
 }
 
+/// Adapts the addresses and CIDRs that `engenho doctor` checks. Unlike [`adapt`], it neither waits nor writes.
+pub(crate) fn adapt_checks(options: &mut CheckOptions, flags: &EffectiveConfig) {
+    let needs_ipv6 = options.data_dir.join(MARKER).exists()
+        || is_ipv6_range(&flags.values("service-cidr").join(","))
+        || is_host_ipv6_only();
+    if !needs_ipv6 || is_bound_to_ipv4(options.api, options.mesh) {
+        return;
+    }
+    (options.api, options.mesh) = (dual_stack(options.api), dual_stack(options.mesh));
+    if has_default_cidrs(flags) {
+        let defaults = [POD_CIDR, SERVICE_CIDR].into_iter();
+        options.cluster_ranges = defaults.filter_map(|cidr| cidr.parse::<IpNet>().ok()).collect();
+    }
+}
+
+/// A member that is bound to IPv4 addresses, such as 127.0.0.1, does not depend on the host's others.
+fn is_bound_to_ipv4(api: SocketAddr, mesh: SocketAddr) -> bool {
+    !api.ip().is_unspecified() && !mesh.ip().is_unspecified() && mesh.is_ipv4()
+}
+
+fn has_default_cidrs(flags: &EffectiveConfig) -> bool {
+    flags.origin("pod-cidr") == Origin::Default && flags.origin("service-cidr") == Origin::Default
+}
+
+fn is_host_ipv6_only() -> bool {
+    let host = addresses::of_host().unwrap_or_default();
+    are_ipv6_only(host.iter().map(|address| address.net.addr()))
+}
+
 async fn first_start_needs_ipv6(config: &RunConfig) -> bool {
     let is_required = match &config.mode {
         Mode::Up => is_ipv6_range(&config.service_cidr),
@@ -71,8 +99,7 @@ async fn first_start_needs_ipv6(config: &RunConfig) -> bool {
         return true;
     }
     for _ in 0..DHCP_WAIT_S {
-        let host = addresses::of_host().unwrap_or_default();
-        if !are_ipv6_only(host.iter().map(|address| address.net.addr())) {
+        if !is_host_ipv6_only() {
             return false;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -113,6 +140,30 @@ mod tests {
         );
         let ranges = ["10.96.0.0/12", "10.96.0.0/12,fd00:96::/112", SERVICE_CIDR];
         assert_eq!(ranges.map(is_ipv6_range), [false, false, true]);
+    }
+
+    #[test]
+    fn doctor_checks_the_listeners_and_cidrs_of_an_ipv6_member() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join(MARKER), "").unwrap();
+        let checked = |address: &str| {
+            let mut options = CheckOptions {
+                data_dir: dir.path().to_owned(),
+                is_member_running: false,
+                default_name: String::new(),
+                api: address.parse().unwrap(),
+                mesh: address.parse().unwrap(),
+                metrics: None,
+                runtime: engenho_host::runtime::Runtime::None,
+                cluster_ranges: Vec::new(),
+                cni: None,
+                is_encrypted: false,
+            };
+            adapt_checks(&mut options, &EffectiveConfig::default());
+            format!("{} {} {:?}", options.api, options.mesh, options.cluster_ranges)
+        };
+        assert_eq!(checked("0.0.0.0:1"), "[::]:1 [::]:1 [fd00:244::/56, fd00:96::/112]");
+        assert_eq!(checked("127.0.0.1:1"), "127.0.0.1:1 127.0.0.1:1 []");
     }
 
     #[test]

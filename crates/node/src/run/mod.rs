@@ -10,7 +10,7 @@ pub mod etcd;
 mod exit;
 mod halt;
 mod host;
-mod ip_family;
+pub(crate) mod ip_family;
 mod metrics;
 pub mod reload;
 mod serve;
