@@ -104,7 +104,7 @@ impl Lan {
             )
             .await?;
         let dir = self.options.state_dir.clone();
-        let forward = Sysctl::new("ipv4/ip_forward", "1", "members cannot reach each other");
+        let forward = Sysctl::new("ipv4/ip_forward", "1", "members cannot reach other networks");
         let refused = blocking(move || {
             masquerade::apply_to_range(&name, range)?;
             SavedSysctls::new(&dir).set(&[forward], &[])
@@ -146,6 +146,8 @@ impl Lan {
                 alias: String::new(),
             };
             kernel.add_port(&port, &bridge, &namespace).await?;
+            // A member can hold a virtual IP only if it receives ARP requests, and has a subnet on the link.
+            kernel.open_port(&name).await?;
             kernel.set_neighbour(bridge.index, address, pod_mac).await?;
             let inside = namespace.kernel().await?;
             let loopback = inside.link("lo").await?.ok_or_else(|| missing("lo"))?;
@@ -157,7 +159,7 @@ impl Lan {
                     link.index,
                     INTERFACE,
                     InterfaceAddress {
-                        address: address.into(),
+                        address: IpNet::new_assert(address, self.range.prefix_len()),
                         as_source: true,
                     },
                 )

@@ -390,6 +390,17 @@ impl Kernel {
         self.disable_link_local(link.index, name).await?;
         self.up(link.index, name).await
     }
+
+    /// Lets a connected port reach the other ports and receive broadcasts, as on a switch.
+    pub async fn open_port(&self, name: &str) -> Result<(), Error> {
+        let link = self.link(name).await?.ok_or_else(|| vanished(name))?;
+        let message = LinkBridgePort::new(link.index)
+            .isolated(false)
+            .hairpin(false)
+            .bcast_flood(true);
+        let set = self.handle.link().set_port(message.build()).execute().await;
+        set.context(|| format!("open bridge port {name}"))
+    }
 }
 
 /// Returns the settings of a bridge port. With `br_netfilter` the kernel bridges packets that Service DNAT sends to
