@@ -7,9 +7,19 @@ self=$(realpath "$0")
 repository=$(dirname "$(dirname "$self")")
 mapfile -t hierarchies < <(findmnt -rn -t cgroup,cgroup2 -o TARGET | grep '^/sys/fs/cgroup' | sort -u)
 
+# Prints the parent of the machines' cgroup in a hierarchy. On cgroup v1 it is the caller's cgroup, whose limits then apply.
+parent_cgroup() {
+  local options controllers path
+  options=$(findmnt -rn -o FS-OPTIONS "$1" | tail -n 1)
+  while IFS=: read -r _ controllers path; do
+    if [[ ,$options, == *",$controllers,"* && -d $1$path ]]; then echo "$1$path" && return; fi
+  done </proc/self/cgroup
+  echo "$1"
+}
+
 clean_up() {
-  for hierarchy in "${hierarchies[@]}"; do
-    if [ -d "$hierarchy/$group" ]; then find "$hierarchy/$group" -depth -type d -delete || true; fi
+  for cgroup in "${cgroups[@]}"; do
+    if [ -d "$cgroup" ]; then find "$cgroup" -depth -type d -delete || true; fi
   done
   rm -rf --one-file-system "$work"
 }
@@ -20,7 +30,8 @@ on_host() {
     command -v "$program" >/dev/null || { echo "$program is not installed" >&2; exit 2; }
   done
   work=$(mktemp -d /var/tmp/engenho-first-hour.XXXXXX)
-  group=$(basename "$work")
+  for hierarchy in "${hierarchies[@]}"; do echo "$(parent_cgroup "$hierarchy")/${work##*/}"; done >"$work/cgroups"
+  mapfile -t cgroups <"$work/cgroups"
   trap clean_up EXIT
   mkdir -p "$work"/{bin,home/reader/engenho/target/release}
   cp -r "$repository/examples" "$work/home/reader/engenho/"
@@ -40,12 +51,12 @@ esac
 END
   chmod +x "$work/bin/systemctl"
   (
-    for hierarchy in "${hierarchies[@]}"; do
-      mkdir "$hierarchy/$group"
+    for cgroup in "${cgroups[@]}"; do
+      mkdir "$cgroup"
       for file in cpuset.cpus cpuset.mems; do
-        if [[ -f $hierarchy/tasks && -f $hierarchy/$file ]]; then cat "$hierarchy/$file" >"$hierarchy/$group/$file"; fi
+        if [[ -f $cgroup/tasks && -f $cgroup/$file ]]; then cat "$cgroup/../$file" >"$cgroup/$file"; fi
       done
-      echo "$BASHPID" >"$hierarchy/$group/cgroup.procs"
+      echo "$BASHPID" >"$cgroup/cgroup.procs"
     done
     exec unshare --cgroup "$self" --isolate "$work"
   )
@@ -66,10 +77,11 @@ site() {
   mount -t tmpfs -o mode=755 tmpfs /run
   mkdir /run/cgroup
   for hierarchy in "${hierarchies[@]}"; do
-    mount --bind "$hierarchy/${1##*/}" /run/cgroup
+    read -r cgroup
+    mount --bind "$cgroup" /run/cgroup
     umount -l "$hierarchy"
     mount --move /run/cgroup "$hierarchy"
-  done
+  done <"$1/cgroups"
   # No namespace covers these settings.
   for dir in /proc/sys/{vm,kernel,fs} /sys/module; do
     if [ -d "$dir" ]; then mount --bind -o ro "$dir" "$dir"; fi
