@@ -1,5 +1,6 @@
 //! `cargo xtask critest`: runs cri-tools' validation suite against the embedded runtime and containerd, and compares them.
 
+mod cgroups;
 mod compare;
 mod hosts;
 mod images;
@@ -70,6 +71,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         fs::create_dir_all(dir).with_context(|| format!("failed to create {}", dir.display()))?;
     }
     println!("logs and reports are in {}", out.display());
+    let _parents = cgroups::NewParents::below(Path::new(cgroups::ROOT));
     let testbed = NetnsTestbed::new(2, &root)?;
     let plan = Plan {
         args,
