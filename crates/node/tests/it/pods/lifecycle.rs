@@ -107,7 +107,13 @@ pub async fn resize(world: &Namespaced<'_>) -> anyhow::Result<()> {
     session
         .ok(&format!("patch pod growing --subresource=resize -p {patch}"))
         .await?;
-    session.ok("wait pod/growing --for=jsonpath={.status.containerStatuses[0].resources.limits.memory}=128Mi --timeout=50s").await?;
+    eventually("the status has the new limit", SOON, async || {
+        let status = session.pod("growing").await?["status"].take();
+        let limits = &status["containerStatuses"][0]["resources"]["limits"];
+        ensure!(limits["memory"] == "128Mi", "{status}");
+        Ok(())
+    })
+    .await?;
     let limit = session
         .shell(
             "growing",
