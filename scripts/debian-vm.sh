@@ -2,7 +2,7 @@
 # Runs a command as root on a fresh Debian in a virtual machine, for what containers and sandboxes lack: Debian's kernel,
 # systemd, cgroup v2, AppArmor. It has no network. The current folder and those in SHARE (separated by blanks) are where they
 # are here; what it writes to them is lost. If the command exits with 75, the machine reboots and runs it again.
-# KERNEL_ARGS is added to the kernel's command line.
+# KERNEL_ARGS is added to the kernel's command line. On a busy host, set CPUS=1: two virtual CPUs spin while they wait for each other.
 # Needs root, mmdebstrap, qemu-system-x86 and qemu-utils; see docs/TESTING.md.
 set -euo pipefail
 [ "$#" -gt 0 ] || { echo "usage: [SHARE='DIR...'] $0 COMMAND..." >&2; exit 2; }
@@ -44,11 +44,12 @@ status=75
 while [ "$status" -eq 75 ]; do
   : >"$job/output"
   rm -f "$job/status"
-  # Emulation works everywhere; ACCEL=kvm is ten times as fast.
-  qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp 2 -m 4G -nic none -display none -no-reboot -serial "file:$vm/console" \
+  # Emulation works everywhere; ACCEL=kvm is ten times as fast. Page table isolation and the zeroing of allocations are slow to emulate.
+  qemu-system-x86_64 -accel "${ACCEL:-tcg}" -cpu Westmere -smp "${CPUS:-2}" -m 4G -nic none -display none -no-reboot \
+    -serial "file:$vm/console" \
     -drive "file=$scratch/disk,format=qcow2,if=virtio,cache=unsafe" -kernel "$vm/vmlinuz" -initrd "$vm/initrd.img" \
     -virtfs "local,path=$job,mount_tag=job,security_model=none" "${shares[@]}" \
-    -append "${KERNEL_ARGS:-} "'root=/dev/vda rw console=ttyS0 panic=-1 systemd.mask=tmp.mount systemd.wants=multi-user.target systemd.run="/bin/bash /mnt/run"' &
+    -append "mitigations=off init_on_alloc=0 ${KERNEL_ARGS:-} "'root=/dev/vda rw console=ttyS0 panic=-1 systemd.mask=tmp.mount systemd.wants=multi-user.target systemd.run="/bin/bash /mnt/run"' &
   tail -n +1 -f --pid=$! "$job/output"
   [ -s "$job/status" ] || { echo "the machine ended before the command: see $vm/console" >&2; exit 1; }
   status=$(cat "$job/status")
