@@ -118,6 +118,25 @@ function rules() {
   }
 }
 
+/** The link `x` keeps its focus while other rows come, go and move, and while its container's attributes change. */
+async function focusSurvivesUpdates() {
+  const faults = await page.evaluate(async () => {
+    const [{ h, update }, { table }] = await Promise.all([import("/dom.js"), import("/table.js")]);
+    const view = (names) => h("div", { [`data-${names}`]: "" }, table(["Name", "Status"], [...names].map((name) => [h("a", { href: `#${name}` }, name), names])));
+    const orders = ["x", "ax", "xa", "abx", "bxa", "xba"];
+    return orders.flatMap((before) => orders.flatMap((after) => {
+      const parent = document.body.appendChild(h("div", {}, view(before)));
+      const link = parent.querySelector("a[href='#x']");
+      link.focus();
+      update(parent, [view(after)]);
+      const isRight = document.activeElement === link && parent.isEqualNode(h("div", {}, view(after)));
+      parent.remove();
+      return isRight ? [] : [`${before} to ${after}`];
+    }));
+  });
+  assert.deepEqual(faults, []);
+}
+
 async function trouble(markup) {
   await open("Members");
   const loseVoter = (status) => (status.members.find(({ role }) => role === "voter").state = "dead");
@@ -185,6 +204,7 @@ const scenarios = {
     await chain(blocks);
     await pods(markup);
     rules();
+    await focusSurvivesUpdates();
     await trouble(markup);
     await usage();
     for (const [view, text] of [["Nodes", "n4"], ["Workloads", "0/1"], ["Traffic", "None"], ["Services", "kube-dns"], ["Compliance", "there is no audit log"]]) {

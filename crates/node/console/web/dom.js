@@ -25,14 +25,45 @@ export const svg = (tag, attributes, ...children) => fill(document.createElement
  */
 export function update(parent, children) {
   const before = [...parent.childNodes];
-  children.forEach((child, at) => {
-    const [old, next] = [before[at], typeof child === "string" ? new Text(child) : child];
-    if (!old) parent.append(next);
+  const after = children.map((child) => (typeof child === "string" ? new Text(child) : child));
+  const [from, to] = focusedPositions(before, after);
+  const [kept, next] = [before[from], after[to]];
+  if (!(kept instanceof Element && next instanceof Element)) return updateRange(parent, before, after, null);
+  // A node loses focus when it is moved, so its siblings change around it.
+  updateRange(parent, before.slice(0, from), after.slice(0, to), kept);
+  updateRange(parent, before.slice(from + 1), after.slice(to + 1), null);
+  for (const name of kept.getAttributeNames()) if (!next.hasAttribute(name)) kept.removeAttribute(name);
+  for (const { name, value } of next.attributes) if (kept.getAttribute(name) !== value) kept.setAttribute(name, value);
+  update(kept, [...next.childNodes]);
+}
+
+/**
+ * Returns the old and the new index of the node that holds the focused link, or -1 where there is none.
+ * @type {(before: Node[], after: Node[]) => [number, number]}
+ */
+function focusedPositions(before, after) {
+  const href = document.activeElement?.getAttribute("href");
+  const from = before.findIndex((node) => node.contains(document.activeElement));
+  if (!href || from < 0) return [-1, -1];
+  /** @param {Node | undefined} node */
+  const holdsLink = (node) =>
+    node instanceof Element && node.nodeName === before[from].nodeName && [node, ...node.querySelectorAll("a")].some((link) => link.getAttribute("href") === href);
+  return [from, holdsLink(after[from]) ? from : after.findIndex(holdsLink)];
+}
+
+/**
+ * Matches nodes by position. Additional ones are inserted before `end`.
+ * @type {(parent: Element, before: ChildNode[], after: Node[], end: Node | null) => void}
+ */
+function updateRange(parent, before, after, end) {
+  after.forEach((next, at) => {
+    const old = before[at];
+    if (!old) parent.insertBefore(next, end);
     else if (old.isEqualNode(next)) return;
     else if (old instanceof Element && old.cloneNode().isEqualNode(next.cloneNode())) update(old, [...next.childNodes]);
     else old.replaceWith(next);
   });
-  before.slice(children.length).forEach((old) => old.remove());
+  before.slice(after.length).forEach((old) => old.remove());
 }
 
 /** @type {(tone: string, ...children: Child[]) => HTMLElement} */
