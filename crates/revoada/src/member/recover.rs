@@ -169,7 +169,7 @@ pub(crate) fn plan_recovery(
     revoada_log::write_file(disk, &data_dir.join(INTENT_FILE), &raw)
 }
 
-/// Resumes an interrupted recovery.
+/// Completes a recovery that a restore planned, or that was interrupted.
 pub(super) async fn resume(shared: &Arc<Shared>) -> Result<u64, RecoverError> {
     let path = intent_path(shared);
     let raw = revoada_log::read_file(&*shared.options.disk, &path, INTENT_BYTES_MAX)
@@ -180,7 +180,7 @@ pub(super) async fn resume(shared: &Arc<Shared>) -> Result<u64, RecoverError> {
         .unwrap_or_default();
     let intent: RecoveryIntent = serde_json::from_slice(&raw)
         .map_err(|error| RecoverError::Refused(format!("{} is damaged: {error}", path.display())))?;
-    tracing::warn!("resuming an interrupted recovery");
+    tracing::info!("completing a pending restore or recovery");
     execute(shared, intent).await
 }
 
