@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::Shared;
 use super::propose::{Attempt, member_id, read_index_at};
+use super::retry_pacer::PAUSE;
 use crate::rpc::{call, pb};
 
 /// Timeout of one attempt at one leader.
@@ -17,9 +18,6 @@ const ATTEMPT: Duration = Duration::from_millis(700);
 
 /// Time to wait for suspect voters before a read fails for lack of a quorum.
 const SUSPECT_WAIT: Duration = Duration::from_millis(1_500);
-
-/// Retry delay while no leader is known.
-const PAUSE: Duration = Duration::from_millis(40);
 
 type Waiter = oneshot::Sender<Result<u64, ReadError>>;
 
