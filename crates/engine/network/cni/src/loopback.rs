@@ -4,6 +4,8 @@
 //! interface's neighbours reach the host's loopback listeners (CVE-2020-8558). So only our own interfaces get it,
 //! and only after the rules. An uplink never does, because any program can flush the rules.
 
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
 use engenho_nft::{Base, Chain, ChainType, Expression, Hook, Meta, Rule, Side, Table, Verdict, Version, steps};
 
 use crate::error::Error;
@@ -15,13 +17,47 @@ use crate::options::Options;
 const TABLE: &str = "engenho-loopback";
 const UNREACHABLE: &str = "NodePorts and host ports cannot be reached at 127.0.0.1";
 
+/// Orders changes of the sysctls with the end of the sync loop, whose cancellation does not stop a blocking thread.
+#[derive(Debug, Default)]
+pub(crate) struct Loopback {
+    is_closed: Mutex<bool>,
+}
+
+impl Loopback {
+    /// Allows [`Self::apply`] until the guard is dropped.
+    pub(crate) fn open<'a>(&'a self, options: &'a Options) -> CloseOverlayOnDrop<'a> {
+        *self.lock() = false;
+        CloseOverlayOnDrop {
+            loopback: self,
+            options,
+        }
+    }
+
+    /// Installs the rules, then sets the sysctls, unless the sync loop has ended. Returns the problems. Blocking.
+    pub(crate) fn apply(&self, options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Vec<String>, Error> {
+        let is_closed = self.lock();
+        match *is_closed {
+            true => Ok(Vec::new()),
+            false => install(options, links, saved),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, bool> {
+        self.is_closed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
 /// Clears the sysctl of the VXLAN interface when dropped. While no member runs, nothing restores flushed rules, and
 /// without them that interface accepts packets from any host.
-pub(crate) struct CloseOverlayOnDrop<'a>(pub &'a Options);
+pub(crate) struct CloseOverlayOnDrop<'a> {
+    loopback: &'a Loopback,
+    options: &'a Options,
+}
 
 impl Drop for CloseOverlayOnDrop<'_> {
     fn drop(&mut self) {
-        if let Some(tunnel) = &self.0.tunnel {
+        *self.loopback.lock() = true;
+        if let Some(tunnel) = &self.options.tunnel {
             // The interface may not exist.
             let _ = sysctl::write(&path(&tunnel.interface), "0");
         }
@@ -32,8 +68,7 @@ fn path(interface: &str) -> String {
     format!("ipv4/conf/{interface}/route_localnet")
 }
 
-/// Installs the rules, then sets the sysctls. Returns the problems. Blocking.
-pub(crate) fn apply(options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Vec<String>, Error> {
+fn install(options: &Options, links: &[Link], saved: &SavedSysctls) -> Result<Vec<String>, Error> {
     let ours = options.interfaces();
     let leads_to_pods = |link: &&Link| ours.contains(&link.name.as_str()) && link.name != options.service_interface;
     let links: Vec<&Link> = links.iter().filter(leads_to_pods).collect();

@@ -73,6 +73,7 @@ struct Inner {
     pods: Pods,
     plugins: Option<ExternalPlugins>,
     before: sysctl::SavedSysctls,
+    loopback: loopback::Loopback,
     /// Index of the bridge that was last configured for `br_netfilter`, and whether bridged packets were filtered then.
     filtering: tokio::sync::Mutex<Option<(u32, bool)>>,
     settings: watch::Sender<Option<Settings>>,
@@ -120,6 +121,7 @@ impl Network {
             wireguard,
             pods,
             before,
+            loopback: loopback::Loopback::default(),
             filtering: tokio::sync::Mutex::default(),
             plugins,
             services: watch::Sender::new(Vec::new()),
@@ -322,7 +324,7 @@ impl Network {
     /// Lets connections from 127.0.0.1 reach pods. Returns the problems.
     async fn route_loopback(&self, kernel: &Kernel) -> Result<Vec<String>, Error> {
         let (links, inner) = (kernel.links().await?, Arc::clone(&self.inner));
-        blocking(move || loopback::apply(&inner.options, &links, &inner.before)).await
+        blocking(move || inner.loopback.apply(&inner.options, &links, &inner.before)).await
     }
 
     async fn adapt_bridge(&self, kernel: &Kernel, bridge: &Link) -> Result<(), Error> {
@@ -335,7 +337,7 @@ impl Network {
     }
 
     async fn follow_nodes(&self, client: kube::Client) {
-        let _overlay = loopback::CloseOverlayOnDrop(&self.inner.options);
+        let _overlay = self.inner.loopback.open(&self.inner.options);
         if let Err(error) = self.resume().await {
             self.fail(&error);
         }
