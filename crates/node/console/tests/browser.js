@@ -41,7 +41,9 @@ async function fits(name) {
 /** Changes the responses to a URL while the checks run. */
 async function withEdited(pattern, edit, checks) {
   await page.route(pattern, async (route) => {
-    const json = await (await route.fetch()).json();
+    const response = await route.fetch();
+    if (!response.ok()) return route.fulfill({ response });
+    const json = await response.json();
     edit(json);
     await route.fulfill({ json });
   });

@@ -8,13 +8,13 @@ import { namespaceControl } from "./resources.js";
 import { PagedList, table } from "./table.js";
 
 const BANNER_LINES_MAX = 3;
-/** A kind rests this many times as long as its last scan took, which bounds the load on a large cluster. */
+/** A kind rests this many times as long as its scans take, which bounds the load on a large cluster. */
 const REST_FACTOR = 20;
 const REST_MS_MAX = 60_000;
 
 /**
  * @typedef {{problems: Problem[], gap?: string, error?: string}} Finding
- * @typedef {{title: string, scan: () => Promise<Finding>, restMs: number, dueMs?: number, found?: Finding}} Source
+ * @typedef {{title: string, scan: () => Promise<Finding>, restMs: number, dueMs?: number, tookMs?: number, found?: Finding}} Source
  */
 
 const forever = new AbortController().signal;
@@ -48,7 +48,10 @@ async function scanDue(sources) {
     let restMs = source.restMs;
     try {
       source.found = await source.scan();
-      if (source !== SOURCES[0]) restMs = Math.max(restMs, REST_FACTOR * (performance.now() - startMs));
+      const tookMs = performance.now() - startMs;
+      // One slow scan may be a stall, so the faster of the last two counts.
+      if (source !== SOURCES[0]) restMs = Math.max(restMs, REST_FACTOR * Math.min(tookMs, source.tookMs ?? 0));
+      source.tookMs = tookMs;
     } catch (error) {
       if (isOutOfReach(error)) restMs = REST_MS_MAX;
       source.found = isOutOfReach(error) ? { problems: [], gap: source.title } : { problems: [], error: errorText(error) };
