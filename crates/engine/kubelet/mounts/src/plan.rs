@@ -280,6 +280,9 @@ fn kind_of(
     if let Some(local) = &spec.local {
         let kind = absolute(&local.path).map(|path| match is_device {
             true => Kind::LocalDevice(path),
+            false if is_own_directory(&claimed.volume, &path) => {
+                Kind::LocalPath(LocalPath::new(path, &claimed.volume, pod))
+            }
             false => Kind::Local {
                 path,
                 fs_type: local.fs_type.clone().unwrap_or_default(),
@@ -309,7 +312,7 @@ fn kind_of(
     Some(Ok((Kind::Nfs(export(nfs, is_read_only, options)), is_read_only)))
 }
 
-/// Returns whether a hostPath PV is a local-path volume. Its path must end with the PV's name, so that a wrong
+/// Returns whether a PV is a local-path volume. Its path must end with the PV's name, so that a wrong
 /// annotation cannot cause another directory to be deleted.
 pub(crate) fn is_own_directory(volume: &PersistentVolume, path: &Path) -> bool {
     let annotations = volume.metadata.annotations.as_ref();

@@ -254,8 +254,10 @@ async fn set_up_in_tree(
         }
         Kind::LocalPath(volume) => {
             let (records, name) = (inner.local_paths.clone(), planned.spec_name.clone());
+            let dir = dir.clone();
             blocking(move || {
                 volume.set_up(&name, &records)?;
+                volume.publish(&name, &dir)?;
                 ownership.map_or(Ok(()), |ownership| apply_ownership(&volume.path, ownership))?;
                 Ok(volume.path)
             })

@@ -22,10 +22,9 @@ use crate::files::{Change, change};
 use crate::layout::Layout;
 use crate::local_path::records::{Record, Records, discover, is_absent};
 use crate::local_path::set_up::missing_data;
-use crate::local_path::{claim_of, has_delete_policy, remove_data};
+use crate::local_path::{claim_of, directory_of, has_delete_policy, remove_data};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
-use crate::plan::is_own_directory;
 use crate::watch_manager::{ObjectWatch, State, WatchManager};
 
 /// Maximum interval between checks of the volume directories.
@@ -81,8 +80,7 @@ fn requests_removal(volume: &PersistentVolume, path: &Path) -> bool {
 
 /// Returns whether a PV is a local-path volume with this directory.
 fn has_directory(volume: &PersistentVolume, path: &Path) -> bool {
-    let source = volume.spec.as_ref().and_then(|spec| spec.host_path.as_ref());
-    source.is_some_and(|source| Path::new(&source.path) == path) && is_own_directory(volume, path)
+    directory_of(volume) == Some(path)
 }
 
 /// Reconciles one volume, and returns the warning for the operator, if any.

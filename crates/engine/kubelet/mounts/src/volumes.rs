@@ -163,7 +163,8 @@ impl Volumes {
         for up in ready.into_iter().flatten() {
             if let Kind::LocalPath(volume) = &up.planned.kind {
                 let (volume, name) = (volume.clone(), up.planned.spec_name.clone());
-                blocking(move || volume.check(&name)).await?;
+                let dir = self.inner.layout.pod(pod_uid);
+                blocking(move || volume.check(&name).and_then(|()| volume.publish(&name, &dir))).await?;
             }
         }
         Ok(())

@@ -79,7 +79,7 @@ impl LocalPath {
                 message,
             })
         };
-        match plan::volume(claim, &class, node.as_deref()) {
+        match plan::volume(claim, &class, node.as_deref(), self.context.deps.members.format_level()) {
             Ok(volume) => {
                 let begins = format!(
                     "External provisioner is provisioning volume for claim \"{}\"",

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use engenho_controller_runtime::Key;
 use k8s_openapi::api::core::v1::{
-    HostPathVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm, PersistentVolume,
-    PersistentVolumeClaim, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
+    HostPathVolumeSource, LocalVolumeSource, Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm,
+    PersistentVolume, PersistentVolumeClaim, PersistentVolumeSpec, Pod, VolumeNodeAffinity,
 };
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
@@ -33,6 +33,11 @@ const DIRECTORY: &str = "engenho.io/local-path-directory";
 const DIRECTORY_PENDING: &str = "pending";
 const DIRECTORY_CREATED: &str = "created";
 const HOSTNAME: &str = "kubernetes.io/hostname";
+/// Annotations of a claim and of its class that select the PV's type, as in Rancher's provisioner.
+const VOLUME_TYPE: &str = "volumeType";
+const DEFAULT_VOLUME_TYPE: &str = "defaultVolumeType";
+/// Format level from which every kubelet creates and reclaims the directories of `local` volumes.
+const LOCAL_TYPE_LEVEL: u32 = 5;
 
 /// Reason that a volume cannot be provisioned.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,6 +85,7 @@ pub(super) fn volume(
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
     node: Option<&Node>,
+    format_level: u32,
 ) -> Result<PersistentVolume, ProvisionError> {
     let spec = claim_spec(claim);
     let refused = |reason: &str| Err(ProvisionError::of_claim(reason));
@@ -102,6 +108,7 @@ pub(super) fn volume(
         return refused("mount options are not supported");
     }
     let root = root(class)?;
+    let is_local = wants_local_type(claim, class)? && format_level >= LOCAL_TYPE_LEVEL;
     let Some(selected) = annotation(&claim.metadata, SELECTED_NODE) else {
         return refused("no node was selected: the StorageClass needs volumeBindingMode WaitForFirstConsumer");
     };
@@ -114,6 +121,7 @@ pub(super) fn volume(
         )));
     };
     let volume = volume_name_for(claim);
+    let path = format!("{root}/{volume}");
     let requests = spec
         .resources
         .as_ref()
@@ -135,8 +143,12 @@ pub(super) fn volume(
             access_modes: spec.access_modes,
             capacity: Some(BTreeMap::from([(STORAGE.to_owned(), size)])),
             claim_ref: Some(reference(claim)),
-            host_path: Some(HostPathVolumeSource {
-                path: format!("{root}/{volume}"),
+            local: is_local.then(|| LocalVolumeSource {
+                path: path.clone(),
+                fs_type: None,
+            }),
+            host_path: (!is_local).then(|| HostPathVolumeSource {
+                path,
                 type_: Some("DirectoryOrCreate".into()),
             }),
             node_affinity: Some(only_on(hostname)),
@@ -148,6 +160,19 @@ pub(super) fn volume(
         }),
         status: None,
     })
+}
+
+/// Returns whether a claim asks for a `local` volume, as opposed to a `hostPath` one.
+fn wants_local_type(claim: &PersistentVolumeClaim, class: &StorageClass) -> Result<bool, ProvisionError> {
+    let of_class = annotation(&class.metadata, DEFAULT_VOLUME_TYPE);
+    match annotation(&claim.metadata, VOLUME_TYPE).or(of_class) {
+        None => Ok(true),
+        Some(asked) if asked.eq_ignore_ascii_case("local") => Ok(true),
+        Some(asked) if asked.eq_ignore_ascii_case("hostPath") => Ok(false),
+        Some(_) => Err(ProvisionError::of_claim(format!(
+            "the annotations {VOLUME_TYPE} and {DEFAULT_VOLUME_TYPE} must be local or hostPath"
+        ))),
+    }
 }
 
 /// Returns the parent directory of a class's volumes.

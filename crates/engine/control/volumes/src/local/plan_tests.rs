@@ -23,7 +23,7 @@ fn a_volume_is_a_directory_on_the_node() {
     let class = class("fast", PROVISIONER, &json!({"reclaimPolicy": "Delete"}));
     let claim = asking(&json!({}));
     assert!(needs_provisioning(&claim));
-    let volume = volume(&claim, &class, Some(&node())).expect("a volume");
+    let volume = volume(&claim, &class, Some(&node()), 5).expect("a volume");
     assert_eq!(
         serde_json::to_value(&volume).expect("JSON"),
         json!({
@@ -36,7 +36,7 @@ fn a_volume_is_a_directory_on_the_node() {
                 "capacity": {"storage": "5Gi"},
                 "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": "n", "name": "c",
                     "uid": "c1", "resourceVersion": "1"},
-                "hostPath": {"path": "/var/lib/engenho/volumes/pvc-c1", "type": "DirectoryOrCreate"},
+                "local": {"path": "/var/lib/engenho/volumes/pvc-c1"},
                 "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [
                     {"key": "kubernetes.io/hostname", "operator": "In", "values": ["host-1"]}]}]}},
                 "persistentVolumeReclaimPolicy": "Delete",
@@ -94,20 +94,18 @@ fn unsupported_claims_and_parameters_are_rejected() {
         ),
     ];
     for (claim, more, reason) in cases {
-        let refusal = volume(&asking(&claim), &class("fast", PROVISIONER, &more), Some(&node())).expect_err(reason);
+        let refusal = volume(&asking(&claim), &class("fast", PROVISIONER, &more), Some(&node()), 5).expect_err(reason);
         assert_eq!(refusal, ProvisionError::of_claim(reason));
     }
     let made = volume(
         &asking(&plain),
         &class("fast", PROVISIONER, &rooted("/data/")),
         Some(&node()),
+        5,
     );
-    let path = made
-        .ok()
-        .and_then(|volume| volume.spec?.host_path)
-        .map(|host| host.path);
+    let path = made.ok().and_then(|volume| volume.spec?.local).map(|local| local.path);
     assert_eq!(path.as_deref(), Some("/data/pvc-c1"));
-    let gone = volume(&asking(&plain), &class("fast", PROVISIONER, &plain), None);
+    let gone = volume(&asking(&plain), &class("fast", PROVISIONER, &plain), None, 5);
     assert_eq!(gone, Err(ProvisionError::of_node("node \"n1\" not found")));
 }
 
@@ -118,4 +116,32 @@ fn local_path_class_is_default_only_if_no_default_exists() {
     let plain = class("plain", "d.example.com", &json!({}));
     assert!(is_default(&first_class([&plain].into_iter())));
     assert!(!is_default(&first_class([&plain, &other].into_iter())));
+}
+
+#[test]
+fn volume_type_follows_the_claim_the_class_and_the_format_level() {
+    let path = "/var/lib/engenho/volumes/pvc-c1";
+    let local = json!([{"path": path}, null]);
+    let host_path = json!([null, {"path": path, "type": "DirectoryOrCreate"}]);
+    for (of_claim, of_class, level, expected) in [
+        (None, None, 4, Some(&host_path)),
+        (Some("local"), None, 4, Some(&host_path)),
+        (None, Some("hostPath"), 5, Some(&host_path)),
+        (Some("hostpath"), Some("local"), 5, Some(&host_path)),
+        (Some("local"), Some("hostPath"), 5, Some(&local)),
+        (Some("nfs"), None, 5, None),
+    ] {
+        let (mut claim, mut class) = (asking(&json!({})), class("fast", PROVISIONER, &json!({})));
+        if let Some(asked) = of_claim {
+            annotate(&mut claim.metadata, VOLUME_TYPE, asked);
+        }
+        if let Some(asked) = of_class {
+            annotate(&mut class.metadata, DEFAULT_VOLUME_TYPE, asked);
+        }
+        let made = volume(&claim, &class, Some(&node()), level).ok();
+        let sources = made
+            .and_then(|made| made.spec)
+            .map(|spec| json!([spec.local, spec.host_path]));
+        assert_eq!(sources.as_ref(), expected, "{of_claim:?} {of_class:?} {level}");
+    }
 }

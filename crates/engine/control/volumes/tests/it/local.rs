@@ -30,7 +30,7 @@ async fn ephemeral_volume_is_provisioned_and_deleted_with_its_claim() {
     let volume_path = format!("{VOLUMES}/{name}");
     let volume = world.get(&volume_path).await.expect("the volume");
     assert_eq!(
-        volume["spec"]["hostPath"]["path"],
+        volume["spec"]["local"]["path"],
         format!("/var/lib/engenho/volumes/{name}")
     );
     event(&world, "ProvisioningSucceeded", "p-data").await;

@@ -7,10 +7,24 @@ pub(crate) mod set_up;
 pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState};
 
+use std::path::Path;
+
 use k8s_openapi::api::core::v1::PersistentVolume;
+
+use crate::plan::is_own_directory;
 
 /// Parent directory of the volumes of a StorageClass without the parameter `nodePath`.
 pub const DEFAULT_ROOT: &str = "/var/lib/engenho/volumes";
+
+/// Returns the directory of a local-path volume of either type, or `None` for any other PV.
+pub fn directory_of(volume: &PersistentVolume) -> Option<&Path> {
+    let spec = volume.spec.as_ref()?;
+    let path = match &spec.local {
+        Some(local) => Path::new(&local.path),
+        None => Path::new(&spec.host_path.as_ref()?.path),
+    };
+    (path.is_absolute() && is_own_directory(volume, path)).then_some(path)
+}
 
 /// Returns whether a PV's reclaim policy is `Delete`.
 pub(crate) fn has_delete_policy(volume: &PersistentVolume) -> bool {

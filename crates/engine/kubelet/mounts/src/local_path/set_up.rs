@@ -2,6 +2,7 @@
 //! later, the pod waits.
 
 use std::fs::File;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
@@ -9,8 +10,9 @@ use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 use super::records::{Record, Records, is_absent};
 use super::{claim_of, has_delete_policy};
 use crate::VolumeError;
+use crate::layout::{LOCAL, PodLayout};
 use crate::mountinfo::{self, Mount};
-use crate::mounting::{OPEN_TO_ALL, make_dir};
+use crate::mounting::{GROUP_MAY_ENTER, OPEN_TO_ALL, bind, detach, make_dir};
 
 /// PV annotation that the provisioner sets to [`PENDING`], and changes once a pod has started with the volume.
 const DIRECTORY: &str = "engenho.io/local-path-directory";
@@ -26,6 +28,8 @@ pub(crate) struct LocalPath {
     pub claim: Option<String>,
     /// True if the API objects show that no pod has used the volume yet.
     pub is_new: bool,
+    /// True if the PV has the type `local`, and false for `hostPath`.
+    pub is_local: bool,
 }
 
 impl LocalPath {
@@ -35,6 +39,7 @@ impl LocalPath {
             is_deleted: has_delete_policy(volume),
             claim: claim_of(volume),
             is_new: is_new(volume, pod),
+            is_local: volume.spec.as_ref().is_some_and(|spec| spec.local.is_some()),
         }
     }
 
@@ -76,6 +81,21 @@ impl LocalPath {
             }
             saved => saved,
         }
+    }
+
+    /// Mounts a `local` volume in the pod's directory, where tools such as Velero read it. A mount of a directory that
+    /// has since been replaced is renewed.
+    ///
+    /// Containers mount the volume's own path, so that they can never get an empty mount point or a replaced directory.
+    pub fn publish(&self, name: &str, pod: &PodLayout) -> Result<(), VolumeError> {
+        let target = pod.volume(LOCAL, name);
+        let inode = |path: &Path| path.metadata().ok().map(|found| (found.dev(), found.ino()));
+        if !self.is_local || inode(&target) == inode(&self.path) {
+            return Ok(());
+        }
+        detach(&target)?;
+        make_dir(&target, GROUP_MAY_ENTER)?;
+        bind(&self.path, &target, false)
     }
 
     /// Checks that the directory still exists.

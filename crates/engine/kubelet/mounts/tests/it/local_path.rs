@@ -1,14 +1,14 @@
 //! Tests of local-path volumes: creation, lost data, orphans and reclaiming.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
 use engenho_mounts::local_path::{Inventory, VolumeState};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
-use crate::{Fixture, isolated, pod, run, until};
+use crate::{Fixture, isolated, mounts_below, pod, run, until};
 
 fn name(number: u8) -> String {
     format!("pvc-{number:08}-0000-0000-0000-000000000000")
@@ -192,4 +192,43 @@ fn saved_records_outlive_the_kubelet_root() {
     assert_eq!(inventory.list(&[]), before);
     inventory.restore().unwrap();
     assert!(records.join("pvc-1.json").exists() && !saved.exists());
+}
+
+#[test]
+fn volume_of_type_local_is_published_protected_and_reclaimed() {
+    isolated(async {
+        let world = Fixture::new();
+        let (mut pod, directory) = (world.provision(41, "Delete", "pending"), world.directory(41));
+        pod.spec
+            .as_mut()
+            .unwrap()
+            .security_context
+            .get_or_insert_default()
+            .fs_group = Some(7);
+        let mut volume = world.api.get(&api_path(41)).unwrap();
+        volume["spec"].as_object_mut().unwrap().remove("hostPath");
+        volume["spec"]["local"] = json!({"path": directory});
+        world.api.put(&api_path(41), volume);
+        world.volumes.set_up(&pod).await.unwrap();
+        assert_eq!(fs::metadata(&directory).unwrap().gid(), 7);
+        let published = world
+            .path("agent/pods/u41/volumes/kubernetes.io~local-volume")
+            .join(name(41));
+        fs::write(directory.join("old"), "data").unwrap();
+        assert!(published.join("old").exists());
+
+        fs::rename(&directory, world.path("aside")).unwrap();
+        world.volumes.check_data("u41").await.expect_err("the data is missing");
+        fs::create_dir_all(directory.join("new")).unwrap();
+        world.volumes.check_data("u41").await.unwrap();
+        assert!(published.join("new").exists());
+
+        world.volumes.tear_down("u41").await.unwrap();
+        assert!(mounts_below(&world.path("agent")).is_empty());
+        assert!(directory.join("new").exists() && world.path("aside/old").exists());
+        until("the volume to be watched", || world.api.watches() == 1).await;
+        world.release_and_delete(41);
+        until("the data to be deleted", || !directory.exists()).await;
+        world.end().await;
+    });
 }
