@@ -9,16 +9,20 @@
 
 mod default_class;
 mod plan;
+mod rancher;
 
 pub(crate) use default_class::DefaultClass;
 pub(crate) use plan::PROVISIONER;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use engenho_controller_runtime::{
     ControlError, ControllerContext, EventKind, Key, Reconciler, Requeue, TypedClient, Watches, reference,
 };
+use k8s_openapi::api::apps::v1::Deployment;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::rbac::v1::{ClusterRole, ClusterRoleBinding};
 use k8s_openapi::api::storage::v1::StorageClass;
 
 use self::plan::{awaits_first_use, class_key, mark_used, mounted_claims, needs_deletion, needs_provisioning};
@@ -27,6 +31,9 @@ use crate::events::{DedupRecorder, PlannedEvent};
 use crate::step::{self, Step};
 use crate::storage::{SELECTED_NODE, annotation, claim_ref, name, referred, remove_annotation, uid, volume_name};
 use crate::users::ClaimUsers;
+
+/// Interval between checks whether Rancher's provisioner is still installed, while a claim waits for it.
+const RANCHER_RECHECK: Duration = Duration::from_secs(10);
 
 /// Provisions and deletes local-path volumes.
 pub(crate) struct LocalPath {
@@ -66,7 +73,7 @@ impl LocalPath {
             return Vec::new();
         }
         let class = cache.get::<StorageClass>(&class_key(claim));
-        let Some(class) = class.filter(|class| class.provisioner == PROVISIONER) else {
+        let Some(class) = class.filter(|class| plan::serves(class)) else {
             return Vec::new();
         };
         let node = annotation(&claim.metadata, SELECTED_NODE);
@@ -79,6 +86,12 @@ impl LocalPath {
                 message,
             })
         };
+        if class.provisioner == plan::RANCHER
+            && let Some(deployment) = rancher::installed(cache)
+        {
+            let message = format!("Waiting for the local-path-provisioner of Deployment {deployment}");
+            return vec![event(EventKind::Normal, "ProvisioningDelegated", message)];
+        }
         match plan::volume(claim, &class, node.as_deref(), self.context.deps.members.format_level()) {
             Ok(volume) => {
                 let begins = format!(
@@ -129,11 +142,7 @@ impl Reconciler for LocalPath {
             _ => Vec::new(),
         });
         on.watches::<StorageClass>(|change, cache| {
-            if change
-                .after
-                .as_ref()
-                .is_none_or(|class| class.provisioner != PROVISIONER)
-            {
+            if change.after.as_ref().is_none_or(|class| !plan::serves(class)) {
                 return Vec::new();
             }
             let claims = cache.all::<PersistentVolumeClaim>();
@@ -155,19 +164,26 @@ impl Reconciler for LocalPath {
             };
             volumes.filter(is_unmarked).collect()
         });
-        on.reads::<Node>();
+        on.reads::<Node>().reads::<Deployment>();
+        on.reads::<ClusterRole>().reads::<ClusterRoleBinding>();
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Requeue, ControlError> {
         let cache = &self.context.cache;
+        let mut requeue = Requeue::OnChange;
         let steps = if key.namespace.is_empty() {
             let volume = cache.get::<PersistentVolume>(key);
             volume.and_then(|volume| self.maintain(&volume)).into_iter().collect()
         } else {
             let claim = cache.get::<PersistentVolumeClaim>(key);
+            let waiting = claim.as_deref().filter(|claim| needs_provisioning(claim));
+            let class = waiting.and_then(|claim| cache.get::<StorageClass>(&class_key(claim)));
+            if class.is_some_and(|class| class.provisioner == plan::RANCHER) {
+                requeue = Requeue::After(RANCHER_RECHECK);
+            }
             claim.map(|claim| self.provision(&claim)).unwrap_or_default()
         };
         step::run(steps, &self.objects, &self.recorder, self.context.now_unix_ms()).await?;
-        Ok(Requeue::OnChange)
+        Ok(requeue)
     }
 }

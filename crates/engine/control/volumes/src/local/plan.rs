@@ -21,6 +21,10 @@ use crate::users::{claim_of, volumes};
 
 /// The provisioner name in StorageClasses.
 pub(crate) const PROVISIONER: &str = "engenho.io/local-path";
+/// The provisioner name in StorageClasses from k3s.
+pub(super) const RANCHER: &str = "rancher.io/local-path";
+/// StorageClass annotation whose value `false` leaves a [`RANCHER`] class to an external provisioner.
+const BUILT_IN: &str = "engenho.io/built-in-provisioner";
 /// Name of the initial StorageClass.
 pub(super) const CLASS: &str = "local-path";
 /// Default parent directory of volumes on a node.
@@ -64,10 +68,18 @@ impl ProvisionError {
     }
 }
 
+/// Returns whether this provisioner may serve a class.
+pub(super) fn serves(class: &StorageClass) -> bool {
+    class.provisioner == PROVISIONER
+        || (class.provisioner == RANCHER && annotation(&class.metadata, BUILT_IN) != Some("false"))
+}
+
 /// Returns whether an unbound claim is assigned to this provisioner.
 pub(super) fn needs_provisioning(claim: &PersistentVolumeClaim) -> bool {
-    annotation(&claim.metadata, STORAGE_PROVISIONER) == Some(PROVISIONER)
-        && annotation(&claim.metadata, BIND_COMPLETED).is_none()
+    matches!(
+        annotation(&claim.metadata, STORAGE_PROVISIONER),
+        Some(PROVISIONER | RANCHER)
+    ) && annotation(&claim.metadata, BIND_COMPLETED).is_none()
         && volume_name(claim).is_empty()
         && !is_terminating(&claim.metadata)
 }

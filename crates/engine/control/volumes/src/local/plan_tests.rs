@@ -145,3 +145,12 @@ fn volume_type_follows_the_claim_the_class_and_the_format_level() {
         assert_eq!(sources.as_ref(), expected, "{of_claim:?} {of_class:?} {level}");
     }
 }
+
+#[test]
+fn volumes_of_ranchers_provisioner_are_never_deleted() {
+    for (by, expected) in [(PROVISIONER, true), (RANCHER, false)] {
+        let volume = json!({"metadata": {"annotations": {PROVISIONED_BY: by}},
+            "spec": {"persistentVolumeReclaimPolicy": "Delete"}, "status": {"phase": "Released"}});
+        assert_eq!(needs_deletion(&serde_json::from_value(volume).unwrap()), expected);
+    }
+}

@@ -83,3 +83,37 @@ async fn missing_selected_node_triggers_rescheduling() {
     wait(&world, &path, "the scheduler to be asked again", is_free).await;
     running.stop().await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn k3s_class_is_served_unless_an_authorized_provisioner_is_installed() {
+    let (world, running) = cluster().await;
+    world.create("/api/v1/nodes", node("n1")).await;
+    let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": "k3s"},
+        "provisioner": "rancher.io/local-path", "volumeBindingMode": "WaitForFirstConsumer"});
+    world.create(CLASSES, class).await;
+    let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "p"}, "spec": {
+        "selector": {"matchLabels": {"a": "b"}}, "template": {"metadata": {"labels": {"a": "b"}},
+        "spec": {"containers": [{"name": "c", "image": "rancher/local-path-provisioner:v0.0.31"}]}}}});
+    world
+        .create("/apis/apps/v1/namespaces/default/deployments", deployment)
+        .await;
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
+    let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
+        "metadata": {"name": "p"}, "subjects": [{"kind": "ServiceAccount", "namespace": "default", "name": "default"}],
+        "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"}});
+    world.create(bindings, binding).await;
+    let mut claim = crate::claim("c", Some("k3s"));
+    claim["metadata"]["annotations"] = json!({"volume.kubernetes.io/selected-node": "n1"});
+    world.create(CLAIMS, claim).await;
+    event(&world, "ProvisioningDelegated", "c").await;
+    assert!(world.get(VOLUMES).await.unwrap()["items"][0].is_null());
+
+    delete(&world, &format!("{bindings}/p")).await;
+    let list = wait(&world, VOLUMES, "a volume", |list| {
+        list["items"][0]["status"]["phase"] == "Bound"
+    })
+    .await;
+    let annotations = &list["items"][0]["metadata"]["annotations"];
+    assert_eq!(annotations["pv.kubernetes.io/provisioned-by"], "engenho.io/local-path");
+    running.stop().await;
+}
