@@ -99,7 +99,7 @@ fn is_own(pod: &Pod, claim: &PersistentVolumeClaim) -> Result<(), String> {
 }
 
 /// Checks that a PV is bound to this PVC, by UID.
-fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
+pub(crate) fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Result<(), String> {
     let name = volume.metadata.name.as_deref().unwrap_or_default();
     let reference = volume.spec.as_ref().and_then(|spec| spec.claim_ref.as_ref());
     let Some(reference) = reference else {

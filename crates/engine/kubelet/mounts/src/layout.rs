@@ -105,6 +105,11 @@ impl PodLayout {
         self.dir.join("plugins")
     }
 
+    /// Returns the directory that marks a local-path volume as used by the pod, even while no container runs.
+    pub fn local_path_mark(&self, name: &str) -> PathBuf {
+        self.plugins().join("engenho.io~local-path").join(name)
+    }
+
     /// Returns the directory whose `ready` file marks an emptyDir as set up.
     pub fn ready_dir(&self, name: &str) -> PathBuf {
         self.plugins().join(EMPTY_DIR).join(name)

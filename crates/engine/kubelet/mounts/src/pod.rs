@@ -256,7 +256,7 @@ async fn set_up_in_tree(
             let (records, name) = (inner.local_paths.clone(), planned.spec_name.clone());
             let dir = dir.clone();
             blocking(move || {
-                volume.set_up(&name, &records)?;
+                volume.acquire(&name, &records, &dir)?;
                 volume.publish(&name, &dir)?;
                 ownership.map_or(Ok(()), |ownership| apply_ownership(&volume.path, ownership))?;
                 Ok(volume.path)

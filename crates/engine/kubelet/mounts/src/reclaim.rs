@@ -22,7 +22,7 @@ use crate::files::{Change, change};
 use crate::layout::Layout;
 use crate::local_path::records::{Record, Records, discover, is_absent};
 use crate::local_path::set_up::missing_data;
-use crate::local_path::{claim_of, directory_of, has_delete_policy, remove_data};
+use crate::local_path::{claim_of, directory_of, has_delete_policy, moved_to, remove_data};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, make_dir};
 use crate::watch_manager::{ObjectWatch, State, WatchManager};
@@ -51,15 +51,20 @@ enum ReclaimAction {
 fn decide(record: &Record, volume: &State<PersistentVolume>, is_gone: bool, now: Timestamp) -> ReclaimAction {
     let updated = match volume {
         State::Unknown(_) => return ReclaimAction::Keep,
-        State::Missing(Some(last)) if requests_removal(last, &record.path) => return ReclaimAction::Remove,
+        State::Missing(Some(last)) if requests_removal(last, &record.path) && !is_superseded(last, record) => {
+            return ReclaimAction::Remove;
+        }
         State::Missing(_) if is_gone => return ReclaimAction::Forget,
+        State::Present(volume) if is_gone && is_superseded(volume, record) => return ReclaimAction::Forget,
         State::Missing(_) => Record {
             is_deleted: false,
             missed_unix_s: record.missed_unix_s.or(Some(now.as_second())),
             ..record.clone()
         },
         State::Present(volume) => Record {
-            is_deleted: has_delete_policy(volume) && has_directory(volume, &record.path),
+            is_deleted: has_delete_policy(volume)
+                && has_directory(volume, &record.path)
+                && !is_superseded(volume, record),
             missed_unix_s: None,
             claim: claim_of(volume).or_else(|| record.claim.clone()),
             ..record.clone()
@@ -70,6 +75,12 @@ fn decide(record: &Record, volume: &State<PersistentVolume>, is_gone: bool, now:
     } else {
         ReclaimAction::Save(updated)
     }
+}
+
+/// Returns whether a volume was moved since this node used it. The copy here may be newer than the restored backup, so it
+/// is never removed with the PV.
+fn is_superseded(volume: &PersistentVolume, record: &Record) -> bool {
+    moved_to(volume).is_some_and(|host| record.moved_to.as_ref() != Some(host))
 }
 
 /// Returns whether the deletion of this PV is a request to remove the data in `path`.
@@ -102,10 +113,13 @@ fn reconcile(
         ReclaimAction::Remove => {
             remove_data(name, &record.path)?;
             tracing::info!(volume = name, %path, "removed data of deleted local-path PersistentVolume");
-            return records.remove(name).map(|()| None);
+            return records.purge(name).map(|()| None);
         }
     }
     Ok(match volume {
+        State::Present(volume) if is_superseded(volume, &record) => moved_to(volume).map(|host| {
+            format!("local-path volume {name} was restored on {host}: move {path} away if this is another node")
+        }),
         State::Present(volume) if is_missing && has_directory(volume, &record.path) => {
             Some(missing_data(name, &record.path))
         }
@@ -271,6 +285,9 @@ mod tests {
         };
         let now = Timestamp::from_second(1 << 30).unwrap();
         let orphaned = || Save(record(false, Some(1 << 30)));
+        let mut moved = Arc::unwrap_or_clone(at("/v/pvc-1", "Delete", "Released"));
+        let annotations = moved.metadata.annotations.get_or_insert_default();
+        annotations.insert("engenho.io/local-path-moved-to".into(), "n2".into());
         let cases = [
             (record(true, None), State::Unknown(None), Keep),
             (record(true, None), present("Delete"), Keep),
@@ -279,6 +296,7 @@ mod tests {
             (record(false, None), deleted("Delete", "Released"), Remove),
             (record(true, None), deleted("Delete", "Bound"), orphaned()),
             (record(true, None), deleted("Retain", "Released"), orphaned()),
+            (record(true, None), State::Missing(Some(Arc::new(moved))), orphaned()),
             (record(true, None), elsewhere, orphaned()),
             (record(true, None), State::Missing(None), orphaned()),
             (

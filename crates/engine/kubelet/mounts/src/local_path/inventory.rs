@@ -6,7 +6,9 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
+use super::lock::{VolumeLock, require_no_restore};
 use super::records::{Record, Records, discover, is_absent};
+use super::staging::work_dir;
 use crate::layout::Layout;
 use crate::tree::remove_tree;
 use crate::{VolumeError, mountinfo};
@@ -58,7 +60,8 @@ impl LocalVolume {
 /// The local-path volumes of a node.
 #[derive(Debug, Clone)]
 pub struct Inventory {
-    live: Records,
+    layout: Layout,
+    pub(super) live: Records,
     saved: Records,
 }
 
@@ -66,6 +69,7 @@ impl Inventory {
     /// `kubelet` is the kubelet root. `saved` is a directory that holds the records while that root does not exist.
     pub fn new(kubelet: &Path, saved: &Path) -> Self {
         Self {
+            layout: Layout::new(kubelet.to_owned()),
             live: Records::new(&Layout::new(kubelet.to_owned())),
             saved: Records { dir: saved.to_owned() },
         }
@@ -97,6 +101,25 @@ impl Inventory {
         Ok(known.into_values().chain(found.into_values()).map(directory).collect())
     }
 
+    /// Describes a pod that has a volume set up, or a process that has it mounted.
+    pub fn user_of(&self, volume: &str) -> Option<String> {
+        let mut pods = crate::stats::pods_on_disk(self.layout.pods())
+            .unwrap_or_default()
+            .into_iter();
+        match pods.find(|uid| self.layout.pod(uid).local_path_mark(volume).exists()) {
+            Some(uid) => Some(format!("pod {uid}")),
+            None => mounted_by(volume).map(|pid| format!("process {pid}")),
+        }
+    }
+
+    /// Locks a volume against restores, but not against pods or other backups.
+    ///
+    /// # Errors
+    /// The volume is being restored, or the lock file cannot be created.
+    pub fn lock_for_backup(&self, volume: &str) -> Result<VolumeLock, VolumeError> {
+        VolumeLock::take(&self.live, volume, fs::File::try_lock_shared)
+    }
+
     fn records(&self) -> BTreeMap<String, Record> {
         let mut known = self.saved.all();
         known.extend(self.live.all());
@@ -114,9 +137,10 @@ impl Inventory {
                 volume.path.display()
             )));
         }
+        require_no_restore(&self.live, &volume.name)?;
         remove_data(&volume.name, &volume.path)?;
         self.saved.remove(&volume.name)?;
-        self.live.remove(&volume.name)
+        self.live.purge(&volume.name)
     }
 
     /// Moves the records out of the kubelet root, before that is removed.
@@ -154,7 +178,8 @@ pub(crate) fn remove_data(name: &str, path: &Path) -> Result<(), VolumeError> {
             path.display()
         )));
     }
-    remove_tree(path)
+    remove_tree(path)?;
+    remove_tree(&work_dir(name, path))
 }
 
 /// Returns a process that has a bind mount of a directory with this name, or of something below it.

@@ -1,11 +1,19 @@
 //! Node side of local-path PersistentVolumes: their directories, and the records of them.
 
 mod inventory;
+mod lock;
 pub(crate) mod records;
+mod relocate;
+mod restore;
 pub(crate) mod set_up;
+mod staging;
 
 pub(crate) use inventory::remove_data;
 pub use inventory::{Inventory, LocalVolume, VolumeState};
+pub use lock::VolumeLock;
+pub use relocate::is_on;
+pub(crate) use relocate::moved_to;
+pub use restore::{Placement, Restore, Restorer, Target};
 
 use std::path::Path;
 

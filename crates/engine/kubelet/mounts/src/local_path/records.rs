@@ -34,6 +34,9 @@ pub(crate) struct Record {
     /// Mount point of the file system that held the directory when a pod last used it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mount: Option<PathBuf>,
+    /// The host that the PV had been moved to when this node last used or restored the directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moved_to: Option<String>,
 }
 
 impl Record {
@@ -59,6 +62,38 @@ impl Records {
 
     pub fn file(&self, name: &str) -> PathBuf {
         self.dir.join(format!("{name}.{EXTENSION}"))
+    }
+
+    pub fn lock_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.lock"))
+    }
+
+    /// Returns the file that holds a PV while it is moved to this node.
+    pub fn journal_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.moving"))
+    }
+
+    pub fn hold_file(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.hold"))
+    }
+
+    /// Keeps the kubelet from creating an empty directory for a new volume, even after its restore has crashed.
+    pub fn hold(&self, name: &str) -> Result<(), VolumeError> {
+        let file = self.hold_file(name);
+        foundation::file::replace(&file, "", foundation::file::PUBLIC).map_err(VolumeError::io("write", &file))
+    }
+
+    /// Removes the hold and the journal, if they exist.
+    pub fn end_restore(&self, name: &str) {
+        let _ = fs::remove_file(self.hold_file(name));
+        let _ = fs::remove_file(self.journal_file(name));
+    }
+
+    /// Removes all files of a volume whose data was deleted.
+    pub fn purge(&self, name: &str) -> Result<(), VolumeError> {
+        self.end_restore(name);
+        let _ = fs::remove_file(self.lock_file(name));
+        self.remove(name)
     }
 
     /// Returns a volume's record, or `None` if it is missing or damaged.

@@ -7,16 +7,18 @@ use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{PersistentVolume, Pod};
 
+use super::lock::require_no_restore;
 use super::records::{Record, Records, is_absent};
-use super::{claim_of, has_delete_policy};
+use super::{claim_of, has_delete_policy, moved_to};
 use crate::VolumeError;
 use crate::layout::{LOCAL, PodLayout};
 use crate::mountinfo::{self, Mount};
 use crate::mounting::{GROUP_MAY_ENTER, OPEN_TO_ALL, bind, detach, make_dir};
 
 /// PV annotation that the provisioner sets to [`PENDING`], and changes once a pod has started with the volume.
-const DIRECTORY: &str = "engenho.io/local-path-directory";
+pub(super) const DIRECTORY: &str = "engenho.io/local-path-directory";
 const PENDING: &str = "pending";
+pub(super) const CREATED: &str = "created";
 
 /// A local-path volume of a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -30,6 +32,8 @@ pub(crate) struct LocalPath {
     pub is_new: bool,
     /// True if the PV has the type `local`, and false for `hostPath`.
     pub is_local: bool,
+    /// The host that a restore moved the PV to.
+    pub moved_to: Option<String>,
 }
 
 impl LocalPath {
@@ -38,19 +42,31 @@ impl LocalPath {
             path,
             is_deleted: has_delete_policy(volume),
             claim: claim_of(volume),
+            moved_to: moved_to(volume).cloned(),
             is_new: is_new(volume, pod),
             is_local: volume.spec.as_ref().is_some_and(|spec| spec.local.is_some()),
         }
+    }
+
+    /// Sets the volume up and marks it as used by a pod, unless it is being restored.
+    pub fn acquire(&self, name: &str, records: &Records, pod: &PodLayout) -> Result<(), VolumeError> {
+        require_no_restore(records, name)?;
+        self.set_up(name, records)?;
+        // A full disk must not keep a pod from its data. A restore still finds the containers' mounts.
+        if let Err(error) = make_dir(&pod.local_path_mark(name), GROUP_MAY_ENTER) {
+            tracing::warn!(volume = name, %error, "failed to mark local-path volume as used");
+        }
+        require_no_restore(records, name)
     }
 
     /// Checks that the directory exists, or creates that of a new volume, and records it.
     pub fn set_up(&self, name: &str, records: &Records) -> Result<(), VolumeError> {
         let mounts = mountinfo::read()?;
         if is_absent(&self.path) {
-            if !self.is_new || records.file(name).exists() {
+            if !self.is_new || records.file(name).exists() || records.hold_file(name).exists() {
                 return Err(self.lost(name));
             }
-            self.require_mounted(records, &mounts)?;
+            require_mounted(&self.path, records, &mounts)?;
             make_dir(&self.path, OPEN_TO_ALL)?;
             // After a power cut, the directory must not be missing while its record exists.
             let parent = self.path.parent().unwrap_or(&self.path);
@@ -68,6 +84,7 @@ impl LocalPath {
             is_deleted: self.is_deleted,
             missed_unix_s: None,
             claim: self.claim.clone(),
+            moved_to: self.moved_to.clone(),
             mount: points.filter(|point| resolved.starts_with(point)).max(),
         };
         if records.get(name).as_ref() == Some(&record) {
@@ -106,26 +123,26 @@ impl LocalPath {
         Ok(())
     }
 
-    /// Refuses to create the directory while the disk of its neighbours is unmounted, because mounting the disk would
-    /// hide the new data.
-    fn require_mounted(&self, records: &Records, mounts: &[Mount]) -> Result<(), VolumeError> {
-        let all = records.all();
-        let mut missing = all
-            .values()
-            .filter(|other| other.path.parent() == self.path.parent() && is_absent(&other.path));
-        match missing.find_map(|other| other.unmounted(mounts)) {
-            None => Ok(()),
-            Some(point) => Err(VolumeError::Invalid(format!(
-                "refusing to create {path}: the other volumes there are on {}, which is not mounted; mount it, or run \
-                 `mkdir -p -m 777 {path}` on the node to use the file system below it",
-                point.display(),
-                path = self.path.display(),
-            ))),
-        }
-    }
-
     fn lost(&self, name: &str) -> VolumeError {
         VolumeError::Invalid(missing_data(name, &self.path))
+    }
+}
+
+/// Refuses to create the directory while the disk of its neighbours is unmounted, because mounting the disk would
+/// hide the new data.
+pub(super) fn require_mounted(path: &Path, records: &Records, mounts: &[Mount]) -> Result<(), VolumeError> {
+    let all = records.all();
+    let mut missing = all
+        .values()
+        .filter(|other| other.path.parent() == path.parent() && is_absent(&other.path));
+    match missing.find_map(|other| other.unmounted(mounts)) {
+        None => Ok(()),
+        Some(point) => Err(VolumeError::Invalid(format!(
+            "refusing to create {path}: the other volumes there are on {}, which is not mounted; mount it, or run \
+                 `mkdir -p -m 777 {path}` on the node to use the file system below it",
+            point.display(),
+            path = path.display(),
+        ))),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Fake API server with the operations that volumes need: get, watch by name, create, update and patch.
+//! Fake API server with the operations that volumes need: get, watch by name, create, update, patch and delete.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -110,6 +110,11 @@ impl FakeApi {
                 }
                 None => missing(&object),
             },
+            Method::DELETE => {
+                let found = self.get(&object).expect("the object to delete exists");
+                self.delete(&object);
+                respond(200, &found)
+            }
             other => panic!("unexpected request {other} {path}"),
         }
     }

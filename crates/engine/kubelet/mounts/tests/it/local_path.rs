@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::PathBuf;
 
-use engenho_mounts::local_path::{Inventory, VolumeState};
+use engenho_mounts::local_path::{Inventory, Restorer, VolumeState};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::json;
 
@@ -61,6 +61,23 @@ impl Fixture {
 
     fn inventory(&self) -> Inventory {
         Inventory::new(&self.path("agent"), &self.path("saved"))
+    }
+
+    /// Pins a volume to a host, in a cluster whose only Node is `n1`.
+    fn restorer(&self, number: u8, host: &str) -> Restorer {
+        let key = "kubernetes.io/hostname";
+        let node = self
+            .api
+            .put("/api/v1/nodes/n1", json!({"metadata": {"labels": {key: "n1"}}}));
+        self.api.put(
+            "/api/v1/nodes",
+            json!({"apiVersion": "v1", "kind": "NodeList", "items": [node]}),
+        );
+        let mut volume = self.api.get(&api_path(number)).unwrap();
+        let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [host]}]});
+        volume["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+        self.api.put(&api_path(number), volume);
+        Restorer::new(self.inventory(), self.api.client(), "n1")
     }
 
     async fn until_warnings(&self, count: usize) -> Vec<String> {
@@ -229,6 +246,56 @@ fn volume_of_type_local_is_published_protected_and_reclaimed() {
         until("the volume to be watched", || world.api.watches() == 1).await;
         world.release_and_delete(41);
         until("the data to be deleted", || !directory.exists()).await;
+        world.end().await;
+    });
+}
+
+#[test]
+fn restore_replaces_data_only_if_told_and_unused() {
+    isolated(async {
+        let world = Fixture::new();
+        let pod = Box::new(world.fill(51, "Delete").await);
+        let (restorer, file) = (world.restorer(51, "n1"), world.directory(51).join("file"));
+        let refusal = async |replace: bool| restorer.begin("ns", "c51", replace).await.err().unwrap().to_string();
+        assert!(refusal(true).await.contains("in use by pod u51"));
+        world.volumes.tear_down("u51").await.unwrap();
+        assert!(refusal(false).await.contains("already has data"));
+        let restore = restorer.begin("ns", "c51", true).await.unwrap();
+        assert!(refusal(true).await.contains("backed up or restored"));
+        world.volumes.set_up(&pod).await.expect_err("it is locked");
+        fs::write(restore.staging().join("file"), "restored").unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "data");
+        restore.commit().await.unwrap();
+        assert_eq!(fs::read_to_string(&file).unwrap(), "restored");
+        assert_eq!(fs::read_dir(world.path("volumes")).unwrap().count(), 1);
+        world.volumes.set_up(&pod).await.unwrap();
+        world.end().await;
+    });
+}
+
+#[test]
+fn interrupted_restore_moves_a_volume_off_a_lost_node() {
+    isolated(async {
+        let world = Fixture::new();
+        for (number, was_deleted) in [(61, false), (62, true)] {
+            let pod = Box::new(world.provision(number, "Delete", "pending"));
+            let (restorer, claim) = (world.restorer(number, "lost"), format!("c{number}"));
+            drop(restorer.begin("ns", &claim, false).await.unwrap());
+            world.volumes.set_up(&pod).await.expect_err("no empty directory");
+            if was_deleted {
+                let journal = world.path(&format!("agent/plugins/engenho.io~local-path/{}.moving", name(number)));
+                fs::write(journal, world.api.get(&api_path(number)).unwrap().to_string()).unwrap();
+                world.api.delete(&api_path(number));
+            }
+            let restore = restorer.begin("ns", &claim, false).await.unwrap();
+            fs::write(restore.staging().join("file"), "restored").unwrap();
+            restore.commit().await.unwrap();
+            let volume = world.api.get(&api_path(number)).unwrap();
+            assert_eq!(volume["spec"]["persistentVolumeReclaimPolicy"], "Delete");
+            assert!(volume["spec"]["nodeAffinity"].to_string().contains(r#"["n1"]"#));
+            let ready = world.volumes.set_up(&pod).await.unwrap();
+            assert!(ready.volumes["v"].path.join("file").exists());
+        }
         world.end().await;
     });
 }

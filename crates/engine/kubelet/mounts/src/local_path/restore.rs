@@ -1,0 +1,302 @@
+//! Restore of a claim's volume on this node. The caller supplies the files. An interrupted restore can be repeated.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use foundation::Wait;
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
+use k8s_openapi::api::storage::v1::StorageClass;
+use kube::api::{ListParams, Patch, PatchParams};
+use kube::{Api, Client, ResourceExt};
+use serde_json::json;
+
+use super::records::is_absent;
+use super::relocate::{HOSTNAME, hostnames, is_on, relocate, successor};
+use super::set_up::{CREATED, DIRECTORY, LocalPath};
+use super::staging::{Staging, has_data};
+use super::{Inventory, VolumeLock, directory_of};
+use crate::VolumeError;
+use crate::api::with_timeout;
+use crate::blocking::blocking;
+use crate::claims::is_for;
+use crate::layout::is_component;
+
+const PROVISIONERS: [&str; 2] = ["engenho.io/local-path", "rancher.io/local-path"];
+const PROVISIONING_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The location of a claim's volume.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Placement {
+    /// On this node.
+    Here,
+    /// The claim has no volume yet.
+    Unprovisioned,
+    /// On a Node that no longer exists.
+    NodeGone,
+    /// On the Node with this name.
+    Elsewhere(String),
+}
+
+/// The volume that a restore of a claim would write.
+#[derive(Debug, Clone)]
+pub struct Target {
+    /// Name of the PersistentVolume, which may not exist yet.
+    pub volume: String,
+    /// The volume's location.
+    pub placement: Placement,
+    /// True if the volume's directory exists on this machine and is not empty.
+    pub has_data: bool,
+    claim: Box<PersistentVolumeClaim>,
+    bound: Option<(Box<PersistentVolume>, PathBuf)>,
+}
+
+impl Target {
+    /// Returns the PV and its directory, if this node may restore the volume with this name.
+    fn restorable(self, name: &str) -> Result<(Box<PersistentVolume>, PathBuf), VolumeError> {
+        if let Placement::Elsewhere(node) = &self.placement {
+            return Err(VolumeError::Invalid(format!(
+                "volume {name} is on node {node}: run the restore there, or `engenho expel {node}` if it is gone"
+            )));
+        }
+        let is_same = self.volume == name;
+        self.bound.filter(|_| is_same).ok_or_else(|| changed(name))
+    }
+}
+
+fn changed(name: &str) -> VolumeError {
+    VolumeError::Invalid(format!("the binding of volume {name} has changed: repeat the restore"))
+}
+
+/// Restores claims onto this node.
+#[derive(Clone)]
+pub struct Restorer {
+    inventory: Inventory,
+    client: Client,
+    node_name: String,
+}
+
+impl Restorer {
+    /// `client` must be allowed to write PersistentVolumes and claims.
+    pub fn new(inventory: Inventory, client: Client, node_name: &str) -> Self {
+        Self {
+            inventory,
+            client,
+            node_name: node_name.to_owned(),
+        }
+    }
+
+    fn volumes(&self) -> Api<PersistentVolume> {
+        Api::all(self.client.clone())
+    }
+
+    fn nodes(&self) -> Api<Node> {
+        Api::all(self.client.clone())
+    }
+
+    fn claims(&self, namespace: &str) -> Api<PersistentVolumeClaim> {
+        Api::namespaced(self.client.clone(), namespace)
+    }
+
+    /// Finds a claim's volume, and changes nothing.
+    ///
+    /// # Errors
+    /// The claim is missing, terminating or lost, or is not a local-path claim.
+    pub async fn locate(&self, namespace: &str, name: &str) -> Result<Target, VolumeError> {
+        let refused = |why: &str| VolumeError::Invalid(format!("claim {namespace}/{name} {why}"));
+        let claim = Box::new(with_timeout(self.claims(namespace).get(name)).await?);
+        if claim.metadata.deletion_timestamp.is_some() {
+            return Err(refused("is being deleted: wait until it is gone"));
+        }
+        let Some(volume) = volume_name(&claim) else {
+            let class = claim.spec.as_ref().and_then(|spec| spec.storage_class_name.clone());
+            let class = class
+                .filter(|class| !class.is_empty())
+                .ok_or_else(|| refused("has no StorageClass"))?;
+            let class = with_timeout(Api::<StorageClass>::all(self.client.clone()).get(&class)).await?;
+            if !PROVISIONERS.contains(&class.provisioner.as_str()) {
+                return Err(refused("does not have a local-path StorageClass"));
+            }
+            let volume = format!("pvc-{}", claim.uid().unwrap_or_default());
+            return Ok(Target {
+                volume,
+                placement: Placement::Unprovisioned,
+                has_data: false,
+                claim,
+                bound: None,
+            });
+        };
+        if !is_component(&volume) {
+            return Err(refused("has an invalid volumeName"));
+        }
+        let journal = self.inventory.live.journal_file(&volume);
+        let saved = blocking(move || Ok(fs::read(journal).unwrap_or_default())).await?;
+        let saved = serde_json::from_slice::<Box<PersistentVolume>>(&saved).ok();
+        let live = with_timeout(self.volumes().get_opt(&volume)).await?.map(Box::new);
+        let is_deleted = live.is_none();
+        // An interrupted move has changed the PV's reclaim policy, or has deleted it.
+        let saved = saved.filter(|saved| live.as_ref().is_none_or(|live| live.metadata.uid == saved.metadata.uid));
+        let found = saved
+            .or(live)
+            .ok_or_else(|| refused("has lost its PersistentVolume: create the claim again without volumeName"))?;
+        is_for(&found, &claim).map_err(VolumeError::Invalid)?;
+        let path = directory_of(&found).filter(|_| !hostnames(&found).is_empty());
+        let path = path
+            .ok_or_else(|| refused("is not bound to a local-path volume"))?
+            .to_owned();
+        let placement = match is_deleted {
+            true => Placement::NodeGone,
+            false => self.placement(&found).await?,
+        };
+        let read = path.clone();
+        let has_data = blocking(move || has_data(&read)).await?;
+        Ok(Target {
+            volume,
+            placement,
+            has_data,
+            claim,
+            bound: Some((found, path)),
+        })
+    }
+
+    async fn placement(&self, volume: &PersistentVolume) -> Result<Placement, VolumeError> {
+        if is_on(volume, &with_timeout(self.nodes().get(&self.node_name)).await?) {
+            return Ok(Placement::Here);
+        }
+        let nodes = with_timeout(self.nodes().list(&ListParams::default())).await?;
+        let owner = nodes.items.iter().find(|node| is_on(volume, node));
+        Ok(owner.map_or(Placement::NodeGone, |node| Placement::Elsewhere(node.name_any())))
+    }
+
+    /// Locks a claim's volume and creates its staging directory. An unbound claim is first bound to a volume on this
+    /// node, whose pods wait until a restore succeeds.
+    ///
+    /// # Errors
+    /// As [`Restorer::locate`]; or the volume is on another node, is locked or in use, or has data without `replace`.
+    pub async fn begin(&self, namespace: &str, claim: &str, replace: bool) -> Result<Restore, VolumeError> {
+        let mut target = Box::pin(self.locate(namespace, claim)).await?;
+        let name = target.volume.clone();
+        let (records, locked) = (self.inventory.live.clone(), name.clone());
+        let lock = blocking(move || VolumeLock::take(&records, &locked, File::try_lock)).await?;
+        if target.placement == Placement::Unprovisioned {
+            Box::pin(self.provision(namespace, claim, &target)).await?;
+            target = Box::pin(self.locate(namespace, claim)).await?;
+        }
+        let ((_, path), inventory) = (target.restorable(&name)?, self.inventory.clone());
+        let staging = blocking(move || {
+            inventory.live.hold(&name)?;
+            Staging::create(inventory, name, path, replace, lock)
+        })
+        .await?;
+        Ok(Restore {
+            restorer: self.clone(),
+            namespace: namespace.to_owned(),
+            claim: claim.to_owned(),
+            staging: Arc::new(staging),
+        })
+    }
+
+    /// Selects this node for a claim, as the scheduler would, and waits for the binding.
+    async fn provision(&self, namespace: &str, claim: &str, target: &Target) -> Result<(), VolumeError> {
+        let (records, name) = (self.inventory.live.clone(), target.volume.clone());
+        blocking(move || records.hold(&name)).await?;
+        let claims = &self.claims(namespace);
+        let select = json!({"metadata": {"uid": target.claim.metadata.uid,
+            "annotations": {"volume.kubernetes.io/selected-node": self.node_name}}});
+        with_timeout(claims.patch(claim, &PatchParams::default(), &Patch::Merge(select))).await?;
+        let wait = Wait::new(format!("claim {namespace}/{claim} to be bound"), PROVISIONING_TIMEOUT);
+        let bound = wait
+            .every(Duration::from_millis(200))
+            .until_some(move || async move { volume_name(&with_timeout(claims.get(claim)).await.ok()?) });
+        bound
+            .await
+            .map(drop)
+            .map_err(|error| VolumeError::Timeout(format!("{error}: see the claim's Events")))
+    }
+}
+
+fn volume_name(claim: &PersistentVolumeClaim) -> Option<String> {
+    claim.spec.as_ref()?.volume_name.clone().filter(|name| !name.is_empty())
+}
+
+/// A restore in progress. Dropping it removes the staging directory, which blocks, and unlocks the volume.
+pub struct Restore {
+    restorer: Restorer,
+    namespace: String,
+    claim: String,
+    staging: Arc<Staging>,
+}
+
+impl Restore {
+    /// Returns the name of the PersistentVolume.
+    pub fn volume(&self) -> &str {
+        &self.staging.name
+    }
+
+    /// Returns the volume's directory.
+    pub fn path(&self) -> &Path {
+        &self.staging.path
+    }
+
+    /// Returns the directory to fill, which becomes the volume's root.
+    pub fn staging(&self) -> &Path {
+        &self.staging.data
+    }
+
+    /// Moves the staged data into place, and the PersistentVolume to this node if its own is gone.
+    ///
+    /// # Errors
+    /// A condition of [`Restorer::begin`] no longer holds, or a request or system call failed.
+    pub async fn commit(self) -> Result<(), VolumeError> {
+        let Self {
+            restorer,
+            namespace,
+            claim,
+            staging,
+        } = self;
+        let (name, api, records) = (
+            staging.name.clone(),
+            restorer.volumes(),
+            restorer.inventory.live.clone(),
+        );
+        let target = Box::pin(restorer.locate(&namespace, &claim)).await?;
+        let is_here = target.placement == Placement::Here;
+        let (mut volume, path) = target.restorable(&name)?;
+        if path != staging.path {
+            return Err(changed(&name));
+        }
+        // An existing directory is replaced before the PV points to it. A missing one is created last, so that a restore
+        // that was interrupted before then finds no data in its way.
+        let first = staging.clone();
+        let is_swapped = blocking(move || match is_absent(&first.path) {
+            true => Ok(false),
+            false => first.swap().map(|()| true),
+        })
+        .await?;
+        if is_here {
+            let mark = json!({"metadata": {"annotations": {DIRECTORY: CREATED}}});
+            with_timeout(api.patch(&name, &PatchParams::default(), &Patch::Merge(mark))).await?;
+        } else {
+            let labels = with_timeout(restorer.nodes().get(&restorer.node_name))
+                .await?
+                .metadata
+                .labels;
+            let hostname = labels.unwrap_or_default().remove(HOSTNAME);
+            let hostname =
+                hostname.ok_or_else(|| VolumeError::Invalid(format!("this Node has no label {HOSTNAME}")))?;
+            let new = Box::new(successor(&volume, &hostname)?);
+            Box::pin(relocate(&api, &volume, &new, records.journal_file(&name))).await?;
+            volume = new;
+        }
+        blocking(move || {
+            if !is_swapped {
+                staging.swap()?;
+            }
+            LocalPath::new(path, &volume, &Pod::default()).set_up(&name, &records)?;
+            records.end_restore(&name);
+            Ok(())
+        })
+        .await
+    }
+}
