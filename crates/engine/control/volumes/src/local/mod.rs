@@ -33,7 +33,7 @@ use crate::storage::{SELECTED_NODE, annotation, claim_ref, name, referred, remov
 use crate::users::ClaimUsers;
 
 /// Interval between checks whether Rancher's provisioner is still installed, while a claim waits for it.
-const RANCHER_RECHECK: Duration = Duration::from_secs(10);
+const RANCHER_RECHECK: Duration = Duration::from_secs(5);
 
 /// Provisions and deletes local-path volumes.
 pub(crate) struct LocalPath {
